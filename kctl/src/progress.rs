@@ -1,5 +1,6 @@
 //! Shows the progress of operations, as bars on a terminal and as plain lines elsewhere, and their result.
 
+mod dropped;
 mod lines;
 mod waits;
 
@@ -83,7 +84,14 @@ pub async fn follow_all(
 
     // A watch has no state, so dropping it midway loses nothing.
     tokio::select! {
-        views = try_join_all(watches) => views,
+        views = try_join_all(watches) => {
+            let views = views?;
+            // With `--progress json`, programs read standard error.
+            if !matches!(style, ProgressStyle::Json) {
+                dropped::show(client, &views).await;
+            }
+            Ok(views)
+        }
         () = expired => {
             eprintln!("still in progress; watch it again: {}", again());
             Err(CliError::Unfinished)
@@ -286,7 +294,11 @@ pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
     }
 
     for refused in &view.refused {
-        eprintln!("✖ {} {} could not be restored", refused.what, refused.id);
+        match (refused.what.as_str(), refused.id.as_str()) {
+            (_, "") => eprintln!("✖ clients may not get the configurations of {}", view.plugins.join(" ")),
+            ("", id) => eprintln!("✖ configuration {id} could not be restored"),
+            (what, id) => eprintln!("✖ {what} {id} could not be restored"),
+        }
         let said = if refused.code == Code::ENTITY_REFUSED { "Kong said: " } else { "" };
         eprintln!("    {said}{}", refused.message);
     }
@@ -308,7 +320,12 @@ pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
         let attached = view.steps_of(StepKind::Attach).next().map(|s| s.summary.as_str());
         let nodes =
             if restored == 0 { "no node had dropped the plugin" } else { "all nodes have the plugin again" };
-        eprintln!("↺ aborted: {nodes}; {}.", attached.unwrap_or("no configuration was deleted"));
+        let others = if view.refused.is_empty() {
+            "no configuration was lost"
+        } else {
+            "see above for its configurations"
+        };
+        eprintln!("↺ aborted: {nodes}; {}.", attached.unwrap_or(others));
     }
 
     let unstaged = view.steps_of(StepKind::Unstage).flat_map(|s| &s.nodes);

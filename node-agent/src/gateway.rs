@@ -32,9 +32,12 @@ use async_trait::async_trait;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
+use kctl_kong_config::schema::Schema;
+use kctl_shared::configs::SecretFields;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, Purpose, ReleaseRef, Shipped, StepWord};
 use kctl_shared::time::Timestamp;
@@ -139,6 +142,9 @@ pub struct KongObservation {
 #[derive(Clone, Debug, Default)]
 pub struct Intent {
     pub purpose: Purpose,
+    /// The plugins that change, each with its operation.
+    pub operations: BTreeMap<PluginName, OperationId>,
+    pub secrets: SecretFields,
 }
 
 /// How [`Changes::enact`] ended when it did not succeed.
@@ -231,8 +237,16 @@ pub enum Pace {
     Changed,
 }
 
-/// Plugins with the secret fields of their configurations, besides those that a schema marks.
-pub type SecretFields = BTreeMap<PluginName, BTreeSet<String>>;
+/// The plugins whose configurations a preflight checks.
+pub type ConfigChecks = BTreeMap<PluginName, ConfigCheck>;
+
+#[derive(Clone, Debug, Default)]
+pub struct ConfigCheck {
+    /// The secret fields, besides those that the schema marks.
+    pub secrets: BTreeSet<String>,
+    /// On the way back, the release may lack the field of any value. Otherwise only that of a default.
+    pub goes_back: bool,
+}
 
 /// Callback that receives the current step.
 pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
@@ -270,7 +284,7 @@ pub trait Changes: Send + Sync {
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
-        plugins: &SecretFields,
+        plugins: &ConfigChecks,
     ) -> Result<(), Failure>;
 
     /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be broken too.
@@ -356,6 +370,9 @@ pub trait Configurations: Entities {
     /// # Errors
     /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Entities::scan`].
     async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure>;
+
+    /// The schema of a release that this node has run or tested.
+    fn schema_of(&self, release: &Digest) -> Option<Schema>;
 
     /// A number that changes when any plugin entity changes. Reads them page by page and keeps none.
     async fn configuration_digest(&self) -> Result<u64, Failure>;

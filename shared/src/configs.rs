@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
 use crate::digest::Digest;
+use crate::operation_id::OperationId;
 use crate::spec::{Failure, Grant, LatePlane};
 use crate::time::Timestamp;
 use crate::word_enum;
@@ -60,6 +61,24 @@ pub struct ConfigReport {
     pub except: BTreeSet<String>,
     #[serde(default)]
     pub late: Vec<LatePlane>,
+    /// Those of `refused` whose plugin's operation is [`Finishing`]: the plugin, by id.
+    #[serde(default)]
+    pub lacking: BTreeMap<String, String>,
+}
+
+/// The plugins whose operations wait only for their configurations, each with the release that it had before.
+pub type Finishing = BTreeMap<String, Digest>;
+
+/// The values that the last change of a plugin's release has taken out of effect on a node. They never enter the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DroppedValues {
+    pub plugin: String,
+    pub operation: OperationId,
+    /// The release that lacks their fields.
+    pub version: String,
+    /// The first few, with masked secrets: `route pay: config.limit = 7`. Empty if Kong did not list them in time.
+    pub first: Vec<String>,
+    pub count: u64,
 }
 
 /// The newest round that restored configurations which others had changed.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use self::wire::{Entry, Wire, entry, message};
 use crate::codes::Code;
-use crate::configs::{ConfigReport, ConfigTask, HealReport};
+use crate::configs::{ConfigReport, ConfigTask, DroppedValues, HealReport};
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::method::Method;
@@ -95,7 +95,7 @@ impl Wire<pb::NginxSetting> for NginxSetting {
 // Specs.
 
 message! {
-    NodeSpec { plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released, purposes }
+    NodeSpec { plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released, purposes, finishing }
     write(s) {
         hash: s.hash(),
         hold: s.hold.map(|h| pb::Hold { drain: h.drain }),
@@ -130,6 +130,7 @@ impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
 }
 
 entry!(PluginPurpose { plugin: PluginName, purpose: Purpose });
+entry!(FinishingPlugin { plugin: String, former: Digest });
 entry!(SecretFields { plugin: String, paths: BTreeSet<String> });
 entry!(SignedRelease { digest: Digest, signatures: BTreeSet<String> });
 message!(EntityTask { grant, operation, plugin, delete, attach, scan_only });
@@ -154,7 +155,7 @@ message! {
 message! {
     KongFacts {
         version, state, ready, has_admin_api, database, datastore, old_workers, propagation_ms, master_pid,
-        role, cluster, in_use, plane, lost_planes, posted, plugins, plugins_origin, reloads, architecture,
+        role, cluster, in_use, plane, lost_planes, posted, plugins, plugins_origin, reloads, architecture, poll_ms, rebuild_ms, dropped,
     }
 }
 
@@ -164,6 +165,8 @@ message! {
     read(m) { advice: m.advice.into_iter().collect() }
 }
 
+message!(DroppedValues { plugin, operation, version, first, count });
+entry!(LackingConfig { id: String, plugin: String });
 message!(LostPlane { id, name, recent, incompatible });
 message!(LatePlane { id, name, connected });
 
@@ -198,7 +201,7 @@ message! {
 }
 
 message! {
-    ConfigReport { grant, revision, scans, differing, pending, first, refused, waiting, except, late }
+    ConfigReport { grant, revision, scans, differing, pending, first, refused, waiting, except, late, lacking }
     write(r) { healed: r.healed.as_ref().map(|h| pb::Healed { at_ms: h.at.0, what: h.what.clone() }) }
     read(m) { healed: m.healed.map(|h| HealReport { at: Timestamp(h.at_ms), what: h.what }) }
 }

@@ -69,6 +69,7 @@ pub fn rolled_back(operation: &OperationView) -> Option<String> {
     }
     let restores = || operation.steps_of(StepKind::Restore);
     let is_restored = operation.error.as_ref().is_none_or(|error| error.code != Code::RESTORED)
+        && operation.refused.is_empty()
         && restores().flat_map(|step| &step.nodes).all(|node| node.status == NodeResult::Verified);
 
     let plugin = operation.plugins.join(" ");

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::codes::Code;
-use crate::configs::{ConfigReport, ConfigTask, SecretFields};
+use crate::configs::{ConfigReport, ConfigTask, DroppedValues, Finishing, SecretFields};
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::level::Level;
@@ -155,6 +155,9 @@ pub struct NodeSpec {
     /// The plugins whose grant is for more than an ordinary change. The hash leaves it out, like `watch`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub purposes: BTreeMap<PluginName, Purpose>,
+    /// A plugin enters it only with a new grant for `configs`, so the hash leaves it out too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub finishing: Finishing,
 }
 
 /// Who may sign releases, and the signatures of those that the spec names.
@@ -205,6 +208,7 @@ impl NodeSpec {
             watch: Default::default(),
             released: false,
             purposes: BTreeMap::new(),
+            finishing: BTreeMap::new(),
         }
     }
 
@@ -398,6 +402,14 @@ pub struct KongFacts {
     /// The node's processor; see [`Architecture::own_name`]. Empty from agents that run no plugins in Go.
     #[serde(default)]
     pub architecture: String,
+    /// Milliseconds until this Kong learns of an entity that another node has written.
+    #[serde(default)]
+    pub poll_ms: u64,
+    /// Milliseconds from then until all its workers use the entity.
+    #[serde(default)]
+    pub rebuild_ms: u64,
+    #[serde(default)]
+    pub dropped: Vec<DroppedValues>,
 }
 
 impl KongFacts {

@@ -37,6 +37,9 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     }
 
     spec.configs = config_task(state, group, node);
+    if spec.configs.is_some() {
+        spec.finishing.clone_from(&group.configs.finishing);
+    }
     spec.secrets.clone_from(&group.configs.secrets);
 
     // Leftovers come first, so that the group's entry for the same plugin replaces them.

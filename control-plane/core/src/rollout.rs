@@ -22,6 +22,7 @@ mod node_lookup;
 mod on_failure;
 mod rescue;
 pub mod runbook;
+mod served;
 pub mod traffic;
 pub mod waves;
 
@@ -178,13 +179,7 @@ impl<'a> PlanningRound<'a> {
     fn next(&mut self, taken: &mut BusyNodes) -> Option<Command> {
         let operation = self.operation;
         let Some(step) = operation.current() else {
-            if let Some(waiting) = traffic::removal::after_attach(self) {
-                return self.wait(waiting);
-            }
-            return Some(Command::FinishOperation {
-                operation: operation.id.clone(),
-                phase: operation.final_phase(),
-            });
+            return served::finish(self);
         };
 
         // A batch rolls back as a whole. This comes before the pause, so that a paused operation follows too.

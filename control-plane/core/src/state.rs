@@ -99,7 +99,9 @@ pub fn apply_by(
         }
         Command::Pin { group, plugin, version } => pin::pin(state, &group, &plugin, version),
         Command::MintSealingKey { key } => entities::mint_key(state, key),
-        Command::FinishOperation { operation, phase } => lifecycle::finish(state, at, &operation, phase),
+        Command::FinishOperation { operation, phase, unserved } => {
+            lifecycle::finish(state, at, &operation, phase, unserved)
+        }
         Command::Relapse { operation, step, failures } => {
             progress::relapse(state, at, &operation, step, failures)
         }

@@ -69,7 +69,7 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
         reason: r.reason.clone(),
         // The user asked to go back, and this release was allowed when it was installed.
         allow_downgrade: true,
-        force_config: false,
+        force_config: r.force_config,
         allow_shadow: true,
         dry_run: r.dry_run,
         method: installed.method.name().into(),

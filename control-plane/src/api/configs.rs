@@ -192,7 +192,7 @@ impl Api {
         }
 
         let set = &considered.answer.set;
-        let same = set.entries == considered.stored.entries && comparison.changes.is_empty();
+        let same = set.has_entries_of(&considered.stored) && comparison.changes.is_empty();
         if update.dry_run || same || !comparison.problems.is_empty() {
             return Ok(v1::ConfigsAccepted { comparison: Some(comparison), revision: 0 });
         }
@@ -349,6 +349,7 @@ impl ConfigService for Api {
             let found = report(s.state, s.fleet, configs).filter(|_| settled);
             Ok::<_, Fault>(v1::ConfigHistoryResponse {
                 revisions,
+                dropped: views::dropped(s, &group),
                 drift: found.map(|r| r.first.clone()).unwrap_or_default(),
                 drifted: found.map_or(0, |r| r.differing.saturating_sub(r.refused.len() as u32)),
             })

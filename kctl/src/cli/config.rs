@@ -181,6 +181,9 @@ pub struct ApplyArgs {
     /// Apply a saved plan. An error if Kong changed since then.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["prune", "adopt", "group"])]
     pub plan: Option<PathBuf>,
+    /// Install the files' releases even if they reject configurations that the plugins have in Kong now.
+    #[arg(long, conflicts_with = "plan")]
+    pub force_config: bool,
     #[command(flatten)]
     pub servers: ServerArgs,
     #[command(flatten)]

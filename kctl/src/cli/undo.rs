@@ -23,6 +23,9 @@ pub struct UndoArgs {
     /// Revision to restore, a number from `kctl plugin history`. Default: the one before the newest.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub to: Option<u32>,
+    /// Go back even if the release rejects configurations that the plugin has in Kong.
+    #[arg(long)]
+    pub force_config: bool,
     #[command(flatten)]
     pub target: TargetArgs,
     #[command(flatten)]

@@ -106,7 +106,7 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
             return report.print(ctx);
         }
         agree(&report, &args.flow)?;
-        plugins::install(ctx, &files, &report.installs, resolved, &args.flow, args.watch).await?;
+        plugins::install(ctx, &files, &report.installs, resolved, &args).await?;
         files.outcome = report::ONLY_INSTALLED;
     }
     change(ctx, files.request.clone(), Some(&files), &args.flow, args.watch, None).await

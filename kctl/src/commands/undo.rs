@@ -1,5 +1,6 @@
 //! `kctl plugin history | undo | pin | unpin`: lists a plugin's revisions, returns to one, and pins its version.
 
+use kctl_shared::level::Level;
 use kctl_shared::operation::StepKind;
 use kctl_shared::proto::v1::{HistoryRequest, OperationView, PinRequest, RevisionView, UndoRequest};
 
@@ -41,7 +42,11 @@ fn table(revisions: &[RevisionView], wide: bool) -> Table {
 
 pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = target(&args.target, &format!("kctl plugin undo {} --all-nodes", args.name))?;
+    if args.force_config {
+        ctx.client.require_level(Level::FIVE, "--force-config for an undo").await?;
+    }
     let request = UndoRequest {
+        force_config: args.force_config,
         request_id: request_id(&args.flow.request_id)?,
         plugin: args.name.clone(),
         group,

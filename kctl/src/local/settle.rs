@@ -74,7 +74,7 @@ pub async fn own_work(client: &Client, effect: Effect) -> Result<(), Fault> {
         let view = client.status().await?;
         let will_repair = effect == Effect::Changes && view.nodes.iter().any(needs_repair);
 
-        if is_working(&view) {
+        if is_working(&view) || view.groups.iter().any(|group| group.configs_comparing) {
             worked = Instant::now();
         } else if !(is_unfinished(&view) || will_repair) || worked.elapsed() > PATIENCE {
             return Ok(());

@@ -113,7 +113,7 @@ impl Agent {
             self.gateway.give_up_proof();
             None::<Infallible>
         };
-        let intent = Intent { purpose: purpose(plugins, spec) };
+        let intent = intent(plugins, spec);
         let outcome = tokio::select! {
             biased;
             outcome = self.gateway.enact(wanted, before, &intent, &progress) => outcome,
@@ -270,6 +270,16 @@ impl Agent {
         // Others may have removed the proven one from kong.conf while Kong still runs it.
         let known = [&observed.kong.conf_generation, &observed.proven.generation];
         known.into_iter().flatten().find(|g| self.packages.links_exactly(g, wanted)).cloned()
+    }
+}
+
+fn intent(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Intent {
+    let operations =
+        plugins.keys().filter_map(|plugin| Some((plugin.clone(), spec_of(spec, plugin)?.operation.clone())));
+    Intent {
+        purpose: purpose(plugins, spec),
+        operations: operations.collect(),
+        secrets: spec.map(|spec| spec.secrets.clone()).unwrap_or_default(),
     }
 }
 

@@ -9,7 +9,7 @@ use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement, Purpose}
 use super::{Agent, may_pass};
 use crate::action::names;
 use crate::gateway::scratch::preflight;
-use crate::gateway::{Preflight, SecretFields, WantedPlugins};
+use crate::gateway::{ConfigCheck, ConfigChecks, Preflight, WantedPlugins};
 use crate::packages::Links;
 use crate::reconcile::{NodeObservation, purpose};
 
@@ -79,7 +79,7 @@ impl Agent {
         wanted.unlisted.insert(plugin.clone());
         let number = self.ledger.next_generation();
         wanted.generation = Some(self.packages.link_without(number, &wanted, plugin, placement)?);
-        let tried = self.gateway.preflight(&wanted, Preflight::Parse, &SecretFields::new()).await;
+        let tried = self.gateway.preflight(&wanted, Preflight::Parse, &ConfigChecks::new()).await;
         discard(&wanted);
         tried.map_err(|failure| {
             if preflight::is_inconclusive(&failure.code) {
@@ -93,13 +93,16 @@ impl Agent {
 }
 
 /// Those of `plugins` whose configurations in Kong have to fit their release in `wanted`.
-fn checked(plugins: &BTreeMap<PluginName, Grant>, wanted: &WantedPlugins, spec: &NodeSpec) -> SecretFields {
+fn checked(plugins: &BTreeMap<PluginName, Grant>, wanted: &WantedPlugins, spec: &NodeSpec) -> ConfigChecks {
     let is_checked = |plugin: &&PluginName| {
         let asked = spec.plugins.get(*plugin).filter(|p| !p.force_config).and_then(|p| p.preflight.as_ref());
         asked.is_some() && asked == wanted.listed.get(*plugin)
     };
-    let secrets = |plugin: &PluginName| spec.secrets.get(plugin.as_str()).cloned().unwrap_or_default();
-    plugins.keys().filter(is_checked).map(|plugin| (plugin.clone(), secrets(plugin))).collect()
+    let check = |plugin: &PluginName| ConfigCheck {
+        secrets: spec.secrets.get(plugin.as_str()).cloned().unwrap_or_default(),
+        goes_back: spec.purpose(plugin).goes_back(),
+    };
+    plugins.keys().filter(is_checked).map(|plugin| (plugin.clone(), check(plugin))).collect()
 }
 
 /// Deletes the temporary generation of `wanted`.

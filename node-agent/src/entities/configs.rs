@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, is_about_file};
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::{Failure, NodeSpec};
@@ -79,20 +80,22 @@ pub async fn run(
         let task = spec.as_ref().and_then(|s| s.configs.as_ref());
         let mut pause = WATCH_EVERY;
 
-        match spec.as_ref().and_then(|s| Some((s.configs.as_ref()?, &s.secrets))) {
+        match spec.as_ref().and_then(|s| Some((s.configs.as_ref()?, s))) {
             None => {
                 worker.forget();
                 report.send_if_modified(|r| r.take().is_some());
             }
-            Some((task, secrets)) => {
+            Some((task, spec)) => {
                 let known = report.borrow().clone().filter(|r| r.grant == task.grant);
                 let mut next = known.unwrap_or_else(|| ConfigReport::of(task));
-                let wrote = worker.round(task, secrets, &mut next).await;
+                let wrote = worker.round(task, spec, &mut next).await;
                 pause = match &wrote {
                     Ok(true) => AGAIN,
-                    Ok(false) if task.write && !next.late.is_empty() => RETRY,
+                    Ok(false) if !next.late.is_empty() => RETRY,
                     Ok(false) => WATCH_EVERY,
                     Err(why) if is_about_file(&why.code) => RETRY_FILE,
+                    // This check costs no request, and a new agent gets its lease in a moment.
+                    Err(why) if why.code == Code::LEASE_LOST => AGAIN,
                     Err(_) => RETRY,
                 };
                 next.waiting = wrote.err();

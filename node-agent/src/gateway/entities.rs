@@ -5,3 +5,4 @@ pub(crate) mod declarative_file;
 pub(crate) mod declarative_plugins;
 pub(crate) mod ingress;
 pub(crate) mod plane_baselines;
+pub mod schemas;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath};
 use kctl_shared::codes::Code;
+use kctl_shared::configs::DroppedValues;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
@@ -116,6 +117,7 @@ pub struct Kong {
     obstacle: Mutex<Option<Failure>>,
     /// What the last preflight could not check.
     unchecked: Mutex<Option<Failure>>,
+    dropped: Mutex<Vec<DroppedValues>>,
     server_outages: servers::OutageCache,
     upgrade: Mutex<upgrade::UpgradeWatch>,
     /// The last change was the first on this node, and Kong's start command was not visible.
@@ -160,6 +162,7 @@ impl Kong {
             migrating: Mutex::default(),
             obstacle: Mutex::default(),
             unchecked: Mutex::default(),
+            dropped: Mutex::default(),
             server_outages: servers::OutageCache::default(),
             upgrade: Mutex::default(),
             start_unseen: AtomicBool::default(),

@@ -5,7 +5,7 @@
 
 pub(crate) mod inheritance;
 mod isolation;
-mod memory;
+pub(crate) mod memory;
 pub mod preflight;
 
 use std::fs::{self, File};

@@ -241,7 +241,8 @@ impl Plan {
         for n in &self.nodes {
             let conf = format!(
                 "# Kong node {} of a development cluster.\nprefix = {}\n{datastore}proxy_listen = 127.0.0.1:{}\nadmin_listen = 127.0.0.1:{}\n\
-                 status_listen = 127.0.0.1:{}\nadmin_gui_listen = off\nanonymous_reports = off\nnginx_main_worker_processes = 2\nplugins = bundled\n",
+                 status_listen = 127.0.0.1:{}\nadmin_gui_listen = off\nanonymous_reports = off\nnginx_main_worker_processes = 2\n\
+                 db_update_frequency = 0.5\nworker_state_update_frequency = 0.5\nplugins = bundled\n",
                 n.id,
                 n.prefix.display(),
                 port(&n.proxy),

@@ -55,7 +55,7 @@ pub(crate) fn is_unset(field: &Field, value: &Value) -> bool {
     }
 }
 
-fn default(field: &Field) -> Value {
+pub(crate) fn default(field: &Field) -> Value {
     match (&field.default, &field.kind) {
         _ if field.is_generated() => Value::Null,
         (Some(default), _) => filled(field, default),

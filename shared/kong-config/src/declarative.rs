@@ -11,14 +11,16 @@
 mod document;
 mod edit;
 mod entities;
+mod kept;
 mod running;
 mod shorthand;
 mod splice;
 
 use serde_json::Value;
 
-pub use edit::Edit;
+pub use edit::{Edit, refit};
 pub use entities::{Entities, Entity};
+pub use kept::KEPT;
 pub use running::{Difference, DifferenceKind, Schemas, differences};
 
 /// Why a file cannot be read or edited. It never quotes a value.

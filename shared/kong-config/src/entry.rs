@@ -1,11 +1,13 @@
 //! A plugin configuration as a user describes it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::PackedJson;
+use crate::fit::fit;
+use crate::schema::Schema;
 
 /// One configured instance of a plugin.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,6 +45,15 @@ pub struct Scope {
     pub consumer: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer_group: Option<String>,
+}
+
+impl Entry {
+    /// Removes the values whose fields the plugin's schema lacks. If there were any, returns the whole configuration.
+    pub fn fit(&mut self, schemas: &BTreeMap<String, Schema>) -> Option<PackedJson> {
+        let mut config = self.config.unpack();
+        let dropped = fit(schemas.get(&self.name)?, &mut config);
+        (!dropped.is_empty()).then(|| std::mem::replace(&mut self.config, config.into()))
+    }
 }
 
 impl Scope {

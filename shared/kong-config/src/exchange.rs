@@ -244,6 +244,7 @@ impl Question {
     pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
         let index = Index::new(&kong.objects);
         self.locate(kong, &index);
+        let whole = self.fit(kong);
 
         let requested = self.request.entries.len();
         let entries: Vec<&Entry> = self.request.entries.iter().chain(self.kept(&index)).collect();
@@ -274,6 +275,7 @@ impl Question {
         comparison.unchanged = requested
             .saturating_sub(comparison.changes.iter().filter(|change| change.entry.is_some()).count());
         let mut set = self.changed(&entries, &comparison, kong, &index);
+        set.carry_over(&whole, kong);
         // Kong deletes a plugin entity together with the object that it is limited to.
         let gone = set_aside.iter().filter(|(_, problem)| problem.code == Code::CONFIG_REFERENCE_UNKNOWN);
         let gone: BTreeSet<_> = gone.map(|(number, _)| &entries[*number].id).collect();
@@ -302,6 +304,22 @@ impl Question {
         if let Some(parents) = &self.request.parents {
             set::follow_renames(&mut self.request.entries, parents, kong, index);
         }
+    }
+
+    /// Fits the entries that kctl has stored to the running releases. Returns the whole configurations of those that lose
+    /// values, by id. A user's new entry stays unchanged, because an unknown field there is a mistake.
+    fn fit(&mut self, kong: &KongSnapshot) -> BTreeMap<String, PackedJson> {
+        let mut whole = BTreeMap::new();
+        let is_earlier_revision = self.request.parents.is_some();
+        let earlier = if is_earlier_revision { &mut self.request.entries[..] } else { &mut [] };
+        for entry in self.stored.entries.iter_mut().chain(earlier) {
+            let id = entry.id.clone().unwrap_or_default();
+            match entry.fit(&kong.schemas) {
+                Some(config) => whole.insert(id, config),
+                None => whole.remove(&id),
+            };
+        }
+        whole
     }
 
     /// The stored entries that the request neither replaces nor drops.

@@ -12,6 +12,7 @@
 //! | `declarative` | How does a node's declarative file change, and is it what Kong runs? |
 //! | `schema` | Which fields does a plugin have? |
 //! | `check` | Does a configuration fit the schema? |
+//! | `fit` | Which values does a release lack the fields for? |
 //! | `canonical` | Are two configurations the same for Kong? What is sent to Kong? |
 //! | `scope` | Which objects does a reference mean? |
 //! | `compare` | What has to change in Kong? |
@@ -34,6 +35,7 @@ pub mod exchange;
 pub mod export;
 #[cfg(test)]
 mod fake;
+pub mod fit;
 #[cfg(test)]
 mod laws;
 pub mod order;

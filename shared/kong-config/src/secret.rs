@@ -157,7 +157,7 @@ impl Secrets {
     }
 }
 
-fn child(path: &[String], part: &str) -> Vec<String> {
+pub(crate) fn child(path: &[String], part: &str) -> Vec<String> {
     [path, &[part.to_owned()]].concat()
 }
 

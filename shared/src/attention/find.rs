@@ -75,7 +75,10 @@ pub fn members(cluster: &ClusterView) -> Vec<AttentionItem> {
 
 /// Whether an operation waits because work is in progress, which is no problem.
 fn is_work(reason: &str) -> bool {
-    matches!(Code::parse(reason), Code::IN_PROGRESS | Code::BAKING | Code::WATCHING_TRAFFIC)
+    matches!(
+        Code::parse(reason),
+        Code::IN_PROGRESS | Code::BAKING | Code::WATCHING_TRAFFIC | Code::PROPAGATION
+    )
 }
 
 fn waiting(operation: &OperationView, nodes: &[NodeView]) -> impl Iterator<Item = AttentionItem> {

@@ -15,7 +15,7 @@ mod surroundings;
 mod templates;
 mod versions;
 
-use kctl_node_agent::gateway::SecretFields;
+use kctl_node_agent::gateway::ConfigChecks;
 
 /// For a preflight that checks no configurations.
-const NO_CONFIGS: &SecretFields = &SecretFields::new();
+const NO_CONFIGS: &ConfigChecks = &ConfigChecks::new();

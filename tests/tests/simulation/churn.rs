@@ -58,7 +58,7 @@ impl Churn {
             Command::AdvanceCursor { operation, from, .. } => {
                 self.passed(&operations[operation], *from, seen)?
             }
-            Command::FinishOperation { operation, phase: Phase::Succeeded } => {
+            Command::FinishOperation { operation, phase: Phase::Succeeded, .. } => {
                 self.succeeded(&operations[operation], seen)?;
             }
             _ => {}

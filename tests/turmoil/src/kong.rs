@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
 use kctl_node_agent::gateway::{
-    Changes, Configurations, EnactError, Entities, Intent, KongObservation, Pace, Preflight, Progress,
-    Runtime, SecretFields, Traffic, TrafficSample, WantedPlugins,
+    Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace, Preflight,
+    Progress, Runtime, Traffic, TrafficSample, WantedPlugins,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -140,7 +140,7 @@ impl Runtime for Kong {
 #[async_trait]
 impl Changes for Kong {
     /// Entities have no schema here, so an upgrade breaks none.
-    async fn preflight(&self, wanted: &WantedPlugins, _: Preflight, _: &SecretFields) -> Result<(), Failure> {
+    async fn preflight(&self, wanted: &WantedPlugins, _: Preflight, _: &ConfigChecks) -> Result<(), Failure> {
         self.pause(20..150).await;
         let loads = self.with(|node| node.tries(wanted));
         loads.then_some(()).ok_or_else(|| Failure::new(Code::PREFLIGHT_FAILED, "files are missing"))
@@ -152,11 +152,11 @@ impl Changes for Kong {
         how: Preflight,
         _: &PluginName,
     ) -> Result<(), Failure> {
-        self.preflight(wanted, how, &SecretFields::new()).await
+        self.preflight(wanted, how, &ConfigChecks::new()).await
     }
 
     async fn arrange_start(&self, wanted: &WantedPlugins, _: &PluginName) -> Result<(), Failure> {
-        self.preflight(wanted, Preflight::Parse, &SecretFields::new()).await?;
+        self.preflight(wanted, Preflight::Parse, &ConfigChecks::new()).await?;
         if self.with(|node| node.up) {
             return Err(Failure::new(Code::KONG_RUNNING, "Kong has started meanwhile"));
         }
@@ -297,6 +297,10 @@ impl Entities for Kong {
 impl Configurations for Kong {
     async fn configuration(&self, _: &Needs) -> Result<KongSnapshot, Failure> {
         Err(no_configurations())
+    }
+
+    fn schema_of(&self, _: &kctl_shared::digest::Digest) -> Option<kctl_kong_config::schema::Schema> {
+        None
     }
 
     async fn configuration_digest(&self) -> Result<u64, Failure> {

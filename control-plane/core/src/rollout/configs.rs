@@ -87,7 +87,7 @@ fn next(
 }
 
 /// The nodes that write the configurations: the applier, or all nodes with a declarative file of their own.
-fn workers<'a>(
+pub(super) fn workers<'a>(
     state: &'a ClusterState,
     group: &'a GroupName,
     configs: &'a Configs,
@@ -104,7 +104,7 @@ pub fn report<'a>(state: &ClusterState, fleet: &'a Fleet, configs: &Configs) -> 
     report_of(state, fleet, configs, &configs.applier.as_ref()?.0)
 }
 
-fn report_of<'a>(
+pub(super) fn report_of<'a>(
     state: &ClusterState,
     fleet: &'a Fleet,
     configs: &Configs,
@@ -113,6 +113,29 @@ fn report_of<'a>(
     let (_, grant) = configs.applier.as_ref()?;
     let report = node_lookup::present(state.nodes.get(node), fleet.reports.get(node))?;
     report.status.configs.as_ref().filter(|r| r.grant == *grant)
+}
+
+/// Whether a node has not compared the configurations yet, or is writing differences.
+pub fn is_comparing(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    group: &GroupName,
+    configs: &Configs,
+) -> bool {
+    let is_group_held = state.groups.get(group).is_some_and(|group| group.hold.is_some());
+    if configs.current().is_none() || is_group_held {
+        return false;
+    }
+    let mut able =
+        workers(state, group, configs).filter(|node| fleet.configures(node, now) && !state.is_held(node));
+    able.any(|node| {
+        report_of(state, fleet, configs, node).is_none_or(|report| match &report.waiting {
+            // An agent that has just started gets its lease with the first heartbeat.
+            Some(why) => why.code == Code::LEASE_LOST,
+            None => report.pending > 0,
+        })
+    })
 }
 
 /// Why the newest revision is not in Kong yet, or why its watch goes on.

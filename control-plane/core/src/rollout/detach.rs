@@ -175,6 +175,12 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // Ask for approval last, so that the operation pauses only when detaching is complete.
     if let Some(cause) = operation.asks_after(operation.cursor) {
+        // No reload follows that would take the configurations out of effect at once.
+        if !operation.entities.is_empty()
+            && let Some(waiting) = super::served::after_writing(round, empty_since)
+        {
+            return round.wait(waiting);
+        }
         return Some(round.hold(cause));
     }
     let summary = format!("{} deleted, 0 references left (checked twice)", operation.entities.len());

@@ -274,7 +274,7 @@ fn of(command: &Command, level: Level) -> AuditDraft {
         Command::ChangeSealingKey { sealing, .. } => {
             plain("cluster.sealing-key", Subject::default(), sealing.key.clone())
         }
-        Command::FinishOperation { operation, phase } => {
+        Command::FinishOperation { operation, phase, .. } => {
             plain("operation.finish", on(operation), phase.to_string())
         }
         Command::Relapse { operation, step, failures } => {

@@ -98,7 +98,13 @@ pub enum Command {
     /// Stores the key that seals saved entities if members are not configured with one.
     MintSealingKey { key: SealingKey },
     /// Ends an operation whose steps are all over.
-    FinishOperation { operation: OperationId, phase: Phase },
+    FinishOperation {
+        operation: OperationId,
+        phase: Phase,
+        /// Configurations of the plugin that clients do not get, by id. With an empty id, it is unknown which.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        unserved: BTreeMap<String, Failure>,
+    },
     /// Marks verified nodes of the current wave as failed, because they became unhealthy before the barrier was passed.
     Relapse { operation: OperationId, step: usize, failures: BTreeMap<NodeId, Failure> },
     /// The policy pauses the operation: after a wave, or because nodes failed.

@@ -8,17 +8,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
-use kctl_shared::configs::SecretFields;
+use kctl_shared::configs::{Finishing, SecretFields};
 use kctl_shared::digest::Digest;
+use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
-use super::operation::{OperationKind, RequestKey, TrafficCheck};
+use super::operation::{Operation, OperationKind, Phase, RequestKey, StepKind, TrafficCheck};
 use super::rejections::{outdated, unknown_group};
 
 /// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that they take.
@@ -41,6 +43,12 @@ pub struct Configs {
     /// When each node last restored configurations, as far as the audit log has it.
     #[serde(default)]
     pub healed: BTreeMap<NodeId, Timestamp>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub finishing: Finishing,
+    /// When a plugin that these revisions configure was last installed anew after a removal. The plugin's history tells
+    /// that only until its next removal, or until it is trimmed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reinstalled: BTreeMap<String, Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,11 +140,17 @@ pub fn suspended(state: &ClusterState, group: &Group) -> BTreeSet<String> {
 /// Whether a revision from `at` has the configurations of `plugin` from before its last removal, and the plugin was installed
 /// again without them. An undo of the removal brings them back.
 pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
+    let reinstalled = reinstalled_at(group, plugin).or(group.configs.reinstalled.get(plugin).copied());
+    reinstalled.is_some_and(|reinstalled| at < reinstalled)
+}
+
+/// When the plugin was installed again after its last removal, unless an undo did that.
+fn reinstalled_at(group: &Group, plugin: &str) -> Option<Timestamp> {
     let history = group.history.iter().find(|(name, _)| name.as_str() == plugin);
     let revisions = history.map(|(_, revisions)| revisions.as_slice()).unwrap_or_default();
     let removal = revisions.iter().rposition(|revision| revision.is_removal());
     let after = removal.and_then(|removal| revisions.get(removal + 1));
-    after.is_some_and(|install| install.undo_to.is_none() && at < install.at)
+    after.filter(|install| install.undo_to.is_none()).map(|install| install.at)
 }
 
 /// Whether the configurations of `plugin` must be left alone: the plugin is being removed, installed for the first time,
@@ -147,7 +161,64 @@ pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
         return history.and_then(|(_, revisions)| revisions.last()).is_some_and(|last| last.is_removal());
     };
     let operation = present.operation.as_ref().and_then(|id| state.operations.get(id));
-    present.release.is_none() || operation.is_some_and(|o| o.kind == OperationKind::Remove)
+    let may_be_missing =
+        present.release.is_none() || operation.is_some_and(|o| o.kind == OperationKind::Remove);
+    may_be_missing && !group.configs.finishing.contains_key(plugin)
+}
+
+/// Whether the operation waits at its end for configurations of its plugin that kctl manages.
+pub(super) fn has_managed(state: &ClusterState, operation: &Operation) -> bool {
+    let Some(group) = state.groups.get(&operation.group) else { return false };
+    let plugin = operation.plugin.as_str();
+    let has_plugin =
+        |newest: &ConfigRevision| newest.plugins.contains(plugin) && !is_outdated(group, plugin, newest.at);
+    state.feature_level >= Level::FIVE && group.configs.newest().is_some_and(has_plugin)
+}
+
+/// After an operation's last step, asks for a new comparison of the plugin's configurations if they may have to change.
+pub(super) fn begin_finishing(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
+    let Some(operation) = state.operations.get(id) else { return };
+    if operation.current().is_some() || !has_managed(state, operation) {
+        return;
+    }
+    let Some(group) = state.groups.get_mut(&operation.group) else { return };
+    let Some(former) = former_release(group, operation) else { return };
+    group.configs.finishing.insert(operation.plugin.to_string(), former);
+    if let Some((_, grant)) = &mut group.configs.applier {
+        *grant = at.grant();
+    }
+}
+
+/// The release that the configurations were last fitted to, if they return with this operation or their schema may change.
+fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
+    let rolls_back = operation.phase == Phase::RollingBack;
+    match operation.kind {
+        OperationKind::Remove => rolls_back.then_some(operation.release),
+        OperationKind::Install if rolls_back || operation.undo_to.is_none() => None,
+        OperationKind::Install => Some(group.history.get(&operation.plugin)?.last()?.release),
+        // A node fits its declarative file in the same reload.
+        OperationKind::Upgrade if group.configs.in_files => None,
+        OperationKind::Upgrade if rolls_back => {
+            let may_have_dropped =
+                operation.policy.purpose.goes_back() && !operation.touched(&[StepKind::Restore]).is_empty();
+            may_have_dropped.then_some(operation.release)
+        }
+        OperationKind::Upgrade => operation.previous,
+    }
+}
+
+/// Call it after the plugin's history has the result of the operation.
+pub(super) fn end_operation(state: &mut ClusterState, operation: &Operation) {
+    let Some(group) = state.groups.get_mut(&operation.group) else { return };
+    let plugin = operation.plugin.to_string();
+    group.configs.finishing.remove(&plugin);
+    if state.feature_level >= Level::FIVE
+        && let Some(at) = reinstalled_at(group, &plugin)
+    {
+        let Configs { reinstalled, revisions, .. } = &mut group.configs;
+        reinstalled.insert(plugin, at);
+        reinstalled.retain(|plugin, _| revisions.iter().any(|revision| revision.plugins.contains(plugin)));
+    }
 }
 
 /// # Errors

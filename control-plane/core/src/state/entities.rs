@@ -136,6 +136,7 @@ pub(super) fn conclude_attach(
     let operation = edit(state, id)?;
     operation.refused = refused;
     pass(operation, at, from, summary);
+    super::configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(vec![Event::EntitiesAttached { operation: id.to_owned(), refused: count }])
 }

@@ -54,6 +54,7 @@ impl Command {
             Self::ChangeNode { change, .. } => of_node_change(change),
             Self::ChangeGroup { change, .. } => of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
+            Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
             Self::SetConfigs { revision, .. } if revision.watch.is_some() => Level::FOUR,
             Self::ConcludeWatch { .. }
             | Self::ChangeEphemeral { change: EphemeralChange::Excuse { is_absent: true, .. }, .. } => {

@@ -1,11 +1,13 @@
 //! Starts and ends operations.
 
+use std::collections::BTreeMap;
+
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::Grant;
+use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::version;
 
 use super::catalogue;
@@ -185,6 +187,7 @@ pub(super) fn finish(
     at: LogStamp,
     id: &OperationId,
     phase: Phase,
+    unserved: BTreeMap<String, Failure>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(id)?;
     if operation.phase.has_ended() {
@@ -196,6 +199,7 @@ pub(super) fn finish(
         return Err(outdated(format!("operation {id} cannot end like that now")));
     }
 
+    super::progress::edit(state, id)?.refused.extend(unserved);
     if phase == Phase::Succeeded {
         churn::excuse_silent(state, at, id);
     }
@@ -206,6 +210,7 @@ pub(super) fn finish(
 pub(super) fn end(state: &mut ClusterState, at: LogStamp, id: &OperationId, phase: Phase) -> Vec<Event> {
     let Some(operation) = state.operations.get(id).cloned() else { return Vec::new() };
     settle_plugin(state, at, &operation, phase);
+    super::configs::end_operation(state, &operation);
     if let Some(operation) = state.operations.get_mut(id) {
         operation.phase = phase;
         operation.finished_at = Some(at.proposed_at);

@@ -220,6 +220,7 @@ pub(super) fn advance(
         later.nodes.retain(|node, _| !failed.contains(node));
     }
     pass(operation, at, from, summary);
+    super::configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(vec![Event::BarrierPassed { operation: id.to_owned(), step: from }])
 }

@@ -127,6 +127,7 @@ impl ViewSources<'_> {
             own_config: group.configs.in_files,
             signers: group.signers.iter().cloned().collect(),
             failed_starts: self.failed_starts(name),
+            configs_comparing: configs::is_comparing(self.state, self.fleet, self.now, name, &group.configs),
             configs_waiting: configs::waiting(self.state, self.fleet, self.now, name, &group.configs)
                 .map(|waiting| super::waiting_on(&waiting)),
             secret_fields: group

@@ -63,7 +63,18 @@ impl ViewSources<'_> {
             .chain(configs)
             .chain(skipping)
             .chain(takeover)
+            .chain(self.unrestored_configs(operation))
             .collect()
+    }
+
+    /// Without a database, people take their own configurations out before a removal, so kctl has no copy of them.
+    fn unrestored_configs(&self, operation: &Operation) -> Option<String> {
+        let undoes_removal = operation.undo_to.is_some() && operation.previous.is_none();
+        let has_database =
+            self.state.nodes_of(&operation.group).any(|(_, node)| !node.facts.datastore.is_empty());
+        (undoes_removal && !has_database && !self.state.configures_files(&operation.group)).then(|| {
+format!("kctl does not write the configuration of these nodes, so it restores only the code of {}; add the plugin's configurations again", operation.plugin)
+})
     }
 
     /// A server that Kong started is a child of its first worker, so kctl cannot keep it for the other old workers.

@@ -171,7 +171,12 @@ fn no_operation_passes_its_last_step_before_the_whole_batch_is_ready() {
     both.advance("b").unwrap();
     for plugin in ["a", "b"] {
         let operation = both.of(plugin).id.clone();
-        both.propose(Command::FinishOperation { operation, phase: Phase::Succeeded }).unwrap();
+        both.propose(Command::FinishOperation {
+            operation,
+            phase: Phase::Succeeded,
+            unserved: Default::default(),
+        })
+        .unwrap();
     }
 }
 

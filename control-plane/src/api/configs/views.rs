@@ -1,17 +1,18 @@
 //! Shows configurations, their differences and their revisions as messages of the API.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::exchange::{ListedConfig, State};
 use kctl_kong_config::problem::EntryProblem;
-use kctl_shared::configs::ConfigState;
+use kctl_shared::configs::{ConfigState, DroppedValues};
+use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 
 use crate::plugin_config;
 use crate::rollout::traffic::summary::OLDER_MEMBER;
 use crate::state::configs::ConfigRevision;
-use crate::views::error;
+use crate::views::{ViewSources, error};
 
 /// `changed`: ids of the configurations that Kong does not have as the newest revision changes them.
 pub(super) fn view(
@@ -93,4 +94,18 @@ pub(super) fn summary(comparison: &Comparison) -> String {
     let parts = parts.map(|(action, word)| (count(action), word));
     let told: Vec<_> = parts.iter().filter(|(n, _)| *n > 0).map(|(n, word)| format!("{n} {word}")).collect();
     if told.is_empty() { "no change in Kong".into() } else { told.join(", ") }
+}
+
+/// What the last changes of releases have dropped. Nodes share their configurations, so the fullest report stands for all.
+pub(super) fn dropped(s: ViewSources<'_>, group: &GroupName) -> Vec<v1::DroppedValuesView> {
+    let statuses = s.state.nodes_of(group).filter_map(|(node, _)| s.fleet.status(node));
+    let mut reports: Vec<_> = statuses.flat_map(|status| &status.kong.dropped).collect();
+    reports.sort_by_key(|report| report.count);
+    let fullest: BTreeMap<_, _> =
+        reports.into_iter().map(|report| ((&report.plugin, &report.operation), report)).collect();
+    let views =
+        fullest.into_values().cloned().map(|DroppedValues { plugin, operation, version, first, count }| {
+            v1::DroppedValuesView { plugin, operation: operation.into(), version, first, count }
+        });
+    views.collect()
 }

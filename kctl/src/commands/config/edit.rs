@@ -6,6 +6,7 @@ use kctl_shared::proto::v1::{ConfigScope, ConfigView, ConfigsRequest, PluginConf
 use serde_json::{Map, Value};
 
 use super::change;
+use super::report::DiffOutput;
 use super::show::{configs, is_meant, not_found, scope_of};
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs};
 use crate::commands::CommandContext;
@@ -39,9 +40,17 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
 
     // Start from the existing values, so that fields that the command does not name are kept.
     let mut values: Value = serde_json::from_str(&config.config).unwrap_or_default();
+    let mut with_nulls = values.clone();
     for (path, text) in &args.values {
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
-        insert(&mut values, path, value).map_err(|part| {
+        // Kong stores a null, and fills in the default only for a field that is left out.
+        let edited = if value.is_null() {
+            remove(&mut values, path);
+            Ok(())
+        } else {
+            insert(&mut values, path, value.clone())
+        };
+        edited.and_then(|()| insert(&mut with_nulls, path, value)).map_err(|part| {
             let message = format!("{path}: {part} is not a record, so it has no fields");
             CliError::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
         })?;
@@ -52,7 +61,26 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
 
     let request =
         ConfigsRequest { group: args.group.group, configs: vec![config], ..ConfigsRequest::default() };
+    if with_nulls != values {
+        check_names(ctx, request.clone(), &with_nulls).await?;
+    }
     change(ctx, request, None, &args.flow, args.watch, None).await
+}
+
+/// Rejects a misspelt field in `values`, which leaving it out of the request would hide.
+async fn check_names(ctx: &CommandContext, mut request: ConfigsRequest, values: &Value) -> Outcome {
+    request.configs[0].config = values.to_string();
+    let mut report = DiffOutput::new(super::compare(ctx, &request).await?, None);
+    report.problems.retain(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
+    if report.problems.is_empty() { Ok(()) } else { report.print(ctx) }
+}
+
+fn remove(values: &mut Value, path: &str) {
+    let Value::Object(fields) = values else { return };
+    match path.split_once('.') {
+        None => drop(fields.shift_remove(path)),
+        Some((record, rest)) => fields.get_mut(record).into_iter().for_each(|inner| remove(inner, rest)),
+    }
 }
 
 /// Sets the field at a path such as `redis.host`. Fails with the part that is neither a record nor missing.

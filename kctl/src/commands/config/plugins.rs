@@ -13,7 +13,7 @@ use kctl_source::{Options, PluginChoice, Reference, Request, Servers, find_insta
 use serde::Serialize;
 
 use super::files::Files;
-use crate::cli::{FlowArgs, ServerArgs, WatchArgs};
+use crate::cli::{ApplyArgs, FlowArgs, ServerArgs};
 use crate::commands::CommandContext;
 use crate::commands::change::group_name;
 use crate::commands::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
@@ -190,12 +190,12 @@ pub async fn install(
     files: &Files,
     installs: &[Install],
     plugins: Vec<ResolvedPlugin>,
-    flow: &FlowArgs,
-    watch: WatchArgs,
+    args: &ApplyArgs,
 ) -> Outcome {
-    let flow = FlowArgs { request_id: None, detach: false, yes: true, ..flow.clone() };
+    let flow = FlowArgs { request_id: None, detach: false, yes: true, ..args.flow.clone() };
     let mut options = InstallOptions::for_group(group_name(&files.request.group), flow)?;
     options.request.allow_downgrade = installs.iter().any(|install| install.allow_downgrade);
-    options.request.policy.get_or_insert_default().no_traffic_check = watch.no_traffic_check;
+    options.request.policy.get_or_insert_default().no_traffic_check = args.watch.no_traffic_check;
+    options.request.force_config = args.force_config;
     roll_out(ctx, plugins, &options).await
 }

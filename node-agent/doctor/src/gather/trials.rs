@@ -294,6 +294,8 @@ pub async fn boot(
         dialect: facts.dialect.clone(),
         directory: &facts.directory,
         declared: None,
+        refitted: None,
+        learns: None,
         stored: &[],
         must_start: false,
     };

@@ -12,8 +12,8 @@ use kctl_kong_config::order::{Write, order};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::secret::Secrets;
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport, SecretFields};
-use kctl_shared::spec::{Entity, Failure, LatePlane};
+use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
+use kctl_shared::spec::{Entity, Failure, LatePlane, NodeSpec};
 use kctl_shared::time::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -81,7 +81,7 @@ impl ConfigWorker {
     pub async fn round(
         &mut self,
         task: &ConfigTask,
-        secrets: &SecretFields,
+        spec: &NodeSpec,
         report: &mut ConfigReport,
     ) -> Result<bool, Failure> {
         holds(&self.lease)?;
@@ -90,7 +90,7 @@ impl ConfigWorker {
         let digest = self.gateway.configuration_digest().await?;
         let settled = self.settled.as_ref().filter(|s| s.task == *task && s.digest == digest);
         if settled.is_some_and(|s| s.since.elapsed() < COMPLETE_EVERY) {
-            report.late = self.late(task).await?;
+            report.late = self.late(task, spec).await?;
             return Ok(false);
         }
 
@@ -109,7 +109,7 @@ impl ConfigWorker {
         let tried = self.refused_at.is_some_and(|at| at.elapsed() < TRY_REFUSED_EVERY);
         let before = if tried { report.refused.clone() } else { BTreeMap::new() };
         let RoundDiff { changes, conflicts, due, mut refused, edit, secrets } =
-            self.compare(task, set, secrets, &before).await?;
+            self.compare(task, set, spec, &before).await?;
         let open = order(&due);
         let wrote = !open.is_empty() && !task.held;
         report.pending = u32::try_from(open.len()).unwrap_or(u32::MAX);
@@ -156,10 +156,14 @@ impl ConfigWorker {
         report.differing = u32::try_from(changes.len() + conflicts.len()).unwrap_or(u32::MAX);
         report.first =
             conflicts.into_iter().chain(differing.map(|c| describe(c, DIFFERS))).take(DESCRIBED).collect();
+        let awaited = set.entries.iter().filter(|entry| spec.finishing.contains_key(&entry.name));
+        let awaited = awaited.filter_map(|entry| Some((entry.id.clone()?, entry.name.clone())));
+        report.lacking =
+            awaited.filter(|(id, _)| refused.contains_key(id) && !task.refused.contains_key(id)).collect();
         report.refused = refused;
         report.except.clone_from(&task.except);
         report.scans += 1;
-        report.late = self.late(asked).await?;
+        report.late = self.late(asked, spec).await?;
 
         // Only a round that wrote nothing shows that Kong matches. The next round checks what this one wrote.
         if !wrote && report.pending == 0 {
@@ -172,9 +176,13 @@ impl ConfigWorker {
         Ok(wrote)
     }
 
-    /// Only a revision that is not applied yet waits for data planes.
-    async fn late(&self, task: &ConfigTask) -> Result<Vec<LatePlane>, Failure> {
-        if task.write { self.gateway.late_planes().await } else { Ok(Vec::new()) }
+    /// Only a revision that is not applied yet, and an operation at its end, wait for data planes.
+    async fn late(&self, task: &ConfigTask, spec: &NodeSpec) -> Result<Vec<LatePlane>, Failure> {
+        if task.write || !spec.finishing.is_empty() {
+            self.gateway.late_planes().await
+        } else {
+            Ok(Vec::new())
+        }
     }
 
     /// `before`: what Kong rejected a short time ago.
@@ -182,21 +190,26 @@ impl ConfigWorker {
         &self,
         task: &ConfigTask,
         set: &ConfigSet,
-        secrets: &SecretFields,
+        spec: &NodeSpec,
         before: &BTreeMap<String, Failure>,
     ) -> Result<RoundDiff, Failure> {
         let needs = set.entries.iter().filter(|e| !task.except.contains(&e.name)).collect();
         let mut kong = self.gateway.configuration(&needs).await?;
-        kong.mark_secret(secrets);
+        kong.mark_secret(&spec.secrets);
         kong.rows.retain(|row| !task.except.contains(&row.plugin));
 
         let set = set.located(&kong);
-        let wanted = set.entries.iter().enumerate().filter(|(_, e)| !task.except.contains(&e.name)).collect();
+        let mut fitted = set.entries.clone();
+        for entry in &mut fitted {
+            entry.fit(&kong.schemas);
+        }
+        let wanted = fitted.iter().enumerate().filter(|(_, e)| !task.except.contains(&e.name)).collect();
         let (mut comparison, unusable) = compare_usable(wanted, 0, &set.owned, &kong, false);
         // An adoption writes the tag. After that, it does not count.
         comparison.changes.retain(|change| !change.only_adds_tag() || set.changed.contains(&change.id));
 
-        let is_due = |id: &str| super::is_due(task, &set.changed, id);
+        let regained = self.find_regained(spec, &comparison.changes);
+        let is_due = |id: &str| super::is_due(task, &set.changed, id) || regained.contains(id);
         let (mut refused, mut conflicts) = (BTreeMap::new(), Vec::new());
         for (number, EntryProblem { code, message, .. }) in unusable {
             let entry = &set.entries[number];
@@ -225,6 +238,24 @@ impl ConfigWorker {
         let secrets =
             kong.schemas.iter().map(|(plugin, schema)| (plugin.clone(), Secrets::new(Some(schema))));
         Ok(RoundDiff { due, changes, conflicts, refused, edit, secrets: secrets.collect() })
+    }
+
+    /// The ids of the entities that differ only in fields which their plugin has just gained. That is no drift: kctl has kept
+    /// these values while the former release ran.
+    fn find_regained(&self, spec: &NodeSpec, changes: &[Change]) -> BTreeSet<String> {
+        let mut ids = BTreeSet::new();
+        for (plugin, release) in &spec.finishing {
+            let Some(former) = self.gateway.schema_of(release) else { continue };
+            let is_new = |path: &str| path.starts_with("config.") && !former.has(path);
+            let updates =
+                changes.iter().filter(|change| change.plugin == *plugin && change.action == Action::Update);
+            ids.extend(
+                updates
+                    .filter(|change| change.fields.iter().all(|field| is_new(&field.path)))
+                    .map(|change| change.id.clone()),
+            );
+        }
+        ids
     }
 
     /// Makes writes that cannot conflict with each other. Returns those that Kong rejects.

@@ -92,7 +92,7 @@ impl AdminApi {
     }
 
     /// `None`: Kong has no such entity.
-    pub(super) async fn row(&self, path: &str) -> Result<Option<Value>, Failure> {
+    pub(crate) async fn row(&self, path: &str) -> Result<Option<Value>, Failure> {
         match self.ask(Method::GET, path).await? {
             (StatusCode::NOT_FOUND, _) => Ok(None),
             (status, body) => answer(path, status, &body).map(Some),

@@ -204,6 +204,25 @@ impl KongEnv {
         (seconds * 1000.0).max(0.0) as u64
     }
 
+    /// See [`kctl_shared::spec::KongFacts::poll_ms`].
+    pub fn poll_ms(&self) -> u64 {
+        if self.home() != ConfigHome::Database || self.role() == KongRole::ControlPlane {
+            return 0;
+        }
+        let seconds = self.seconds("db_update_frequency", 5.0) + self.seconds("db_update_propagation", 0.0);
+        (seconds * 1000.0) as u64
+    }
+
+    /// See [`kctl_shared::spec::KongFacts::rebuild_ms`]. A control plane serves no clients.
+    pub fn rebuild_ms(&self) -> u64 {
+        /// For the rebuild itself, and for timers that fire late.
+        const MARGIN_MS: u64 = 500;
+        if self.role() == KongRole::ControlPlane {
+            return 0;
+        }
+        self.config_delay_ms().saturating_sub(self.poll_ms()).saturating_add(MARGIN_MS)
+    }
+
     /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in a file.
     pub fn plane_id(&self, prefix: &Path) -> String {
         if self.role() != KongRole::DataPlane {

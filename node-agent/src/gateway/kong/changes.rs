@@ -2,10 +2,12 @@
 
 mod distress;
 mod down;
+mod dropped;
 pub(super) mod enact;
 mod load;
 pub(super) mod migrate;
 pub(super) mod prove;
+mod refit;
 mod reload;
 mod render;
 mod repoint;
@@ -20,7 +22,9 @@ use kctl_shared::spec::Failure;
 
 use super::Kong;
 use crate::gateway::logs::error_log::ErrorLog;
-use crate::gateway::{Changes, EnactError, Intent, Preflight, Progress, SecretFields, WantedPlugins};
+use crate::gateway::{
+    Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress, WantedPlugins,
+};
 
 #[async_trait]
 impl Changes for Kong {
@@ -28,9 +32,9 @@ impl Changes for Kong {
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
-        plugins: &SecretFields,
+        plugins: &ConfigChecks,
     ) -> Result<(), Failure> {
-        self.unless_stopping(self.tried_with_configs(wanted, how, plugins).await).await
+        self.unless_stopping(self.run_preflight(wanted, how, plugins).await).await
     }
 
     async fn preflight_start(
@@ -72,7 +76,13 @@ impl Changes for Kong {
     ) -> Result<(), EnactError> {
         let _one = self.changing.lock().await;
         self.ask_version().await.map_err(EnactError::Refused)?;
-        self.unless_stopping(self.enact_now(wanted, before, intent.purpose, progress).await).await
+        // Another schema changes the entities that data planes get, as a write does.
+        let planes = tokio::time::timeout(self.patience(intent.purpose), self.remember_planes());
+        let (dropped, _unknown_planes) = tokio::join!(self.find_dropped(wanted, before, intent), planes);
+        self.unless_stopping(self.enact_now(wanted, before, intent.purpose, progress).await).await?;
+        self.report_dropped(intent, dropped);
+        self.learn_running_schemas().await;
+        Ok(())
     }
 
     fn give_up_proof(&self) {

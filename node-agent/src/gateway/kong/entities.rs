@@ -7,12 +7,15 @@ pub(super) mod fileless;
 mod posted;
 
 use async_trait::async_trait;
+use kctl_kong_config::fit::fit;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Entity, Failure, LatePlane};
+use serde_json::Value;
 
 use super::Kong;
 use crate::durable;
+use crate::gateway::admin_api::AdminApi;
 use crate::gateway::{Entities, POSTED};
 
 #[async_trait]
@@ -51,7 +54,14 @@ impl Entities for Kong {
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
         self.ask_version().await?;
-        self.entities_api()?.put(entity).await
+        let api = self.entities_api()?;
+        match api.put(entity).await {
+            // An undo may restore another release than the one that a removal saved the entity with.
+            Err(why) if why.code == Code::ENTITY_REFUSED => {
+                api.put(&fit_to_loaded(&api, entity).await.ok_or(why)?).await
+            }
+            outcome => outcome,
+        }
     }
 
     /// Records it on disk, so that a restarted agent still knows it.
@@ -75,4 +85,12 @@ impl Entities for Kong {
         }
         Ok(self.followers().late(planes, self.entities_api()?.exported_digest().await?))
     }
+}
+
+/// The entity without the values whose fields the loaded release lacks; `None` if it has no such value.
+async fn fit_to_loaded(api: &AdminApi, entity: &Entity) -> Option<Entity> {
+    let mut body: Value = serde_json::from_str(&entity.body).ok()?;
+    let schema = api.schema("", body["name"].as_str()?).await.ok()??;
+    let dropped = fit(&schema, body.get_mut("config")?.as_object_mut()?);
+    (!dropped.is_empty()).then(|| Entity { body: body.to_string(), ..entity.clone() })
 }

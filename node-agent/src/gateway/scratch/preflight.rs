@@ -27,14 +27,15 @@ use kctl_shared::spec::Failure;
 
 use super::inheritance::Inherited;
 use super::{Scratch, free_ports, isolation, memory};
-use crate::gateway::Preflight;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::admin_api::listen::Endpoint;
 use crate::gateway::conf::effective::Environment;
+use crate::gateway::entities::schemas::SchemaStore;
 use crate::gateway::installation::cli::{Cli, CommandOutput, Template};
 use crate::gateway::logs::error_log::{ErrorLog, LoggedError};
 use crate::gateway::logs::kong_messages::{self, quote};
 use crate::gateway::process::ProcessTree;
+use crate::gateway::{Preflight, WantedPlugins};
 use parse::Parsed;
 use settings::Settings;
 
@@ -97,6 +98,10 @@ pub struct Trial<'a> {
     pub directory: &'a Path,
     /// The declarative configuration of a node without a database.
     pub declared: Option<&'a Path>,
+    /// The text that this file gets before the reload, if it changes.
+    pub refitted: Option<&'a str>,
+    /// Where a started Kong leaves the schemas of these releases, which it loads.
+    pub learns: Option<(&'a SchemaStore, &'a WantedPlugins)>,
     /// Configurations of the plugins that are being upgraded, to check against their new schemas.
     pub stored: &'a [ExistingConfigs],
 }
@@ -127,7 +132,9 @@ impl Trial<'_> {
 
     /// Kong's error, if it is certain that the list of `conf` does not load.
     pub async fn rejection(&self, conf: &[u8]) -> Option<Failure> {
-        self.load(conf).await.err().filter(|failure| !is_inconclusive(&failure.code))
+        // `conf` is the present list, so nothing of the new releases applies to it.
+        let present = Self { refitted: None, learns: None, dialect: self.dialect.clone(), ..*self };
+        present.load(conf).await.err().filter(|failure| !is_inconclusive(&failure.code))
     }
 
     /// Loads the list of `conf`, the text of a kong.conf.
@@ -221,6 +228,11 @@ impl Trial<'_> {
         let api = AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit);
         let asked = self.ask(&api, &prefix).await;
         let findings = ErrorLog::from_start(&prefix.join("logs/error.log")).poll();
+        if asked.is_ok()
+            && let Some((schemas, plugins)) = self.learns
+        {
+            schemas.learn(&api, plugins).await;
+        }
         let checks = self.stored.iter().filter(|_| asked.is_ok());
         let fits = try_join_all(checks.map(|stored| stored.check(&api))).await.map(drop);
 

@@ -3,16 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::de::IgnoredAny;
+use serde_json::Map;
 use serde_json::Value;
 
 use super::DeclarativeError;
 use super::document::{Document, Form, Layout, Path};
 use super::entities::{Entities, Entity};
+use super::kept::fit_row;
 use super::running::{Difference, DifferenceKind};
 use super::splice::{Patch, Side};
 use crate::compare::{TAG, has_tag};
 use crate::deck::plugin;
 use crate::entry::Entry;
+use crate::schema::Schema;
 use crate::scope::ScopeKind;
 
 /// All that kctl may change in a declarative configuration.
@@ -26,6 +29,8 @@ pub struct Edit {
     pub delete: BTreeSet<String>,
     /// By id: the plugins of configurations that are deleted only if kctl wrote them, because the plugin is being removed.
     pub withdraw: BTreeMap<String, String>,
+    /// By plugin: the schemas of the running releases, which the entries in `put` are fitted to.
+    pub schemas: BTreeMap<String, Schema>,
 }
 
 /// Changes of lists `plugins`, by the entity that has the list.
@@ -106,7 +111,7 @@ impl Edit {
             // Only nesting can attach a plugin to an entity without a name and an id.
             let nameless = parents.values().copied().find(|parent| entities.all[*parent].id.is_none());
             let around = former.map_or(nameless, |row| row.around);
-            let new = row(entry, &entities, &parents, around);
+            let new = finish(row(entry, &entities, &parents, around), self.schemas.get(&entry.name));
             if let Some(former) = former {
                 gone.remove(&former.path);
                 if new.as_object() != Some(former.fields) {
@@ -127,6 +132,28 @@ impl Edit {
             || row.id == entry.id && has_tag(row.fields)
             || row.id.as_ref().is_some_and(|id| self.delete.contains(id))
     }
+}
+
+/// The text with the entries in `ids` fitted to `schemas`, which are those of the releases that Kong loads next.
+///
+/// # Errors
+/// As [`Edit::apply`].
+pub fn refit(
+    text: &str,
+    ids: &BTreeSet<String>,
+    schemas: &BTreeMap<String, Schema>,
+) -> Result<String, DeclarativeError> {
+    let document = Document::parse(text)?;
+    let mut steps = Steps::default();
+    for row in Entities::new(&document.value).plugins() {
+        if row.id.as_ref().is_some_and(|id| ids.contains(id)) && has_tag(row.fields) {
+            let new = finish(row.fields.clone(), row.key().and_then(|plugin| schemas.get(plugin)));
+            if new.as_object() != Some(row.fields) {
+                steps.replace(&row.path, Some(new));
+            }
+        }
+    }
+    all_or_culprit(&document, &steps.replaced, |lists| replace(&document, lists))
 }
 
 impl Steps {
@@ -162,7 +189,7 @@ fn parents<'a>(
 }
 
 /// An entry as it is written inside the entity `around`, or at the top.
-fn row(entry: &Entry, entities: &Entities, parents: &Parents, around: Option<usize>) -> Value {
+fn row(entry: &Entry, entities: &Entities, parents: &Parents, around: Option<usize>) -> Map<String, Value> {
     let mut entry = entry.clone();
     entry.tags.insert(TAG.to_owned());
     for part in ScopeKind::ALL {
@@ -176,8 +203,14 @@ fn row(entry: &Entry, entities: &Entities, parents: &Parents, around: Option<usi
         }
     }
 
+    plugin(&entry)
+}
+
+fn finish(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
+    if let Some(schema) = schema {
+        fit_row(schema, &mut row);
+    }
     // The tags come last, because a text block there would take in the comments and blank lines that follow.
-    let mut row = plugin(&entry);
     let tags = row.shift_remove_entry("tags");
     row.extend(tags);
     row.into()
@@ -217,7 +250,7 @@ fn proven(document: &Document, patches: Vec<Patch>, meant: &Value) -> Option<Str
 fn plugins_of<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>> {
     let entity = path.iter().try_fold(root, |map, (kind, position)| map.get_mut(kind)?.get_mut(position))?;
     let list = entity.as_object_mut()?.entry("plugins").or_insert(Value::Null);
-    if list.is_null() || list.as_object().is_some_and(serde_json::Map::is_empty) {
+    if list.is_null() || list.as_object().is_some_and(Map::is_empty) {
         *list = Value::Array(Vec::new());
     }
     list.as_array_mut()

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::document::plain;
 use super::entities::{Entities, Entity, holds_entities, singular};
+use super::kept;
 use super::shorthand;
 use crate::canonical::{canonical, writable};
 use crate::check::check;
@@ -124,7 +125,8 @@ fn compare(written: &Entity, loaded: &Entity, old_format: bool, schemas: &Schema
         ours.entry("protocols").or_insert_with(|| schema.protocols.iter().cloned().collect());
     }
     let mut fields = changed(schemas.kinds.get(written.kind), ours, theirs);
-    let misfits = schema.is_some_and(|schema| !check(schema, &our_config).is_empty());
+    let misfits = kept::whole_config(written.fields).is_some()
+        || schema.is_some_and(|schema| !check(schema, &our_config).is_empty());
     fields.extend(changed(schema, our_config, their_config).iter().map(|field| format!("config.{field}")));
     if written.text("id").is_some() && written.id != loaded.id {
         fields.push("id".to_owned());

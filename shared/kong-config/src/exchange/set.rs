@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde::{Deserialize, Serialize};
 
 use super::KongSnapshot;
+use crate::PackedJson;
 use crate::compare::has_tag;
 use crate::declarative::Edit;
 use crate::entry::{Entry, Scope};
+use crate::fit::carry_over;
 use crate::scope::{Index, ScopeKind};
 
 /// By the id of a configuration: the ids of the objects that it is limited to.
@@ -88,8 +90,12 @@ impl ConfigSet {
         is_usable: impl Fn(&str) -> bool,
     ) -> Edit {
         let index = Index::new(&kong.objects);
-        let mut edit =
-            Edit { created: self.created.clone(), delete: &self.owned - &self.ids(), ..Edit::default() };
+        let mut edit = Edit {
+            created: self.created.clone(),
+            delete: &self.owned - &self.ids(),
+            schemas: kong.schemas.clone(),
+            ..Edit::default()
+        };
         for entry in &self.entries {
             let Some(id) = &entry.id else { continue };
             if except.contains(&entry.name) {
@@ -99,6 +105,25 @@ impl ConfigSet {
             }
         }
         edit
+    }
+
+    /// Whether both sets have the same entries, in any order.
+    pub fn has_entries_of(&self, other: &Self) -> bool {
+        let by_id: HashMap<_, _> = other.entries.iter().map(|entry| (&entry.id, entry)).collect();
+        self.entries.len() == other.entries.len()
+            && self.entries.iter().all(|entry| by_id.get(&entry.id) == Some(&entry))
+    }
+
+    /// Gives entries the values back that the running releases have no fields for. `whole`: their configurations, by id.
+    pub(super) fn carry_over(&mut self, whole: &BTreeMap<String, PackedJson>, kong: &KongSnapshot) {
+        for entry in &mut self.entries {
+            let former = entry.id.as_ref().and_then(|id| whole.get(id));
+            if let Some((former, schema)) = former.zip(kong.schemas.get(&entry.name)) {
+                let mut config = entry.config.unpack();
+                carry_over(schema, &former.unpack(), &mut config);
+                entry.config = config.into();
+            }
+        }
     }
 
     fn ids(&self) -> BTreeSet<String> {

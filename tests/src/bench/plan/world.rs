@@ -157,7 +157,8 @@ fn install(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
             ]
         }
     });
-    let finish = Command::FinishOperation { operation: id, phase: Phase::Succeeded };
+    let finish =
+        Command::FinishOperation { operation: id, phase: Phase::Succeeded, unserved: Default::default() };
     begin.into_iter().chain(on_the_way).chain([finish]).map(|command| vec![command])
 }
 

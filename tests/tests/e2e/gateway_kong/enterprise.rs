@@ -1,6 +1,5 @@
 //! Kong Enterprise, as far as the stand-in plays it: its licence and its token.
 
-use std::collections::BTreeSet;
 use std::fs;
 
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
@@ -54,7 +53,7 @@ async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_sa
     let (_, route) = node.send("POST", "/routes", json!({"paths": ["/a"]}));
     let body = json!({"name": "hello", "route": {"id": route["id"]}, "config": {"value": "too long"}});
     assert_eq!(node.send("POST", "/plugins", body).0, 201);
-    let plugins = [(PluginName::parse("hello").unwrap(), BTreeSet::new())].into();
+    let plugins = [(PluginName::parse("hello").unwrap(), Default::default())].into();
     for (limit, expected) in [(20, Ok(())), (3, Err(Code::CONFIG_BREAKS))] {
         let schema = SCHEMA.replace("default =", &format!("len_max = {limit}, default ="));
         let next = node.generation(&[(

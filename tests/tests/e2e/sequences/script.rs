@@ -5,6 +5,7 @@ use std::fmt;
 use kctl_shared::word_enum;
 use proptest::prelude::*;
 use proptest::sample::select;
+use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 use super::model::Model;

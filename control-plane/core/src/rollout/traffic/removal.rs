@@ -72,20 +72,6 @@ pub(super) fn after_wave(round: &PlanningRound<'_>, wave: &Step) -> Option<Waiti
     })
 }
 
-/// Why a removal that was aborted for its harm has not ended: a node with traffic may not serve the configurations again yet.
-pub(in crate::rollout) fn after_attach(round: &PlanningRound<'_>) -> Option<WaitingOn> {
-    let operation = round.operation;
-    let is_harm = operation.is_aborted_for_harm();
-    let attached =
-        operation.steps.last().filter(|step| is_harm && step.kind == StepKind::Attach)?.finished_at?;
-    let is_behind = |w: &Witness<'_>| {
-        w.is_busy(attached, round.now) && round.now < attached.plus_ms(w.traffic.config_delay_ms)
-    };
-    let node = Witness::serving(round.state, round.fleet, &operation.group).into_iter().find(is_behind)?.node;
-    let message = "until its workers use the restored configurations".to_owned();
-    Some(WaitingOn { node: Some(node.clone()), reason: Code::WATCHING_TRAFFIC, message, since: attached })
-}
-
 fn is_open(round: &PlanningRound<'_>, witness: &Witness<'_>, changed: Timestamp, served: Timestamp) -> bool {
     witness.is_busy(changed, round.now)
         && round.now < served.plus_ms(WATCH_MS)

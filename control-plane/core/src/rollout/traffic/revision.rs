@@ -17,6 +17,7 @@ use super::witness::Witness;
 use super::{LATER_WAVE_MS, is_judged_elsewhere, summary};
 use crate::rollout::WaitingOn;
 use crate::rollout::fleet::{Fleet, Liveness};
+use crate::rollout::served::propagation;
 use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::model::ClusterState;
 use crate::state::operation::TrafficCheck;
@@ -70,6 +71,11 @@ pub(in crate::rollout) fn watch(
     if now < served {
         let message = format!("up to {} s until every node serves the revision", delay.div_ceil(1000));
         return open(Code::WATCHING_TRAFFIC, message);
+    }
+
+    let writer = state.groups.get(group)?.configs.applier.as_ref().map(|(node, _)| node);
+    if let Some(waiting) = propagation(state, fleet, now, group, writer, written) {
+        return Some(Progress::Open(waiting));
     }
 
     // Most workers had the revision well before `served`, so their time counts.

@@ -144,6 +144,11 @@ impl<'a> Witness<'a> {
         error.ongoing.map(|(first, latest)| (self.time(first), self.time(latest)))
     }
 
+    /// As [`Self::time`], also for a time after the node's last measurement.
+    pub fn exact_time(&self, at: Timestamp) -> Timestamp {
+        self.time(at).plus_ms(at.since(self.traffic.timeline.until))
+    }
+
     /// A time of the node's clock on the leader's.
     pub fn time(&self, at: Timestamp) -> Timestamp {
         self.history.until.minus_ms(self.traffic.timeline.until.since(at))

@@ -19,7 +19,7 @@ use crate::state::model::{ClusterState, any_admin_api};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
 use crate::state::progress::{at_step, edit, turn};
 use crate::state::rejections::outdated;
-use crate::state::{batch, entities, interning, lifecycle, maintenance};
+use crate::state::{batch, configs, entities, interning, lifecycle, maintenance};
 
 pub(super) fn abort(
     state: &mut ClusterState,
@@ -70,8 +70,9 @@ pub(in crate::state) fn roll_back(
         return Err(outdated(format!("operation {id} has moved on, so these steps no longer undo it")));
     }
 
-    // With no step to undo, the operation ends at once.
-    let ends = steps.is_empty();
+    // With no step to undo, the operation ends at once. Agents take configurations out of declarative files without a step.
+    let has_left_files = state.configures_files(&operation.group) && configs::has_managed(state, operation);
+    let ends = steps.is_empty() && !has_left_files;
     interning::steps(&state.nodes, &mut steps);
     let operation = edit(state, id)?;
     operation.interventions.aborted = aborted;
@@ -86,6 +87,7 @@ pub(in crate::state) fn roll_back(
     }
 
     maintenance::leave_out(state, id);
+    configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(if ends { lifecycle::end(state, at, id, Phase::Aborted) } else { Vec::new() })
 }

@@ -41,6 +41,7 @@ impl PluginAction {
             Verb::Undo(to) => {
                 client
                     .undo(UndoRequest {
+                        force_config: false,
                         request_id,
                         plugin,
                         group,

@@ -37,7 +37,9 @@ impl Kong {
         let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
         let directory = self.running_in();
         let trial = self.trial(&cli, &environment, &directory, how);
-        let trial = Trial { declared: declared.as_deref(), must_start: true, ..trial };
+        let refitted = self.refit_file(wanted)?.map(|(_, text)| text);
+        let trial =
+            Trial { declared: declared.as_deref(), refitted: refitted.as_deref(), must_start: true, ..trial };
         let Err(failure) = self.noted(trial.load(&edited).await) else { return Ok((environment, None)) };
         let rejects_file =
             failure.code == Code::DECLARATIVE_CONFIG_INVALID && !failure.message.contains("not enabled");

@@ -83,7 +83,7 @@ impl Kong {
         if purpose != Purpose::Rescue {
             self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
         }
-        self.write(&change).map_err(refused)?;
+        self.write_and_refit(&change, wanted).map_err(refused)?;
         let repointing = repointing.filter(|_| self.conf().is_ok_and(|now| now.text == edited));
         let is_repointed = repointing.is_some_and(|repointing| self.repoint(&repointing));
         if !is_repointed && let Err(failure) = self.prepare(&cli, &environment).await {
@@ -168,7 +168,7 @@ impl Kong {
         let cli = self.cli(Some(&armed), tree.as_ref())?;
         let environment =
             self.environment(&cli, &edited, &armed, before, tree.as_ref().map(|t| t.master)).await?;
-        self.write(&change)?;
+        self.write_and_refit(&change, before)?;
         self.prepare(&cli, &environment).await?;
         self.start_servers(before).await?;
 
@@ -341,7 +341,7 @@ impl Kong {
 
     /// Restores the files after a failure without a HUP, so that any later reload loads the configuration that runs.
     async fn restore_files(&self, before: &WantedPlugins, cli: &Cli, environment: &Environment) {
-        let restored = match self.write(&self.rollback_change(before)) {
+        let restored = match self.write_and_refit(&self.rollback_change(before), before) {
             Ok(()) => self.prepare(cli, environment).await,
             Err(failure) => Err(failure),
         };

@@ -80,7 +80,7 @@ impl Kong {
         ensure_room(&[self.config.conf.parent().unwrap_or(Path::new("/")), &self.config.state_dir], 0)?;
         let change = self.change_for(wanted);
         let (conf, edited) = self.edited(&change)?;
-        self.write(&change)?;
+        self.write_and_refit(&change, wanted)?;
         Ok(edited != conf.text)
     }
 }

@@ -14,15 +14,51 @@ use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessTree, start_environment};
 use crate::gateway::scratch::preflight::{Checked, ExistingConfigs, Trial};
-use crate::gateway::{Preflight, SecretFields, WantedPlugins};
+use crate::gateway::{ConfigChecks, Preflight, WantedPlugins};
 
 impl Kong {
-    /// As [`Self::tried`], with the configurations that `plugins` have in Kong.
-    pub(crate) async fn tried_with_configs(
+    /// As [`Self::tried_with_configs`]. That fits the configurations only to known schemas, so it is repeated if a schema that
+    /// may matter becomes known.
+    pub(super) async fn run_preflight(
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
-        plugins: &SecretFields,
+        plugins: &ConfigChecks,
+    ) -> Result<(), Failure> {
+        self.ask_version().await?;
+        self.learn_running_schemas().await;
+        let schemas = self.schemas();
+        let running = self.running_plugins();
+        let mut needed = vec![wanted];
+        // Only the running release knows which values are defaults.
+        if plugins.values().any(|check| !check.goes_back) {
+            needed.push(&running);
+        }
+        let count_unknown = || needed.iter().map(|plugins| schemas.count_unknown(plugins)).sum::<usize>();
+        let unknown = count_unknown();
+
+        let verdict = self.tried_with_configs(wanted, how, plugins).await;
+        let may_change = match &verdict {
+            Ok(()) => self.keeps_values(),
+            Err(failure) => matches!(failure.code, Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID),
+        };
+        if !may_change {
+            return verdict;
+        }
+        for plugins in &needed {
+            if schemas.count_unknown(plugins) > 0 {
+                let _judged_below = self.tried(plugins, Preflight::Boot, &[]).await;
+            }
+        }
+        if count_unknown() < unknown { self.tried_with_configs(wanted, how, plugins).await } else { verdict }
+    }
+
+    /// As [`Self::tried`], with the configurations that `plugins` have in Kong.
+    async fn tried_with_configs(
+        &self,
+        wanted: &WantedPlugins,
+        how: Preflight,
+        plugins: &ConfigChecks,
     ) -> Result<(), Failure> {
         let Some(armed) = self.armed().ok().filter(|_| !plugins.is_empty()) else {
             return self.tried(wanted, how, &[]).await;
@@ -35,16 +71,28 @@ impl Kong {
                     names.iter().map(|n| config_cache::entities(self.prefix(), &armed, n.as_str())).collect()
                 }
             };
-            let stored = entities.into_iter().zip(plugins.values().cloned());
+            let stored = entities.into_iter().zip(plugins.values().map(|check| check.secrets.clone()));
             let stored =
                 stored.map(|(entities, secrets)| ExistingConfigs { entities, secrets, owner: owner.clone() });
             Ok::<Vec<_>, Failure>(stored.collect())
         };
 
+        let goes_back = plugins.values().all(|check| check.goes_back);
         // The new release may be the fix for an Admin API that does not work.
         let why = match self.unless_unresponsive(&armed, reading).await {
-            Some(Ok(stored)) => return self.tried(wanted, how, &stored).await,
-            Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot => return Err(failure),
+            Some(Ok(mut stored)) => {
+                let mut how = how;
+                for (stored, (plugin, check)) in stored.iter_mut().zip(plugins) {
+                    // A started Kong names the rejected values. Parsing would see only a file that is fitted already.
+                    if !self.fit_entities(plugin, wanted, check, &mut stored.entities) {
+                        how = Preflight::Boot;
+                    }
+                }
+                return self.tried(wanted, how, &stored).await;
+            }
+            Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot && !goes_back => {
+                return Err(failure);
+            }
             Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),
             None => "Kong's workers did not answer".to_owned(),
         };
@@ -97,8 +145,12 @@ impl Kong {
 
         let directory = self.running_in();
         let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let refitted = self.refit_file(wanted)?.map(|(_, text)| text);
+        let schemas = self.schemas();
         let trial = Trial {
             declared: declared.as_deref(),
+            refitted: refitted.as_deref(),
+            learns: Some((&schemas, wanted)),
             stored,
             ..self.trial(&cli, &environment, &directory, how)
         };
@@ -168,6 +220,8 @@ impl Kong {
             dialect: self.dialect(),
             directory,
             declared: None,
+            refitted: None,
+            learns: None,
             stored: &[],
         }
     }

@@ -13,7 +13,9 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
+use kctl_kong_config::schema::Schema;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::spec::{ConfigHome, Failure};
 
 use super::posted;
@@ -90,6 +92,10 @@ impl Configurations for Kong {
         Ok(KongSnapshot { declarative, ..self.entities_api()?.configuration(needs).await? })
     }
 
+    fn schema_of(&self, release: &Digest) -> Option<Schema> {
+        self.schemas().get(release)
+    }
+
     async fn configuration_digest(&self) -> Result<u64, Failure> {
         let entities = self.entities_api()?.configuration_digest().await?;
         if self.armed()?.home() == ConfigHome::Database {
@@ -110,7 +116,12 @@ impl Configurations for Kong {
 
     async fn declare(&self, edit: &Edit, differs: bool) -> Result<BTreeMap<String, Failure>, Failure> {
         let _one = self.changing.lock().await;
-        let Some((file, text)) = self.checked_edit(edit, differs).await? else { return Ok(BTreeMap::new()) };
+        // A release may have changed since the comparison.
+        let mut edit = edit.clone();
+        edit.schemas.extend(self.schemas().of(&self.running_plugins()));
+        self.record_own_entries(edit.put.iter().filter_map(|entry| entry.id.clone()), &edit.delete)?;
+
+        let Some((file, text)) = self.checked_edit(&edit, differs).await? else { return Ok(BTreeMap::new()) };
         let staged = (text != file.text).then(|| file.stage(&text)).transpose()?;
 
         // Kong comes first, so that the file never has a text that Kong cannot start with.

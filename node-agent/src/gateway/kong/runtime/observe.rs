@@ -60,6 +60,7 @@ impl Kong {
         }
         let on_disk = seen.trouble.is_none().then_some(seen.dialect.version);
         seen.shipped = self.shipped();
+        seen.facts.dropped = self.dropped.lock().clone();
         seen.facts.architecture = Architecture::own_name().into();
         seen.facts.reloads = self.reloads.load(Ordering::Relaxed);
 
@@ -189,6 +190,8 @@ impl Kong {
             database: armed.database().to_owned(),
             datastore: armed.datastore(),
             propagation_ms: armed.propagation_ms(),
+            poll_ms: armed.poll_ms(),
+            rebuild_ms: armed.rebuild_ms(),
             role: armed.role(),
             cluster: armed.cluster(),
             plane: armed.plane_id(self.prefix()),

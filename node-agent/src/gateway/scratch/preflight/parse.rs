@@ -43,7 +43,14 @@ impl Trial<'_> {
                 file["_format_version"] = json!(version);
                 Some(scratch.write("stored.json", file.to_string().as_bytes())?)
             }
-            None => self.declared.map(ToOwned::to_owned),
+            None => match self.declared.zip(self.refitted) {
+                // Older Kongs choose the format by the file's ending.
+                Some((file, text)) => {
+                    let name = format!("refitted.{}", file.extension().unwrap_or_default().display());
+                    Some(scratch.write(&name, text.as_bytes())?)
+                }
+                None => self.declared.map(ToOwned::to_owned),
+            },
         };
         let rejection = match configs {
             Some(file) => match rejects(&file).await? {

@@ -1,0 +1,151 @@
+//! Changes configurations together with the release, where its schema has fewer fields or more.
+//!
+//! A database needs no write: Kong skips unknown fields when it reads an entity. A declarative file has to fit before the reload.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_kong_config::declarative::{KEPT, refit};
+use kctl_kong_config::fit::{fit, losses};
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Entity, Failure};
+use serde_json::Value;
+
+use crate::durable;
+use crate::gateway::entities::declarative_file::DeclarativeFile;
+use crate::gateway::entities::declarative_plugins::{invalid, read_text};
+use crate::gateway::entities::schemas::SchemaStore;
+use crate::gateway::kong::Kong;
+use crate::gateway::process::ProcessTree;
+use crate::gateway::{ConfigCheck, WantedPlugins};
+
+impl Kong {
+    pub(crate) fn schemas(&self) -> SchemaStore {
+        SchemaStore::new(&self.config.state_dir, self.dialect().version.to_string())
+    }
+
+    /// What the workers are proven to run.
+    pub(crate) fn running_plugins(&self) -> WantedPlugins {
+        let memory = self.record.memory();
+        let proof = ProcessTree::of(self.prefix()).and_then(|tree| memory.proof_of(&tree));
+        proof.map(|proof| proof.wanted.clone()).unwrap_or_default()
+    }
+
+    pub(super) async fn learn_running_schemas(&self) {
+        let Ok(armed) = self.armed() else { return };
+        let Some(api) = self.admin(&armed) else { return };
+        self.unless_unresponsive(&armed, self.schemas().learn(&api, &self.running_plugins())).await;
+    }
+
+    /// Removes the values from `entities` that the wanted release may drop, so that the preflight does not reject them.
+    /// Returns whether every entity fits then.
+    pub(super) fn fit_entities(
+        &self,
+        plugin: &PluginName,
+        wanted: &WantedPlugins,
+        check: &ConfigCheck,
+        entities: &mut [Entity],
+    ) -> bool {
+        let schema_in = |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
+        let Some(next) = schema_in(wanted) else { return true };
+        let present = self.record.memory().proof.and_then(|proof| schema_in(&proof.wanted));
+
+        let mut all_fit = true;
+        for entity in entities {
+            let mut body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
+            let Some(Value::Object(config)) = body.get_mut("config") else { continue };
+            let loses_only_defaults = || {
+                present
+                    .as_ref()
+                    .is_some_and(|present| losses(present, &next, config).iter().all(|loss| loss.is_default))
+            };
+            let may_drop = check.goes_back || loses_only_defaults();
+            if fit(&next, config).is_empty() {
+                continue;
+            }
+            if may_drop {
+                entity.body = body.to_string();
+            } else {
+                all_fit = false;
+            }
+        }
+        all_fit
+    }
+
+    fn own_entries_path(&self) -> PathBuf {
+        self.config.state_dir.join("declared.json")
+    }
+
+    /// The ids of the entries that kctl has written into the declarative file. It changes no others.
+    fn own_entries(&self) -> BTreeSet<String> {
+        serde_json::from_slice(&std::fs::read(self.own_entries_path()).unwrap_or_default())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn record_own_entries(
+        &self,
+        written: impl Iterator<Item = String>,
+        deleted: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let known = self.own_entries();
+        let ids: BTreeSet<String> = known.difference(deleted).cloned().chain(written).collect();
+        if ids == known {
+            return Ok(());
+        }
+        let path = self.own_entries_path();
+        durable::replace("declarative", &path, &serde_json::to_vec(&ids).unwrap_or_default())
+            .map_err(|error| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {error}", path.display())))
+    }
+
+    /// The path and the text of the declarative file, if kctl has entries there.
+    fn read_own_file(&self) -> Option<(PathBuf, String)> {
+        if self.own_entries().is_empty() {
+            return None;
+        }
+        let path = self.declared_file(&self.armed().ok()?)?;
+        let text = read_text(&path).ok()?;
+        Some((path, text))
+    }
+
+    /// Whether the declarative file has values that wait for a release with their fields.
+    pub(super) fn keeps_values(&self) -> bool {
+        self.read_own_file().is_some_and(|(_, text)| text.contains(KEPT))
+    }
+
+    /// The declarative file with the text that it needs for `wanted`; `None` if it fits.
+    pub(super) fn refit_file(
+        &self,
+        wanted: &WantedPlugins,
+    ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
+        let Some((path, text)) = self.read_own_file() else { return Ok(None) };
+        // Kong itself judges a file that cannot be edited.
+        let Ok(fitted) = refit(&text, &self.own_entries(), &self.schemas().of(wanted)) else {
+            return Ok(None);
+        };
+        if fitted == text {
+            return Ok(None);
+        }
+        let file = DeclarativeFile::open(path)?;
+        if file.text != text {
+            return Err(invalid(file.place(), "another program changed it at the same moment"));
+        }
+        Ok(Some((file, fitted)))
+    }
+
+    /// Writes kong.conf, and fits the declarative file to `wanted`.
+    pub(super) fn write_and_refit(&self, change: &ConfChange, wanted: &WantedPlugins) -> Result<(), Failure> {
+        let Some((file, text)) = self.refit_file(wanted)? else { return self.write(change) };
+        let staged = file.stage(&text)?;
+        // Kong must be able to start between the two writes, so the file lacks a value until kong.conf has its release.
+        let restores_values = text.matches(KEPT).count() < file.text.matches(KEPT).count();
+        if restores_values {
+            self.write(change)?;
+            staged.commit()
+        } else {
+            staged.commit()?;
+            self.write(change)
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Keeps the whole configuration in kctl's entry of a declarative file, while the release lacks some of its fields.
+//!
+//! Kong rejects a file with an unknown field, but skips `_ignore`. With the values there, the agent can change release and
+//! configuration in one reload, in both directions, without the control plane.
+
+use serde_json::{Map, Value, json};
+
+use crate::fit::fit;
+use crate::schema::Schema;
+
+const IGNORE: &str = "_ignore";
+/// The key of the whole configuration. A file without this text keeps none.
+pub const KEPT: &str = "kctl_whole_config";
+
+pub(super) fn whole_config(row: &Map<String, Value>) -> Option<&Map<String, Value>> {
+    row.get(IGNORE)?[0][KEPT].as_object()
+}
+
+/// Gives the row's `config` all the values that the schema has fields for, and no others.
+pub(super) fn fit_row(schema: &Schema, row: &mut Map<String, Value>) {
+    let Some(whole) = whole_config(row).or_else(|| row.get("config")?.as_object()).cloned() else { return };
+    let mut config = whole.clone();
+    if !fit(schema, &mut config).is_empty() {
+        row.insert(IGNORE.to_owned(), json!([{ KEPT: whole }]));
+    } else if whole_config(row).is_some() {
+        row.shift_remove(IGNORE);
+    }
+    row.insert("config".to_owned(), config.into());
+}

@@ -1,0 +1,233 @@
+//! Fits a configuration to a release whose schema lacks some of its fields.
+//!
+//! kctl stores the whole configuration, and Kong gets the part that fits the running release. So an undo loses no value: it
+//! returns with its field.
+
+use serde_json::{Map, Value};
+
+use crate::canonical::{canonical, canonical_field, default, minimal};
+use crate::schema::{Field, Kind, Record, Schema};
+use crate::secret::{Secrets, child, mask};
+
+/// A value whose field the schema lacks.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Dropped {
+    /// Like `["config", "redis", "port"]`.
+    pub path: Vec<String>,
+    pub value: Value,
+}
+
+/// Removes the values whose fields the schema lacks, and returns them.
+pub fn fit(schema: &Schema, config: &mut Map<String, Value>) -> Vec<Dropped> {
+    fit_record(&schema.config, config, &["config".to_owned()])
+}
+
+fn fit_record(record: &Record, given: &mut Map<String, Value>, path: &[String]) -> Vec<Dropped> {
+    let mut dropped = Vec::new();
+    given.retain(|name, value| {
+        let path = child(path, name);
+        if let Some(field) = record.fields.get(name) {
+            dropped.extend(fit_value(field, value, &path));
+        } else if !record.aliases.contains_key(name) {
+            dropped.push(Dropped { path, value: value.take() });
+            return false;
+        }
+        true
+    });
+    dropped
+}
+
+fn fit_value(field: &Field, value: &mut Value, path: &[String]) -> Vec<Dropped> {
+    match (&field.kind, value) {
+        (Kind::Record(record), Value::Object(given)) => fit_record(record, given, path),
+        (Kind::Map(inner), Value::Object(map)) => {
+            map.iter_mut().flat_map(|(key, value)| fit_value(inner, value, &child(path, key))).collect()
+        }
+        (Kind::Array(inner) | Kind::Set(inner), Value::Array(list)) => {
+            let elements = list.iter_mut().enumerate();
+            elements
+                .flat_map(|(index, value)| fit_value(inner, value, &child(path, &index.to_string())))
+                .collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Adds the values of `former` whose fields the schema lacks to `config`, which replaces it.
+pub fn carry_over(schema: &Schema, former: &Map<String, Value>, config: &mut Map<String, Value>) {
+    carry_record(&schema.config, former, config);
+}
+
+fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<String, Value>) {
+    for (name, old) in former.iter().filter(|(name, _)| !record.aliases.contains_key(*name)) {
+        match (record.fields.get(name), given.get_mut(name)) {
+            (Some(field), Some(new)) => carry_value(field, old, new),
+            (None, None) => drop(given.insert(name.clone(), old.clone())),
+            // A record that had only such values looks like its default, so `config set` leaves it out.
+            (Some(field), None)
+                if has_unknown_fields(field, old) && canonical_field(field, old) == default(field) =>
+            {
+                given.insert(name.clone(), old.clone());
+            }
+            _ => {}
+        }
+    }
+}
+
+fn carry_value(field: &Field, former: &Value, given: &mut Value) {
+    match (&field.kind, former, given) {
+        (Kind::Record(record), Value::Object(former), Value::Object(given)) => {
+            carry_record(record, former, given)
+        }
+        (Kind::Map(inner), Value::Object(former), Value::Object(given)) => {
+            for (key, new) in given {
+                if let Some(old) = former.get(key) {
+                    carry_value(inner, old, new);
+                }
+            }
+        }
+        // Positions can shift, so only an unchanged element keeps its values.
+        (Kind::Array(inner) | Kind::Set(inner), Value::Array(former), Value::Array(given)) => {
+            let mut unmatched: Vec<_> = former.iter().map(|old| (canonical_field(inner, old), old)).collect();
+            for new in given {
+                let known = canonical_field(inner, new);
+                if let Some(position) = unmatched.iter().position(|(other, _)| *other == known) {
+                    carry_value(inner, unmatched.remove(position).1, new);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+fn has_unknown_fields(field: &Field, value: &Value) -> bool {
+    !fit_value(field, &mut value.clone(), &[]).is_empty()
+}
+
+/// Whether `to` lacks a field of `from`.
+pub fn loses_fields(from: &Record, to: &Record) -> bool {
+    from.fields
+        .iter()
+        .any(|(name, field)| to.fields.get(name).is_none_or(|other| loses_inner_fields(field, other)))
+}
+
+fn loses_inner_fields(from: &Field, to: &Field) -> bool {
+    match (&from.kind, &to.kind) {
+        (Kind::Record(from), Kind::Record(to)) => loses_fields(from, to),
+        (
+            Kind::Array(from) | Kind::Set(from) | Kind::Map(from),
+            Kind::Array(to) | Kind::Set(to) | Kind::Map(to),
+        ) => loses_inner_fields(from, to),
+        _ => false,
+    }
+}
+
+/// A value that a configuration loses in a change of release, as people may see it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Loss {
+    /// Like `config.redis.port`.
+    pub path: String,
+    /// Secrets are masked.
+    pub value: Value,
+    /// It is the field's default, so probably Kong has filled it in.
+    pub is_default: bool,
+}
+
+/// What a configuration for the schema `from` loses with the schema `to`.
+pub fn losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> Vec<Loss> {
+    let secrets = Secrets::new(Some(from));
+    let chosen = fit(to, &mut minimal(from, config));
+    let mut losses = Vec::new();
+    for Dropped { path, mut value } in fit(to, &mut canonical(from, config)) {
+        if value.is_null() {
+            continue;
+        }
+        if secrets.touches(&path) {
+            mask(&mut value);
+        }
+        let is_default = chosen.iter().all(|other| other.path != path);
+        losses.push(Loss { path: path.join("."), value, is_default });
+    }
+    losses
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+    use crate::check::check;
+
+    /// A schema whose records, at every depth, have `host` and the fields in `more`.
+    fn schema(more: &[Value]) -> Schema {
+        let own = [&[json!({"host": {"type": "string"}})], more].concat();
+        let record = json!({"type": "record", "required": true, "fields": own});
+        let nested = [
+            json!({"redis": record}),
+            json!({"list": {"type": "array", "elements": record}}),
+            json!({"map": {"type": "map", "values": record}}),
+        ];
+        let fields = [&own[..], &nested].concat();
+        Schema::parse(&json!({"fields": [{"config": {"type": "record", "fields": fields}}]}))
+            .expect("a schema")
+    }
+
+    fn wide() -> Schema {
+        schema(&[
+            json!({"extra": {"type": "integer", "default": 5}}),
+            json!({"token": {"type": "string", "referenceable": true}}),
+        ])
+    }
+
+    fn object(value: Value) -> Map<String, Value> {
+        serde_json::from_value(value).expect("an object")
+    }
+
+    fn any_record() -> impl Strategy<Value = Value> {
+        (prop::option::of("[ab]"), 4..7).prop_map(|(host, extra)| json!({"host": host, "extra": extra}))
+    }
+
+    proptest! {
+        #[test]
+        fn values_survive_a_rewrite_under_a_release_that_lacks_their_fields(
+            mut whole in any_record(),
+            redis in any_record(),
+            list in prop::collection::vec(any_record(), 0..4),
+            map in prop::collection::btree_map("[xy]", any_record(), 0..3),
+        ) {
+            whole["redis"] = redis;
+            whole["list"] = json!(list);
+            whole["map"] = json!(map);
+            let whole = object(whole);
+            let narrow = schema(&[]);
+
+            let mut fitted = whole.clone();
+            fit(&narrow, &mut fitted);
+            prop_assert_eq!(check(&narrow, &fitted), []);
+            prop_assert_eq!(canonical(&narrow, &fitted), canonical(&narrow, &whole));
+
+            let mut rewritten = minimal(&narrow, &fitted);
+            carry_over(&narrow, &whole, &mut rewritten);
+            prop_assert_eq!(canonical(&wide(), &rewritten), canonical(&wide(), &whole));
+        }
+    }
+
+    #[test]
+    fn a_new_element_does_not_get_the_values_of_the_one_whose_place_it_takes() {
+        let former = object(json!({"list": [{"host": "a", "token": "for-a"}]}));
+        let mut config = object(json!({"list": [{"host": "b"}, {"host": "a"}]}));
+        carry_over(&schema(&[]), &former, &mut config);
+        assert_eq!(config["list"], json!([{"host": "b"}, {"host": "a", "token": "for-a"}]));
+    }
+
+    #[test]
+    fn losses_mask_secrets_and_mark_defaults() {
+        let found = losses(&wide(), &schema(&[]), &object(json!({"extra": 7, "token": "hidden"})));
+        let shown = found.iter().map(|loss| format!("{} {} {}", loss.path, loss.value, loss.is_default));
+        assert_eq!(
+            Vec::from_iter(shown),
+            ["config.extra 7 false", "config.redis.extra 5 true", "config.token \"****\" false"]
+        );
+    }
+}

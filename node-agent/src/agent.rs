@@ -220,7 +220,7 @@ impl Agent {
         if let (Some(report), Some(task)) = (&status.configs, spec.and_then(|s| s.configs.as_ref())) {
             status.conditions.extend(report.conditions(task));
         }
-        status.traffic = self.monitor.report();
+        self.monitor.add_to(&mut status);
         send(&self.status, status);
     }
 
@@ -353,7 +353,10 @@ async fn old_worker_ends(gateway: &dyn Gateway, old_workers: u32, since: Instant
 
 /// Whether a retry may succeed without any change.
 fn may_pass(failure: &Failure) -> bool {
-    matches!(failure.code, Code::FETCH_FAILED | Code::DISK_FULL | Code::TREE_BUSY)
+    matches!(
+        failure.code,
+        Code::FETCH_FAILED | Code::DISK_FULL | Code::TREE_BUSY | Code::DATABASE_UNREACHABLE
+    )
 }
 
 /// Generation directories that may still be in use.

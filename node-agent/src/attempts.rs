@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 /// Shortest and longest pause before a retry.
 const PAUSE_MS: (u64, u64) = (500, 5_000);
+/// Longest pause while the database is away: the next try may be a rollback.
+const DATABASE_PAUSE_MS: u64 = 1_000;
 
 const KEPT_PASSES: usize = 2;
 
@@ -195,9 +197,10 @@ impl Attempts {
 
     pub fn wait(&mut self, plugin: &PluginName, grant: Grant, why: Failure, now: Timestamp) {
         let attempt = self.edit(plugin, grant);
+        let longest = if why.code == Code::DATABASE_UNREACHABLE { DATABASE_PAUSE_MS } else { PAUSE_MS.1 };
         attempt.in_use = why.code == Code::IN_USE_NOT_ENABLED;
         attempt.waiting = Some(why);
-        let pause = (PAUSE_MS.0 << attempt.pauses.min(10)).min(PAUSE_MS.1);
+        let pause = (PAUSE_MS.0 << attempt.pauses.min(10)).min(longest);
         attempt.pauses += 1;
         attempt.not_before = now.plus_ms(pause);
     }

@@ -400,6 +400,12 @@ pub trait Traffic: Send + Sync {
     /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
     fn traffic(&self) -> Option<TrafficSample>;
 
+    /// The outage of Kong's database that may make requests fail now. It asks Kong nothing.
+    fn database_outage(&self) -> Option<Failure>;
+
+    /// Asks Kong about its database, for [`Self::database_outage`].
+    async fn check_database(&self);
+
     /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node without a proxy, or before
     /// its first posted configuration.
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>>;

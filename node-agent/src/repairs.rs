@@ -22,6 +22,8 @@ pub struct Repairs {
     /// The gateway's count of reloads when the last repair began, until the next observation.
     begun_at: Option<u64>,
     faulty_at: Timestamp,
+    /// At the last observation.
+    lacked_database: bool,
     /// The newest grant of the spec. An operation and `kctl node reconcile` bring a newer one.
     grant: Option<Grant>,
 }
@@ -47,7 +49,14 @@ impl Repairs {
         now: Timestamp,
     ) -> Option<Failure> {
         let facts = &observed.kong.facts;
-        self.reloads += self.begun_at.take().map_or(0, |before| facts.reloads.saturating_sub(before));
+        let reloads = self.begun_at.take().map_or(0, |before| facts.reloads.saturating_sub(before));
+        // A reload during which the database went away has not had its chance.
+        let lacks_database =
+            observed.kong.trouble.as_ref().is_some_and(|why| why.code == Code::DATABASE_UNREACHABLE);
+        if !lacks_database || self.lacked_database {
+            self.reloads += reloads;
+        }
+        self.lacked_database = lacks_database;
 
         let grant = spec.and_then(|spec| spec.plugins.values().map(|plugin| plugin.grant).max());
         let fault = spec.and_then(|spec| fault(spec, observed, unproven));

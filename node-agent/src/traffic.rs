@@ -16,24 +16,27 @@ use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::{NodeSpec, NodeStatus, ReleaseRef};
 use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::TrafficReport;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::gateway::{Pace, Traffic};
+use crate::gateway::{Pace, Traffic, TrafficSample};
 use crate::reconcile::NodeObservation;
 use recorder::Recorder;
 
 /// How long Kong may take to count the probes that it has answered. It never counts those of a route without a log.
 const PROBE_COUNT_LIMIT: Duration = Duration::from_secs(2);
 const FIRST_READINGS: usize = 3;
+/// How long errors wait for Kong's word on its database. One that hangs is known before it makes requests fail.
+const DATABASE_CHECK_LIMIT: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Default)]
 pub struct Monitor {
     recorder: Mutex<Recorder>,
     /// Ends the pauses between samples when a change begins.
     changed: Notify,
+    /// Held from taking a sample until it is recorded, so that samples keep their order.
+    sampling: tokio::sync::Mutex<()>,
 }
 
 /// The pauses between two samples of the logs, and between two readings of Kong's gauges.
@@ -56,8 +59,9 @@ impl Monitor {
             loop {
                 let _elapsed = timeout(pauses(pace()).0, self.changed.notified()).await;
                 // Until the first turn, nobody knows whose errors they are.
-                if self.report().is_some() && self.sample(gateway) {
-                    status.send_modify(|status| status.traffic = self.report());
+                let has_turned = self.recorder.lock().report().is_some();
+                if has_turned && self.sample(gateway).await {
+                    status.send_modify(|status| self.add_to(status));
                 }
             }
         };
@@ -77,8 +81,13 @@ impl Monitor {
 
     /// Call it after each observation, before the status is published: a new proof is reported with its watch.
     pub async fn turn(&self, gateway: &dyn Traffic, spec: Option<&NodeSpec>, observed: &NodeObservation) {
-        let sample = self.recorder.lock().needs_sample().then(|| gateway.traffic()).flatten();
+        let in_order = self.sampling.lock().await;
+        let needs_sample = self.recorder.lock().needs_sample();
+        let sample = if needs_sample { self.take_sample(gateway).await } else { None };
+        self.note_outage(gateway);
         let begun = self.recorder.lock().turn(spec, observed, sample, Timestamp::now());
+        drop(in_order);
+
         if !begun.is_empty() {
             self.changed.notify_waiters();
         }
@@ -94,15 +103,40 @@ impl Monitor {
         self.changed.notify_waiters();
     }
 
-    pub fn report(&self) -> Option<TrafficReport> {
-        self.recorder.lock().report().cloned()
+    /// Adds the report. It also adds an outage of the database, which may begin while the agent's loop is busy.
+    pub fn add_to(&self, status: &mut NodeStatus) {
+        let recorder = self.recorder.lock();
+        status.traffic = recorder.report().cloned();
+        if status.database_outage().is_none() {
+            status.conditions.extend(recorder.reported_outage().cloned());
+        }
     }
 
     /// Returns whether the report changed.
-    fn sample(&self, gateway: &dyn Traffic) -> bool {
-        let (sample, mut recorder, now) = (gateway.traffic(), self.recorder.lock(), Timestamp::now());
+    async fn sample(&self, gateway: &dyn Traffic) -> bool {
+        let _in_order = self.sampling.lock().await;
+        let sample = self.take_sample(gateway).await;
+        self.note_outage(gateway);
+
+        let mut recorder = self.recorder.lock();
+        let now = Timestamp::now();
         sample.into_iter().for_each(|sample| recorder.record(sample, now));
         recorder.update_report(now)
+    }
+
+    /// Plugins throw errors as soon as the database is gone, and one error fails a change. So Kong is asked before any is counted.
+    async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
+        let sample = gateway.traffic()?;
+        let is_watched = self.recorder.lock().pace(Timestamp::now()) >= Pace::Compared;
+        let has_own_5xx = sample.counts.server_errors > sample.counts.upstream_errors;
+        if (!sample.errors.is_empty() || (is_watched && has_own_5xx)) && gateway.database_outage().is_none() {
+            let _unknown = timeout(DATABASE_CHECK_LIMIT, gateway.check_database()).await;
+        }
+        Some(sample)
+    }
+
+    fn note_outage(&self, gateway: &dyn Traffic) {
+        self.recorder.lock().note_outage(gateway.database_outage(), Timestamp::now());
     }
 
     async fn probe(&self, gateway: &dyn Traffic, plugin: &PluginName, probes: &[Probe]) {
@@ -112,9 +146,12 @@ impl Monitor {
 
         // Kong runs the log phase between its answer and the line in its access log. A failed probe is reported at once.
         let (deadline, has_failed) = (Instant::now() + PROBE_COUNT_LIMIT, answers.iter().any(Result::is_err));
+        if has_failed {
+            let _unknown = timeout(DATABASE_CHECK_LIMIT, gateway.check_database()).await;
+        }
         while !answers.is_empty() {
             sleep(pauses(Pace::Changed).0).await;
-            self.sample(gateway);
+            self.sample(gateway).await;
             if self.recorder.lock().uncounted_probes == 0 || has_failed || Instant::now() >= deadline {
                 break;
             }

@@ -30,6 +30,13 @@ pub struct AttentionItem {
     pub remedy: Remedy,
 }
 
+impl AttentionItem {
+    /// Sorts errors before warnings. The database comes first, because nothing can be mended without it.
+    fn rank(&self) -> impl Ord + use<> {
+        (self.code != Code::DATABASE_UNREACHABLE, !self.grave)
+    }
+}
+
 word_enum! {
     enum Severity {
         Error = "error",
@@ -86,7 +93,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
         groups[place].1.extend(trouble.node.as_deref());
     }
     // The list is already sorted by severity. Within that, problems of more nodes come first.
-    groups.sort_by_key(|(trouble, nodes)| (!trouble.grave, std::cmp::Reverse(nodes.len())));
+    groups.sort_by_key(|(trouble, nodes)| (trouble.rank(), std::cmp::Reverse(nodes.len())));
     let view = |(trouble, nodes): (&AttentionItem, Vec<&str>)| AttentionView {
         severity: if trouble.grave { Severity::Error } else { Severity::Warning }.into(),
         code: trouble.code.to_string(),

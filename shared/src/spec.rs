@@ -328,6 +328,13 @@ pub struct NodeStatus {
     pub shipped: Arc<Shipped>,
 }
 
+impl NodeStatus {
+    /// The condition that Kong cannot reach its database.
+    pub fn database_outage(&self) -> Option<&Failure> {
+        self.conditions.iter().find(|condition| condition.code == Code::DATABASE_UNREACHABLE)
+    }
+}
+
 /// A plugin that is listed in `plugins` or loaded, but not managed by this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundPlugin {

@@ -16,6 +16,8 @@ use crate::timeline::Timeline;
 pub const WATCH_REQUESTS: u64 = 100;
 /// A watch is complete after this many milliseconds, however few requests came.
 pub const WATCH_MS: u64 = 10_000;
+/// Stands in the words of an error for text that its request had too.
+pub const SCRUBBED: &str = "…";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrafficReport {
@@ -90,7 +92,19 @@ impl LuaError {
         (&self.plugin, &self.file) == (&former.plugin, &former.file)
             && !self.is_exit
             && says_enough
-            && self.pattern.starts_with(&former.pattern)
+            && (self.pattern.starts_with(&former.pattern) || self.is_scrubbed_from(former))
+    }
+
+    /// Whether this pattern is that of `other` with parts scrubbed. A client causes that by sending words of the error in its
+    /// query, which must not make it another error.
+    pub fn is_scrubbed_from(&self, other: &Self) -> bool {
+        let unmatched = || {
+            let (first, rest) = self.pattern.split_once(SCRUBBED)?;
+            let (middle, last) = rest.rsplit_once(SCRUBBED).unwrap_or(("", rest));
+            let between = other.pattern.strip_prefix(first)?.strip_suffix(last)?;
+            middle.split(SCRUBBED).try_fold(between, |rest, part| Some(rest.split_once(part)?.1))
+        };
+        unmatched().is_some()
     }
 
     /// `file:line: words`.

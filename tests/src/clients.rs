@@ -22,6 +22,11 @@ pub struct Clients {
 
 impl Clients {
     pub fn of(nodes: &[Value]) -> Self {
+        Self::sending(nodes, |url| get(url).ok().map(|(status, _)| status))
+    }
+
+    /// `send` makes one request for a URL with a query, and returns its status.
+    pub fn sending(nodes: &[Value], send: fn(&str) -> Option<u16>) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let errors: Arc<Mutex<Vec<Instant>>> = Arc::default();
         let requests: Vec<Arc<AtomicU64>> = nodes.iter().map(|_| Arc::default()).collect();
@@ -30,7 +35,7 @@ impl Clients {
             let errors = Arc::clone(&errors);
             thread::spawn(move || {
                 while !over.load(Ordering::Relaxed) {
-                    if matches!(get(&url), Ok((500, _))) {
+                    if send(&url) == Some(500) {
                         errors.lock().unwrap().push(Instant::now());
                     }
                     requests.fetch_add(1, Ordering::Relaxed);

@@ -95,7 +95,10 @@ impl Cluster {
         args.extend(more);
         let real = ["KCTL_TEST_KONG", "KCTL_TEST_PG"].map(|key| std::env::var(key).ok());
         if let [Some(kong), Some(postgres)] = &real {
-            args.extend(["--kong", kong, "--pg", postgres]);
+            args.extend(["--kong", kong]);
+            if !more.contains(&"--pg") {
+                args.extend(["--pg", postgres]);
+            }
         }
         KctlOutput::from(cluster.command_of(kctl, &args).output().unwrap()).ok();
         cluster

@@ -10,6 +10,7 @@ mod batch;
 pub mod clones;
 pub mod configs;
 pub(crate) mod data_planes;
+mod database;
 pub mod detach;
 pub mod ephemeral;
 pub mod failed_starts;
@@ -73,6 +74,7 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
         let mut round = PlanningRound { state, fleet, now, operation, waiting: Vec::new() };
         let command = round.next(&mut taken);
         plan.commands.extend(command);
+        database::merge_waits(&mut round.waiting);
         plan.report.insert(operation.id.clone(), round.waiting);
     }
     plan.commands.extend(configs::plan(state, fleet, now));
@@ -249,6 +251,9 @@ impl<'a> PlanningRound<'a> {
         if let Some(waiting) = barrier::before_passing(self, step) {
             self.waiting.extend(waiting);
             return None;
+        }
+        if let WaveGate::Closed(command) = database::gate(self, step) {
+            return command;
         }
         let doubt = ephemeral::before_passing(self).or_else(|| clones::before_passing(self));
         if let Some(waiting) = doubt.or_else(|| traffic::watching(self, step)) {

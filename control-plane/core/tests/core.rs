@@ -9,6 +9,8 @@
 mod batch;
 #[path = "core/configs.rs"]
 mod configs;
+#[path = "core/database.rs"]
+mod database;
 #[path = "core/details.rs"]
 mod details;
 #[path = "core/ephemeral.rs"]

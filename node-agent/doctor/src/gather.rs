@@ -83,7 +83,7 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     facts.log = log::read(&logs);
     if let (Ok(env), Some(tree)) = (&env, &tree) {
         facts.thrown = lua_errors::read(&logs, env, tree);
-        facts.crashes = lua_errors::crashes(&logs);
+        facts.crashes = lua_errors::crashes(&logs, tree.master.pid);
     }
 
     let home = file.map(|file| ConfigHome::of(|key| file.conf.get(key)));

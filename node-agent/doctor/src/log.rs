@@ -2,15 +2,13 @@
 
 use std::path::PathBuf;
 
-use kctl_node_agent::gateway::logs::error_log::{self, LoggedError, writer};
-use kctl_node_agent::gateway::logs::kong_messages;
+use kctl_node_agent::gateway::logs::entry::{self, Entry, Level};
+use kctl_node_agent::gateway::logs::error_log::{self, LoggedError};
 
 use super::facts::LogMessages;
 
 /// Bytes to read from the end of each file, where the newest entries are.
 pub(super) const TAIL: u64 = 4 << 20;
-/// Kong writes this after a start or a successful reload.
-const NEW_WORKERS: &str = "start worker processes";
 
 /// Merges the messages of all log files.
 pub fn read(paths: &[PathBuf]) -> LogMessages {
@@ -28,27 +26,27 @@ pub fn read(paths: &[PathBuf]) -> LogMessages {
 /// Reads the log in order; each successful load discards the messages before it.
 fn of(text: &str) -> LogMessages {
     let mut said = LogMessages::default();
+    let entries = entry::entries(text);
     // `kong` commands that test a configuration write to the same file. Only messages of the master are about a reload.
-    let (mut reloading, told) = (None, text.contains("[notice]"));
+    let mut reloading = None;
+    let told = entries.iter().any(|entry| entry.level == Level::Notice);
     // Workers of an earlier configuration log its errors until they end.
-    let workers = newest_workers(text);
+    let workers = newest_workers(&entries);
 
-    for entry in error_log::entries(text) {
-        let says = |part: &str| entry.contains(part);
-        let is_of_old_worker =
-            !workers.is_empty() && writer(entry).is_some_and(|pid| !workers.contains(&pid));
+    for entry in &entries {
+        let is_of_old_worker = !workers.is_empty() && !workers.contains(&entry.pid);
 
-        if says("[notice]") && says(NEW_WORKERS) {
+        if error_log::starts_workers(entry) {
             said = LogMessages::default();
-        } else if says("[notice]") && says(": reconfiguring") {
+        } else if entry.of_process() == Some("reconfiguring") {
             (said.refused, said.emergency) = (None, None);
-            reloading = writer(entry);
-        } else if says("could not rebuild plugins iterator") && !is_of_old_worker {
-            said.stale = Some(kong_messages::sentence(why_stale(entry)));
+            reloading = Some(entry.pid);
+        } else if !is_of_old_worker && let Some(why) = error_log::stale_iterator(entry) {
+            said.stale = Some(why);
         } else {
             match error_log::finding(entry) {
                 Some(LoggedError::InitFailed(words)) => said.refused = Some(words),
-                Some(LoggedError::Emergency(_)) if told && writer(entry) != reloading => {}
+                Some(LoggedError::Emergency(_)) if told && Some(entry.pid) != reloading => {}
                 // nginx retries the bind several times; keep the first message.
                 Some(LoggedError::Emergency(words)) if words.contains("still could not bind") => {
                     said.emergency.get_or_insert(words);
@@ -69,19 +67,13 @@ fn of(text: &str) -> LogMessages {
 }
 
 /// The processes of the last configuration that was loaded. Only the log level `notice` names them.
-fn newest_workers(text: &str) -> Vec<i32> {
-    let (_, since) = text.rsplit_once(NEW_WORKERS).unwrap_or_default();
-    // `… [notice] 1#0: start worker process 7`, and the same about the privileged agent.
-    let started = |line: &str| line.split_once("#0: start ")?.1.split_once(" process ")?.1.parse().ok();
-    since.lines().filter_map(started).collect()
-}
-
-/// Why Kong could not rebuild its plugins iterator, without the context that nginx appends.
-fn why_stale(entry: &str) -> &str {
-    let marks = ["plugins iterator via timer: ", "plugins iterator: "];
-    let rest = marks.iter().find_map(|mark| Some(entry.split_once(mark)?.1)).unwrap_or(entry);
-    let end = [", context:", ", client:", " (stale plugins"].iter().filter_map(|mark| rest.find(mark)).min();
-    &rest[..end.unwrap_or(rest.len())]
+fn newest_workers(entries: &[Entry<'_>]) -> Vec<i32> {
+    let loaded = entries.iter().rposition(error_log::starts_workers).unwrap_or(entries.len());
+    // `start worker process 7`, and the same about the privileged agent.
+    let started = |entry: &Entry<'_>| {
+        entry.of_process()?.strip_prefix("start ")?.split_once(" process ")?.1.parse().ok()
+    };
+    entries[loaded..].iter().filter_map(started).collect()
 }
 
 #[cfg(test)]
@@ -109,6 +101,16 @@ mod tests {
         assert_eq!(words.stale.as_deref(), Some("x plugin is in use but not enabled"));
         assert_eq!(words.refused, refused);
         assert_eq!(of(&format!("{STARTED}{STALE}{HUP}{STARTED}")), LogMessages::default());
+    }
+
+    #[test]
+    fn a_client_neither_adds_nor_clears_a_message() {
+        let log = format!("{STARTED}{HUP}{REFUSED}");
+        for sent in [STARTED, HUP, REFUSED, STALE].into_iter().flat_map(str::lines) {
+            let request =
+                format!("2026/11/21 00:32:00 [warn] 2#0: *9 buffered, client: ::1, referrer: \"{sent}\"\n");
+            assert_eq!(of(&format!("{log}{request}")), of(&log), "{sent}");
+        }
     }
 
     #[test]

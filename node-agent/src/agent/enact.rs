@@ -93,7 +93,7 @@ impl Agent {
             }
             let mut status = status::compose(spec, observed, &record.attempts, Some((&names, word)));
             status.task = entities.clone();
-            status.traffic = self.monitor.report();
+            self.monitor.add_to(&mut status);
             send(&self.status, status);
         };
 
@@ -152,7 +152,7 @@ impl Agent {
         };
 
         self.deploy_again(&observed.proven).await;
-        if may_pass(&failure) || matches!(failure.code, Code::KONG_RUNNING | Code::DATABASE_UNREACHABLE) {
+        if may_pass(&failure) || failure.code == Code::KONG_RUNNING {
             self.wait(plugin, grant, failure);
         } else {
             self.fail(plugin, grant, failure);

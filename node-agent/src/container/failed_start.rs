@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::cli::Cli;
+use crate::gateway::logs::entry;
 use crate::gateway::logs::kong_messages::{self, quote};
 use crate::gateway::logs::subject::subject;
 
@@ -25,13 +26,13 @@ const HINT: &str = "start a member, and then this container again; \
 /// Time limit for `kong version`.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// What the command wrote to its standard error.
+/// What the command wrote to its standard error, except about requests: clients choose parts of that.
 #[derive(Debug)]
 pub struct Stderr(String);
 
 impl Stderr {
     pub fn read(copy: &Path) -> Self {
-        Self(String::from_utf8_lossy(&std::fs::read(copy).unwrap_or_default()).into_owned())
+        Self(entry::without_requests(&entry::decode(&std::fs::read(copy).unwrap_or_default())))
     }
 
     fn lines_with(&self, words: &[&str]) -> impl Iterator<Item = &str> {

@@ -5,6 +5,7 @@
 mod configuration;
 mod consumers;
 mod credentials;
+mod database;
 mod declarative;
 mod hybrid;
 pub(crate) mod listen;
@@ -14,6 +15,7 @@ mod root;
 mod scrape;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -21,6 +23,7 @@ use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::Secrets;
 use kctl_net::http;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure};
 use page::Page;
@@ -31,15 +34,19 @@ use serde_json::Value;
 
 use super::conf::kong_env::KongEnv;
 use super::entities::ingress;
+use database::{Database, Loss};
 use listen::{Endpoint, Server};
 
 pub use credentials::Credentials;
+pub use database::LastOutage;
 pub use hybrid::DataPlane;
 pub use metrics::{ServerGauges, requests_sent};
 pub use root::Root;
 
-/// Tells the agent's requests from those of clients in a log that has both.
-pub const USER_AGENT: &str = "kctl-node-agent";
+/// Tells the agent's requests from those of clients in a log that has both. Clients cannot guess it, and it is the same for all
+/// agents and commands on this machine.
+pub static USER_AGENT: LazyLock<String> =
+    LazyLock::new(|| format!("kctl-node-agent/{}", Digest::of(super::process::boot_id().as_bytes()).short()));
 /// Largest answer read, in bytes: a page of a thousand plugins with large configurations fits.
 const MAX_BODY: usize = 64 << 20;
 /// Pages of a thousand rows.
@@ -68,6 +75,7 @@ pub struct AdminApi {
     credentials: Credentials,
     token_header: String,
     detour: Option<root::Detour>,
+    database: Option<Database>,
 }
 
 /// The answer of `/status/ready`.
@@ -95,6 +103,7 @@ impl AdminApi {
             credentials: Credentials::default(),
             token_header: TOKEN_HEADER.into(),
             detour: None,
+            database: None,
         }
     }
 
@@ -104,6 +113,7 @@ impl AdminApi {
             credentials: credentials.clone(),
             token_header: armed.get("rbac_auth_header").unwrap_or(TOKEN_HEADER).into(),
             detour: root::Detour::of(armed),
+            database: Database::of(armed),
             ..Self::new(armed.listener(Server::Admin).endpoint()?, limit)
         })
     }
@@ -111,23 +121,23 @@ impl AdminApi {
     /// The Status API, which needs no token.
     pub fn status(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
         let credentials = Credentials { token_file: None, ..credentials.clone() };
-        Some(Self { credentials, ..Self::new(armed.listener(Server::Status).endpoint()?, limit) })
-    }
-
-    /// Whether the database answers; `None` for a node without one.
-    ///
-    /// # Errors
-    /// As [`Self::root`].
-    pub async fn database_reachable(&self) -> Result<Option<bool>, Failure> {
-        let value = self.json("/status").await?;
-        Ok(value["database"]["reachable"].as_bool())
+        Some(Self {
+            credentials,
+            database: Database::of(armed),
+            ..Self::new(armed.listener(Server::Status).endpoint()?, limit)
+        })
     }
 
     /// # Errors
-    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_BAD_ANSWER`.
+    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_BAD_ANSWER`, `DATABASE_UNREACHABLE`.
     pub async fn readiness(&self) -> Result<Readiness, Failure> {
         let (status, body) = self.ask(Method::GET, "/status/ready").await?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+        if let Some(database) = &self.database
+            && answer["message"] == "failed to connect to database"
+        {
+            return Err(database.record(Loss::Refuses));
+        }
         Ok(match (status, answer["message"].as_str()) {
             (StatusCode::OK, _) => Readiness::Ready,
             (StatusCode::NOT_FOUND, _) => Readiness::Unknown,
@@ -318,7 +328,7 @@ impl AdminApi {
             let mut request = client
                 .request(method.clone(), &url)
                 .header("connection", "close")
-                .header("user-agent", USER_AGENT);
+                .header("user-agent", USER_AGENT.as_str());
             if let Some(token) = &token {
                 request = request.header(&self.token_header, token);
             }
@@ -338,6 +348,16 @@ impl AdminApi {
     }
 
     async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        json: Option<&str>,
+    ) -> Result<(StatusCode, Vec<u8>), Failure> {
+        // Boxed, because the futures of all callers would grow with it.
+        Box::pin(self.unless_database_fails(&method, self.exchange(method.clone(), path, json))).await
+    }
+
+    async fn exchange(
         &self,
         method: Method,
         path: &str,

@@ -28,7 +28,7 @@ use self::entities::{declare, detach, fileless};
 use self::runtime::{dialect, servers, upgrade};
 use self::traffic::gauges;
 use super::adapter_state::AdapterStateFile;
-use super::admin_api::{AdminApi, Credentials};
+use super::admin_api::{AdminApi, Credentials, LastOutage};
 use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
 use super::conf::kong_env::KongEnv;
@@ -111,6 +111,7 @@ pub struct Kong {
     gauges: Mutex<gauges::Readings>,
     /// When Kong last said that it is ready, unless it was reloaded since.
     ready_at: Mutex<Option<Instant>>,
+    database_outage: LastOutage,
     proof_given_up: Notify,
     migrating: Mutex<migrate::MigrationFacts>,
     /// What still keeps Kong from starting after the last fix.
@@ -158,6 +159,7 @@ impl Kong {
             sampler: Mutex::default(),
             gauges: Mutex::default(),
             ready_at: Mutex::default(),
+            database_outage: LastOutage::default(),
             proof_given_up: Notify::new(),
             migrating: Mutex::default(),
             obstacle: Mutex::default(),
@@ -220,10 +222,12 @@ impl Kong {
 
     fn admin(&self, armed: &KongEnv) -> Option<AdminApi> {
         AdminApi::admin(armed, &self.config.credentials, self.limits.http)
+            .map(|api| api.recording_in(&self.database_outage))
     }
 
     fn status_api(&self, armed: &KongEnv) -> Option<AdminApi> {
         AdminApi::status(armed, &self.config.credentials, self.limits.http)
+            .map(|api| api.recording_in(&self.database_outage))
     }
 
     /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.

@@ -1,8 +1,12 @@
 //! Reads what Kong writes: its access log, its error logs, and the messages of its commands.
 
 pub(crate) mod access_log;
+pub mod entry;
 pub mod error_log;
 pub mod kong_messages;
 pub(crate) mod log_file;
 pub mod subject;
 pub mod uncaught;
+
+#[cfg(test)]
+mod tests;

@@ -124,6 +124,10 @@ pub fn kill_hung(worker: ProcessId) {
     signal(worker.pid, Signal::KILL);
 }
 
+pub fn is_child(pid: i32, parent: i32) -> bool {
+    Process::new(pid).and_then(|process| process.stat()).is_ok_and(|stat| stat.ppid == parent)
+}
+
 /// Bytes that a process has in memory, without files and shared memory.
 pub fn private_memory(pid: i32) -> Option<u64> {
     let pages = Process::new(pid).ok()?.statm().ok()?;

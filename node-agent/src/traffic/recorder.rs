@@ -1,11 +1,14 @@
 //! Turns samples into the node's timeline, its errors and its watches, and decides when the leader gets them.
+//!
+//! While Kong lacks its database, errors, statuses and latency say nothing about a release. They are left out, and watches begin
+//! anew afterwards. Crashes still count.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::{Grant, KongState, NodeSpec, ReleaseRef};
+use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
 use kctl_shared::traffic::{LuaError, TrafficReport, WATCH_MS, WATCH_REQUESTS, Watch};
@@ -18,6 +21,8 @@ use crate::reconcile::{DrainState, NodeObservation};
 
 /// After so many milliseconds without a request, an error or a crash, the timeline has no news.
 const QUIET_MS: u64 = 15_000;
+/// An outage of the database may have begun so many milliseconds before the agent knows it.
+const UNNOTICED_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub struct Recorder {
@@ -45,6 +50,9 @@ pub struct Recorder {
     busy_before_drain: bool,
     /// The node had traffic before the reload. The new release may keep every request from ending.
     busy_before_reload: bool,
+    lacks_database: bool,
+    /// Stays until the turn after the outage, so that the leader also waits for the probes of that turn.
+    reported_outage: Option<Failure>,
 }
 
 #[derive(Debug)]
@@ -53,6 +61,8 @@ struct ActiveWatch {
     began: Timestamp,
     /// The node has had traffic, so it does not count as idle any more.
     expects_traffic: bool,
+    /// The next turn with a database sends its probes.
+    are_probes_due: bool,
     errors: Tally,
 }
 
@@ -96,6 +106,30 @@ impl Recorder {
         self.busy_before_reload = self.activity.is_busy(now);
     }
 
+    /// Takes the present outage of Kong's database. Call it before each sample and each turn.
+    pub fn note_outage(&mut self, outage: Option<Failure>, now: Timestamp) {
+        let lacked_database = std::mem::replace(&mut self.lacks_database, outage.is_some());
+        if outage.is_none() {
+            return;
+        }
+        self.reported_outage = outage;
+        for watching in self.watches.values_mut() {
+            watching.began = now;
+            watching.watch.requests = self.is_counted.then_some(0);
+        }
+        if !lacked_database {
+            self.has_news = true;
+            let timeline = &mut self.next.timeline;
+            let unnoticed =
+                timeline.ending_at(timeline.until).within(now.minus_ms(UNNOTICED_MS)..now).count();
+            timeline.slices.iter_mut().rev().take(unnoticed).for_each(forget_answers);
+        }
+    }
+
+    pub fn reported_outage(&self) -> Option<&Failure> {
+        self.reported_outage.as_ref()
+    }
+
     /// Takes what the agent has observed. Returns the watches that begin, with their probes.
     pub fn turn<'a>(
         &mut self,
@@ -123,8 +157,16 @@ impl Recorder {
         for (plugin, (grant, probes)) in due {
             if kong.facts.state == KongState::Running && !self.watches.contains_key(plugin) {
                 self.watches.insert(plugin.clone(), self.begin(plugin, grant, now));
+            }
+            if !self.lacks_database
+                && let Some(watching) = self.watches.get_mut(plugin)
+                && std::mem::take(&mut watching.are_probes_due)
+            {
                 begun.push((plugin, probes));
             }
+        }
+        if !self.lacks_database {
+            self.reported_outage = None;
         }
         self.introduced.clear();
         self.busy_before_reload &= begun.is_empty();
@@ -151,7 +193,7 @@ impl Recorder {
 
         let watch = Watch { grant, requests: self.is_counted.then_some(0), ..Watch::default() };
         let expects_traffic = self.busy_before_drain || self.busy_before_reload || !self.is_counted;
-        ActiveWatch { watch, began: now, expects_traffic, errors }
+        ActiveWatch { watch, began: now, expects_traffic, are_probes_due: true, errors }
     }
 
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
@@ -164,7 +206,9 @@ impl Recorder {
             self.activity.record(now);
         }
         for watching in self.watches.values_mut().filter(|_| sample.is_counted) {
-            *watching.watch.requests.get_or_insert(0) += counts.requests;
+            if !self.lacks_database {
+                *watching.watch.requests.get_or_insert(0) += counts.requests;
+            }
             watching.expects_traffic |= counts.requests > 0;
         }
 
@@ -192,7 +236,11 @@ impl Recorder {
         self.has_news |= is_reload || is_first_crash;
         let TrafficSample { least_in_flight, memory, .. } = sample;
         let has_old_workers = !sample.draining.is_empty();
-        self.next.timeline.push(Slice { counts, least_in_flight, memory, is_reload, has_old_workers }, now);
+        let mut slice = Slice { counts, least_in_flight, memory, is_reload, has_old_workers };
+        if self.lacks_database {
+            forget_answers(&mut slice);
+        }
+        self.next.timeline.push(slice, now);
         (self.next.unreadable, self.next.config_delay_ms) = (sample.unreadable, sample.config_delay_ms);
         (self.is_counted, self.restarts) = (sample.is_counted, sample.restarts);
     }
@@ -225,6 +273,9 @@ impl Recorder {
 
     /// Returns whether it is an error of a serving worker. One of a replaced worker only adds to the count of its release.
     fn record_error(&mut self, error: &UncaughtError, at: Timestamp) -> bool {
+        if self.lacks_database {
+            return false;
+        }
         let Some(releases) = self.workers.releases_of(error.pid) else { return false };
         let (release, serves) = (releases.get(&error.plugin).copied(), self.workers.serves(error.pid));
         self.errors.record(error, release, serves.then_some(at));
@@ -248,10 +299,13 @@ impl Recorder {
 
     pub fn probed(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
         self.uncounted_probes = 0;
-        if let Some(ActiveWatch { watch, .. }) = self.watches.get_mut(plugin) {
-            watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
-            watch.probe_failure = answers.into_iter().find_map(Result::err);
+        let Some(watching) = self.watches.get_mut(plugin) else { return };
+        if self.lacks_database {
+            watching.are_probes_due = true;
+            return;
         }
+        watching.watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
+        watching.watch.probe_failure = answers.into_iter().find_map(Result::err);
     }
 
     pub fn report(&self) -> Option<&TrafficReport> {
@@ -308,6 +362,13 @@ impl ActiveWatch {
         let watched_ms = (busy || self.expects_traffic).then(|| now.0.abs_diff(self.began.0).min(WATCH_MS));
         Watch { watched_ms, errors: self.errors.list(), ..self.watch.clone() }
     }
+}
+
+/// Keeps of a slice only what does not depend on Kong's database.
+fn forget_answers(slice: &mut Slice) {
+    let Counts { ms, requests, crashes, .. } = slice.counts;
+    slice.counts = Counts { ms, requests, crashes, ..Counts::default() };
+    slice.least_in_flight = None;
 }
 
 fn digests(releases: &BTreeMap<PluginName, ReleaseRef>) -> Releases {

@@ -38,8 +38,7 @@ impl Tally {
 
         if let Some(at) = self.errors.iter().position(|known| key(known) == key(&error)) {
             let known = self.errors.remove(at);
-            let shared = known.pattern.chars().zip(error.pattern.chars()).take_while(|(a, b)| a == b);
-            error.pattern = shared.map(|(a, _)| a).collect();
+            error.pattern = shared_pattern(&known, &error);
             error.count += known.count;
             (error.ongoing, error.earlier) = match (known.ongoing, now) {
                 (Some((first, latest)), Some(now)) if now.since(latest) < PAUSE_MS => {
@@ -84,6 +83,16 @@ fn key(error: &LuaError) -> (&str, Option<Digest>, &str, u32, bool) {
     (&error.plugin, error.release, &error.file, error.line, error.is_exit)
 }
 
+fn shared_pattern(known: &LuaError, new: &LuaError) -> String {
+    if new.is_scrubbed_from(known) {
+        return known.pattern.clone();
+    }
+    if known.is_scrubbed_from(new) {
+        return new.pattern.clone();
+    }
+    known.pattern.chars().zip(new.pattern.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect()
+}
+
 /// The words with `#` for each that has a digit: addresses, ids and paths of generations differ every time. Names in
 /// Lua's quotes stay.
 fn pattern(words: &str) -> String {
@@ -112,6 +121,10 @@ mod tests {
             (&["index field 'a1'"], "index field 'a2'", false),
             (&["table: 0x7f01"], "table: 0x7f99", true),
             (&["no user ann", "no user bob"], "no user eve", true),
+            (&["no such user"], "no … user", true),
+            (&["no such user"], "no … route", false),
+            (&["no such user", "no …"], "no route", false),
+            (&["no …", "no such user"], "no route", false),
             (&["ann", "bob"], "index field 'a'", false),
         ] {
             assert_eq!(counted(9, &[new]).repeats(&counted(2, former)), same, "{former:?} {new}");

@@ -129,7 +129,7 @@ async fn finish(node: &Rc<Node>, request: &LuaRequest, response: Option<Response
 }
 
 fn internal(error: &str) -> Reply {
-    log::write("error", &format!("*5 [kong] init.lua:406 {error}"));
+    log::write("error", &format!("*5 [kong] init.lua:406 {error}, client: 127.0.0.1, server: kong"));
     Reply::Response(error_response(
         500,
         "An unexpected error occurred",

@@ -44,12 +44,12 @@ impl AttentionItem {
 pub fn found(view: &StatusView) -> Vec<AttentionItem> {
     let mut found: Vec<AttentionItem> = view.cluster.iter().flat_map(members).collect();
     found.extend(view.operations.iter().flat_map(|operation| waiting(operation, &view.nodes)));
-    found.extend(view.groups.iter().filter_map(configs_waiting));
+    found.extend(view.groups.iter().filter_map(|group| configs_waiting(group, &view.nodes)));
     found.extend(view.groups.iter().flat_map(failed_starts));
     found.extend(kong_skew(view));
     found.extend(kctl_skew(view));
     found.extend(view.nodes.iter().flat_map(|n| node(n, &view.plugins)));
-    found.sort_by_key(|t| !t.grave);
+    found.sort_by_key(AttentionItem::rank);
     found
 }
 
@@ -81,12 +81,37 @@ fn is_work(reason: &str) -> bool {
     )
 }
 
+fn lacks_database(node: &NodeView) -> bool {
+    node.conditions.iter().any(|condition| condition.code == Code::DATABASE_UNREACHABLE)
+}
+
+/// Whether the wait is for a database whose outage is listed as a problem of its nodes.
+fn is_for_listed_outage(wait: &WaitingOn, nodes: &[NodeView]) -> bool {
+    wait.reason == Code::DATABASE_UNREACHABLE && nodes.iter().any(lacks_database)
+}
+
+/// Whether an outage of the database explains a problem of a node.
+fn follows_from_outage(code: &Code) -> bool {
+    matches!(
+        code,
+        Code::NOT_READY
+            | Code::ADMIN_API_BROKEN
+            | Code::ADMIN_API_UNREACHABLE
+            | Code::PUT_BACK_DUE
+            | Code::ERRORS_ROSE
+            | Code::REQUESTS_SLOW
+    )
+}
+
 fn waiting(operation: &OperationView, nodes: &[NodeView]) -> impl Iterator<Item = AttentionItem> {
     // An operation goes on by itself without a silent ephemeral node.
     let passes = |w: &WaitingOn| {
         w.reason == Code::AGENT_UNREACHABLE && nodes.iter().any(|node| node.ephemeral && node.id == w.node)
     };
-    let stuck = operation.waiting_on.iter().filter(move |w| !is_work(&w.reason) && !passes(w));
+    let stuck = operation
+        .waiting_on
+        .iter()
+        .filter(move |w| !is_work(&w.reason) && !passes(w) && !is_for_listed_outage(w, nodes));
     stuck.map(move |w: &WaitingOn| {
         let plugins = operation.plugins.join(", ");
         let why = if w.message.is_empty() { &w.reason } else { &w.message };
@@ -98,8 +123,9 @@ fn waiting(operation: &OperationView, nodes: &[NodeView]) -> impl Iterator<Item 
 }
 
 /// A revision of plugin configurations that does not get into Kong.
-fn configs_waiting(group: &GroupView) -> Option<AttentionItem> {
-    let waiting = group.configs_waiting.as_ref().filter(|w| !is_work(&w.reason))?;
+fn configs_waiting(group: &GroupView, nodes: &[NodeView]) -> Option<AttentionItem> {
+    let waiting =
+        group.configs_waiting.as_ref().filter(|w| !is_work(&w.reason) && !is_for_listed_outage(w, nodes))?;
     let message = format!("plugin configurations wait: {}", waiting.message);
     let remedy = match Code::parse(&waiting.reason) {
         Code::GROUP_HELD => format!("kctl group unhold {}", group.name),
@@ -236,6 +262,9 @@ fn node(view: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
             (plural::count(view.old_workers, "worker"), plural::verb(view.old_workers, "serve"));
         let message = format!("{workers} of an earlier configuration still {serve} requests");
         found.push(AttentionItem::new(false, Code::OLD_WORKERS, message, Code::OLD_WORKERS.todo()));
+    }
+    if lacks_database(view) {
+        found.retain(|trouble| !follows_from_outage(&trouble.code));
     }
     found.iter_mut().for_each(|trouble| trouble.node = Some(view.id.clone()));
     found

@@ -87,7 +87,10 @@ pub fn condition(plugins: &[PluginView], node: &NodeView, code: &Code, message: 
             group_flag(&node.group)
         )
         .into(),
-        Code::ERROR_LOG_UNREADABLE | Code::RENEWAL_FAILED | Code::CERTIFICATE_EXPIRING => code.todo().into(),
+        Code::DATABASE_UNREACHABLE
+        | Code::ERROR_LOG_UNREADABLE
+        | Code::RENEWAL_FAILED
+        | Code::CERTIFICATE_EXPIRING => code.todo().into(),
         Code::PLUGIN_SERVER_DOWN
         | Code::WORKERS_CRASH
         | Code::MEMORY_GROWS

@@ -1,6 +1,8 @@
 //! A change is taken back if clients are served worse than before.
 
+mod client_text;
 mod groupwide;
+mod outage;
 mod releases;
 mod uncaught;
 
@@ -41,7 +43,10 @@ struct Shop {
 
 impl Shop {
     fn open(nodes: usize, code: &str) -> Self {
-        let cluster = Cluster::start_with(1, nodes, &["--no-restart"]);
+        Self::on(Cluster::start_with(1, nodes, &["--no-restart"]), code)
+    }
+
+    fn on(cluster: Cluster, code: &str) -> Self {
         install(&cluster, "1.0.0", code, &[]).ok();
         let shop = Self { upstream: WebServer::start(cluster.temp(), None), cluster };
         shop.upstream_answers(200);

@@ -329,6 +329,12 @@ impl Traffic for Kong {
         None
     }
 
+    fn database_outage(&self) -> Option<Failure> {
+        None
+    }
+
+    async fn check_database(&self) {}
+
     async fn probe(&self, _: &Probe) -> Option<Result<(), String>> {
         None
     }

@@ -13,7 +13,7 @@ use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
 use super::node_lookup::JoinedNode;
-use super::{PlanningRound, WaitingOn, clones, limits, next_start, rescue};
+use super::{PlanningRound, WaitingOn, clones, database, limits, next_start, rescue};
 use crate::state::fence;
 use crate::state::model::Target;
 use crate::state::operation::{NodeStep, Operation, OperationKind, RETRY_MS, Step, StepKind, Verdict};
@@ -70,6 +70,12 @@ pub(crate) fn judge(
     let informed = round.now.since(round.fleet.leader_since) > GRACE_MS;
     let will_be_excused = is_ephemeral && waiting.reason == Code::AGENT_UNREACHABLE;
     if overdue && informed && !step.kind.waits_for_ever() && !will_be_excused {
+        if waiting.reason == Code::DATABASE_UNREACHABLE {
+            return Judgement::Over(Verdict::Failed(database::overdue(
+                &waiting,
+                round.operation.policy.node_deadline_ms,
+            )));
+        }
         let message = format!(
             "not finished within {} s; {}",
             round.operation.policy.node_deadline_ms / 1000,
@@ -150,6 +156,9 @@ fn reason(
 
     let status = place.report.map(|r| &r.status);
     let kong = status.map(|s| s.kong.state).unwrap_or_default();
+    if let Some(outage) = status.and_then(|s| s.database_outage()) {
+        return waiting(outage.code.clone(), outage.message.clone(), since);
+    }
     let hook = status.and_then(|s| {
         s.conditions.iter().find(|c| matches!(c.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
     });

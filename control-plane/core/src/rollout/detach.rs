@@ -193,6 +193,10 @@ pub(crate) fn fence(round: &PlanningRound<'_>, after: Timestamp) -> Option<Waiti
     match applier_report(round) {
         Some((task, _)) if task.entities.is_empty() && task.waiting.is_none() => None,
         _ if copies(round) => None,
+        Some((EntityReport { waiting: Some(why), .. }, _)) if why.code == Code::DATABASE_UNREACHABLE => {
+            let node = round.operation.applier.as_ref().map(|a| a.node.clone());
+            Some(WaitingOn { node, reason: why.code.clone(), message: why.message.clone(), since: after })
+        }
         _ => {
             let node = round.operation.applier.as_ref().map(|a| a.node.clone());
             let message = "one more scan for plugin configurations is needed".to_owned();

@@ -151,8 +151,10 @@ pub struct AgentReport {
     pub lease_until: Timestamp,
     /// Since when the entity task's scans have been empty.
     pub empty_since: Option<Timestamp>,
-    /// Since when its Kong has not been running, or not been ready.
+    /// Since when its Kong has not been running, or not been ready although it had its database.
     pub troubled_since: Option<Timestamp>,
+    /// When its Kong last lost its database, or got it back.
+    pub database_changed_at: Timestamp,
     /// When the timeline in the status arrived. That is its end on this member's clock.
     pub measured_at: Timestamp,
     pub build: AgentBuild,
@@ -191,7 +193,12 @@ impl AgentReport {
 
     /// Stores a new status, and since when the node's Kong has not been serving.
     pub fn set_status(&mut self, status: NodeStatus, now: Timestamp) {
-        self.troubled_since = (!status.kong.is_healthy()).then(|| self.troubled_since.unwrap_or(now));
+        let has_database = status.database_outage().is_none();
+        if has_database != self.status.database_outage().is_none() {
+            self.database_changed_at = now;
+        }
+        self.troubled_since =
+            (has_database && !status.kong.is_healthy()).then(|| self.troubled_since.unwrap_or(now));
         self.former_kong_version = status.kong.version.is_empty().then(|| self.kong_version().into());
         let end = |status: &NodeStatus| status.traffic.as_ref().map(|traffic| traffic.timeline.until);
         if end(&status) != end(&self.status) {

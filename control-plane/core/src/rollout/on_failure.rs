@@ -4,7 +4,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::fleet::GRACE_MS;
-use super::{PlanningRound, ephemeral, runbook};
+use super::{PlanningRound, database, ephemeral, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};
@@ -50,6 +50,9 @@ fn stalled(round: &PlanningRound<'_>, step: &Step) -> Option<Failure> {
     let since = operation.progressed_at().max(round.fleet.leader_since.plus_ms(GRACE_MS));
     let acting = step.acting_nodes().next()?;
     (deadline > 0 && round.now.since(since) > deadline).then(|| {
+        if let Some(outage) = database::outage(round.fleet, acting, round.now) {
+            return database::overdue(&outage, deadline);
+        }
         let message =
             format!("no node finished its step for {} s; {acting} is still working on it", deadline / 1000);
         Failure::new(Code::PROGRESS_DEADLINE, message)

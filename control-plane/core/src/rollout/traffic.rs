@@ -234,10 +234,12 @@ fn unwatched(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     let limit = if is_brief { LATER_WAVE_MS } else { WATCH_MS };
     let (rollout, is_used) = (Rollout::of(round.state, round.fleet, operation, round.now), is_in_use(round));
     let is_open = |(node, entry): &(&NodeId, &NodeStep)| {
+        // A watch begins anew when the database is back.
+        let resumed = round.heard(node).map(|report| report.database_changed_at).unwrap_or_default();
         let is_futile = round.fleet.liveness(node, round.now) == Liveness::Lost
-            || entry
-                .finished_at
-                .is_some_and(|at| round.now.since(at) > operation.policy.node_deadline_ms + limit);
+            || entry.finished_at.is_some_and(|at| {
+                round.now.since(at.max(resumed)) > operation.policy.node_deadline_ms + limit
+            });
         let is_short = |watch: &Watch, ms| is_used && ms < limit && watch.requests < Some(WATCH_REQUESTS);
         let is_in_doubt = |ms| enforces(round) && rollout.is_in_doubt(node, ms);
         !is_futile

@@ -41,6 +41,7 @@ struct Agent {
     task: Option<EntityReport>,
     broken: bool,
     unready: bool,
+    lacks_database: bool,
     /// What its clients get between two reports, without the plugin and with it.
     serves: Option<[Counts; 2]>,
     timeline: Timeline,
@@ -553,6 +554,14 @@ impl World {
         self.agent(n).broken = false;
     }
 
+    pub fn cut_database(&mut self) {
+        self.agents.values_mut().for_each(|agent| agent.lacks_database = true);
+    }
+
+    pub fn mend_database(&mut self) {
+        self.agents.values_mut().for_each(|agent| agent.lacks_database = false);
+    }
+
     pub fn unready(&mut self, n: usize, unready: bool) {
         self.agent(n).unready = unready;
     }
@@ -901,6 +910,9 @@ impl Agent {
         {
             self.preflighted.insert(p.grant, wanted.clone());
         } else if self.loaded != p.enabled {
+            if self.lacks_database {
+                return;
+            }
             // Kong refuses a configuration that uses an unlisted plugin, so the agent does not try.
             if p.enabled.is_none() && !listed.is_empty() {
                 return;
@@ -921,11 +933,14 @@ impl Agent {
         let mut status = NodeStatus {
             kong: self.kong.clone().unwrap_or_else(|| KongFacts {
                 state: KongState::Running,
-                ready: !self.unready,
+                ready: !self.unready && !self.lacks_database,
                 has_admin_api: true,
                 ..KongFacts::default()
             }),
             task: self.task.clone(),
+            conditions: Vec::from_iter(
+                self.lacks_database.then(|| Failure::new(Code::DATABASE_UNREACHABLE, "it is away")),
+            ),
             observed_generation: self.spec.as_ref().map_or(0, |s| s.generation),
             spec_hash: self.spec.as_ref().map(NodeSpec::hash).unwrap_or_default(),
             ..NodeStatus::default()

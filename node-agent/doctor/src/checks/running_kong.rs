@@ -17,9 +17,17 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     }
     found.extend(reload(facts));
     found.extend(workers(facts));
+    found.extend(crashes(facts));
+    // Without its database Kong fails all other checks, whatever its plugins do.
+    let root_failure = facts.api.root.as_ref().and_then(|root| root.as_ref().err());
+    let running_failure =
+        if facts.api.root.is_some() { root_failure } else { facts.database.trouble.as_ref() };
+    if let Some(outage) = running_failure.filter(|failure| failure.code == Code::DATABASE_UNREACHABLE) {
+        found.extend(facts.database.trouble.is_none().then(|| Finding::of(outage)));
+        return found;
+    }
     found.extend(stale(facts));
     found.extend(facts.thrown.values().map(|thrown| throws(facts, thrown)));
-    found.extend(crashes(facts));
     found.extend(admin(facts));
     found.extend(ready(facts));
     found

@@ -20,7 +20,7 @@ pub fn read(logs: &[PathBuf], env: &KongEnv, tree: &ProcessTree) -> BTreeMap<Str
     for path in logs {
         let (text, idle) = error_log::tail(path, log::TAIL);
         let errors = error_log::recent(&text, idle)
-            .filter_map(|entry| uncaught::parse(entry, env.dialect.version, &handlers))
+            .filter_map(|entry| uncaught::parse(&entry, env.dialect.version, &handlers))
             .filter(|error| !error.plugin.is_empty() && tree.serving().any(|worker| worker.pid == error.pid));
         for latest in errors {
             let count = found.get(&latest.plugin).map_or(0, |thrown| thrown.count) + 1;
@@ -31,13 +31,15 @@ pub fn read(logs: &[PathBuf], env: &KongEnv, tree: &ProcessTree) -> BTreeMap<Str
 }
 
 /// Oldest first, and none from before the last reload.
-pub fn crashes(logs: &[PathBuf]) -> Vec<Crash> {
+pub fn crashes(logs: &[PathBuf], master: i32) -> Vec<Crash> {
     let mut found = Vec::new();
     for (text, idle) in logs.iter().map(|path| error_log::tail(path, log::TAIL)) {
         let recent: Vec<_> = error_log::recent(&text, idle).collect();
-        let since_reload =
-            recent.rsplit(|entry| entry.contains(": start worker processes")).next().unwrap_or_default();
-        found.extend(since_reload.iter().filter_map(|entry| error_log::crash(entry)));
+        let since_reload = recent
+            .rsplit(|entry| entry.pid == master && error_log::starts_workers(entry))
+            .next()
+            .unwrap_or_default();
+        found.extend(since_reload.iter().filter_map(|entry| error_log::crash(entry, master)));
     }
     found
 }

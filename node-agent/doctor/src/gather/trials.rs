@@ -209,10 +209,10 @@ impl Trials<'_> {
 
     async fn database(&self, facts: &mut Facts, environment: &Environment) {
         if let Some(api) = self.env.filter(|_| facts.is_running()).and_then(|env| self.place.admin_api(env))
-            && api.database_reachable().await == Ok(Some(false))
+            && let Err(outage) = api.check_database().await
+            && outage.code == Code::DATABASE_UNREACHABLE
         {
-            facts.database.trouble =
-                Some(Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database"));
+            facts.database.trouble = Some(outage);
             return;
         }
 

@@ -59,8 +59,8 @@ impl Detour {
 
 impl AdminApi {
     /// # Errors
-    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx), `ADMIN_API_BAD_ANSWER`, and
-    /// those of [`Self::check_certificates`].
+    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx), `ADMIN_API_BAD_ANSWER`,
+    /// `DATABASE_UNREACHABLE`, and those of [`Self::check_certificates`].
     pub async fn root(&self) -> Result<Root, Failure> {
         let Some(detour) = &self.detour else { return self.get_root().await };
         if !detour.is_certain {

@@ -1,5 +1,6 @@
 //! Tests a change of plugins, makes it, proves it, and rolls it back.
 
+mod database;
 mod distress;
 mod down;
 mod dropped;

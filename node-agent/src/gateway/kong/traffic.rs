@@ -12,7 +12,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::KongRole;
+use kctl_shared::spec::{Failure, KongRole};
 use kctl_shared::timeline::Counts;
 use memchr::memmem::Finder;
 use tokio::time::Instant;
@@ -23,9 +23,9 @@ use crate::gateway::admin_api::USER_AGENT;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::{self, resolve};
 use crate::gateway::logs::access_log::{Answer, Formats};
-use crate::gateway::logs::error_log;
 use crate::gateway::logs::log_file::{LogFile, id};
 use crate::gateway::logs::uncaught::{self, Module};
+use crate::gateway::logs::{entry, error_log};
 use crate::gateway::process::plugin_servers;
 use crate::gateway::process::supervised::{self, Stream};
 use crate::gateway::process::{self, ProcessId, ProcessTree};
@@ -96,7 +96,7 @@ impl Traffic for Kong {
 
         // nginx logs an upstream's failure before the answer, so the error log is read second.
         let gateway_errors = sampler.access_log.as_mut().map_or(0, |log| log.count(&mut sample.counts));
-        let (failures, skipped) = sampler.read_errors(&armed, &mut sample);
+        let (failures, skipped) = sampler.read_errors(&armed, tree.master.pid, &mut sample);
         sample.exits = sampler.read_exits(&armed);
         let too_fast = (skipped > 0).then(|| "it grows too fast to read all of it".to_owned());
         sample.unreadable = sampler.unreadable(&armed, tree.master.pid).or(too_fast);
@@ -109,6 +109,7 @@ impl Traffic for Kong {
         let tree = has_lines.then(|| ProcessTree::of(self.prefix())).flatten().unwrap_or(tree);
         sample.serving = tree.serving().map(|worker| worker.pid).collect();
         sample.draining = tree.draining().map(|worker| worker.pid).collect();
+        sample.crashes.retain(|crash| !sample.serving.contains(&crash.pid));
         sample.predecessors = self.record.memory().replaced;
         sample.memory = sample.serving.iter().copied().filter_map(process::private_memory).sum();
         if sample.crashes.iter().any(|crash| !sample.predecessors.contains(&crash.pid)) {
@@ -122,6 +123,14 @@ impl Traffic for Kong {
         sample.crashes.iter().for_each(|_| readings.worker_died());
         readings.add_to(&mut sample);
         Some(sample)
+    }
+
+    fn database_outage(&self) -> Option<Failure> {
+        self.database_outage.affecting_clients()
+    }
+
+    async fn check_database(&self) {
+        self.find_outage().await;
     }
 
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {
@@ -187,7 +196,10 @@ impl Kong {
                 let confs = ["nginx-kong.conf", "nginx.conf"]
                     .map(|name| fs::read_to_string(self.prefix().join(name)));
                 let formats = Formats::of(options.first().copied(), &confs.map(Result::unwrap_or_default));
-                AccessLog { file, reader: LineReader { formats, is_shared, own: Finder::new(USER_AGENT) } }
+                AccessLog {
+                    file,
+                    reader: LineReader { formats, is_shared, own: Finder::new(USER_AGENT.as_str()) },
+                }
             });
 
         let counted = |server: &Server| sampler.servers.iter().find(|(known, _)| known == server)?.1;
@@ -200,17 +212,17 @@ impl Kong {
 
 impl Sampler {
     /// Returns how many failures of upstreams were logged, and how many bytes were skipped.
-    fn read_errors(&mut self, armed: &KongEnv, sample: &mut TrafficSample) -> (u64, u64) {
+    fn read_errors(&mut self, armed: &KongEnv, master: i32, sample: &mut TrafficSample) -> (u64, u64) {
         let (mut failures, mut skipped) = (0, 0);
         for log in &mut self.error_logs {
             skipped += read_chunks(log, |text| {
-                for entry in error_log::entries(&String::from_utf8_lossy(text)) {
+                for entry in &entry::entries(&entry::decode(text)) {
                     if error_log::blames_upstream(entry) {
                         failures += 1;
                     } else if let Some(error) = uncaught::parse(entry, armed.dialect.version, &self.modules) {
                         sample.errors.push(error);
                     } else {
-                        sample.crashes.extend(error_log::crash(entry));
+                        sample.crashes.extend(error_log::crash(entry, master));
                         sample.logged.extend(
                             (sample.logged.len() < LOGGED).then(|| uncaught::logged(entry)).flatten(),
                         );
@@ -274,7 +286,7 @@ impl LineReader {
         }
         let answer = self.formats.read(line);
         counts.requests += u64::from(answer.is_some() || !self.is_shared);
-        let Some(Answer { status, was_proxied }) = answer else { return 0 };
+        let Some(Answer { status, was_proxied, .. }) = answer else { return 0 };
 
         counts.add_answers(status[0], 1);
         counts.upstream_errors += u64::from(was_proxied == Some(true) && status[0] == b'5');

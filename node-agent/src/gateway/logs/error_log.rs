@@ -4,15 +4,28 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use jiff::civil::DateTime;
-
+use super::entry::{self, Entry, Level};
 use super::kong_messages;
 use super::log_file::LogFile;
 pub use super::log_file::LogMark;
+use crate::gateway::process;
 
 /// Bytes that are read at once. A reload that writes more has logged its errors in the first part.
 const MAX_READ: u64 = 8 << 20;
 const RECENT: Duration = Duration::from_secs(60);
+/// How nginx begins a message about a connection that failed.
+const CONNECTION_FAILURES: [&str; 10] = [
+    "connect() ",
+    "upstream ",
+    "no live upstreams",
+    "recv() ",
+    "readv() ",
+    "send() ",
+    "writev() ",
+    "sendfile() ",
+    "SSL_",
+    "peer closed ",
+];
 
 /// An error in the log, with Kong's own message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +38,7 @@ pub enum LoggedError {
     WorkerInit(String),
     /// A worker that failed to initialize answers requests.
     Unsafe(String),
-    /// A request ended in a Lua error. This is the cause when the Admin API answers 500.
+    /// A Lua error outside the proxy. This is the cause when the Admin API answers 500.
     Runtime(String),
 }
 
@@ -63,29 +76,29 @@ impl ErrorLog {
         self.files.iter().map(LogFile::mark).collect()
     }
 
-    /// The errors that were logged since the last call.
+    /// The errors that were logged since the last call, by a Kong without clients.
     pub fn poll(&mut self) -> Vec<LoggedError> {
-        let text: Vec<u8> = self.files.iter_mut().flat_map(|file| file.read(MAX_READ)).collect();
-        let text = String::from_utf8_lossy(&text);
-        let counts = |entry: &&str| writer(entry).is_none_or(|pid| !self.ignored.contains(&pid));
-        entries(&text).filter(counts).filter_map(finding).collect()
+        self.poll_where(|_| true)
     }
-}
 
-/// `2026/11/21 00:42:05 [error] …`: the beginning of an entry; other lines belong to the entry before them.
-fn begins_entry(line: &str) -> bool {
-    let bytes = line.as_bytes();
-    bytes.len() > 20
-        && bytes[4] == b'/'
-        && bytes[7] == b'/'
-        && bytes[13] == b':'
-        && bytes[..4].iter().all(u8::is_ascii_digit)
-        && line.get(20..21) == Some("[")
-}
+    /// The errors that `master` and its children have logged since the last call.
+    pub fn poll_of(&mut self, master: i32) -> Vec<LoggedError> {
+        self.poll_where(|pid| pid == master || process::is_child(pid, master))
+    }
 
-/// The process that wrote an entry, from `… [notice] 4679#0: …`.
-pub fn writer(entry: &str) -> Option<i32> {
-    entry.split_once("] ")?.1.split_once('#')?.0.parse().ok()
+    fn poll_where(&mut self, is_writer: impl Fn(i32) -> bool) -> Vec<LoggedError> {
+        let bytes: Vec<u8> = self.files.iter_mut().flat_map(|file| file.read(MAX_READ)).collect();
+        let mut found = Vec::new();
+        for entry in entry::entries(&entry::decode(&bytes)) {
+            if let Some(error) = finding(&entry)
+                && !self.ignored.contains(&entry.pid)
+                && is_writer(entry.pid)
+            {
+                found.push(error);
+            }
+        }
+        found
+    }
 }
 
 /// A worker that ended abnormally.
@@ -96,85 +109,85 @@ pub struct Crash {
     pub how: String,
 }
 
-/// The crash that the master reports in an entry.
-pub fn crash(entry: &str) -> Option<Crash> {
-    let (pid, how) = entry.split_once(": ")?.1.strip_prefix("worker process ")?.split_once(" exited ")?;
-    let how = how.lines().next().filter(|how| *how != "with code 0")?;
+/// The crash that `master` reports in an entry.
+pub fn crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
+    let (pid, how) = entry.of_process()?.strip_prefix("worker process ")?.split_once(" exited ")?;
+    if entry.pid != master || how == "with code 0" {
+        return None;
+    }
     Some(Crash { pid: pid.parse().ok()?, how: how.chars().take(60).collect() })
 }
 
-/// Whether nginx or Kong says in the entry that an upstream failed.
-pub(crate) fn blames_upstream(entry: &str) -> bool {
-    let text = entry.split_once(", client: ").map_or("", |(text, _)| text);
-    let is_nginx = !text.contains("[kong] ")
-        && !text.contains("[lua] ")
-        && !text.contains("lua ")
-        && !text.contains("_by_lua");
-    text.contains("[error] ")
-        && ((is_nginx && text.ends_with(" upstream")) || text.contains("DNS resolution failed"))
+/// Whether the entry is the one that nginx writes after a start or a successful reload.
+pub fn starts_workers(entry: &Entry<'_>) -> bool {
+    entry.of_process() == Some("start worker processes")
 }
 
-/// The entries of a log, each with the lines that belong to it. Text before the first entry is skipped.
-pub fn entries(text: &str) -> impl Iterator<Item = &str> {
-    let mut rest = text;
-    std::iter::from_fn(move || {
-        let mut begin = None;
-        let mut at = 0;
-        for line in rest.split_inclusive('\n') {
-            if begins_entry(line) && begin.replace(begin.unwrap_or(at)).is_some() {
-                break;
-            }
-            at += line.len();
-        }
-        let entry = &rest[begin?..at];
-        rest = &rest[at..];
-        Some(entry)
-    })
+/// Whether nginx or Kong's balancer says in the entry that an upstream failed.
+pub(crate) fn blames_upstream(entry: &Entry<'_>) -> bool {
+    if entry.level != Level::Error || !entry.is_of_request() {
+        return false;
+    }
+    if let Some(lua) = entry.of_ngx_log() {
+        return matches!(lua.file, "init.lua" | "balancer.lua")
+            && lua.words.starts_with("DNS resolution failed");
+    }
+    let words = entry::first_line(entry.message);
+    CONNECTION_FAILURES.iter().any(|failure| words.starts_with(failure)) && words.ends_with(" upstream")
+}
+
+/// Why Kong could not rebuild its plugins iterator, if the entry says so.
+pub fn stale_iterator(entry: &Entry<'_>) -> Option<String> {
+    let lua = entry.of_ngx_log()?;
+    // Kong's file is a `handler.lua`, like that of every plugin.
+    if entry.is_of_request() && lua.function != "get_updated_plugins_iterator" {
+        return None;
+    }
+    let (_, why) = lua.words.strip_prefix("could not rebuild plugins iterator")?.split_once(": ")?;
+    Some(kong_messages::sentence(why.split(" (stale plugins").next()?))
 }
 
 /// The whole lines in the last `bytes` of a log, and the time since it was last written.
 pub fn tail(path: &Path, bytes: u64) -> (String, Duration) {
     let text = LogFile::near_end(path, bytes).read(bytes);
     let idle = path.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
-    (String::from_utf8_lossy(&text).into_owned(), idle.unwrap_or_default())
+    (entry::decode(&text).into_owned(), idle.unwrap_or_default())
 }
 
 /// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from the last entry, because
 /// Kong's time zone may differ from that of this process.
-pub fn recent(text: &str, idle: Duration) -> impl Iterator<Item = &str> {
-    let time = |entry: &str| DateTime::strptime("%Y/%m/%d %H:%M:%S", entry.get(..19)?).ok();
-    let last = entries(text).last().and_then(time);
-    entries(text).filter(move |entry| {
-        last.zip(time(entry))
+pub fn recent(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
+    let entries = entry::entries(text);
+    let last = entries.last().and_then(Entry::time);
+    entries.into_iter().filter(move |entry| {
+        last.zip(entry.time())
             .is_some_and(|(last, at)| last.duration_since(at).unsigned_abs() + idle <= RECENT)
     })
 }
 
-pub fn finding(entry: &str) -> Option<LoggedError> {
-    let says = |part: &str| entry.contains(part);
-    if says("init_by_lua error: ") {
-        Some(LoggedError::InitFailed(kong_messages::sentence(entry)))
-    } else if says("worker initialization error: ") || says("init_worker_by_lua error: ") {
-        Some(LoggedError::WorkerInit(kong_messages::sentence(entry)))
-    } else if says("unsafe request processing due to earlier initialization errors") {
-        Some(LoggedError::Unsafe(in_brackets(entry)))
-    } else if says(" [emerg] ") {
-        let words =
-            entry.split_once("#0: ").or_else(|| entry.split_once("[emerg] ")).map_or(entry, |(_, rest)| rest);
-        Some(LoggedError::Emergency(kong_messages::sentence(words)))
-    } else if says("lua entry thread aborted: runtime error: ") {
-        Some(LoggedError::Runtime(kong_messages::sentence(entry)))
-    } else {
-        None
+pub fn finding(entry: &Entry<'_>) -> Option<LoggedError> {
+    let begins = |words: &str| entry.message.starts_with(words);
+    let sentence = || kong_messages::sentence(entry.message);
+    let of_kong = || entry.of_ngx_log().filter(|lua| lua.file == "init.lua").map(|lua| lua.words);
+    match entry.level {
+        Level::Error if begins("init_by_lua error: ") => Some(LoggedError::InitFailed(sentence())),
+        Level::Error if begins("init_worker_by_lua error: ") => Some(LoggedError::WorkerInit(sentence())),
+        Level::Error if begins("lua entry thread aborted: runtime error: ") => {
+            let is_of_proxy = entry.context.contains(", server: kong,");
+            (!is_of_proxy).then(|| LoggedError::Runtime(sentence()))
+        }
+        Level::Crit if of_kong()?.starts_with("worker initialization error: ") => {
+            Some(LoggedError::WorkerInit(sentence()))
+        }
+        Level::Alert => {
+            let rest =
+                of_kong()?.strip_prefix("unsafe request processing due to earlier initialization errors")?;
+            let reason = rest.strip_prefix("; this node must be restarted (").unwrap_or(rest);
+            Some(LoggedError::Unsafe(kong_messages::sentence(reason.strip_suffix(')').unwrap_or(reason))))
+        }
+        Level::Emerg => Some(LoggedError::Emergency(kong_messages::sentence(entry.of_process()?))),
+        _ => None,
     }
-}
-
-/// `… this node must be restarted (REASON), client: …`
-fn in_brackets(entry: &str) -> String {
-    let reason = entry
-        .split_once("must be restarted (")
-        .map(|(_, rest)| rest.split("), client:").next().unwrap_or(rest));
-    kong_messages::sentence(reason.unwrap_or(entry))
 }
 
 #[cfg(test)]
@@ -236,7 +249,16 @@ mod tests {
     }
 
     #[test]
+    fn entries_of_other_processes_are_skipped() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), REFUSED).unwrap();
+        assert_eq!(ErrorLog::from_start(file.path()).poll_of(9037), [words()]);
+        assert_eq!(ErrorLog::from_start(file.path()).poll_of(i32::MAX), []);
+    }
+
+    #[test]
     fn errors_are_classified() {
+        let finding = |text| finding(&Entry::parse(text).unwrap());
         let unsafe_line = "2026/11/21 02:27:17 [alert] 12610#0: *2 [lua] init.lua:1874: admin_content(): unsafe request processing due to \
             earlier initialization errors; this node must be restarted (failed to execute the \"init_worker\" handler for plugin \
             \"broken\": /x/kong/plugins/broken/handler.lua:2: boom), client: 127.0.0.1, server: kong_admin, request: \"GET / HTTP/1.1\"\n";

@@ -5,8 +5,9 @@
 #![deny(clippy::disallowed_methods)]
 
 use kctl_conf_editor::dialect::KongVersion;
+use kctl_shared::traffic::SCRUBBED;
 
-use super::error_log;
+use super::entry::{Entry, Level, LuaMessage, first_line};
 
 /// Longest text of an error, in characters.
 const MAX_WORDS: usize = 200;
@@ -52,65 +53,36 @@ pub struct Module {
     pub path: String,
 }
 
-/// The parts of a log entry.
-struct Entry<'a> {
-    pid: i32,
-    /// Without nginx's beginning and end.
-    text: &'a str,
-    /// Of the request, if there is one.
-    target: &'a str,
-    host: Option<&'a str>,
-}
-
-impl<'a> Entry<'a> {
-    /// `None` unless the entry has one of the `levels`.
-    fn split(entry: &'a str, levels: &[&str]) -> Option<Self> {
-        let (_, text) =
-            levels.iter().find_map(|level| entry.get(20..)?.strip_prefix(level))?.split_once(": ")?;
-        let pid = error_log::writer(entry)?;
-        let text = if text.starts_with('*') { text.split_once(' ')?.1 } else { text };
-        let end =
-            [", client: ", ", context: ", ", udp client: "].iter().filter_map(|mark| text.find(mark)).min();
-        let (text, context) = text.split_at(end.unwrap_or(text.len()));
-        let target = quoted(context, "request").and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
-        // A plugin that logs a decoded line break lets the client write a whole entry.
-        let is_forgeable = target.to_ascii_lowercase().contains("%0a");
-        (!is_forgeable).then(|| Self { pid, text, target, host: quoted(context, "host") })
-    }
-}
-
 /// The warning or error that a plugin logged with `kong.log`, if the entry is one.
-pub fn logged(entry: &str) -> Option<UncaughtError> {
-    let Entry { pid, text, target, host } =
-        Entry::split(entry, &["[error] ", "[warn] ", "[crit] ", "[alert] "])?;
-    let (source, text) = text.strip_prefix("[kong] ")?.split_once(" [")?;
-    let ((file, line), (plugin, words)) = (source.split_once(':')?, text.split_once("] ")?);
-    let words = scrub(words.lines().next()?, target, host);
-    Some(UncaughtError {
-        pid,
-        plugin: printable(plugin),
-        file: printable(file),
-        line: line.parse().ok()?,
-        words,
-    })
+pub fn logged(entry: &Entry<'_>) -> Option<UncaughtError> {
+    if entry.level < Level::Warn {
+        return None;
+    }
+    let LuaMessage { file, line, words, .. } = entry.of_kong_log()?;
+    let (plugin, words) = words.strip_prefix('[')?.split_once("] ")?;
+    let words = scrub(first_line(words), entry);
+    Some(UncaughtError { pid: entry.pid, plugin: printable(plugin), file: printable(file), line, words })
 }
 
 /// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files outside a plugin's
 /// directory, and for long paths, of which Lua logs only the end.
-pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<UncaughtError> {
-    let Entry { pid, text, target, host } = Entry::split(entry, &["[error] "])?;
+pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option<UncaughtError> {
+    if entry.level != Level::Error {
+        return None;
+    }
+    let text = entry.message;
 
-    let (named, error) = match caught_by_kong(text, kong) {
+    let (named, error) = match caught_by_kong(entry, kong) {
         Some((plugin, error)) => (Some(plugin), error),
         None => (None, aborted(text)?),
     };
-    let first = error.lines().next().unwrap_or_default();
+    let first = first_line(error);
     let raised = position(first);
     // Kong's own error about a plugin server is no fault in a plugin's code.
     if raised.is_some_and(|at| at.path.contains("/runloop/plugin_servers/")) {
         return None;
     }
-    let stack = error.rsplit_once("stack traceback:").map_or("", |(_, stack)| stack);
+    let stack = error.rsplit_once("\nstack traceback:").map_or("", |(_, stack)| stack);
     let frames = || raised.into_iter().chain(stack.lines().filter_map(|l| position(l.strip_prefix('\t')?)));
 
     // Plugins call each other's modules. Kong called the outermost one.
@@ -120,14 +92,13 @@ pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<Uncau
     let own = owned().find(|((owner, _), _)| *owner == plugin).map(|((_, file), line)| (file, line));
     let (file, line) = own.or(raised.map(|at| (library(at.path), at.line))).unwrap_or_default();
 
-    let words = scrub(raised.map_or(first, |at| at.rest), target, host);
-    Some(UncaughtError { pid, plugin: plugin.into(), file: printable(file), line, words })
+    let words = scrub(raised.map_or(first, |at| at.rest), entry);
+    Some(UncaughtError { pid: entry.pid, plugin: plugin.into(), file: printable(file), line, words })
 }
 
 /// Plugin and error of the phases that Kong guards itself: `access` and `configure`.
-fn caught_by_kong(text: &str, kong: KongVersion) -> Option<(&str, &str)> {
-    let (source, text) = text.strip_prefix("[kong] ")?.split_once(' ')?;
-    let (file, line) = source.split_once(':')?;
+fn caught_by_kong<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a str, &'a str)> {
+    let LuaMessage { file, line, words: text, .. } = entry.of_kong_log()?;
     if file == "plugins_iterator.lua" {
         let (plugin, error) = text.strip_prefix("failed to execute plugin '")?.split_once(":configure (")?;
         return Some((plugin, error.trim_end().strip_suffix(')').unwrap_or(error)));
@@ -135,7 +106,6 @@ fn caught_by_kong(text: &str, kong: KongVersion) -> Option<(&str, &str)> {
 
     // `return kong.log.err(…)` is logged with the line of `init.lua` that called the plugin.
     let (plugin, error) = text.strip_prefix('[').filter(|_| file == "init.lua")?.split_once("] ")?;
-    let line: u32 = line.parse().ok()?;
     let is_later_phase =
         [" while logging request", " from upstream", " to client"].iter().any(|w| error.ends_with(w));
     let looks_thrown = line >= EARLIEST_ACCESS_LINE && position(error).is_some() && !is_later_phase;
@@ -194,26 +164,17 @@ fn library(path: &str) -> &str {
     ["/kong/", "/resty/"].iter().find_map(|top| path.rfind(top)).map_or(path, |at| &path[at + 1..])
 }
 
-/// A field of the context that nginx appends: `, name: "value"`.
-fn quoted<'a>(context: &'a str, name: &str) -> Option<&'a str> {
-    context
-        .split_once(&format!(", {name}: \""))?
-        .1
-        .split("\", ")
-        .next()
-        .map(|v| v.trim_end().trim_end_matches('"'))
-}
-
 /// Removes the parts of the request that the entry reveals: path, query and host.
-fn scrub(words: &str, target: &str, host: Option<&str>) -> String {
+fn scrub(words: &str, entry: &Entry<'_>) -> String {
+    let target = entry.field("request").and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let values = query.split('&').filter_map(|pair| Some(pair.split_once('=')?.1));
 
     let mut words = words.to_owned();
-    for data in [target, path, query].into_iter().chain(values).chain(host) {
+    for data in [target, path, query].into_iter().chain(values).chain(entry.field("host")) {
         let decoded = percent_encoding::percent_decode_str(data).decode_utf8_lossy();
         if decoded.len() >= SHORTEST_DATA {
-            words = words.replace(data, "…").replace(&*decoded, "…");
+            words = words.replace(data, SCRUBBED).replace(&*decoded, SCRUBBED);
         }
     }
     printable(words.trim())

@@ -16,6 +16,7 @@ use kctl_shared::time::Timestamp;
 use super::ProcessTree;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::locate;
+use crate::gateway::logs::entry::{Entry, first_line};
 use crate::gateway::logs::error_log;
 use crate::gateway::process;
 use crate::servers::Server;
@@ -183,17 +184,18 @@ struct Exit<'a> {
 }
 
 /// Reads `… [notice] 7#0: *1 [kong] process.lua:232 external pluginserver 'go' terminated: exit 2, context: ngx.timer`.
-fn exit(entry: &str) -> Option<Exit<'_>> {
-    // Clients choose the end of an entry about their request.
-    let words = entry.trim_end().strip_suffix(", context: ngx.timer")?;
-    let (_, words) = words.split_once("external pluginserver ")?;
+fn exit(entry: Entry<'_>) -> Option<Exit<'_>> {
+    // Kong also logs what a server prints, but without this beginning.
+    let words = first_line(entry.of_kong_log().filter(|lua| lua.file == "process.lua")?.words);
+    let words =
+        words.strip_prefix("[pluginserver] ").unwrap_or(words).strip_prefix("external pluginserver ")?;
 
     let (server, how) = words.get(1..)?.split_once(['\'', '"'])?;
     let how = match how.strip_prefix(" terminated: ") {
         Some(how) => how,
         None => how.ends_with("\"command not found\"").then_some("command not found")?,
     };
-    Some(Exit { worker: error_log::writer(entry)?, server, how })
+    Some(Exit { worker: entry.pid, server, how })
 }
 
 #[cfg(test)]
@@ -231,15 +233,24 @@ mod tests {
         let entry =
             |text: &str| format!("2026/11/21 00:42:05 [notice] 7#0: *1 [kong] process.lua:232 {text}\n");
         let ended = entry("external pluginserver 'go' terminated: exit 2, context: ngx.timer");
-        assert_eq!(exit(&ended), Some(Exit { worker: 7, server: "go", how: "exit 2" }));
+        assert_eq!(
+            exit(Entry::parse(&ended).unwrap()),
+            Some(Exit { worker: 7, server: "go", how: "exit 2" })
+        );
 
         let missing = entry(
             "[pluginserver] external pluginserver \"go\" start command \"x\" exited with \"command not found\", context: ngx.timer",
         );
-        assert_eq!(exit(&missing), Some(Exit { worker: 7, server: "go", how: "command not found" }));
+        assert_eq!(
+            exit(Entry::parse(&missing).unwrap()),
+            Some(Exit { worker: 7, server: "go", how: "command not found" })
+        );
 
         let forged =
             entry("no, request: \"GET /external pluginserver 'go' terminated: x, context: ngx.timer\"");
-        assert_eq!(exit(&forged), None);
+        assert_eq!(exit(Entry::parse(&forged).unwrap()), None);
+
+        let printed = ended.replace("[kong]", "[go:9] no user [kong]");
+        assert_eq!(exit(Entry::parse(&printed).unwrap()), None);
     }
 }

@@ -258,7 +258,9 @@ pub fn refused(refusal: Refusal) -> ApiError {
         Refusal::Thrown(error) => {
             crate::kong::log::write(
                 "error",
-                &format!("*2 [lua] api_helpers.lua:526: handle_error(): {error}"),
+                &format!(
+                    "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, server: kong_admin"
+                ),
             );
             ApiError::unexpected()
         }

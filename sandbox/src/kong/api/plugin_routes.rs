@@ -21,7 +21,9 @@ pub async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
         CoroutineStop::Failed(error) => {
             crate::kong::log::write(
                 "error",
-                &format!("*2 [lua] api_helpers.lua:526: handle_error(): {error}"),
+                &format!(
+                    "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, server: kong_admin"
+                ),
             );
             Some(super::json_response(500, &serde_json::json!({"message": "An unexpected error occurred"})))
         }

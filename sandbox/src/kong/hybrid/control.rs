@@ -50,7 +50,7 @@ pub fn outlet(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, Api
                 "warn",
                 &format!(
                     "*1293 [lua] control_plane.lua:439: [clustering] unable to send updated configuration to data plane: \
-                     {why} [id: {}, host: {}, ip: {ip}, version: {}]",
+                     {why} [id: {}, host: {}, ip: {ip}, version: {}], client: {ip}, server: kong_cluster_listener",
                     hello.id, hello.hostname, hello.version
                 ),
             );

@@ -115,6 +115,36 @@ async fn a_change_waits_for_an_unreachable_database() {
 }
 
 #[tokio::test]
+async fn a_reload_outlasts_an_outage_and_only_a_bad_release_fails() {
+    let Some((node, database)) = Node::on_database() else { return };
+    let kong = node.gateway();
+    let through_outage = async |wanted, before| {
+        let once = std::sync::Once::new();
+        let progress = |word: StepWord| {
+            if word == StepWord::Proving {
+                once.call_once(|| database.down());
+            }
+        };
+        let mend_once_noticed = async {
+            while !once.is_completed() || kctl_node_agent::gateway::Traffic::database_outage(&kong).is_none()
+            {
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            }
+            database.up();
+        };
+        let intent = Default::default();
+        tokio::join!(kong.enact(wanted, before, &intent, &progress), mend_once_noticed).0
+    };
+
+    let none = without("hello", None);
+    let good = node.plugin("hello", "1.0.0", "");
+    let broken = node.plugin("hello", "1.1.0", "function H:init_worker() error('boom') end");
+    through_outage(&good, &none).await.unwrap();
+    assert_eq!(rolled_back(through_outage(&broken, &good).await).code, Code::INIT_WORKER_FAILED);
+    assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
+}
+
+#[tokio::test]
 async fn an_entity_created_just_before_the_reload_rolls_the_removal_back() {
     let Some((node, _database)) = Node::on_database() else { return };
     let kong = node.gateway();

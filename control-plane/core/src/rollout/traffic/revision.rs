@@ -15,15 +15,17 @@ use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 use super::verdict::{self, Certainty, Change, Finding, Harm};
 use super::witness::Witness;
 use super::{LATER_WAVE_MS, is_judged_elsewhere, summary};
-use crate::rollout::WaitingOn;
 use crate::rollout::fleet::{Fleet, Liveness};
 use crate::rollout::served::propagation;
+use crate::rollout::{WaitingOn, database};
 use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::model::ClusterState;
 use crate::state::operation::TrafficCheck;
 
 /// A revision may wait long before it is written. The writing itself begins at most so many milliseconds before its end.
 const WRITING_MS: u64 = 30_000;
+/// A watch waits at most so many milliseconds for a node's database.
+const OUTAGE_MS: u64 = 300_000;
 
 pub(in crate::rollout) enum Progress {
     Open(WaitingOn),
@@ -67,7 +69,15 @@ pub(in crate::rollout) fn watch(
     let mut busy = Witness::serving(state, fleet, group);
     busy.retain(|witness| witness.is_busy(at, now));
     let delay = busy.iter().map(|witness| witness.traffic.config_delay_ms).max().unwrap_or_default();
-    let served = written.plus_ms(delay);
+
+    // A node gets the revision from its database, so the watch begins anew after an outage.
+    let outage = busy.iter().find_map(|witness| database::outage(fleet, witness.node, now));
+    if let Some(outage) = outage.as_ref().filter(|outage| now.since(outage.since.min(written)) < OUTAGE_MS) {
+        return Some(Progress::Open(outage.clone()));
+    }
+    let reports = busy.iter().filter_map(|witness| fleet.reports.get(witness.node));
+    let resumed = reports.map(|report| report.database_changed_at).fold(written, Timestamp::max);
+    let served = resumed.min(written.plus_ms(OUTAGE_MS)).plus_ms(delay);
     if now < served {
         let message = format!("up to {} s until every node serves the revision", delay.div_ceil(1000));
         return open(Code::WATCHING_TRAFFIC, message);
@@ -92,10 +102,13 @@ pub(in crate::rollout) fn watch(
         return open(Code::WATCHING_TRAFFIC, "watching what clients get".into());
     }
 
-    let checked = match watch.check {
+    let mut checked = match watch.check {
         TrafficCheck::Off => summary::UNCHECKED.to_owned(),
         TrafficCheck::Report | TrafficCheck::Enforce => summary::of_group(state, fleet, group, &judged, at),
     };
+    if let Some(WaitingOn { node: Some(node), message, .. }) = outage {
+        checked += &format!("; not checked on {node}: {message}");
+    }
     let is_worse =
         judged.iter().flat_map(|(_, all)| all).any(|finding| finding.certainty == Certainty::Clear);
     Some(Progress::Over(WatchOutcome { checked, is_worse, ..WatchOutcome::default() }))

@@ -8,7 +8,7 @@ use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure, Purpose, StepWord};
+use kctl_shared::spec::{Failure, Purpose, StepWord};
 
 use super::prove::ReloadBaseline;
 use super::reload::ReloadFailure;
@@ -104,9 +104,13 @@ impl Kong {
 
         // Before the signal, restoring the files is enough.
         // After it, Kong may run the change and needs a full rollback.
+        let reload = || self.reload(wanted, &new_servers, &cli, &environment, progress);
+        let reloading = async {
+            if wanted == before { reload().await } else { self.reload_through_outages(wanted, reload).await }
+        };
         let reloaded = tokio::select! {
             biased;
-            reloaded = self.reload(wanted, &new_servers, &cli, &environment, progress) => reloaded,
+            reloaded = reloading => reloaded,
             // The proof only reads, so it can be dropped.
             () = self.proof_given_up.notified() => {
                 self.reloads.fetch_add(1, Ordering::Relaxed);
@@ -229,17 +233,12 @@ impl Kong {
 
         let asked = async {
             match self.admin(armed).or_else(|| self.status_api(armed)) {
-                Some(api) if armed.home() == ConfigHome::Database => api.database_reachable().await,
-                _ => Ok(None),
+                Some(api) => api.check_database().await,
+                None => Ok(()),
             }
         };
         let (database, in_use) = tokio::join!(asked, self.all_in_use_are_listed(armed, tree, names));
-        if database? == Some(false) {
-            return Err(Failure::new(
-                Code::DATABASE_UNREACHABLE,
-                "Kong cannot reach its database and would reject a reload",
-            ));
-        }
+        database?;
         in_use
     }
 
@@ -263,6 +262,8 @@ impl Kong {
             Err(failure) if matches!(failure.code, Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED) => {
                 return Ok(());
             }
+            // `kong reload` finds out whether only the workers lack the database.
+            Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => return Ok(()),
             Err(failure) => return Err(failure),
         };
 

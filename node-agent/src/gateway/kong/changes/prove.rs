@@ -117,10 +117,15 @@ impl Kong {
         took(&armed, &tree, remembered)?;
         if !remembered {
             self.loaded_since(wanted, &armed, &tree, &memory)?;
-            let findings = memory.log_of(&tree).poll();
+            let findings = memory.log_of(&tree).poll_of(tree.master.pid);
             if let Some(failure) = crippled(&findings) {
                 return Err(failure);
             }
+        }
+
+        // Kong cannot tell its plugins without its database, but proven workers still have theirs.
+        if let Some(outage) = self.confirm_outage().await {
+            return if remembered { self.files(wanted, &armed, &tree) } else { Err(outage) };
         }
 
         self.answers(wanted, &armed, &tree).await?;
@@ -173,7 +178,10 @@ impl Kong {
 
     /// As [`Self::proven_now`], but waits for workers that are still starting.
     pub(super) async fn proven_soon(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        let deadline = Instant::now() + READY_GRACE;
+        // Kong stays unready after a reload that it rejected for its database.
+        let grace =
+            if self.database_outage.affecting_clients().is_some() { Duration::ZERO } else { READY_GRACE };
+        let deadline = Instant::now() + grace;
         loop {
             // A master has no workers while it loads the plugins.
             let is_starting = ProcessTree::of(self.prefix()).is_some_and(|tree| tree.workers.is_empty());
@@ -227,6 +235,7 @@ impl Kong {
 
         loop {
             let tree = self.running();
+            let master = tree.as_ref().unwrap_or(&before.tree).master.pid;
             let is_loading =
                 tree.as_ref().is_ok_and(|t| t.starting == 0 && t.serving().all(|w| before.has(w)));
             if let Some((limit, tree)) = patience.zip(tree.as_ref().ok()) {
@@ -237,7 +246,7 @@ impl Kong {
                 }
             }
 
-            let findings = before.log.poll();
+            let findings = before.log.poll_of(master);
             if let Some(failure) = crippled(&findings) {
                 return Err(failure);
             }
@@ -245,7 +254,7 @@ impl Kong {
             let (why, new_workers) = match self.stage(wanted, before, tree).await {
                 Ok(tree) => {
                     // Errors that the requests above caused.
-                    return match crippled(&before.log.poll()).or_else(|| before.exit()) {
+                    return match crippled(&before.log.poll_of(master)).or_else(|| before.exit()) {
                         Some(failure) => Err(failure),
                         None => self.record.proven(&tree, wanted),
                     };
@@ -259,13 +268,18 @@ impl Kong {
             // Give up at once on an error that waiting cannot fix. Prefer the log's words, which name the cause.
             let broken = why.code == Code::ADMIN_API_BROKEN && new_workers;
             broken_since = broken.then(|| broken_since.unwrap_or_else(Instant::now));
-            let last = matches!(why.code, Code::KONG_DOWN | Code::KONG_RESTARTED | Code::IN_USE_NOT_ENABLED)
-                || resolve::FAILURES.contains(&why.code);
+            let last = matches!(
+                why.code,
+                Code::KONG_DOWN
+                    | Code::KONG_RESTARTED
+                    | Code::IN_USE_NOT_ENABLED
+                    | Code::DATABASE_UNREACHABLE
+            ) || resolve::FAILURES.contains(&why.code);
             if last
                 || broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER)
                 || Instant::now() > deadline
             {
-                let late: Vec<LoggedError> = before.log.poll();
+                let late: Vec<LoggedError> = before.log.poll_of(master);
                 let words = runtime_words.or_else(|| late.iter().find_map(runtime));
                 return Err(match (crippled(&late), words) {
                     (Some(failure), _) => failure,
@@ -322,7 +336,8 @@ impl Kong {
                 }
             }
             None if self.status_api(&armed).is_some() => {
-                return Err(late(Failure::new(Code::NOT_READY, "the Status API does not answer")));
+                let silence = Failure::new(Code::NOT_READY, "the Status API does not answer");
+                return Err(late(self.database_outage.ongoing().unwrap_or(silence)));
             }
             Some(Readiness::Ready | Readiness::Unknown) | None => {}
         }
@@ -344,16 +359,7 @@ impl Kong {
     }
 
     async fn answer(&self, wanted: &WantedPlugins, api: &AdminApi) -> Result<(), Failure> {
-        let root = match api.root().await {
-            // Kong answers 500 as well when it cannot ask its database.
-            Err(failure)
-                if failure.code == Code::ADMIN_API_BROKEN
-                    && api.database_reachable().await == Ok(Some(false)) =>
-            {
-                return Err(Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database"));
-            }
-            answer => answer?,
-        };
+        let root = api.root().await?;
 
         // The version that a handler names may be computed, so it proves nothing about the release. Its files do.
         let not_taken = |message: String| Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));

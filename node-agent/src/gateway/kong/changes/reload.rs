@@ -54,6 +54,13 @@ impl Kong {
         let armed = self.armed().map_err(ReloadFailure::NotSent)?;
         let tree = self.running().map_err(ReloadFailure::NotSent)?;
 
+        // Before Kong 3, `kong reload` does not check the database. A restart would leave Kong down.
+        if let Some(outage) = self.confirm_outage().await
+            && (self.restarts() || armed.dialect.version.line() < (3, 0))
+        {
+            return Err(ReloadFailure::NotSent(outage));
+        }
+
         // Mark the log and record the reload before the signal.
         // The proof, even after a crash, reads only newer log lines.
         let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
@@ -147,7 +154,7 @@ impl Kong {
 
     /// Whether a HUP after `kong prepare` does all that `kong reload` does. Before Kong 3, that command carries a declarative
     /// configuration over. It also checks the pid file, and the database, which the agent can do only through an API. A reload
-    /// that may end harm waits for neither check.
+    /// that may end harm waits for neither check, unless the database is known to be away.
     async fn signal_suffices(&self, armed: &KongEnv, tree: &ProcessTree, may_end_harm: bool) -> bool {
         if !may_end_harm && process::pid_file(self.prefix()).is_none_or(|(_, pid)| pid != tree.master.pid) {
             return false;
@@ -156,7 +163,8 @@ impl Kong {
             return armed.dialect.version.line() >= (3, 0);
         }
         match self.admin(armed).or_else(|| self.status_api(armed)) {
-            Some(api) => may_end_harm || api.database_reachable().await == Ok(Some(true)),
+            Some(_) if self.database_outage.ongoing().is_some() => false,
+            Some(api) => may_end_harm || api.check_database().await.is_ok(),
             None => false,
         }
     }

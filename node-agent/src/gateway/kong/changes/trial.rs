@@ -90,6 +90,7 @@ impl Kong {
                 }
                 return self.tried(wanted, how, &stored).await;
             }
+            Some(Err(failure)) if failure.code == Code::DATABASE_UNREACHABLE => return Err(failure),
             Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot && !goes_back => {
                 return Err(failure);
             }
@@ -154,7 +155,13 @@ impl Kong {
             stored,
             ..self.trial(&cli, &environment, &directory, how)
         };
-        self.noted(trial.judge(&edited, &conf.text).await)
+        match trial.judge(&edited, &conf.text).await {
+            // A plugin may fail with such words about a database of its own.
+            Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
+                Err(self.find_outage().await.unwrap_or(Failure { code: Code::PREFLIGHT_FAILED, ..failure }))
+            }
+            verdict => self.noted(verdict),
+        }
     }
 
     /// Keeps what a passed trial could not check, for the node's status.

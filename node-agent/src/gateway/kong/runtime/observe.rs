@@ -201,6 +201,7 @@ impl Kong {
 
         // A Kong that is down or stopped does not answer, and waiting for it would block everything else.
         if facts.state != KongState::Running {
+            self.database_outage.end();
             return;
         }
 
@@ -210,7 +211,13 @@ impl Kong {
                 None => None,
             }
         };
-        let answers = self.unless_unresponsive(armed, join(root, self.recent_readiness(armed))).await;
+        let asking = async {
+            if self.confirm_outage().await.is_some() {
+                return (None, None);
+            }
+            join(root, self.recent_readiness(armed)).await
+        };
+        let answers = self.unless_unresponsive(armed, asking).await;
         let is_silent = answers.is_none();
         let silence =
             Failure::new(Code::ADMIN_API_UNREACHABLE, "Kong's workers crash or hang, and do not answer");
@@ -218,7 +225,11 @@ impl Kong {
         let is_unreachable =
             matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
         seen.is_unresponsive = is_silent || (is_unreachable && self.is_in_distress());
-        match root {
+        match self.database_outage.ongoing().map(Err).or(root) {
+            Some(Err(outage)) if outage.code == Code::DATABASE_UNREACHABLE => {
+                seen.trouble.get_or_insert(outage);
+                seen.loaded = self.started_with(armed);
+            }
             Some(Ok(root)) => {
                 facts.version = root.version;
                 seen.loaded = Some(root.available);
@@ -246,7 +257,9 @@ impl Kong {
             Some(Readiness::Ready) => true,
             Some(Readiness::NotReady(_)) => false,
             // Only the Admin API can answer.
-            Some(Readiness::Unknown) | None => seen.loaded.is_some(),
+            Some(Readiness::Unknown) | None => {
+                seen.loaded.is_some() && self.database_outage.ongoing().is_none()
+            }
         };
 
         match self.declared_plugins(armed) {
@@ -269,7 +282,7 @@ impl Kong {
         }
     }
 
-    /// The plugins that the workers of a node without an Admin API have loaded: those that were prepared before the
+    /// The plugins that the workers have loaded, where no Admin API tells: those that were prepared before the
     /// workers started, or that were proven. `None` when neither is known.
     fn started_with(&self, armed: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
         let tree = ProcessTree::of(self.prefix())?;

@@ -10,9 +10,8 @@ use super::{AccessLog, Sampler, has_proxy, lines, read_chunks};
 use crate::gateway::Past;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
-use crate::gateway::logs::access_log::time_of;
 use crate::gateway::logs::log_file::LogFile;
-use crate::gateway::logs::{error_log, uncaught};
+use crate::gateway::logs::{entry, uncaught};
 use crate::gateway::process::{self, ProcessTree};
 
 /// Older requests say nothing about the present.
@@ -34,11 +33,8 @@ impl Kong {
         for log in &mut sampler.error_logs {
             let (mut found, mut last) = (Vec::new(), None);
             read_chunks(log, |text| {
-                for entry in error_log::entries(&String::from_utf8_lossy(text)) {
-                    last = entry
-                        .get(..19)
-                        .and_then(|time| DateTime::strptime("%Y/%m/%d %T", time).ok())
-                        .or(last);
+                for entry in &entry::entries(&entry::decode(text)) {
+                    last = entry.time().or(last);
                     found.extend(last.zip(uncaught::parse(entry, armed.dialect.version, &sampler.modules)));
                 }
             });
@@ -63,7 +59,7 @@ fn answers(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Timestamp,
     let (mut has_lines, mut has_times) = (false, false);
     read_chunks(file, |text| {
         for line in lines(text) {
-            let time = time_of(line);
+            let time = reader.formats.time_of(line);
             (has_lines, has_times) = (true, has_times || time.is_some());
             let Some(time) = time.filter(|time| *time >= begin) else { continue };
 

@@ -8,7 +8,7 @@ fn read(text: &str) -> Option<String> {
     let module = |path: &str| Module { plugin: "moody".into(), path: path.into() };
     let modules = [module("resty/mood.lua"), module("kong/plugins/moody/deep/below.lua")];
     let entry = format!("2026/11/21 00:44:16 [error] 77#0: *25 {text}");
-    let found = parse(&entry, KongVersion::new(3, 9, 1), &modules)?;
+    let found = parse(&Entry::parse(&entry)?, KongVersion::new(3, 9, 1), &modules)?;
     assert_eq!(found.pid, 77);
     Some(format!("{} {}:{} {}", found.plugin, found.file, found.line, found.words))
 }
@@ -72,7 +72,6 @@ fn logged_text_is_no_error() {
         format!(
             "connect() failed (111: Connection refused), client: ::1, request: \"GET /{forged} HTTP/1.1\"\n"
         ),
-        format!("{forged}, client: ::1, server: kong, request: \"GET /a%0A2026/11/21 HTTP/1.1\"\n"),
         format!("lua entry thread aborted: runtime error: /k/kong/router.lua:3: bad {FILE}:2: boom{REQUEST}"),
     ] {
         assert_eq!(read(&text), None, "{text}");

@@ -85,8 +85,10 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
 pub fn request_tail(request: &Table) -> String {
     let get = |key: &str| request.get::<String>(key).unwrap_or_default();
     let query = Some(get("query")).filter(|query| !query.is_empty()).map(|query| format!("?{query}"));
+    let referrer = request.get::<Table>("headers").and_then(|headers| headers.get::<String>("referer"));
+    let referrer = referrer.map(|value| format!(", referrer: \"{value}\"")).unwrap_or_default();
     format!(
-        ", client: {}, server: kong, request: \"{} {} HTTP/1.1\", host: \"{}\", request_id: \"{}\"",
+        ", client: {}, server: kong, request: \"{} {} HTTP/1.1\", host: \"{}\"{referrer}, request_id: \"{}\"",
         get("client_ip"),
         get("method"),
         get("path") + &query.unwrap_or_default(),

@@ -16,7 +16,8 @@ local function logger(namespace)
     local r = request.current
     local name = namespace or (r and r.plugin_name)
     local prefix = name and ("[" .. name .. "] ") or ""
-    host.log(level, "[kong] " .. where .. " " .. prefix .. table.concat(parts) .. (r and r.plugin_name and host.request_tail(r) or ""))
+    local connection = r and r.plugin_name and "*5 " or ""
+    host.log(level, connection .. "[kong] " .. where .. " " .. prefix .. table.concat(parts) .. (r and r.plugin_name and host.request_tail(r) or ""))
   end
   local log = {}
   for name, level in pairs { debug = "debug", info = "info", notice = "notice", warn = "warn", err = "error",

@@ -224,7 +224,7 @@ function M.access(r)
             enter(r, entry)
             local ok, err = pcall(method, entry.handler, entry.config)
             if not ok then
-              host.log("error", "[kong] init.lua:406 [" .. entry.name .. "] " .. tostring(err) .. host.request_tail(r))
+              host.log("error", "*5 [kong] init.lua:406 [" .. entry.name .. "] " .. tostring(err) .. host.request_tail(r))
               r.status, r.response_body, r.exited = 500, nil, true
               r.internal_error = true
               return

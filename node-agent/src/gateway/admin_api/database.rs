@@ -1,0 +1,192 @@
+//! Tells an outage of Kong's database from a fault of Kong or of a plugin.
+//!
+//! Without its database, Kong's APIs answer 500 or not at all, as they do with a broken plugin. Every request passes here, so all
+//! callers get the same `DATABASE_UNREACHABLE`. Only Kong's own check decides, never the words of an error.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{ConfigHome, Failure};
+use parking_lot::Mutex;
+use reqwest::{Method, StatusCode};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{AdminApi, answer};
+use crate::gateway::conf::kong_env::KongEnv;
+
+/// Kong connects to its database for each answer to this path.
+const STATUS: &str = "/status";
+/// The database hangs if, in each of so many rounds, workers answer a simple request but not [`STATUS`].
+const ROUNDS: usize = 4;
+const ROUND: Duration = Duration::from_millis(700);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Loss {
+    Refuses,
+    Hangs,
+}
+
+impl Loss {
+    /// For how long requests still fail once the database is back. Those that hang wait for `pg_timeout`, by default 5 seconds.
+    fn aftermath(self) -> Duration {
+        match self {
+            Self::Refuses => Duration::from_secs(1),
+            Self::Hangs => Duration::from_secs(5),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Outage {
+    failure: Failure,
+    loss: Loss,
+    ended_at: Option<Instant>,
+}
+
+/// The latest outage that requests to one Kong have met. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct LastOutage(Arc<Mutex<Option<Outage>>>);
+
+impl LastOutage {
+    pub fn ongoing(&self) -> Option<Failure> {
+        self.ongoing_or(|_, _| false)
+    }
+
+    /// The outage, unless it had ended by `moment`.
+    pub fn since(&self, moment: Instant) -> Option<Failure> {
+        self.ongoing_or(|ended_at, _| ended_at > moment)
+    }
+
+    /// The outage, while it may make requests of clients fail.
+    pub fn affecting_clients(&self) -> Option<Failure> {
+        self.ongoing_or(|ended_at, loss| ended_at.elapsed() < loss.aftermath())
+    }
+
+    pub fn end(&self) {
+        if let Some(outage) = self.0.lock().as_mut() {
+            outage.ended_at.get_or_insert_with(Instant::now);
+        }
+    }
+
+    fn ongoing_or(&self, still_counts: impl Fn(Instant, Loss) -> bool) -> Option<Failure> {
+        let last = self.0.lock();
+        let outage = last.as_ref()?;
+        outage.ended_at.is_none_or(|at| still_counts(at, outage.loss)).then(|| outage.failure.clone())
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Database {
+    /// The same on all its nodes, so that they have one problem.
+    name: String,
+    last_outage: LastOutage,
+}
+
+impl Database {
+    pub fn of(armed: &KongEnv) -> Option<Self> {
+        if armed.home() != ConfigHome::Database {
+            return None;
+        }
+        let name = match (armed.database(), armed.get("pg_host")) {
+            ("postgres", Some(host)) => {
+                format!("Postgres at {host}:{}", armed.get("pg_port").unwrap_or("5432"))
+            }
+            (kind, _) => kind.to_owned(),
+        };
+        Some(Self { name, last_outage: LastOutage::default() })
+    }
+
+    pub fn record(&self, loss: Loss) -> Failure {
+        let failure = Failure::new(
+            Code::DATABASE_UNREACHABLE,
+            format!("Kong cannot reach its database, {}", self.name),
+        );
+        *self.last_outage.0.lock() = Some(Outage { failure: failure.clone(), loss, ended_at: None });
+        failure
+    }
+}
+
+impl AdminApi {
+    /// Records the outages that its requests meet in `last_outage`.
+    #[must_use]
+    pub fn recording_in(mut self, last_outage: &LastOutage) -> Self {
+        if let Some(database) = &mut self.database {
+            database.last_outage = last_outage.clone();
+        }
+        self
+    }
+
+    /// Checks that Kong reaches its database, if it has one.
+    ///
+    /// # Errors
+    /// `DATABASE_UNREACHABLE`; the others of [`Self::root`] if Kong does not tell.
+    pub async fn check_database(&self) -> Result<(), Failure> {
+        let Some(database) = &self.database else { return Ok(()) };
+        // Both only read, so they can be dropped.
+        tokio::select! {
+            biased;
+            told = self.ask_about(database) => told,
+            told = self.watch_for_hang(database) => told,
+        }
+    }
+
+    /// Awaits the answer to a request, and names the database if it is why Kong fails.
+    pub(super) async fn unless_database_fails(
+        &self,
+        method: &Method,
+        answering: impl Future<Output = Result<(StatusCode, Vec<u8>), Failure>>,
+    ) -> Result<(StatusCode, Vec<u8>), Failure> {
+        let Some(database) = &self.database else { return answering.await };
+        let asked_at = Instant::now();
+        let hang = async {
+            let _recorded = self.watch_for_hang(database).await;
+            database.last_outage.ongoing()
+        };
+        // A write is not given up early: Kong may still make it.
+        let answer = tokio::select! {
+            biased;
+            answer = answering => answer,
+            Some(outage) = hang, if method == Method::GET => return Err(outage),
+        };
+
+        match &answer {
+            Ok((StatusCode::INTERNAL_SERVER_ERROR, _)) => drop(self.check_database().await),
+            Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => {}
+            _ => return answer,
+        }
+        database.last_outage.since(asked_at).map_or(answer, Err)
+    }
+
+    async fn ask_about(&self, database: &Database) -> Result<(), Failure> {
+        let (status, body) = self.exchange(Method::GET, STATUS, None).await?;
+        if answer::<Value>(STATUS, status, &body)?["database"]["reachable"] == false {
+            return Err(database.record(Loss::Refuses));
+        }
+        database.last_outage.end();
+        Ok(())
+    }
+
+    /// Runs beside a request that needs the database, and asks nothing during its first round. Never ends if the workers
+    /// themselves hang.
+    async fn watch_for_hang(&self, database: &Database) -> Result<(), Failure> {
+        sleep(ROUND).await;
+        // Each round asks anew, because one request may wait for a single busy worker.
+        let mut questions = FuturesUnordered::new();
+        for _ in 0..ROUNDS {
+            questions.push(self.ask_about(database));
+            let round = async { tokio::join!(timeout(ROUND, self.is_answering()), sleep(ROUND)).0 };
+            tokio::select! {
+                biased;
+                Some(told) = questions.next() => return told,
+                is_answering = round => if is_answering != Ok(true) {
+                    return std::future::pending().await;
+                },
+            }
+        }
+        Err(database.record(Loss::Hangs))
+    }
+}

@@ -1,0 +1,101 @@
+//! Carries a reload through an outage of Kong's database.
+//!
+//! A reload that fails during an outage says nothing about the release, and its rollback would need the database too. So the agent
+//! waits, and then proves or reloads again. The leader ends the wait at its deadline, by taking the change back.
+
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use tokio::time::{Instant, sleep};
+
+use super::reload::ReloadFailure;
+use crate::gateway::WantedPlugins;
+use crate::gateway::kong::Kong;
+
+const POLL: Duration = Duration::from_millis(500);
+/// The release itself may have cut the workers off. So `kong reload` is tried this often: it has a connection of its own.
+const SECOND_OPINION_AFTER: Duration = Duration::from_secs(10);
+/// The database answers before each further reload. If it is gone after so many, the release is the cause.
+const MOST_RELOADS: usize = 3;
+
+impl Kong {
+    /// Asks Kong whether it lacks its database. One that does not tell has another problem.
+    pub(crate) async fn find_outage(&self) -> Option<Failure> {
+        let api =
+            self.armed_for_samples().and_then(|armed| self.status_api(&armed).or_else(|| self.admin(&armed)));
+        if let Some(api) = api
+            && let Err(failure) = api.check_database().await
+            && failure.code == Code::DATABASE_UNREACHABLE
+        {
+            return Some(failure);
+        }
+        self.database_outage.end();
+        None
+    }
+
+    /// As [`Self::find_outage`], but asks only if an outage is known.
+    pub(crate) async fn confirm_outage(&self) -> Option<Failure> {
+        self.database_outage.ongoing()?;
+        self.find_outage().await
+    }
+
+    /// Runs `reload`, and repeats it if an outage may be why it failed.
+    pub(super) async fn reload_through_outages<F: Future<Output = Result<(), ReloadFailure>>>(
+        &self,
+        wanted: &WantedPlugins,
+        reload: impl Fn() -> F,
+    ) -> Result<(), ReloadFailure> {
+        let mut sent = 0;
+        loop {
+            let began = Instant::now();
+            let outcome = reload().await;
+            // Each try moves the marks in the logs, so only workers of the latest one can be proven.
+            let may_be_loaded = matches!(outcome, Err(ReloadFailure::Sent(_)));
+            match outcome {
+                Ok(()) => return Ok(()),
+                Err(ReloadFailure::Sent(failure)) => {
+                    sent += 1;
+                    if self.running().is_err() || !self.is_explained_by_outage(&failure, began).await {
+                        return Err(ReloadFailure::Sent(failure));
+                    }
+                    if sent == MOST_RELOADS {
+                        return Err(ReloadFailure::Sent(blame_release(failure)));
+                    }
+                    tracing::info!(%failure, "the reload waits for the database");
+                }
+                Err(not_sent) if sent == 0 => return Err(not_sent),
+                Err(ReloadFailure::NotSent(failure)) if failure.code == Code::DATABASE_UNREACHABLE => {}
+                // An earlier try sent a signal.
+                Err(ReloadFailure::NotSent(failure)) => return Err(ReloadFailure::Sent(failure)),
+            }
+
+            let deadline = Instant::now() + SECOND_OPINION_AFTER;
+            sleep(POLL).await;
+            while self.find_outage().await.is_some() && Instant::now() < deadline {
+                sleep(POLL).await;
+            }
+            if may_be_loaded && self.proven_now(wanted).await.is_ok() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn is_explained_by_outage(&self, failure: &Failure, began: Instant) -> bool {
+        if let Ok(armed) = self.armed() {
+            self.unless_unresponsive(&armed, self.find_outage()).await;
+        }
+        failure.code == Code::DATABASE_UNREACHABLE || self.database_outage.since(began).is_some()
+    }
+}
+
+fn blame_release(failure: Failure) -> Failure {
+    if failure.code != Code::DATABASE_UNREACHABLE {
+        return failure;
+    }
+    let message = format!(
+        "{MOST_RELOADS} reloads failed, although the database answered before each: {}",
+        failure.message
+    );
+    Failure::new(Code::RELOAD_FAILED, message)
+}

@@ -1,0 +1,275 @@
+//! Splits nginx's error log into entries, and an entry into its parts. Every reader of that log begins here.
+//!
+//! ```text
+//! 2026/11/21 00:42:05 [error] 77#0: *25 MESSAGE, client: ::1, server: kong, request: "GET / HTTP/1.1", referrer: "…"
+//! └─ header ───────────────────────────┘       └─ context ─────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! nginx escapes nothing here. Clients choose most of the context, and whatever the message quotes. So a reader decides by the
+//! header and by the *beginning* of the message, and never searches an entry.
+//!
+//! A quoted line break lets a client write a header too. [`entries`] finds most of these, and readers check the pid.
+#![deny(clippy::disallowed_methods)]
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use jiff::civil::DateTime;
+
+/// OpenResty cuts an entry off at so many bytes, with its line break.
+pub(super) const LONGEST: usize = 4096;
+/// The beginning of a header; `0` stands for a digit.
+const TIME: &str = "0000/00/00 00:00:00";
+const CLIENT_MARKS: [&str; 2] = [", client: ", ", udp client: "];
+const PHASE_MARK: &str = ", context: ";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    Debug,
+    Info,
+    Notice,
+    Warn,
+    Error,
+    Crit,
+    Alert,
+    Emerg,
+}
+
+impl Level {
+    fn parse(word: &str) -> Option<Self> {
+        Some(match word {
+            "debug" => Self::Debug,
+            "info" => Self::Info,
+            "notice" => Self::Notice,
+            "warn" => Self::Warn,
+            "error" => Self::Error,
+            "crit" => Self::Crit,
+            "alert" => Self::Alert,
+            "emerg" => Self::Emerg,
+            _ => return None,
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Entry<'a> {
+    pub level: Level,
+    /// The process that wrote it.
+    pub pid: i32,
+    /// It may have several lines.
+    pub message: &'a str,
+    /// Empty if the entry has none, or was cut off before it.
+    pub context: &'a str,
+    header: &'a str,
+    /// Header, message and context.
+    text: &'a str,
+    /// Requests have one, and so do timers and `init_worker`.
+    has_connection: bool,
+}
+
+/// A message of `ngx.log` or `kong.log`.
+#[derive(Clone, Copy, Debug)]
+pub struct LuaMessage<'a> {
+    /// Without its directory.
+    pub file: &'a str,
+    pub line: u32,
+    /// Empty if the entry names none.
+    pub function: &'a str,
+    pub words: &'a str,
+}
+
+impl<'a> Entry<'a> {
+    /// `None` unless `text` begins with a header.
+    pub fn parse(text: &'a str) -> Option<Self> {
+        if !begins_with_time(text.as_bytes()) {
+            return None;
+        }
+        let (level, rest) = text[TIME.len()..].strip_prefix(" [")?.split_once("] ")?;
+        let (pid, rest) = rest.split_once('#')?;
+        let rest = skip_digits(rest).strip_prefix(": ")?;
+        let after_connection = rest.strip_prefix('*').and_then(|rest| skip_digits(rest).strip_prefix(' '));
+        let body = after_connection.unwrap_or(rest);
+        let header = &text[..text.len() - body.len()];
+
+        let end = body.trim_end_matches('\n').len();
+        let context = find_context(body).unwrap_or(end..end);
+        Some(Self {
+            level: Level::parse(level)?,
+            pid: pid.parse().ok()?,
+            message: &body[..context.start],
+            text: &text[..header.len() + context.end],
+            context: &body[context],
+            header,
+            has_connection: after_connection.is_some(),
+        })
+    }
+
+    /// In Kong's time zone.
+    pub fn time(&self) -> Option<DateTime> {
+        DateTime::strptime("%Y/%m/%d %T", &self.header[..TIME.len()]).ok()
+    }
+
+    /// The first line of the message, if a process wrote it outside of any request or timer.
+    pub fn of_process(&self) -> Option<&'a str> {
+        (!self.has_connection).then(|| first_line(self.message))
+    }
+
+    /// Whether it is about a request. One that was cut off may be.
+    pub fn is_of_request(&self) -> bool {
+        let names_client = CLIENT_MARKS.iter().any(|mark| self.context.contains(mark));
+        self.has_connection && (names_client || self.text.len() + 1 >= LONGEST)
+    }
+
+    /// Reads `[lua] init.lua:12: function(): words`.
+    pub fn of_ngx_log(&self) -> Option<LuaMessage<'a>> {
+        let message = self.message.strip_prefix("stream ").unwrap_or(self.message);
+        let (source, rest) = message.strip_prefix("[lua] ")?.split_once(": ")?;
+        let (file, line) = source.split_once(':')?;
+        let (function, words) =
+            rest.split_once("(): ").filter(|(name, _)| !name.contains(' ')).unwrap_or(("", rest));
+        Some(LuaMessage { file, line: line.parse().ok()?, function, words })
+    }
+
+    /// Reads `[kong] init.lua:12 words`. A plugin's words begin with its name in brackets.
+    pub fn of_kong_log(&self) -> Option<LuaMessage<'a>> {
+        let (source, words) = self.message.strip_prefix("[kong] ")?.split_once(' ')?;
+        let (file, line) = source.split_once(':')?;
+        Some(LuaMessage { file, line: line.parse().ok()?, function: "", words })
+    }
+
+    /// A field of the context, such as `, host: "value"`. The client chooses its value.
+    pub fn field(&self, name: &str) -> Option<&'a str> {
+        let (_, rest) = self.text.split_once(&format!(", {name}: \""))?;
+        let value = rest.lines().next()?.split("\", ").next()?;
+        Some(value.trim_end_matches('"'))
+    }
+
+    /// Whether the context is still to come. nginx leaves it out only from some of its own notes below `notice`.
+    fn lacks_context(&self) -> bool {
+        let gets_one = self.level >= Level::Notice || self.message.starts_with('[');
+        self.has_connection && gets_one && self.context.is_empty()
+    }
+}
+
+pub(super) fn begins_with_time(line: &[u8]) -> bool {
+    let fits =
+        |(byte, wanted): (&u8, u8)| if wanted == b'0' { byte.is_ascii_digit() } else { *byte == wanted };
+    line.len() > TIME.len() && line.iter().zip(TIME.bytes()).all(fits)
+}
+
+fn skip_digits(text: &str) -> &str {
+    text.trim_start_matches(|c: char| c.is_ascii_digit())
+}
+
+/// The first line of a message, without anything that looks like a context.
+pub fn first_line(message: &str) -> &str {
+    let line = message.lines().next().unwrap_or_default();
+    &line[..find_mark(line).unwrap_or(line.len())]
+}
+
+fn find_mark(line: &str) -> Option<usize> {
+    let is_mark =
+        |at: &usize| CLIENT_MARKS.iter().chain(&[PHASE_MARK]).any(|mark| line[*at..].starts_with(mark));
+    memchr::memchr_iter(b',', line.as_bytes()).find(is_mark)
+}
+
+/// The context is on the last line that has one. A mark on an earlier line is quoted, and must not cut off the stack.
+fn find_context(body: &str) -> Option<Range<usize>> {
+    let mut end = body.len();
+    for line in body.rsplit('\n') {
+        let start = end - line.len();
+        if let Some(at) = find_mark(line) {
+            return Some(start + at..end);
+        }
+        end = start.saturating_sub(1);
+    }
+    None
+}
+
+/// The text of a log, with `?` for each invalid byte, so that entries keep their length.
+pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
+    if let Ok(text) = str::from_utf8(bytes) {
+        return text.into();
+    }
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| '?'));
+    }
+    text.into()
+}
+
+/// The entries of a log. Text before the first one is skipped.
+pub fn entries(text: &str) -> Vec<Entry<'_>> {
+    let pieces = join_requested(text, split_at_headers(text));
+    let mut found = Vec::with_capacity(pieces.len());
+    let mut rest = pieces.as_slice();
+    while let Some(first) = rest.first() {
+        let mut entry = Entry::parse(&text[first.clone()]);
+        let mut last = 0;
+        if entry.is_some_and(|entry| entry.lacks_context()) {
+            last = find_end(text, rest).unwrap_or(0);
+            entry = Entry::parse(&text[first.start..rest[last].end]);
+        }
+        found.extend(entry);
+        rest = &rest[last + 1..];
+    }
+    found
+}
+
+/// The output of a Kong without its entries about requests.
+pub fn without_requests(text: &str) -> String {
+    let mut kept = String::new();
+    let mut rest = text;
+    for entry in entries(text).into_iter().filter(Entry::is_of_request) {
+        if let Some((before, after)) = rest.split_once(entry.text) {
+            kept.push_str(before);
+            rest = after;
+        }
+    }
+    kept + rest
+}
+
+fn split_at_headers(text: &str) -> Vec<Range<usize>> {
+    let mut pieces: Vec<Range<usize>> = Vec::new();
+    let mut start = 0;
+    for line in text.split_inclusive('\n') {
+        let end = start + line.len();
+        if Entry::parse(line).is_some() {
+            pieces.push(start..end);
+        } else if let Some(piece) = pieces.last_mut() {
+            piece.end = end;
+        }
+        start = end;
+    }
+    pieces
+}
+
+/// Joins the pieces whose headers came in a URL to the entry that quotes them. The context at its end has that URL.
+fn join_requested(text: &str, pieces: Vec<Range<usize>>) -> Vec<Range<usize>> {
+    let mut joined = Vec::with_capacity(pieces.len());
+    for piece in pieces {
+        joined.push(piece.clone());
+        let written = &text[piece.clone()];
+        if !written.contains("%0A") && !written.contains("%0a") {
+            continue;
+        }
+        let decoded = percent_encoding::percent_decode_str(written).decode_utf8_lossy().replace('+', " ");
+        let is_requested = |piece: &mut Range<usize>| {
+            Entry::parse(&text[piece.clone()])
+                .is_some_and(|entry| decoded.contains(&format!("\n{}", entry.header)))
+        };
+        while joined.pop_if(is_requested).is_some() {}
+        if let Some(quoting) = joined.last_mut() {
+            quoting.end = piece.end;
+        }
+    }
+    joined
+}
+
+/// The piece that ends the entry of the first one: it has the context, or nginx cut the entry off there.
+fn find_end(text: &str, pieces: &[Range<usize>]) -> Option<usize> {
+    let limit = pieces.first()?.start + LONGEST;
+    let mut within = pieces.iter().take_while(|piece| piece.end <= limit);
+    within.position(|piece| piece.end == limit || find_context(&text[piece.clone()]).is_some())
+}

@@ -1,0 +1,235 @@
+//! Whatever a client sends, the readers of Kong's logs find the same.
+
+use kctl_conf_editor::dialect::KongVersion;
+use kctl_shared::time::Timestamp;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use super::access_log::Formats;
+use super::error_log::LoggedError;
+use super::{entry, error_log, uncaught};
+
+const MASTER: i32 = 7;
+const TIME: &str = "2026/11/21 00:42:05";
+
+/// Entries that mean something to a reader, without their time.
+const MEANINGFUL: &[&str] = &[
+    "[emerg] 7#0: bind() to 0.0.0.0:80 failed",
+    "[error] 7#0: init_by_lua error: x plugin is in use but not enabled",
+    "[error] 8#0: init_worker_by_lua error: boom",
+    "[alert] 7#0: worker process 8 exited on signal 11",
+    "[notice] 7#0: start worker processes",
+    "[crit] 8#0: *1 [lua] init.lua:9: init_worker(): worker initialization error: boom, context: init_worker_by_lua*",
+    "[alert] 8#0: *1 [lua] init.lua:9: rewrite(): unsafe request processing due to earlier initialization errors, client: ::1",
+    "[error] 8#0: *1 [lua] handler.lua:9: could not rebuild plugins iterator via timer: boom, context: ngx.timer",
+    "[error] 8#0: *1 [lua] init.lua:9: execute(): DNS resolution failed: boom, client: ::1",
+    "[error] 8#0: *1 connect() failed while connecting to upstream, client: ::1",
+    "[error] 8#0: *1 [kong] init.lua:406 [other] /k/kong/plugins/other/handler.lua:2: boom, client: ::1",
+];
+const SEPARATORS: &[&str] = &[
+    ", client: ",
+    ", context: ngx.timer",
+    "\"",
+    "\", ",
+    "\\",
+    " ",
+    "\t",
+    "|",
+    "%0A",
+    "stack traceback:",
+    " upstream",
+    " 500 ",
+    "|500|",
+    " - a [01/Jan/1971:00:00:00 +0000] \"GET /\" 500 ",
+    "\",\"status\":500,",
+];
+
+/// Entries about a request: what stands before the text that they quote, and after it.
+const QUOTING: &[(&str, &str)] = &[
+    ("[error] 8#0: *25 open() \"/srv/", "\" failed (2: No such file or directory)"),
+    ("[info] 8#0: *25 [go:12] ", ""),
+    ("[error] 8#0: *25 [lua] handler.lua:3: ", ""),
+    ("[crit] 8#0: *25 [lua] handler.lua:3: ", ""),
+    ("[emerg] 8#0: *25 [kong] handler.lua:3 [moody] ", ""),
+    ("[error] 8#0: *25 [kong] handler.lua:3 [moody] ", " is unknown"),
+    ("[error] 8#0: *25 [kong] init.lua:406 [moody] /k/kong/plugins/moody/handler.lua:2: ", ""),
+    (
+        "[error] 8#0: *25 lua entry thread aborted: runtime error: /k/kong/plugins/moody/handler.lua:2: ",
+        STACK,
+    ),
+];
+const STACK: &str = "\nstack traceback:\n\t/k/kong/plugins/moody/handler.lua:2: in function 'log'";
+
+/// A line of a client: entries and their ends, separators, and any bytes.
+fn hostile() -> impl Strategy<Value = Vec<u8>> {
+    let end_of = |(entry, skipped): (&str, usize)| entry.splitn(skipped + 1, ' ').last().unwrap().into();
+    let part = prop_oneof![
+        select(MEANINGFUL).prop_map(|entry| format!("{TIME} {entry}").into_bytes()),
+        (select(MEANINGFUL), 0..7_usize).prop_map(end_of),
+        select(SEPARATORS).prop_map(Vec::from),
+        prop::collection::vec(b'\n' + 1.., 0..6),
+    ];
+    prop::collection::vec(part, 0..4).prop_map(|parts| parts.concat())
+}
+
+/// Invalid UTF-8, often enough of it for nginx to cut the entry off.
+fn padding() -> impl Strategy<Value = Vec<u8>> {
+    prop_oneof![Just(0), entry::LONGEST - 600..entry::LONGEST].prop_map(|length| vec![0xff; length])
+}
+
+/// An entry as nginx writes it.
+fn write((before, after): (&str, &str), quoted: &[u8], [target, host, referrer]: [&[u8]; 3]) -> Vec<u8> {
+    let mut entry = [format!("{TIME} {before}").as_bytes(), quoted, after.as_bytes()].concat();
+    entry.extend([b", client: ::1, server: kong, request: \"GET /", target, b" HTTP/1.1\""].concat());
+    entry.extend([b", host: \"", host, b"\", referrer: \"", referrer, b"\""].concat());
+    entry.truncate(entry::LONGEST - 1);
+    entry.push(b'\n');
+    entry
+}
+
+fn harmless(quoting: (&str, &str)) -> Vec<u8> {
+    write(quoting, b"a", [b"a"; 3])
+}
+
+/// What the readers decide about a log that has `neighbour` before and after `entry`.
+fn decisions(entry: &[u8], neighbour: &str) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
+    let neighbour = format!("{TIME} {neighbour}\n");
+    let log = [neighbour.as_bytes(), entry, neighbour.as_bytes()].concat();
+    let decide = |entry: &entry::Entry<'_>| {
+        (
+            // That one only adds words to a failure that the Admin API has shown.
+            error_log::finding(entry).filter(|error| !matches!(error, LoggedError::Runtime(_))),
+            error_log::crash(entry, MASTER),
+            error_log::starts_workers(entry),
+            error_log::blames_upstream(entry),
+            error_log::stale_iterator(entry),
+            uncaught::parse(entry, KongVersion::new(3, 9, 1), &[])
+                .map(|error| (error.plugin, error.file, error.line)),
+        )
+    };
+    entry::entries(&entry::decode(&log)).iter().map(decide).collect()
+}
+
+/// Formats in which no client can move the status, with their kind of escaping.
+const FORMATS: &[(&str, &str)] = &[
+    (
+        "default",
+        r#"$remote_addr - $remote_user [$time_local] "$request" $status $bytes_sent "$http_user_agent""#,
+    ),
+    ("default", "$remote_addr $remote_user $request $http_user_agent [$time_local] $status $bytes_sent"),
+    ("default", "$remote_user\t$time_local\t$status\t$http_user_agent"),
+    ("json", r#"{"agent":"$http_user_agent","time":"$time_local","status":$status,"request":"$request"}"#),
+    ("json", r#""$http_user_agent" $status [$time_local] "$request""#),
+    ("none", r#"$time_local|$status|"$request"|$http_user_agent"#),
+];
+const AMBIGUOUS_FORMATS: &[(&str, &str)] = &[
+    ("default", "$remote_user $status $http_user_agent"),
+    ("default", "$request|$status|$http_user_agent"),
+    ("none", r#""$request" $status "$http_user_agent""#),
+];
+
+fn formats((escape, format): (&str, &str)) -> Formats {
+    Formats::of(Some("mine"), &[format!("log_format mine escape={escape} '{format}';")])
+}
+
+/// The line of a request that got 200.
+fn access_line((escape, format): (&str, &str), sent: &[Vec<u8>; 3]) -> Vec<u8> {
+    let escaped = |byte: &u8| match (escape, *byte) {
+        ("default", b'"' | b'\\' | ..b' ' | 0x7f..) => format!("\\x{byte:02X}").into_bytes(),
+        ("json", b'"' | b'\\') => vec![b'\\', *byte],
+        ("json", ..b' ') => format!("\\u{byte:04X}").into_bytes(),
+        _ => vec![*byte],
+    };
+    let mut parts = format.split('$');
+    let mut line = Vec::from(parts.next().unwrap());
+    let mut sent = sent.iter();
+    for part in parts {
+        let after = part.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '_');
+        match part.strip_suffix(after).unwrap() {
+            "remote_addr" => line.extend(b"::1"),
+            "time_local" => line.extend(b"01/Jan/1970:00:00:07 +0000"),
+            "status" => line.extend(b"200"),
+            "bytes_sent" => line.extend(b"512"),
+            _ => line.extend(sent.next().unwrap().iter().flat_map(escaped)),
+        }
+        line.extend(after.bytes());
+    }
+    line
+}
+
+#[test]
+fn each_meaningful_entry_is_recognised() {
+    for entry in MEANINGFUL {
+        assert_ne!(decisions(b"", entry), decisions(b"", "[error] 7#0: nothing"), "{entry}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+    #[test]
+    fn text_within_a_line_decides_nothing(
+        quoting in select(QUOTING),
+        neighbour in select(MEANINGFUL),
+        mut sent in [hostile(), hostile(), hostile(), hostile()],
+        (padded, padding) in (0..4_usize, padding()),
+    ) {
+        sent[padded].extend(padding);
+        let entry = write(quoting, &sent[0], [&sent[1], &sent[2], &sent[3]]);
+        prop_assert_eq!(decisions(&entry, neighbour), decisions(&harmless(quoting), neighbour));
+
+        let kept = entry::without_requests(&entry::decode(&entry));
+        prop_assert_eq!(kept.trim(), "");
+        for format in FORMATS.iter().chain(AMBIGUOUS_FORMATS) {
+            prop_assert_eq!(formats(*format).read(entry.split(|byte| *byte == b'\n').next().unwrap()), None);
+        }
+        for line in entry.split(|byte| *byte == b'\n') {
+            prop_assert_eq!(Formats::of(None, &[]).read(line), None);
+        }
+    }
+
+    #[test]
+    fn quoted_text_does_not_hide_the_stack(quoted in hostile(), referrer in hostile()) {
+        let quoting = ("[error] 8#0: *25 failed to run log_by_lua*: /k/kong/pdk/request.lua:9: ", STACK);
+        let entry = write(quoting, &quoted, [b"a", b"a", &referrer]);
+        prop_assert_eq!(decisions(&entry, MEANINGFUL[0]), decisions(&harmless(quoting), MEANINGFUL[0]));
+    }
+
+    #[test]
+    fn line_breaks_in_a_decoded_path_begin_no_entry(
+        quoting in select(QUOTING),
+        neighbour in select(MEANINGFUL),
+        lines in prop::collection::vec(hostile(), 2..4),
+    ) {
+        let path = lines.join(&b'\n');
+        let target = percent_encode(&path, NON_ALPHANUMERIC).to_string();
+        let entry = write(quoting, &path, [target.as_bytes(), b"a", b"a"]);
+        prop_assume!(entry.len() < entry::LONGEST);
+        prop_assert_eq!(decisions(&entry, neighbour), decisions(&harmless(quoting), neighbour));
+    }
+
+    #[test]
+    fn a_line_break_before_the_context_begins_no_entry(
+        quoting in select(QUOTING),
+        neighbour in select(MEANINGFUL),
+        line in hostile(),
+        padding in padding(),
+    ) {
+        let entry = write(quoting, &[b"a\n".to_vec(), line, padding].concat(), [b"a"; 3]);
+        prop_assert_eq!(decisions(&entry, neighbour), decisions(&harmless(quoting), neighbour));
+    }
+
+    #[test]
+    fn status_and_time_are_those_of_nginx(format in select(FORMATS), sent in [hostile(), hostile(), hostile()]) {
+        let line = access_line(format, &sent);
+        prop_assert_eq!(formats(format).read(&line).map(|answer| answer.status), Some(*b"200"));
+        prop_assert_eq!(formats(format).time_of(&line), Some(Timestamp(7_000)));
+    }
+
+    #[test]
+    fn an_ambiguous_line_has_no_wrong_status(format in select(AMBIGUOUS_FORMATS), sent in [hostile(), hostile(), hostile()]) {
+        let answer = formats(format).read(&access_line(format, &sent));
+        prop_assert!(answer.is_none_or(|answer| answer.status == *b"200"));
+    }
+}

@@ -97,6 +97,8 @@ pub(crate) enum Obstacle {
     Harmful(OperationId),
     /// The undo begins after its abort.
     InTheWay(OperationId),
+    /// It is past its last step, so the undo begins after its end.
+    Ending(OperationId),
 }
 
 /// The operation that an undo aborts. Without visible harm, an undo leaves other people's operations alone.
@@ -108,6 +110,10 @@ pub(crate) fn obstacle_to_undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Resul
     let is_retry = s.state.requests.contains_key(&r.request_id);
     if r.dry_run || is_retry || harmed.is_empty() || running.policy.purpose.goes_back() {
         return Ok(None);
+    }
+
+    if running.current().is_none() && running.phase == Phase::Progressing {
+        return Ok(Some(Obstacle::Ending(running.id.clone())));
     }
 
     let has_loaded = |node| {

@@ -13,8 +13,8 @@ use super::intervention::InterventionRequest;
 use crate::admission::{self, Decision, Obstacle, request};
 use crate::state::operation::RequestKey;
 
-/// How long an undo waits for the rollback that it has started. After that, the plugin is busy.
-const ROLLBACK: Duration = Duration::from_secs(20);
+/// How long an undo waits for the end of another operation. After that, the plugin is busy.
+const PATIENCE: Duration = Duration::from_secs(20);
 
 impl Api {
     pub(super) async fn decide_undo(&self, r: &v1::UndoRequest) -> Result<Decision, Fault> {
@@ -29,8 +29,9 @@ impl Api {
             Some(Obstacle::InTheWay(operation)) => {
                 let id = part(&key.id, &r.group, operation.as_str());
                 self.abort_for_undo(&operation, RequestKey { id, ..key }).await?;
-                let _still_busy = tokio::time::timeout(ROLLBACK, self.wait_for_end(&operation)).await;
+                self.wait_for_end(&operation).await;
             }
+            Some(Obstacle::Ending(operation)) => self.wait_for_end(&operation).await,
         }
         self.publisher.view(|s| admission::undo(s, r))
     }
@@ -46,6 +47,7 @@ impl Api {
     async fn wait_for_end(&self, operation: &OperationId) {
         let mut applied = self.consensus.watch_applied();
         let runs = || self.consensus.with_state(|s| s.live_operations().any(|live| live.id == *operation));
-        while runs() && applied.changed().await.is_ok() {}
+        let ended = async { while runs() && applied.changed().await.is_ok() {} };
+        let _still_busy = tokio::time::timeout(PATIENCE, ended).await;
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::operation::{OperationKind, Phase};
+use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target};
 
 use super::CommandContext;

@@ -22,6 +22,8 @@ const POLL: Duration = Duration::from_millis(25);
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The same for old workers, which a websocket can keep for days.
 const OLD_WORKERS_SECONDS: i64 = 60;
+/// How long a command waits for the comparison of configurations. Another tool may keep undoing its repairs.
+const COMPARISON: Duration = Duration::from_secs(60);
 /// How long an undo waits for the removals of earlier commands.
 const BEFORE_UNDO: Duration = Duration::from_secs(3);
 /// How long a change waits for the old workers that use a plugin server.
@@ -69,12 +71,15 @@ pub async fn earlier_work(client: &Client, request: &Request) -> Result<(), Faul
 
 /// Waits while operations advance or the agent acts.
 pub async fn own_work(client: &Client, effect: Effect) -> Result<(), Fault> {
-    let mut worked = Instant::now();
+    let begun = Instant::now();
+    let mut worked = begun;
     loop {
         let view = client.status().await?;
         let will_repair = effect == Effect::Changes && view.nodes.iter().any(needs_repair);
 
-        if is_working(&view) || view.groups.iter().any(|group| group.configs_comparing) {
+        let is_comparing =
+            view.groups.iter().any(|group| group.configs_comparing) && begun.elapsed() < COMPARISON;
+        if is_working(&view) || is_comparing {
             worked = Instant::now();
         } else if !(is_unfinished(&view) || will_repair) || worked.elapsed() > PATIENCE {
             return Ok(());

@@ -4,6 +4,7 @@ mod client_text;
 mod groupwide;
 mod outage;
 mod releases;
+mod rescue;
 mod uncaught;
 
 use kctl_tests::clients::Clients;

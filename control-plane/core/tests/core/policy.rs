@@ -3,7 +3,7 @@
 use kctl_core::rollout::{self, runbook};
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{
-    Intervention, OnFailure, Operation, OperationKind, Phase, Policy, Step, StepKind, Verdict,
+    Intervention, MAX_NOTES, OnFailure, Operation, OperationKind, Phase, Policy, Step, StepKind, Verdict,
 };
 use kctl_shared::codes::Code;
 
@@ -424,4 +424,30 @@ fn operations_from_before_policies_and_interventions_can_be_read() {
     assert_eq!(&read, world.operation());
     let group: Group = serde_json::from_str(r#"{"plugins": {}}"#).unwrap();
     assert_eq!(group, Group::default());
+}
+
+#[test]
+fn an_operation_can_be_aborted_after_the_most_interventions() {
+    let mut world = with(8, 2, Policy::default());
+    for _ in 0..MAX_NOTES / 2 {
+        world.pause().unwrap();
+        world.resume().unwrap();
+    }
+    assert_eq!(world.pause().unwrap_err(), "RESOURCE_EXHAUSTED");
+
+    world.abort().unwrap();
+    world.heal();
+    assert_eq!(world.phase(), Phase::Aborted);
+}
+
+#[test]
+fn a_lost_node_does_not_keep_the_others_from_rolling_back() {
+    let mut world = with(9, 3, Policy { pause_after: [2].into(), ..Policy::default() });
+    world.run_until("paused", |w| w.phase() == Phase::Paused);
+    let changed: Vec<usize> = (0..3).filter(|n| world.has(*n)).collect();
+    assert!(changed.len() > 1, "{changed:?}");
+
+    world.freeze(changed[0]);
+    world.abort().unwrap();
+    world.run_until("the others are restored", |w| changed[1..].iter().all(|n| !w.has(*n)));
 }

@@ -19,7 +19,7 @@ mod settings;
 use std::path::Path;
 use std::time::Duration;
 
-pub use existing_configs::ExistingConfigs;
+pub use existing_configs::{ExistingConfigs, HiddenFields};
 use futures_util::future::try_join_all;
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;

@@ -32,7 +32,13 @@ pub fn outlet(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, Api
     let hello: Hello = serde_json::from_slice(&request.body)
         .map_err(|_| ApiError { status: 400, body: json!({"message": "unknown data plane"}) })?;
     let data = node.store().read()?;
-    let exported = export(&data);
+    let mut exported = export(&data);
+    // Kong exports an entity as it reads it, in the shape of the loaded schema.
+    if let Some(Value::Array(plugins)) = exported.get_mut("plugins") {
+        let read = node.engine.read("plugins", std::mem::take(plugins));
+        *plugins =
+            read.map_err(|error| ApiError { status: 500, body: json!({"message": error.to_string()}) })?;
+    }
     let text = exported.to_string();
     let refusal = incompatible(node, &exported, &hello);
     let status = refusal.as_ref().map_or("normal", |(status, _)| status);

@@ -1,16 +1,19 @@
 //! Finds the values that a change of release takes out of effect, to show them to the user.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kctl_kong_config::fit::{Loss, loses_fields, losses};
 use kctl_kong_config::schema::Schema;
+use kctl_net::tls::write_private;
 use kctl_shared::configs::DroppedValues;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Purpose};
 use serde_json::Value;
 
-use crate::gateway::admin_api::AdminApi;
+use crate::gateway::entities::config_cache;
 use crate::gateway::kong::Kong;
+use crate::gateway::scratch::preflight::HiddenFields;
 use crate::gateway::{Intent, WantedPlugins};
 
 /// Values that a report names.
@@ -33,7 +36,6 @@ impl Kong {
         before: &WantedPlugins,
         intent: &Intent,
     ) -> Vec<DroppedValues> {
-        let Ok(api) = self.entities_api() else { return Vec::new() };
         let mut found = Vec::new();
         for (plugin, operation) in &intent.operations {
             let Some((old, new)) = before.listed.get(plugin).zip(wanted.listed.get(plugin)) else { continue };
@@ -46,7 +48,8 @@ impl Kong {
             }
 
             from.secrets.extend(intent.secrets.get(plugin.as_str()).into_iter().flatten().cloned());
-            let listing = tokio::time::timeout(self.patience(intent.purpose), list(&api, plugin, &from, &to));
+            let listing =
+                tokio::time::timeout(self.patience(intent.purpose), self.list_dropped(plugin, &from, &to));
             let (first, count) = match listing.await {
                 Ok(Ok((_, 0))) => continue,
                 Ok(Ok(listed)) => listed,
@@ -69,30 +72,60 @@ impl Kong {
         reported.retain(|values| intent.operations.keys().all(|plugin| plugin.as_str() != values.plugin));
         reported.extend(found);
     }
-}
 
-/// Lines for the first values, and the number of all. Defaults come last.
-async fn list(
-    api: &AdminApi,
-    plugin: &PluginName,
-    from: &Schema,
-    to: &Schema,
-) -> Result<(Vec<String>, u64), Failure> {
-    let entities = api.entities(plugin).await?;
-    let bodies: Vec<Value> =
-        entities.iter().filter_map(|entity| serde_json::from_str(&entity.body).ok()).collect();
-    let mut all = Vec::new();
-    for body in &bodies {
-        let Some(config) = body["config"].as_object() else { continue };
-        all.extend(losses(from, to, config).into_iter().map(|loss| (body, loss)));
+    fn hidden_path(&self, plugin: &PluginName) -> PathBuf {
+        self.config.state_dir.join(format!("hidden-{plugin}.json"))
     }
-    all.sort_by_key(|(_, loss)| loss.is_default);
 
-    let mut lines = Vec::new();
-    for (body, loss) in all.iter().take(NAMED) {
-        lines.push(format!("{}: {}", api.scope_of(body).await.describe(), describe(loss)));
+    /// The fields whose values changes of the plugin's release have dropped.
+    pub(super) fn hidden_fields(&self, plugin: &PluginName) -> HiddenFields {
+        serde_json::from_slice(&std::fs::read(self.hidden_path(plugin)).unwrap_or_default())
+            .unwrap_or_default()
     }
-    Ok((lines, all.len() as u64))
+
+    /// Lines for the first values, and the number of all. Defaults come last. Also records the [`Self::hidden_fields`].
+    async fn list_dropped(
+        &self,
+        plugin: &PluginName,
+        from: &Schema,
+        to: &Schema,
+    ) -> Result<(Vec<String>, u64), Failure> {
+        let armed = self.armed()?;
+        let api = self.admin(&armed);
+        let entities = match &api {
+            Some(api) => api.entities(plugin).await?,
+            None => config_cache::entities(self.prefix(), &armed, plugin.as_str()),
+        };
+        let bodies: Vec<Value> =
+            entities.iter().filter_map(|entity| serde_json::from_str(&entity.body).ok()).collect();
+        let mut earlier = self.hidden_fields(plugin);
+        let mut hidden = HiddenFields::new();
+        let mut all = Vec::new();
+        for body in &bodies {
+            let Some(config) = body["config"].as_object() else { continue };
+            let lost = losses(from, to, config);
+            let id = body["id"].as_str().unwrap_or_default();
+            let paths =
+                earlier.remove(id).into_iter().flatten().chain(lost.iter().map(|loss| loss.path.clone()));
+            hidden.insert(id.to_owned(), paths.collect());
+            all.extend(lost.into_iter().map(|loss| (body, loss)));
+        }
+        if let Err(error) =
+            write_private(&self.hidden_path(plugin), &serde_json::to_vec(&hidden).unwrap_or_default())
+        {
+            tracing::warn!(%plugin, %error, "cannot record which fields are dropped");
+        }
+
+        // The control plane reports for its data planes, because it knows the names of routes.
+        let Some(api) = api else { return Ok((Vec::new(), 0)) };
+        all.sort_by_key(|(_, loss)| loss.is_default);
+
+        let mut lines = Vec::new();
+        for (body, loss) in all.iter().take(NAMED) {
+            lines.push(format!("{}: {}", api.scope_of(body).await.describe(), describe(loss)));
+        }
+        Ok((lines, all.len() as u64))
+    }
 }
 
 fn describe(loss: &Loss) -> String {

@@ -10,7 +10,7 @@ use kctl_kong_config::declarative::{KEPT, refit};
 use kctl_kong_config::fit::{fit, losses};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Entity, Failure};
+use kctl_shared::spec::Failure;
 use serde_json::Value;
 
 use crate::durable;
@@ -19,6 +19,7 @@ use crate::gateway::entities::declarative_plugins::{invalid, read_text};
 use crate::gateway::entities::schemas::SchemaStore;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;
+use crate::gateway::scratch::preflight::ExistingConfigs;
 use crate::gateway::{ConfigCheck, WantedPlugins};
 
 impl Kong {
@@ -39,21 +40,26 @@ impl Kong {
         self.unless_unresponsive(&armed, self.schemas().learn(&api, &self.running_plugins())).await;
     }
 
-    /// Removes the values from `entities` that the wanted release may drop, so that the preflight does not reject them.
+    /// Removes the values from the `stored` entities that the wanted release may drop, so that the preflight does not reject them.
     /// Returns whether every entity fits then.
     pub(super) fn fit_entities(
         &self,
         plugin: &PluginName,
         wanted: &WantedPlugins,
         check: &ConfigCheck,
-        entities: &mut [Entity],
+        stored: &mut ExistingConfigs,
     ) -> bool {
         let schema_in = |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
         let Some(next) = schema_in(wanted) else { return true };
         let present = self.record.memory().proof.and_then(|proof| schema_in(&proof.wanted));
 
+        if let Some(present) = &present {
+            stored.hidden = self.hidden_fields(plugin);
+            stored.hidden.values_mut().for_each(|paths| paths.retain(|path| !present.has(path)));
+        }
+
         let mut all_fit = true;
-        for entity in entities {
+        for entity in &mut stored.entities {
             let mut body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
             let Some(Value::Object(config)) = body.get_mut("config") else { continue };
             let loses_only_defaults = || {

@@ -72,8 +72,12 @@ impl Kong {
                 }
             };
             let stored = entities.into_iter().zip(plugins.values().map(|check| check.secrets.clone()));
-            let stored =
-                stored.map(|(entities, secrets)| ExistingConfigs { entities, secrets, owner: owner.clone() });
+            let stored = stored.map(|(entities, secrets)| ExistingConfigs {
+                entities,
+                secrets,
+                owner: owner.clone(),
+                hidden: Default::default(),
+            });
             Ok::<Vec<_>, Failure>(stored.collect())
         };
 
@@ -84,7 +88,7 @@ impl Kong {
                 let mut how = how;
                 for (stored, (plugin, check)) in stored.iter_mut().zip(plugins) {
                     // A started Kong names the rejected values. Parsing would see only a file that is fitted already.
-                    if !self.fit_entities(plugin, wanted, check, &mut stored.entities) {
+                    if !self.fit_entities(plugin, wanted, check, stored) {
                         how = Preflight::Boot;
                     }
                 }

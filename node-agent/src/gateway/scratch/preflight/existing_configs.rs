@@ -1,6 +1,6 @@
 //! Checks the configurations that a plugin has in Kong against the schema of its new release.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::compare::live_scope;
@@ -17,6 +17,9 @@ use crate::gateway::admin_api::AdminApi;
 const BROKEN_NAMED: usize = 20;
 const CHECKED_AT_ONCE: usize = 8;
 
+/// By entity: the paths of fields that have a value, which Kong does not show while the release lacks them.
+pub type HiddenFields = BTreeMap<String, BTreeSet<String>>;
+
 /// The configurations of a plugin in Kong.
 #[derive(Debug)]
 pub struct ExistingConfigs {
@@ -25,11 +28,19 @@ pub struct ExistingConfigs {
     pub secrets: BTreeSet<String>,
     /// The Kong that has them, to find the names of their routes, services and consumers; `None` on a data plane.
     pub owner: Option<AdminApi>,
+    /// These are not missing, even if the new release requires them.
+    pub hidden: HiddenFields,
 }
 
 impl ExistingConfigs {
     fn bodies(&self) -> impl Iterator<Item = Value> {
         self.entities.iter().filter_map(|entity| serde_json::from_str(&entity.body).ok())
+    }
+
+    fn is_hidden(&self, id: &str, field: &str) -> bool {
+        let mut paths = self.hidden.get(id).into_iter().flatten();
+        paths
+            .any(|path| field.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
     }
 
     /// Checks that the new release accepts the plugin's configurations, whoever created them. Kong itself checks them only when
@@ -43,7 +54,8 @@ impl ExistingConfigs {
         let secrets = &secrets;
         let checks = self.entities.iter().cloned().map(|entity| async move {
             let body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
-            let found = api.validate(&body).await?;
+            let mut found = api.validate(&body).await?;
+            found.retain(|field, _| !self.is_hidden(&entity.id, field));
             let fields: Vec<_> = found
                 .iter()
                 .map(|(field, message)| format!("{field}: {}", secrets.scrub(&body, message)))

@@ -28,7 +28,7 @@ use crate::action::Action;
 use crate::boot_gate::fallback;
 use crate::gateway::{Gateway, KongObservation, WantedPlugins};
 use crate::ledger::Ledger;
-use crate::packages::{Links, Packages, linked_releases};
+use crate::packages::{Links, Packages};
 use crate::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use crate::repairs::Repairs;
 use crate::status;
@@ -104,10 +104,12 @@ impl Agent {
             let reused = known.is_some();
             let (seen, kong) = match known {
                 Some(known) => known,
-                None => (Instant::now(), self.gateway.observe().await),
+                None => {
+                    self.gateway.tend_servers().await;
+                    (Instant::now(), self.gateway.observe().await)
+                }
             };
             let observed = self.observed(&mut verified, &mut repairs, kong).await;
-            self.packages.keep_servers(&needed(&observed));
 
             // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
@@ -201,8 +203,7 @@ impl Agent {
         };
         observed.repairs_stopped =
             repairs.observe(record.spec.as_ref(), &observed, unproven, Timestamp::now());
-        observed.idle_generations = !(self.packages.idle_generations(&used(&observed)).is_empty()
-            && self.packages.idle_servers(&needed(&observed)).is_empty());
+        observed.idle_generations = !self.packages.idle_generations(&used(&observed)).is_empty();
         observed
     }
 
@@ -307,7 +308,7 @@ impl Agent {
 
     /// Deletes the generations that nothing uses, and ends the plugin servers that only they needed.
     async fn collect(&self, observed: &NodeObservation) -> Result<(), Failure> {
-        self.packages.remove_idle_servers(&needed(observed)).await?;
+        self.gateway.tend_servers().await;
         self.packages.collect(&used(observed))
     }
 
@@ -364,13 +365,6 @@ fn used(observed: &NodeObservation) -> BTreeSet<PathBuf> {
     let kong = &observed.kong;
     let named = [&kong.conf_generation, &kong.armed_generation, &observed.proven.generation];
     named.into_iter().flatten().chain(&kong.old_generations).cloned().collect()
-}
-
-/// Releases whose servers may still be in use. Others may have deleted a generation, so its links are not enough.
-fn needed(observed: &NodeObservation) -> BTreeSet<Digest> {
-    let proven = observed.proven.in_go().map(|(_, release)| release.digest);
-    let named = proven.chain(observed.kong.conf_servers.iter().copied());
-    named.chain(used(observed).iter().flat_map(|generation| linked_releases(generation))).collect()
 }
 
 fn send(status: &watch::Sender<NodeStatus>, new: NodeStatus) {

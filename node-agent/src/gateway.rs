@@ -312,6 +312,10 @@ pub trait Changes: Send + Sync {
         progress: Progress<'_>,
     ) -> Result<(), EnactError>;
 
+    /// Keeps the plugin servers running that Kong's workers may use, and removes those that nothing needs. Cheap enough to call
+    /// before every observation.
+    async fn tend_servers(&self);
+
     /// Makes an [`Self::enact`] that waits for its proof roll back at once.
     fn give_up_proof(&self);
 

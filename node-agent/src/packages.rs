@@ -20,7 +20,6 @@ mod integrity;
 mod luarocks;
 mod path_method;
 mod remove;
-mod running;
 mod slot;
 mod stage;
 mod tree;
@@ -48,7 +47,6 @@ pub(crate) use disk::failed;
 use disk::make_dirs;
 pub use generation::Links;
 use luarocks::Luarocks;
-pub use running::linked_releases;
 use slot::{Note, TREE_LUA, modules, slot};
 use tree::RockTree;
 

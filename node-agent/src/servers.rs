@@ -1,23 +1,25 @@
-//! The plugin servers of releases in Go. Each release has its own, so old workers keep theirs during a reload (I23).
+//! The plugin servers of releases in Go. The workers of each reload have their own (I23).
 //!
 //! ```text
 //! <lua_dir>/run/<id>/kctl-keeper       a copy of kctl; see [`keeper`]
 //!                    server.json       the release, and the user of its server
 //!                    variables.json    its variables; only that user can read them
+//!                    workers.json      the workers that may use it; see [`Clients`]
 //!                    s/                belongs to that user: NAME.socket, output.log, exits.json
 //! ```
 //!
 //! This home is all that a server needs, so it runs without an agent, and without the kctl that set it up. Root reads
 //! only `server.json` as instructions, and follows no link in `s/`.
 
+mod clients;
 mod control;
 pub mod keeper;
 mod output;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -29,15 +31,20 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, DUMP, Failure};
 use serde::{Deserialize, Serialize};
 
+use crate::directory_lock::stays_locked;
 use crate::durable::{make_directories, sync_directory};
 use crate::packages;
+pub use clients::Clients;
+pub use control::START;
 pub use output::Exits;
 
 const HOMES: &str = "run";
 const RECORD: &str = "server.json";
 const VARIABLES: &str = "variables.json";
-/// Hexadecimal digits of the digest that name a home.
+/// Hexadecimal digits of the digest that name the first home of a release.
 const ID: usize = 12;
+/// Further homes keep so many of them, and end with four random ones. So the socket's path does not grow.
+const RELEASE_IN_ID: usize = 8;
 /// Bytes of the path of a socket.
 const MAX_SOCKET: usize = 107;
 /// Kong 3.1 to 3.4 use only servers that have a start command. Kong runs this one again when it ends.
@@ -72,31 +79,69 @@ struct Record {
     digest: Digest,
     /// `None` on a control plane, which runs no server.
     user: Option<User>,
+    /// Kong's prefix.
+    #[serde(default)]
+    prefix: Option<PathBuf>,
 }
 
-/// The server of one release, whether it exists or not.
+/// One server of a release, whether it exists or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
     pub plugin: PluginName,
     pub digest: Digest,
     lua_dir: PathBuf,
+    id: String,
 }
 
 impl Server {
+    /// The first server of a release.
     pub fn new(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> Self {
-        Self { plugin: plugin.clone(), digest, lua_dir: lua_dir.to_owned() }
+        Self {
+            plugin: plugin.clone(),
+            digest,
+            lua_dir: lua_dir.to_owned(),
+            id: digest.hex()[..ID].to_owned(),
+        }
+    }
+
+    /// Another server of the same release, which does not exist yet.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        loop {
+            let id = format!("{}{:04x}", &self.digest.hex()[..RELEASE_IN_ID], rand::random::<u16>());
+            let successor = Self { id, ..self.clone() };
+            if !successor.home().exists() {
+                return successor;
+            }
+        }
+    }
+
+    /// The server of the same release in `home`, if that is one of its homes. Others may have deleted it.
+    pub fn sibling_at(&self, home: &Path) -> Option<Self> {
+        let sibling = Self { id: home.file_name()?.to_str()?.to_owned(), ..self.clone() };
+        let is_of_release = match Self::at(home) {
+            Some(found) => found == sibling,
+            None => sibling.id.starts_with(&self.digest.hex()[..RELEASE_IN_ID]),
+        };
+        (is_of_release && sibling.home() == home).then_some(sibling)
     }
 
     /// The server that is set up in `home`.
     pub fn at(home: &Path) -> Option<Self> {
         let Record { plugin, digest, .. } = read(&home.join(RECORD))?;
-        Some(Self::new(home.parent()?.parent()?, &plugin, digest))
+        let lua_dir = home.parent()?.parent()?.to_owned();
+        Some(Self { plugin, digest, lua_dir, id: home.file_name()?.to_str()?.to_owned() })
     }
 
     /// The server whose query command this is, if it is one of kctl's and is set up.
     pub fn of_query(command: &str) -> Option<Self> {
+        Self::at(&Self::home_in_query(command)?)
+    }
+
+    /// The home that a query command of kctl's names.
+    pub fn home_in_query(command: &str) -> Option<PathBuf> {
         let program = shlex::split(command)?.into_iter().next().map(PathBuf::from)?;
-        Self::at(program.parent().filter(|_| program.ends_with(keeper::PROGRAM))?)
+        if program.ends_with(keeper::PROGRAM) { program.parent().map(Path::to_owned) } else { None }
     }
 
     /// The homes in a Lua directory, including unfinished ones.
@@ -104,12 +149,8 @@ impl Server {
         fs::read_dir(lua_dir.join(HOMES)).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
     }
 
-    pub fn is_home_of(home: &Path, release: &Digest) -> bool {
-        home.ends_with(&release.hex()[..ID])
-    }
-
-    fn home(&self) -> PathBuf {
-        self.lua_dir.join(HOMES).join(&self.digest.hex()[..ID])
+    pub fn home(&self) -> PathBuf {
+        self.lua_dir.join(HOMES).join(&self.id)
     }
 
     /// The directory that the server and its keeper may write.
@@ -149,6 +190,19 @@ impl Server {
         read(&self.home().join(VARIABLES)).unwrap_or_default()
     }
 
+    fn prefix(&self) -> Option<PathBuf> {
+        read::<Record>(&self.home().join(RECORD))?.prefix
+    }
+
+    /// Tells other processes that a successor is being set up, until the file is dropped. Other users cannot open that file.
+    pub fn lock_for_renewal(&self) -> Option<File> {
+        File::open(self.home().join(VARIABLES)).ok().filter(|file| !stays_locked(file))
+    }
+
+    pub fn is_being_renewed(&self) -> bool {
+        is_locked(&self.home().join(VARIABLES))
+    }
+
     pub fn is_set_up(&self) -> bool {
         self.keeper().is_file() && self.work().is_dir() && Self::at(&self.home()).as_ref() == Some(self)
     }
@@ -177,7 +231,7 @@ impl Server {
     ///
     /// # Errors
     /// `ARCHITECTURE_MISSING`, `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.
-    pub fn set_up(&self, user: Option<&User>, variables: &Variables) -> Result<(), Failure> {
+    pub fn set_up(&self, user: Option<&User>, variables: &Variables, prefix: &Path) -> Result<(), Failure> {
         let (home, socket) = (self.home(), self.socket());
         if user.is_some() && !self.executable().is_file() && self.files().join(DUMP).is_file() {
             let message =
@@ -196,7 +250,12 @@ impl Server {
         }
 
         let owner = user.filter(|_| rustix::process::geteuid().is_root());
-        let record = Record { plugin: self.plugin.clone(), digest: self.digest, user: user.cloned() };
+        let record = Record {
+            plugin: self.plugin.clone(),
+            digest: self.digest,
+            user: user.cloned(),
+            prefix: Some(prefix.to_owned()),
+        };
         let write = || -> io::Result<()> {
             make_directories(&home)?;
             if self.user().map(|user| user.id) != user.map(|user| user.id) && self.work().exists() {
@@ -208,9 +267,7 @@ impl Server {
             chown(self.work(), owner.map(|user| user.id), owner.map(|user| user.group))?;
 
             if !self.keeper().is_file() {
-                replace(&self.keeper(), 0o755, |file| {
-                    io::copy(&mut File::open("/proc/self/exe")?, file).map(drop)
-                })?;
+                self.place_keeper()?;
             }
             replace(&home.join(VARIABLES), 0o400, |file| {
                 fchown(&*file, owner.map(|user| user.id), None)?;
@@ -220,6 +277,21 @@ impl Server {
             home.ancestors().skip(1).take(2).try_for_each(sync_directory)
         };
         write().map_err(|error| packages::failed("cannot set up", &home, &error))
+    }
+
+    /// Links the keeper of another home if it is this program. A copy takes time and room, which a rollback may lack.
+    fn place_keeper(&self) -> io::Result<()> {
+        let program = Path::new("/proc/self/exe");
+        let is_own_copy = |other: &PathBuf| {
+            let user = rustix::process::geteuid().as_raw();
+            fs::symlink_metadata(other).is_ok_and(|file| file.is_file() && file.uid() == user)
+                && control::is_same_file(program, other).unwrap_or_default()
+        };
+        let mut others = Self::homes(&self.lua_dir).into_iter().map(|home| home.join(keeper::PROGRAM));
+        if others.find(is_own_copy).is_some_and(|other| fs::hard_link(other, self.keeper()).is_ok()) {
+            return Ok(());
+        }
+        replace(&self.keeper(), 0o755, |file| io::copy(&mut File::open(program)?, file).map(drop))
     }
 }
 
@@ -236,6 +308,10 @@ pub fn remove(home: &Path) -> Result<(), Failure> {
     fs::remove_dir_all(home).map_err(|error| packages::failed("cannot delete", home, &error))?;
     let _others_remain = home.parent().map(fs::remove_dir);
     Ok(())
+}
+
+fn is_locked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {

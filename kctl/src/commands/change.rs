@@ -161,7 +161,9 @@ pub async fn follow_rollback(
 
 /// Prints what kctl could not check on a changed node, memory that grows there, and what may keep its next start from loading the plugins.
 pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
-    const CODES: [Code; 7] = [
+    const CODES: [Code; 9] = [
+        Code::PLUGIN_SERVER_MAY_END,
+        Code::PLUGIN_SERVER_SHARED,
         Code::MEMORY_GROWS,
         Code::NO_PREFLIGHT,
         Code::SCRATCH_UNLICENSED,

@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::changes::migrate;
+use self::changes::servers::ServerGroups;
 use self::entities::{declare, detach, fileless};
 use self::runtime::{dialect, servers, upgrade};
 use self::traffic::gauges;
@@ -38,7 +39,7 @@ use super::installation::locate;
 use super::process::{self, ProcessTree, supervised, working_directory};
 use super::scratch::preflight;
 use super::{Preflight, WantedPlugins, scratch};
-use crate::servers::{Server, Variables};
+use crate::servers::Variables;
 
 /// Where a node's Kong is. All paths are absolute.
 #[derive(Clone, Debug)]
@@ -120,6 +121,7 @@ pub struct Kong {
     unchecked: Mutex<Option<Failure>>,
     dropped: Mutex<Vec<DroppedValues>>,
     server_outages: servers::OutageCache,
+    server_groups: Mutex<ServerGroups>,
     upgrade: Mutex<upgrade::UpgradeWatch>,
     /// The last change was the first on this node, and Kong's start command was not visible.
     start_unseen: AtomicBool,
@@ -166,6 +168,7 @@ impl Kong {
             unchecked: Mutex::default(),
             dropped: Mutex::default(),
             server_outages: servers::OutageCache::default(),
+            server_groups: Mutex::default(),
             upgrade: Mutex::default(),
             start_unseen: AtomicBool::default(),
             reloads: AtomicU64::new(0),
@@ -249,22 +252,13 @@ impl Kong {
 
     /// The edit that makes the configuration file match `wanted`.
     fn change_for(&self, wanted: &WantedPlugins) -> ConfChange {
-        let settings = |server: Server| (server.plugin.to_string(), server.settings(self.dialect().version));
         ConfChange {
             add: wanted.listed.keys().map(ToString::to_string).collect(),
             remove: wanted.unlisted.iter().map(ToString::to_string).collect(),
             generation: wanted.generation.clone(),
             nginx: Some(wanted.nginx()),
-            servers: Some(self.servers(wanted).into_iter().map(settings).collect()),
+            servers: Some(self.settings_of(&self.servers(wanted))),
         }
-    }
-
-    /// The servers of the releases in Go.
-    fn servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
-        wanted
-            .in_go()
-            .map(|(plugin, release)| Server::new(&self.config.lua_dir, plugin, release.digest))
-            .collect()
     }
 
     /// The text with `change` applied, if this Kong supports it.

@@ -3,6 +3,7 @@
 //! A pid file alone proves nothing: it outlives a killed master, and the number may belong to another process by then.
 //! `nginx: worker process` is the title of a worker that has finished `init_worker`; before that it has its master's.
 
+pub(crate) mod control_groups;
 pub mod plugin_servers;
 pub mod start_command;
 pub mod start_environment;
@@ -100,6 +101,11 @@ impl ProcessTree {
     /// master whose workers crash keeps them open.
     pub fn is_quitting(&self) -> bool {
         self.starting == 0 && self.serving().next().is_none() && !listens(self.master.pid)
+    }
+
+    /// Whether workers take connections, and none is starting.
+    pub fn is_settled(&self) -> bool {
+        self.starting == 0 && self.serving().next().is_some()
     }
 
     pub fn serving(&self) -> impl Iterator<Item = ProcessId> {

@@ -1,6 +1,6 @@
 //! Starts, checks and stops a server from outside its keeper. Every function may block.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,10 +17,11 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use super::{Server, keeper};
+use super::{Server, is_locked, keeper};
+use crate::gateway::process::{self, control_groups};
 
 /// How long a server may take to listen.
-const START: Duration = Duration::from_secs(20);
+pub const START: Duration = Duration::from_secs(20);
 /// How long a server on trial has to stay up after it listens.
 const TRIAL: Duration = Duration::from_millis(300);
 /// How long a server may take to end by itself.
@@ -34,8 +35,7 @@ impl Server {
     }
 
     fn is_kept(&self) -> bool {
-        File::open(self.work())
-            .is_ok_and(|work| matches!(work.try_lock_shared(), Err(TryLockError::WouldBlock)))
+        is_locked(&self.work())
     }
 
     /// Starts the keeper if it should run and does not. Returns whether it did.
@@ -67,17 +67,25 @@ impl Server {
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`, with the server's last words.
     pub fn start(&self) -> Result<(), Failure> {
-        self.start_despite(u64::MAX)
+        self.start_despite(u64::MAX, START)
     }
 
-    fn start_despite(&self, allowed_exits: u64) -> Result<(), Failure> {
+    /// As [`Self::start`], but gives up at the first exit, or after `limit`.
+    ///
+    /// # Errors
+    /// `PLUGIN_SERVER_DOWN`.
+    pub fn start_once(&self, limit: Duration) -> Result<(), Failure> {
+        self.start_despite(0, limit)
+    }
+
+    fn start_despite(&self, allowed_exits: u64, limit: Duration) -> Result<(), Failure> {
         let Some(user) = self.user() else { return Ok(()) };
         if self.connect().err() == Some(Errno::ACCESS) {
             return Err(
                 self.down(&format!("runs as user {}; only that user and root can load the plugin", user.id))
             );
         }
-        let (before, deadline) = (self.exits().count, Instant::now() + START);
+        let (before, deadline) = (self.exits().count, Instant::now() + limit);
         self.keep_running()?;
 
         while self.connect().is_err() {
@@ -87,7 +95,7 @@ impl Server {
                 return Err(self.down(&format!("does not start: it {}", exits.last)));
             } else if is_late {
                 return Err(
-                    self.down(&format!("does not listen on {} after {START:?}", self.socket().display()))
+                    self.down(&format!("does not listen on {} after {limit:?}", self.socket().display()))
                 );
             }
             sleep(POLL);
@@ -121,7 +129,7 @@ impl Server {
         }
 
         let exits = self.exits().count;
-        let outcome = self.start_despite(0).and_then(|()| {
+        let outcome = self.start_once(START).and_then(|()| {
             sleep(TRIAL);
             self.exit_since(exits).map_or(Ok(()), Err)
         });
@@ -148,7 +156,7 @@ impl Server {
         let is_expected = match is_same_file(Path::new(&format!("/proc/{pid}/exe")), &expected) {
             // In a container, even root may not look at the program of another user.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                running(&expected).contains(&peer.pid)
+                self.running(&expected).contains(&peer.pid)
             }
             Err(error) => return Err(self.down(&format!("has ended: {error}"))),
             Ok(is_same) => is_same,
@@ -167,13 +175,59 @@ impl Server {
         for (program, signal) in
             [(&self.keeper(), Signal::KILL), (&program, Signal::TERM), (&program, Signal::KILL)]
         {
-            let (pids, deadline) = (running(program), Instant::now() + STOP);
+            let (pids, deadline) = (self.running(program), Instant::now() + STOP);
             for pid in &pids {
                 let _ended = kill_process_group(*pid, signal).or_else(|_| kill_process(*pid, signal));
             }
-            while pids.iter().any(|pid| runs(*pid, program)) && Instant::now() < deadline {
+            while pids.iter().any(|pid| self.runs(*pid, program)) && Instant::now() < deadline {
                 sleep(POLL);
             }
+        }
+        let _absent = fs::remove_file(self.socket());
+    }
+
+    /// Moves the keeper and the server into the control groups of the process `kong`, so that they outlive the login or the unit
+    /// that started them.
+    ///
+    /// # Errors
+    /// `PLUGIN_SERVER_MAY_END`.
+    pub fn join(&self, kong: i32) -> Result<(), Failure> {
+        let Some(user) = self.user() else { return Ok(()) };
+        // Any user can give a process the same command line.
+        let is_own = |pid: &i32| process::credentials(*pid).is_some_and(|(id, _)| id == user.id);
+        // A parent moves first, so that its later children are born in the right group.
+        let move_family = |pid| {
+            control_groups::join(pid, kong)?;
+            process::descendants(pid).into_iter().try_for_each(|child| control_groups::join(child, kong))
+        };
+
+        let pids = [self.keeper(), self.executable()].into_iter().flat_map(|program| self.running(&program));
+        pids.map(Pid::as_raw_pid).filter(is_own).try_for_each(move_family).map_err(|stray| {
+            let message = format!(
+                "the server of {} ends with the login or unit of the control group {}, because kctl cannot move it to Kong's \
+                 ({}); see kctl explain {}",
+                self.plugin, stray.group, stray.why, Code::PLUGIN_SERVER_MAY_END
+            );
+            Failure::new(Code::PLUGIN_SERVER_MAY_END, message)
+        })
+    }
+
+    /// The processes that were started as `program` to be this server or its keeper.
+    pub(super) fn running(&self, program: &Path) -> Vec<Pid> {
+        let all = all_processes().into_iter().flatten().flatten();
+        all.filter_map(|process| Pid::from_raw(process.pid()))
+            .filter(|pid| self.runs(*pid, program))
+            .collect()
+    }
+
+    pub(super) fn runs(&self, pid: Pid, program: &Path) -> bool {
+        let words = Process::new(pid.as_raw_pid()).and_then(|process| process.cmdline()).unwrap_or_default();
+        match &words[..] {
+            [first, ..] if Path::new(first) != program => false,
+            [_, verb] => verb == keeper::KEEP,
+            // All servers of a release have the same program.
+            [_, flag, work, ..] => flag == keeper::SERVE && Path::new(work) == self.work(),
+            _ => false,
         }
     }
 
@@ -202,19 +256,8 @@ pub(super) fn patiently<T>(mut run: impl FnMut() -> io::Result<T>) -> io::Result
     }
 }
 
-/// The processes that were started as `program` to be a server or a keeper.
-pub(super) fn running(program: &Path) -> Vec<Pid> {
-    let all = all_processes().into_iter().flatten().flatten();
-    all.filter_map(|process| Pid::from_raw(process.pid())).filter(|pid| runs(*pid, program)).collect()
-}
-
-pub(super) fn runs(pid: Pid, program: &Path) -> bool {
-    let words = Process::new(pid.as_raw_pid()).and_then(|process| process.cmdline());
-    words.is_ok_and(|words| matches!(&words[..], [first, verb, ..] if Path::new(first) == program && [keeper::KEEP, keeper::SERVE].contains(&verb.as_str())))
-}
-
 /// A repair replaces the file while the server runs the former one, so equal content counts too.
-fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
+pub(super) fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
     let (one, mut other) = (File::open(one)?, File::open(other)?);
     let (a, b) = (one.metadata()?, other.metadata()?);
     if (a.dev(), a.ino()) == (b.dev(), b.ino()) || a.len() != b.len() {

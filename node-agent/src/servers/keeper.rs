@@ -25,11 +25,12 @@ use rustix::fs::Mode;
 use rustix::process::{Gid, Pid, Signal, Uid, geteuid, kill_process_group};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
-use super::control::{patiently, running, runs};
+use super::control::patiently;
 use super::output::Output;
 use super::{RECORD, Server};
 use crate::directory_lock::stays_locked;
 use crate::gateway::installation::cli::DEFAULT_PATH;
+use crate::gateway::process::ProcessTree;
 
 /// The name under which kctl's executable is the keeper.
 pub const PROGRAM: &str = "kctl-keeper";
@@ -73,6 +74,12 @@ pub fn main(args: &[OsString]) -> ExitCode {
 
 fn query(server: &Server) -> io::Result<()> {
     server.start().map_err(|failure| io::Error::other(failure.message))?;
+
+    // A command such as `kong migrations` may have started the server. While no master runs, the caller may become one.
+    let tree = server.prefix().and_then(|prefix| ProcessTree::of(&prefix));
+    let kong = tree.map_or_else(|| std::process::id().cast_signed(), |tree| tree.master.pid);
+    let _the_agent_reports_it = server.join(kong);
+
     io::stdout().write_all(&fs::read(server.files().join(DUMP))?)
 }
 
@@ -117,7 +124,7 @@ fn keep(server: &Server) -> io::Result<()> {
         return Ok(());
     }
     let program = server.executable();
-    let mut orphan = running(&program).into_iter().find(|_| server.connect().is_ok());
+    let mut orphan = server.running(&program).into_iter().find(|_| server.connect().is_ok());
 
     loop {
         let (started, mut output) = (Instant::now(), Output::open(server));
@@ -144,7 +151,7 @@ enum Life {
 
 fn spawn(server: &Server, program: &Path, output: &Output) -> io::Result<Child> {
     // One that does not listen is of no use, and might take the socket later.
-    running(program).into_iter().for_each(kill);
+    server.running(program).into_iter().for_each(kill);
     let _absent = fs::remove_file(server.socket());
 
     let mut command = Command::new(program);
@@ -161,7 +168,7 @@ fn watch(server: &Server, program: &Path, mut life: Life, output: &mut Output) -
         output.bound();
 
         let ended = match &mut life {
-            Life::Adopted(pid) => (!runs(*pid, program)).then(|| "exited".to_owned()),
+            Life::Adopted(pid) => (!server.runs(*pid, program)).then(|| "exited".to_owned()),
             Life::Child(child) => child.try_wait().ok().flatten().map(|status| match status.signal() {
                 Some(signal) => format!("was killed by signal {signal}"),
                 None => format!("exited with code {}", status.code().unwrap_or_default()),

@@ -1,7 +1,9 @@
 //! Plugins in Go, under traffic: a wrong answer is a request that passes without the key, or fails with it.
 
+mod control_groups;
 mod failures;
 mod places;
+mod reloads;
 mod sources;
 
 use std::fs;
@@ -96,11 +98,8 @@ fn a_life_cycle_gives_no_wrong_answer(version: &str) {
         cluster.kctl(&["plugin", "undo", NAME, "--all-nodes", "--yes"]).ok();
         runs("1.0.0");
 
-        // A change of another plugin leaves the server alone.
-        let servers: Vec<_> = nodes.iter().map(only_server).collect();
         cluster.install(&plugins::good(cluster.temp(), "hello", "1.0.0")).ok();
         cluster.remove("hello").ok();
-        assert_eq!(nodes.iter().map(only_server).collect::<Vec<_>>(), servers);
 
         let (conf, kong) = (text(&nodes[0], "conf"), text(&nodes[0], "kong"));
         cluster.kctl(&["doctor", "--local", "--conf", conf, "--kong", kong]).ok();

@@ -204,6 +204,8 @@ impl Changes for Kong {
     }
 
     /// A proof ends by itself after a moment.
+    async fn tend_servers(&self) {}
+
     fn give_up_proof(&self) {}
 
     async fn roll_back(&self, before: &WantedPlugins, _: Progress<'_>) -> Result<(), Failure> {

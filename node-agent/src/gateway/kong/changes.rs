@@ -13,7 +13,7 @@ mod reload;
 mod render;
 mod repoint;
 mod restart;
-mod servers;
+pub(super) mod servers;
 mod trial;
 
 use async_trait::async_trait;
@@ -84,6 +84,10 @@ impl Changes for Kong {
         self.report_dropped(intent, dropped);
         self.learn_running_schemas().await;
         Ok(())
+    }
+
+    async fn tend_servers(&self) {
+        self.tend_servers_now().await;
     }
 
     fn give_up_proof(&self) {

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use procfs::process::Process;
 
+use crate::gateway::process::control_groups::is_mounted_at;
+
 /// The files of one version of cgroups.
 struct Layout {
     limit: &'static str,
@@ -36,14 +38,7 @@ fn own_cgroups() -> Vec<PathBuf> {
 
     let mut found = Vec::new();
     for mount in mounts {
-        let is_mounted = |controllers: &[String]| match mount.fs_type.as_str() {
-            "cgroup2" => controllers.is_empty(),
-            "cgroup" => {
-                mount.super_options.contains_key("memory") && controllers.iter().any(|c| c == "memory")
-            }
-            _ => false,
-        };
-        for cgroup in cgroups.0.iter().filter(|cgroup| is_mounted(&cgroup.controllers)) {
+        for cgroup in cgroups.0.iter().filter(|cgroup| is_mounted_at(cgroup, &mount)) {
             // A container may see only its own cgroup, at the mount point.
             let below = Path::new(&cgroup.pathname).strip_prefix(&mount.root).unwrap_or(Path::new(""));
             found.extend(below.ancestors().map(|path| mount.mount_point.join(path)));

@@ -75,8 +75,8 @@ impl Kong {
 
         progress(StepWord::Configuring);
         self.start_servers(wanted).await.map_err(refused)?;
-        let mut new_servers = self.servers(wanted);
-        new_servers.retain(|server| !self.servers(before).contains(server));
+        let mut new_releases: Vec<_> = wanted.in_go().map(|(_, release)| release.digest).collect();
+        new_releases.retain(|digest| before.in_go().all(|(_, release)| release.digest != *digest));
 
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
         // The release of a rescue has run on this database, and the open migrations of others must not hold it up.
@@ -104,7 +104,7 @@ impl Kong {
 
         // Before the signal, restoring the files is enough.
         // After it, Kong may run the change and needs a full rollback.
-        let reload = || self.reload(wanted, &new_servers, &cli, &environment, progress);
+        let reload = || self.reload(wanted, &new_releases, purpose, &cli, &environment, progress);
         let reloading = async {
             if wanted == before { reload().await } else { self.reload_through_outages(wanted, reload).await }
         };
@@ -191,7 +191,7 @@ impl Kong {
         // Check first: a HUP that Kong rejects would do harm once more.
         self.posted_allows(&armed, &names, IfBroken::Reload).await?;
         self.check_if_responsive(&armed, &names, self.all_in_use_are_listed(&armed, &tree, &names)).await?;
-        match self.reload(before, &[], &cli, &environment, progress).await {
+        match self.reload(before, &[], Purpose::Rescue, &cli, &environment, progress).await {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
         }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, Purpose};
 
 use super::reload::ReloadFailure;
 use crate::durable::ensure_room;
@@ -25,6 +25,7 @@ impl Kong {
         let conf = self.conf()?;
         let armed = self.armed()?;
         let names = conf.conf.plugins()?;
+        self.check_owns_servers()?;
         self.reload_keeps_entities(&armed, &Default::default()).await?;
         self.posted_allows(&armed, &names, IfBroken::Reload).await?;
         match self.nothing_in_the_way(&armed, &tree, &names).await {
@@ -36,7 +37,7 @@ impl Kong {
         let wanted =
             WantedPlugins { generation: conf.conf.generation(&self.ours), ..WantedPlugins::default() };
         self.prepare(&cli, environment).await?;
-        match self.reload(&wanted, &[], &cli, environment, &|_| {}).await {
+        match self.reload(&wanted, &[], Purpose::Change, &cli, environment, &|_| {}).await {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
         }

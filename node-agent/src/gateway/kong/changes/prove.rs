@@ -208,7 +208,7 @@ impl Kong {
         if let Some(plugin) = wanted.unlisted.iter().find(has) {
             return Err(Failure::new(code, format!("{what} still lists {plugin}")));
         }
-        if self.servers_in(conf) != wanted.in_go().map(|(_, release)| release.digest).collect() {
+        if !self.names_servers(conf, wanted) {
             return Err(Failure::new(code, format!("{what} does not name the wanted plugin servers")));
         }
         if conf.generation(&self.ours) != wanted.generation {

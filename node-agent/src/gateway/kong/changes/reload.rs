@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure, StepWord};
+use kctl_shared::digest::Digest;
+use kctl_shared::spec::{ConfigHome, Failure, Purpose, StepWord};
 
 use super::enact::passed;
 use super::prove::ReloadBaseline;
@@ -27,16 +28,21 @@ pub(super) enum ReloadFailure {
 }
 
 impl Kong {
-    /// Sends the HUP, or restarts Kong, and proves the result. An exit of one of the `new_servers` fails the proof.
+    /// Sends the HUP, or restarts Kong, and proves the result. An exit of the server of one of the `new_releases` fails the proof.
     pub(super) async fn reload(
         &self,
         wanted: &WantedPlugins,
-        new_servers: &[Server],
+        new_releases: &[Digest],
+        purpose: Purpose,
         cli: &Cli,
         environment: &Environment,
         progress: Progress<'_>,
     ) -> Result<(), ReloadFailure> {
-        let outcome = self.signal_and_prove(wanted, new_servers, cli, environment, progress).await;
+        let mut new_servers =
+            self.renew_servers(purpose, cli, environment).await.map_err(ReloadFailure::NotSent)?;
+        new_servers.retain(|server| new_releases.contains(&server.digest));
+
+        let outcome = self.signal_and_prove(wanted, &new_servers, cli, environment, progress).await;
         if !matches!(outcome, Err(ReloadFailure::NotSent(_))) {
             self.reloads.fetch_add(1, Ordering::Relaxed);
         }

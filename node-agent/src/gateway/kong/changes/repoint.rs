@@ -19,7 +19,7 @@ use crate::gateway::process::ProcessTree;
 
 const STEP: &str = "kong.repoint";
 
-/// Two generations as they stand in a Lua path, each with its final slash.
+/// Two directories as they stand in the prepared files, each with its final slash.
 #[derive(Debug)]
 pub(super) struct Repointing {
     from: String,
@@ -54,8 +54,15 @@ impl Kong {
         cli.nginx_accepts(tree, self.prefix(), self.limits.command).await.then_some(Repointing { from, to })
     }
 
-    /// Edits the prepared files, and returns whether that worked.
+    /// Points the prepared files at another generation, and returns whether that worked.
     pub(super) fn repoint(&self, repointing: &Repointing) -> bool {
+        self.edit_prepared(repointing)
+            && kong_env::rendered_lua_path(self.prefix()).is_some_and(|path| path.contains(&repointing.to))
+            && self.armed().is_ok_and(|armed| armed.lua_path().contains(&repointing.to))
+    }
+
+    /// Replaces a directory in the prepared files, and returns whether they could be written.
+    pub(super) fn edit_prepared(&self, repointing: &Repointing) -> bool {
         let is_rendered =
             |path: &&PathBuf| path.file_name().is_some_and(|n| rendered::is_kongs(&n.to_string_lossy()));
         let edit_all = || {
@@ -70,12 +77,14 @@ impl Kong {
         };
 
         edit_all().inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files")).is_ok()
-            && kong_env::rendered_lua_path(self.prefix()).is_some_and(|path| path.contains(&repointing.to))
-            && self.armed().is_ok_and(|armed| armed.lua_path().contains(&repointing.to))
     }
 }
 
 impl Repointing {
+    pub(super) fn between(from: &Path, to: &Path) -> Self {
+        Self { from: format!("{}/", from.display()), to: format!("{}/", to.display()) }
+    }
+
     /// Replaces the file, with its owner and mode. The prefix belongs to Kong's user, so links are not followed.
     fn edit(&self, path: &Path) -> io::Result<()> {
         let metadata = fs::symlink_metadata(path)?;

@@ -1,12 +1,15 @@
 //! Provides the servers of releases in Go as this node's Kong needs them, and proves that its workers can use them.
 
+mod groups;
 mod identity;
+mod renew;
+mod tend;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_conf_editor::kong_conf::servers::{self as settings, NAMES};
+use kctl_conf_editor::kong_conf::servers::{self as settings, NAMES, ServerSettings};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -21,13 +24,64 @@ use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree, plugin_servers};
 use crate::packages::blocking;
-use crate::servers::{self, Server};
+use crate::servers::{self, Clients, Server};
+pub(crate) use groups::ServerGroups;
 use identity::workers_user;
 
 /// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin for good.
 const WORKERS_PATIENCE: Duration = Duration::from_secs(15);
 
 impl Kong {
+    /// One server for each release in Go: that of the serving workers, or else one that is named, that exists, or a new one.
+    /// [`Self::renew_servers`] replaces it before a reload.
+    pub(crate) fn servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
+        if wanted.in_go().next().is_none() {
+            return Vec::new();
+        }
+        let tree = ProcessTree::of(self.prefix());
+        let homes = [self.named_homes(), Server::homes(&self.config.lua_dir)].concat();
+        let serves = |server: &&Server| {
+            server.is_set_up() && tree.as_ref().is_some_and(|tree| server.clients().serve_in(tree))
+        };
+        let choose = |first: Server| {
+            let known: Vec<Server> = homes.iter().filter_map(|home| first.sibling_at(home)).collect();
+            known.iter().find(serves).or(known.first()).cloned().unwrap_or(first)
+        };
+        wanted
+            .in_go()
+            .map(|(plugin, release)| choose(Server::new(&self.config.lua_dir, plugin, release.digest)))
+            .collect()
+    }
+
+    /// The homes that the prepared configuration names, followed by those in kong.conf.
+    fn named_homes(&self) -> Vec<PathBuf> {
+        let files = [self.armed().map(|armed| armed.conf), self.conf().map(|file| file.conf)];
+        files.iter().flatten().flat_map(homes_in).collect()
+    }
+
+    /// The settings of these servers in kong.conf, by the name of their plugin.
+    pub(crate) fn settings_of(&self, servers: &[Server]) -> BTreeMap<String, ServerSettings> {
+        servers
+            .iter()
+            .map(|server| (server.plugin.to_string(), server.settings(self.dialect().version)))
+            .collect()
+    }
+
+    /// Whether `conf` names exactly the servers of `wanted`.
+    pub(super) fn names_servers(&self, conf: &NodeConf, wanted: &WantedPlugins) -> bool {
+        let servers = self.servers(wanted);
+        let named = homes_in(conf);
+        self.servers_in(conf) == servers.iter().map(|server| server.digest).collect()
+            && servers.iter().all(|server| named.contains(&server.home()))
+    }
+
+    /// What endangers the servers of the running Kong, although they listen.
+    pub(crate) fn server_risks(&self, armed: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
+        let risks =
+            |server: Server| [renew::sharing(&server, tree), self.server_groups.lock().failure(&server)];
+        own_servers(armed).into_iter().flat_map(risks).flatten().collect()
+    }
+
     /// Checks that each server of `wanted` that does not run yet would start, and that Kong would use it with the kong.conf
     /// `edited`. Leaves none of them running.
     pub(super) async fn try_servers(&self, wanted: &WantedPlugins, edited: &[u8]) -> Result<(), Failure> {
@@ -80,7 +134,20 @@ impl Kong {
         let serves = self.setting("role").is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
         let user = serves.then(|| self.server_user(server, tree.as_ref()));
         let (server, variables) = (server.clone(), self.server_variables(server, tree.as_ref()));
-        blocking(move || server.set_up(user.as_ref(), &variables)).await
+        let clients = match &tree {
+            None => Clients::Any,
+            // Workers may still use the socket of a home that others have deleted.
+            Some(_) if server.home().exists() || self.named_homes().contains(&server.home()) => {
+                server.clients()
+            }
+            Some(tree) => Clients::after(tree),
+        };
+        let prefix = self.prefix().to_owned();
+        blocking(move || {
+            server.set_up(user.as_ref(), &variables, &prefix)?;
+            server.record_clients(&clients)
+        })
+        .await
     }
 
     /// Kong would take the plugin from only one of two servers. `edited` is the kong.conf that Kong is about to load.
@@ -136,7 +203,14 @@ impl Kong {
     ) -> Result<(), Failure> {
         self.check_not_shadowed(server, &self.searched(armed))?;
         self.check_usable(server, armed, tree)?;
-        if armed.role() == KongRole::ControlPlane { Ok(()) } else { server.prove() }
+        if armed.role() == KongRole::ControlPlane {
+            return Ok(());
+        }
+        if !server.clients().serve_in(tree) {
+            let message = format!("Kong's workers use a former server of {}", server.plugin);
+            return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
+        }
+        server.prove()
     }
 
     /// Checks that the workers of `tree` can use the server whenever it listens. Cheap enough for every observation.
@@ -174,21 +248,32 @@ impl Kong {
 
     /// The homes of servers that kong.conf does not name. They end after the last old worker.
     pub fn old_servers(&self) -> Vec<PathBuf> {
-        let named = self.conf().map(|file| self.servers_in(&file.conf)).unwrap_or_default();
+        let named = self.conf().map(|file| homes_in(&file.conf)).unwrap_or_default();
         let mut homes = Server::homes(&self.config.lua_dir);
-        homes.retain(|home| !named.iter().any(|digest| Server::is_home_of(home, digest)));
+        homes.retain(|home| !named.contains(home));
         homes
     }
 
     /// The releases whose servers are set up, and named in `conf` as this Kong needs it.
     pub(crate) fn servers_in(&self, conf: &NodeConf) -> BTreeSet<Digest> {
-        let fitting = |found: settings::ServerSettings| {
+        let fitting = |found: ServerSettings| {
             Server::of_query(&found.query)
                 .filter(|server| server.is_set_up() && server.fits(&found, self.dialect().version))
         };
         let own = conf.as_conf().into_iter().flat_map(|conf| conf.own_servers().into_values());
         own.filter_map(fitting).map(|server| server.digest).collect()
     }
+}
+
+/// The homes of kctl's servers that `conf` names, whether they exist or not.
+fn homes_in(conf: &NodeConf) -> Vec<PathBuf> {
+    let own = conf.as_conf().into_iter().flat_map(|conf| conf.own_servers().into_values());
+    own.filter_map(|settings| Server::home_in_query(&settings.query)).collect()
+}
+
+/// The servers of kctl's that the next reload gives its workers.
+fn own_servers(armed: &KongEnv) -> Vec<Server> {
+    homes_in(&armed.conf).iter().filter_map(|home| Server::at(home)).collect()
 }
 
 /// The keys outside kctl's own lines that change with its servers, if one of these files has any.

@@ -113,6 +113,7 @@ impl Kong {
                     );
                     seen.has_unusable_server = !unusable.is_empty();
                     seen.limits.extend(unusable);
+                    seen.limits.extend(self.server_risks(&armed, tree));
                 }
             }
             Err(failure) => drop(seen.trouble.get_or_insert(failure)),

@@ -1,0 +1,142 @@
+//! Gives the workers of a reload servers that no older worker uses (I23).
+//!
+//! go-pdk stores each configuration under a number from Kong, and Kong counts anew after a reload. In a shared server, an old worker
+//! would overwrite one route's configuration with that of another.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, Purpose};
+
+use super::own_servers;
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::installation::cli::Cli;
+use crate::gateway::kong::Kong;
+use crate::gateway::kong::changes::repoint::Repointing;
+use crate::gateway::process::ProcessTree;
+use crate::packages::blocking;
+use crate::servers::{self, Clients, Server};
+
+/// How long a rollback waits for a new server.
+const ROLLBACK_PATIENCE: Duration = Duration::from_secs(3);
+
+impl Kong {
+    /// Replaces each prepared server that a worker may use, also in kong.conf. Returns the servers for the next workers.
+    /// If a new server does not start, only the way back goes on, with the present one.
+    ///
+    /// # Errors
+    /// Those of [`Server::set_up`] and [`Server::start`], and of editing and preparing kong.conf.
+    pub(crate) async fn renew_servers(
+        &self,
+        purpose: Purpose,
+        cli: &Cli,
+        environment: &Environment,
+    ) -> Result<Vec<Server>, Failure> {
+        let armed = self.armed()?;
+        let present = own_servers(&armed);
+        if present.is_empty() {
+            return Ok(present);
+        }
+        self.check_in_lua_dir(&present)?;
+        let tree = self.running()?;
+        let _locks: Vec<_> = present.iter().map(Server::lock_for_renewal).collect();
+
+        let renewals = present.iter().cloned().map(|server| {
+            let tree = tree.clone();
+            let prefix = self.prefix().to_owned();
+            blocking(move || renew(server, &tree, &prefix, purpose))
+        });
+        let next = join_all(renewals).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+        if next != present {
+            let generation = self.conf()?.conf.generation(&self.ours);
+            self.write(&ConfChange {
+                generation,
+                servers: Some(self.settings_of(&next)),
+                ..ConfChange::default()
+            })?;
+            let repoint = |(from, to): (&Server, &Server)| {
+                self.edit_prepared(&Repointing::between(&from.home(), &to.home()))
+            };
+            let is_repointed = !armed.has_references() && present.iter().zip(&next).all(repoint);
+            if !is_repointed {
+                self.prepare(cli, environment).await?;
+            }
+        }
+
+        let unused = next.iter().filter(|server| server.clients() == Clients::after(&tree));
+        self.hand_over(unused.cloned().collect(), tree.master).await?;
+        Ok(next)
+    }
+
+    /// Kong's user can write the prepared files, and must not choose the programs that root runs.
+    fn check_in_lua_dir(&self, servers: &[Server]) -> Result<(), Failure> {
+        let homes = Server::homes(&self.config.lua_dir);
+        let Some(foreign) = servers.iter().find(|server| !homes.contains(&server.home())) else {
+            return Ok(());
+        };
+        let message = format!(
+            "the prepared configuration names the plugin server in {}, which is not in {}",
+            foreign.home().display(),
+            self.config.lua_dir.display()
+        );
+        Err(Failure::new(Code::NOT_ARMED, message))
+    }
+
+    /// Checks that the doctor may add servers. The owner of their directory could not remove those of another user.
+    pub(crate) fn check_owns_servers(&self) -> Result<(), Failure> {
+        let mut owners = Server::homes(&self.config.lua_dir)
+            .into_iter()
+            .filter_map(|home| Some(home.metadata().ok()?.uid()));
+        let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "a reload replaces the plugin servers in {}, which belong to user {owner}; run the command as that user",
+            self.config.lua_dir.display()
+        );
+        Err(Failure::new(Code::WRONG_USER, message))
+    }
+}
+
+/// The server that the next workers get in place of `present`. Blocks.
+fn renew(present: Server, tree: &ProcessTree, prefix: &Path, purpose: Purpose) -> Result<Server, Failure> {
+    // A control plane runs no server.
+    let Some(user) = present.user() else { return Ok(present) };
+    if !present.clients().may_run_in(tree) {
+        present.record_clients(&Clients::after(tree))?;
+        return Ok(present);
+    }
+
+    let next = present.successor();
+    let start = || {
+        next.set_up(Some(&user), &present.variables(), prefix)?;
+        next.record_clients(&Clients::after(tree))?;
+        next.start_once(if purpose == Purpose::Rescue { ROLLBACK_PATIENCE } else { servers::START })
+    };
+    let Err(failure) = start() else { return Ok(next) };
+
+    let _or_later = servers::remove(&next.home());
+    if !purpose.goes_back() {
+        let message =
+            format!("each reload needs a new server beside the running one, but {}", failure.message);
+        return Err(Failure { message, ..failure });
+    }
+    tracing::warn!(%failure, "old and new workers share a plugin server");
+    present.record_clients(&Clients::Shared { master: tree.master, why: failure.message })?;
+    Ok(present)
+}
+
+/// The warning about a server that a rollback has shared. A wrong configuration may stay after the old workers have ended.
+pub(super) fn sharing(server: &Server, tree: &ProcessTree) -> Option<Failure> {
+    let Clients::Shared { master, why } = server.clients() else { return None };
+    let message = format!(
+        "a route may get another route's configuration of {}, so restart Kong; a rollback had to go on without a new server: {why}",
+        server.plugin
+    );
+    (master == tree.master).then(|| Failure::new(Code::PLUGIN_SERVER_SHARED, message))
+}

@@ -1,0 +1,87 @@
+//! Keeps each server running while a worker may use it, and removes it after the last one (I23).
+
+use std::path::PathBuf;
+
+use kctl_shared::spec::Failure;
+
+use super::own_servers;
+use crate::gateway::kong::Kong;
+use crate::gateway::kong::changes::prove::took;
+use crate::gateway::process::ProcessTree;
+use crate::packages::blocking;
+use crate::servers::{self, Clients, Server};
+
+impl Kong {
+    pub(crate) async fn tend_servers_now(&self) {
+        // The doctor may be adding a server. It holds its lock until kong.conf names that one, so read in this order.
+        let homes = Server::homes(&self.config.lua_dir);
+        let mut set_up = homes.iter().filter_map(|home| Server::at(home));
+        if homes.is_empty() || set_up.any(|server| server.is_being_renewed()) {
+            return;
+        }
+        let is_conf_known = self.ask_version().await.is_ok() && self.conf().is_ok();
+        let named = self.named_homes();
+        let tree = ProcessTree::of(self.prefix());
+        let serving = tree.as_ref().and_then(|tree| self.serving_servers(tree));
+
+        for home in homes {
+            // While Kong is down, no server is started: Kong's query does that in the right control group.
+            if let (Some(server), Some(tree)) = (Server::at(&home), &tree)
+                && update_clients(&server, tree, serving.as_deref()).may_run_in(tree)
+            {
+                self.keep_server(&server, tree).await;
+            } else if is_conf_known
+                && !named.contains(&home)
+                && let Err(failure) = self.remove_server(home).await
+            {
+                tracing::warn!(%failure, "could not remove an old plugin server");
+            }
+        }
+    }
+
+    /// The servers of the workers that take new connections; `None` if they are unknown, as during a reload.
+    fn serving_servers(&self, tree: &ProcessTree) -> Option<Vec<Server>> {
+        if !tree.is_settled() {
+            return None;
+        }
+        if let Some(proof) = self.record.memory().proof_of(tree) {
+            return Some(self.servers(&proof.wanted));
+        }
+        let armed = self.armed().ok()?;
+        took(&armed, tree, false).ok().map(|()| own_servers(&armed))
+    }
+
+    /// Starts the keeper if there is none. A server that stays down shows in Kong's observation.
+    async fn keep_server(&self, server: &Server, tree: &ProcessTree) {
+        match server.keep_running() {
+            Ok(true) => {
+                tracing::info!(plugin = %server.plugin, "started the keeper of a plugin server again");
+                self.server_groups.lock().forget(&server.home());
+            }
+            Ok(false) => {}
+            Err(failure) => tracing::debug!(%failure, "cannot start the keeper of a plugin server"),
+        }
+        self.move_server(server, tree.master).await;
+    }
+
+    async fn remove_server(&self, home: PathBuf) -> Result<(), Failure> {
+        self.server_groups.lock().forget(&home);
+        blocking(move || servers::remove(&home)).await
+    }
+}
+
+/// Records whether Kong still forks workers with `server`. Returns its clients.
+fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]>) -> Clients {
+    let clients = match (server.clients(), serving.map(|serving| serving.contains(server))) {
+        // Others have loaded a former kong.conf.
+        (Clients::Only(_), Some(true)) => Clients::Any,
+        (known @ Clients::Only(_), _) | (known, Some(true) | None) => return known,
+        // The doctor may be about to reload Kong with it.
+        (known, Some(false)) if !known.may_run_in(tree) => return known,
+        (known, Some(false)) => known.retire(tree),
+    };
+    if let Err(failure) = server.record_clients(&clients) {
+        tracing::debug!(%failure, "cannot record the workers of a plugin server");
+    }
+    clients
+}

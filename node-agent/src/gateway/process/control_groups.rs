@@ -1,0 +1,75 @@
+//! Moves a process into the control groups of another, in version 1 and 2.
+//!
+//! systemd ends all processes in the group of a unit or a login, including those with a session of their own.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::{Component, Path};
+
+use procfs::ProcessCGroup;
+use procfs::process::{MountInfo, Process};
+
+/// A process that stays in another group.
+#[derive(Debug)]
+pub struct Stray {
+    pub group: String,
+    pub why: io::Error,
+}
+
+/// Moves `pid` to `other` in each hierarchy where they differ. Either may have ended.
+///
+/// # Errors
+/// Only for a hierarchy by which systemd ends processes. The others limit resources.
+pub fn join(pid: i32, other: i32) -> Result<(), Stray> {
+    let targets = groups_of(other);
+    let mut outcome = Ok(());
+    for group in groups_of(pid) {
+        let Some(target) = targets.iter().find(|target| target.hierarchy == group.hierarchy) else {
+            continue;
+        };
+        if target.pathname != group.pathname
+            && let Err(why) = enter(pid, target)
+            && why.raw_os_error() != Some(libc::ESRCH)
+            && tracks_units(&group)
+        {
+            outcome = Err(Stray { group: group.pathname, why });
+        }
+    }
+    outcome
+}
+
+/// Whether `mount` shows the hierarchy of `group`.
+pub fn is_mounted_at(group: &ProcessCGroup, mount: &MountInfo) -> bool {
+    let is_option = |controller: &String| match controller.split_once('=') {
+        Some((key, name)) => mount.super_options.get(key).is_some_and(|value| value.as_deref() == Some(name)),
+        None => mount.super_options.contains_key(controller),
+    };
+    match mount.fs_type.as_str() {
+        "cgroup2" => group.controllers.is_empty(),
+        "cgroup" => group.controllers.iter().any(is_option),
+        _ => false,
+    }
+}
+
+fn groups_of(pid: i32) -> Vec<ProcessCGroup> {
+    Process::new(pid).and_then(|process| process.cgroups()).map(|groups| groups.0).unwrap_or_default()
+}
+
+fn tracks_units(group: &ProcessCGroup) -> bool {
+    group.controllers.is_empty() || group.controllers == ["name=systemd"]
+}
+
+fn enter(pid: i32, group: &ProcessCGroup) -> io::Result<()> {
+    let directory_at = |mount: MountInfo| {
+        let below = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
+        // The path of a group outside this process's namespace begins with `..`.
+        let is_visible = below.components().all(|part| part != Component::ParentDir);
+        (is_visible && is_mounted_at(group, &mount)).then(|| mount.mount_point.join(below))
+    };
+    let mounts = Process::myself().and_then(|me| me.mountinfo()).map_err(io::Error::other)?;
+    let directory = mounts
+        .into_iter()
+        .find_map(directory_at)
+        .ok_or_else(|| io::Error::other("it is not mounted here"))?;
+    File::options().write(true).open(directory.join("cgroup.procs"))?.write_all(pid.to_string().as_bytes())
+}

@@ -1,0 +1,77 @@
+//! Records which of Kong's workers may use a server. A worker does not show its socket, and connects only when it needs to.
+//!
+//! The record is in the server's home, because the agent, the doctor and commands with `--local` all reload Kong.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+
+use kctl_shared::spec::Failure;
+use serde::{Deserialize, Serialize};
+
+use super::{Server, read, replace};
+use crate::gateway::process::{ProcessId, ProcessTree};
+use crate::packages;
+
+const FILE: &str = "workers.json";
+
+/// The workers that may use a server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Clients {
+    /// Nothing is known about them.
+    #[default]
+    Any,
+    /// Any but these, which are older than the server.
+    Except(BTreeSet<ProcessId>),
+    /// These old ones. Kong forks no more workers with this server.
+    Only(BTreeSet<ProcessId>),
+    /// Any. A rollback under this master gave the server to new workers too, because its successor failed.
+    Shared { master: ProcessId, why: String },
+}
+
+impl Clients {
+    /// The workers that Kong forks from now on.
+    pub fn after(tree: &ProcessTree) -> Self {
+        Self::Except(tree.workers.iter().map(|worker| worker.id).collect())
+    }
+
+    pub fn include(&self, worker: ProcessId) -> bool {
+        match self {
+            Self::Any | Self::Shared { .. } => true,
+            Self::Except(older) => !older.contains(&worker),
+            Self::Only(old) => old.contains(&worker),
+        }
+    }
+
+    /// Whether one of them takes new connections.
+    pub fn serve_in(&self, tree: &ProcessTree) -> bool {
+        tree.serving().any(|worker| self.include(worker))
+    }
+
+    /// Whether one of them may run. That is unknown while the master forks workers.
+    pub fn may_run_in(&self, tree: &ProcessTree) -> bool {
+        !tree.is_settled() || tree.workers.iter().any(|worker| self.include(worker.id))
+    }
+
+    /// Those that are left once the serving workers use other servers.
+    #[must_use]
+    pub fn retire(&self, tree: &ProcessTree) -> Self {
+        Self::Only(tree.draining().filter(|worker| self.include(*worker)).collect())
+    }
+}
+
+impl Server {
+    pub fn clients(&self) -> Clients {
+        read(&self.home().join(FILE)).unwrap_or_default()
+    }
+
+    /// # Errors
+    /// `DISK_FULL`, `PLACING_FAILED`.
+    pub fn record_clients(&self, clients: &Clients) -> Result<(), Failure> {
+        if self.clients() == *clients {
+            return Ok(());
+        }
+        let path = self.home().join(FILE);
+        replace(&path, 0o644, |file| file.write_all(&serde_json::to_vec(clients)?))
+            .map_err(|error| packages::failed("cannot write", &path, &error))
+    }
+}

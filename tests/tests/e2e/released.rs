@@ -2,6 +2,7 @@
 //!
 //! The certificates and tokens in the data are never compared with the clock, so the tests outlive them.
 
+mod local;
 mod protocol;
 
 use std::collections::BTreeMap;
@@ -32,7 +33,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Server, Uri};
 
-const RELEASES: [&str; 3] = ["e9eeed9", "e15a81a", "4fc29cf"];
+const RELEASES: [&str; 4] = ["e9eeed9", "e15a81a", "4fc29cf", "32f999f"];
 
 /// The unpacked archive of a release.
 struct Released(TempDir);

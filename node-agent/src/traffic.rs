@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::{NodeSpec, NodeStatus, ReleaseRef};
@@ -27,8 +28,6 @@ use recorder::Recorder;
 /// How long Kong may take to count the probes that it has answered. It never counts those of a route without a log.
 const PROBE_COUNT_LIMIT: Duration = Duration::from_secs(2);
 const FIRST_READINGS: usize = 3;
-/// How long errors wait for Kong's word on its database. One that hangs is known before it makes requests fail.
-const DATABASE_CHECK_LIMIT: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Default)]
 pub struct Monitor {
@@ -103,13 +102,12 @@ impl Monitor {
         self.changed.notify_waiters();
     }
 
-    /// Adds the report. It also adds an outage of the database, which may begin while the agent's loop is busy.
+    /// Adds the report. It also tells of an outage of the database, which may begin and end while the agent's loop is busy.
     pub fn add_to(&self, status: &mut NodeStatus) {
         let recorder = self.recorder.lock();
         status.traffic = recorder.report().cloned();
-        if status.database_outage().is_none() {
-            status.conditions.extend(recorder.reported_outage().cloned());
-        }
+        status.conditions.retain(|condition| condition.code != Code::DATABASE_UNREACHABLE);
+        status.conditions.extend(recorder.reported_outage().cloned());
     }
 
     /// Returns whether the report changed.
@@ -130,7 +128,7 @@ impl Monitor {
         let is_watched = self.recorder.lock().pace(Timestamp::now()) >= Pace::Compared;
         let has_own_5xx = sample.counts.server_errors > sample.counts.upstream_errors;
         if (!sample.errors.is_empty() || (is_watched && has_own_5xx)) && gateway.database_outage().is_none() {
-            let _unknown = timeout(DATABASE_CHECK_LIMIT, gateway.check_database()).await;
+            gateway.check_database().await;
         }
         Some(sample)
     }
@@ -147,7 +145,7 @@ impl Monitor {
         // Kong runs the log phase between its answer and the line in its access log. A failed probe is reported at once.
         let (deadline, has_failed) = (Instant::now() + PROBE_COUNT_LIMIT, answers.iter().any(Result::is_err));
         if has_failed {
-            let _unknown = timeout(DATABASE_CHECK_LIMIT, gateway.check_database()).await;
+            gateway.check_database().await;
         }
         while !answers.is_empty() {
             sleep(pauses(Pace::Changed).0).await;

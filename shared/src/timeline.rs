@@ -48,6 +48,9 @@ pub struct Counts {
     pub in_flight: u64,
     /// For how long the agent waited for these readings. A request waits as long for a worker.
     pub waited_ms: u64,
+    /// The part of `ms` in which Kong lacked its database. Only crashes are counted then.
+    #[serde(default)]
+    pub outage_ms: u64,
 }
 
 impl Counts {
@@ -82,6 +85,7 @@ impl Counts {
             readings: combine(self.readings, other.readings),
             in_flight: combine(self.in_flight, other.in_flight),
             waited_ms: combine(self.waited_ms, other.waited_ms),
+            outage_ms: combine(self.outage_ms, other.outage_ms),
         }
     }
 }
@@ -135,6 +139,7 @@ impl Timeline {
             self.slices.clear();
         }
         slice.counts.ms = if self.slices.is_empty() { 0 } else { now.since(self.until) };
+        slice.counts.outage_ms = slice.counts.outage_ms.min(slice.counts.ms);
         self.slices.push(slice);
         self.until = now;
 

@@ -117,8 +117,13 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Go's panic with the place in the plugin that raised it, or else the last line that tells something.
 fn last_words(output: &str) -> Option<String> {
-    let life = output.rsplit("kctl-keeper: the server ").next().unwrap_or_default();
-    let lines: Vec<&str> = life.lines().skip(usize::from(life.len() < output.len())).collect();
+    // A line of the plugin may quote a client, so the keeper's own is known by its beginning.
+    let is_keepers = |line: &&str| {
+        line.split_once("Z ")
+            .is_some_and(|(time, rest)| !time.contains(' ') && rest.starts_with("kctl-keeper: the server "))
+    };
+    let all: Vec<&str> = output.lines().collect();
+    let lines = all.rsplit(is_keepers).next().unwrap_or_default();
     let quoted = |line: &str| line.trim().chars().take(QUOTED).collect::<String>();
 
     let Some(at) =
@@ -151,6 +156,12 @@ mod tests {
             panic({0x7a, 0xc0})\n\t/usr/lib/go/src/runtime/panic.go:890 +0x262\n\
             main.Config.Access({{0xc0, 0x6}}, 0xc0)\n\t/src/auth/main.go:41 +0x2b4\n";
         assert_eq!(last_words(output).unwrap(), "panic: runtime error: index out of range (at main.go:41)");
+    }
+
+    #[test]
+    fn a_panic_that_quotes_the_keeper_is_kept() {
+        let panic = "panic: no user 2026-01-02T03:04:05Z kctl-keeper: the server exited";
+        assert_eq!(last_words(panic).unwrap(), panic);
     }
 
     #[test]

@@ -51,8 +51,7 @@ pub struct Recorder {
     /// The node had traffic before the reload. The new release may keep every request from ending.
     busy_before_reload: bool,
     lacks_database: bool,
-    /// Stays until the turn after the outage, so that the leader also waits for the probes of that turn.
-    reported_outage: Option<Failure>,
+    last_outage: Option<Failure>,
 }
 
 #[derive(Debug)]
@@ -110,9 +109,12 @@ impl Recorder {
     pub fn note_outage(&mut self, outage: Option<Failure>, now: Timestamp) {
         let lacked_database = std::mem::replace(&mut self.lacks_database, outage.is_some());
         if outage.is_none() {
+            if self.reported_outage().is_none() && self.last_outage.take().is_some() {
+                self.has_news = true;
+            }
             return;
         }
-        self.reported_outage = outage;
+        self.last_outage = outage;
         for watching in self.watches.values_mut() {
             watching.began = now;
             watching.watch.requests = self.is_counted.then_some(0);
@@ -126,8 +128,10 @@ impl Recorder {
         }
     }
 
+    /// The outage, also until the probes that it has put off are answered: the leader has to wait for them.
     pub fn reported_outage(&self) -> Option<&Failure> {
-        self.reported_outage.as_ref()
+        let has_put_off = self.watches.values().any(|watching| watching.are_probes_due);
+        if self.lacks_database || has_put_off { self.last_outage.as_ref() } else { None }
     }
 
     /// Takes what the agent has observed. Returns the watches that begin, with their probes.
@@ -160,13 +164,11 @@ impl Recorder {
             }
             if !self.lacks_database
                 && let Some(watching) = self.watches.get_mut(plugin)
-                && std::mem::take(&mut watching.are_probes_due)
+                && watching.are_probes_due
             {
+                watching.are_probes_due = !probes.is_empty();
                 begun.push((plugin, probes));
             }
-        }
-        if !self.lacks_database {
-            self.reported_outage = None;
         }
         self.introduced.clear();
         self.busy_before_reload &= begun.is_empty();
@@ -238,6 +240,7 @@ impl Recorder {
         let has_old_workers = !sample.draining.is_empty();
         let mut slice = Slice { counts, least_in_flight, memory, is_reload, has_old_workers };
         if self.lacks_database {
+            slice.counts.ms = now.since(self.next.timeline.until);
             forget_answers(&mut slice);
         }
         self.next.timeline.push(slice, now);
@@ -301,9 +304,9 @@ impl Recorder {
         self.uncounted_probes = 0;
         let Some(watching) = self.watches.get_mut(plugin) else { return };
         if self.lacks_database {
-            watching.are_probes_due = true;
             return;
         }
+        watching.are_probes_due = false;
         watching.watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
         watching.watch.probe_failure = answers.into_iter().find_map(Result::err);
     }
@@ -353,7 +356,9 @@ impl Recorder {
     fn is_active(&self, now: Timestamp) -> bool {
         let timeline = &self.next.timeline;
         let last = timeline.ending_at(timeline.until).since(now.minus_ms(QUIET_MS));
-        last.requests + last.crashes + last.lua_errors > 0 || 2 * last.waited_ms > last.ms
+        last.requests + last.crashes + last.lua_errors > 0
+            || 2 * last.waited_ms > last.ms
+            || (self.lacks_database && self.activity.is_busy(now))
     }
 }
 
@@ -366,8 +371,8 @@ impl ActiveWatch {
 
 /// Keeps of a slice only what does not depend on Kong's database.
 fn forget_answers(slice: &mut Slice) {
-    let Counts { ms, requests, crashes, .. } = slice.counts;
-    slice.counts = Counts { ms, requests, crashes, ..Counts::default() };
+    let Counts { ms, crashes, .. } = slice.counts;
+    slice.counts = Counts { ms, outage_ms: ms, crashes, ..Counts::default() };
     slice.least_in_flight = None;
 }
 

@@ -76,6 +76,7 @@ message! {
         readings: s.counts.readings,
         in_flight: s.counts.in_flight,
         waited_ms: s.counts.waited_ms,
+        outage_ms: s.counts.outage_ms,
     }
     read(m) {
         counts: Counts {
@@ -90,6 +91,7 @@ message! {
             readings: m.readings,
             in_flight: m.in_flight,
             waited_ms: m.waited_ms,
+            outage_ms: m.outage_ms,
         },
     }
 }

@@ -17,7 +17,9 @@ pub(crate) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
         return None;
     }
     if let Some(way) = operation.stops_at(step) {
-        let (node, failure) = step.failed_nodes().next()?;
+        // A node may miss its deadline before it knows that the database is why.
+        let (node, failure) =
+            step.failed_nodes().min_by_key(|(_, failure)| failure.code == Code::NODE_DEADLINE)?;
         return take(round, way, Failure::new(failure.code.clone(), format!("{node}: {}", failure.message)));
     }
     if let Some(failure) = ephemeral::failure(round) {

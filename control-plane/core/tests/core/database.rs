@@ -1,7 +1,10 @@
 //! Rollouts while Kong cannot reach its database.
 
+use kctl_core::rollout::traffic::verdict::past;
 use kctl_core::state::operation::{Phase, Policy};
 use kctl_shared::codes::Code;
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{Counts, Slice, Timeline};
 
 use crate::world::World;
 
@@ -73,4 +76,18 @@ fn a_kong_that_stays_unready_after_the_outage_fails_after_the_usual_time() {
     world.run(2);
     assert_eq!(world.phase(), Phase::Progressing);
     assert_eq!(failure(&mut world), Code::NOT_READY);
+}
+
+#[test]
+fn a_release_is_compared_with_the_time_before_a_long_outage() {
+    let served = Counts { requests: 10, successes: 10, ..Counts::default() };
+    let outage = Counts { outage_ms: 1_000, ..Counts::default() };
+    let mut timeline = Timeline::default();
+    for second in 0..400 {
+        let counts = if second < 200 { served } else { outage };
+        timeline.push(Slice { counts, ..Slice::default() }, Timestamp(second * 1_000));
+    }
+
+    let before = past(timeline.ending_at(timeline.until), timeline.until);
+    assert_eq!(before.successes * 1_000 / before.ms, served.successes);
 }

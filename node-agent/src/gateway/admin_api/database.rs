@@ -143,7 +143,8 @@ impl AdminApi {
         let Some(database) = &self.database else { return answering.await };
         let asked_at = Instant::now();
         let hang = async {
-            let _recorded = self.watch_for_hang(database).await;
+            // A connection from Kong's pool passes its check, even if it hangs. Each check uses one up.
+            while self.watch_for_hang(database).await.is_ok() {}
             database.last_outage.ongoing()
         };
         // A write is not given up early: Kong may still make it.
@@ -170,21 +171,20 @@ impl AdminApi {
         Ok(())
     }
 
-    /// Runs beside a request that needs the database, and asks nothing during its first round. Never ends if the workers
-    /// themselves hang.
+    /// Runs beside a request that needs the database, and asks nothing during its first round. A round in which the
+    /// workers themselves are slow does not count.
     async fn watch_for_hang(&self, database: &Database) -> Result<(), Failure> {
         sleep(ROUND).await;
         // Each round asks anew, because one request may wait for a single busy worker.
         let mut questions = FuturesUnordered::new();
-        for _ in 0..ROUNDS {
+        let mut rounds = 0;
+        while rounds < ROUNDS {
             questions.push(self.ask_about(database));
             let round = async { tokio::join!(timeout(ROUND, self.is_answering()), sleep(ROUND)).0 };
             tokio::select! {
                 biased;
                 Some(told) = questions.next() => return told,
-                is_answering = round => if is_answering != Ok(true) {
-                    return std::future::pending().await;
-                },
+                is_answering = round => rounds += usize::from(is_answering == Ok(true)),
             }
         }
         Err(database.record(Loss::Hangs))

@@ -82,7 +82,9 @@ struct LineReader {
 #[async_trait]
 impl Traffic for Kong {
     async fn read_gauges(&self, pace: Pace) {
-        self.read_gauges_now(pace).await;
+        if self.confirm_outage().await.is_none() {
+            self.read_gauges_now(pace).await;
+        }
     }
 
     fn traffic(&self) -> Option<TrafficSample> {
@@ -130,7 +132,7 @@ impl Traffic for Kong {
     }
 
     async fn check_database(&self) {
-        self.find_outage().await;
+        self.look_for_outage().await;
     }
 
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {

@@ -155,6 +155,7 @@ fn measured<'a>(nodes: impl Iterator<Item = (Witness<'a>, Timestamp, Vec<Finding
         growth = growth.or_else(|| Some(format!("on {node} {}", later::grown(history.growth()?))));
 
         let gaps = [
+            (since.outage_ms > 0, ("some requests not checked", "the database was unreachable")),
             (2 * since.answers() < since.requests, ("status codes not measured", "no readable access log")),
             (
                 since.readings + since.waited_ms + before.readings == 0,

@@ -106,7 +106,7 @@ pub fn mends(node: History<'_>, at: Timestamp) -> bool {
 }
 
 /// What happened in the minute before `at`, from its first request on. Trouble that is over is left out: as a baseline it
-/// would hide harm of its own size.
+/// would hide harm of its own size. The minute reaches back across an outage of the database.
 pub fn past(node: History<'_>, at: Timestamp) -> Counts {
     let (mut all, mut with_requests) = (Counts::default(), Counts::default());
     let mut recovered_ms = None;
@@ -116,7 +116,11 @@ pub fn past(node: History<'_>, at: Timestamp) -> Counts {
             break;
         }
 
-        all += slice.counts;
+        all += Counts {
+            ms: slice.counts.ms.saturating_sub(slice.counts.outage_ms),
+            outage_ms: 0,
+            ..slice.counts
+        };
         if slice.counts.requests + slice.counts.crashes > 0 {
             with_requests = all;
         }

@@ -40,6 +40,13 @@ impl Kong {
         self.find_outage().await
     }
 
+    /// Records an outage, if there is one. Does not wait for workers that crash or hang.
+    pub(crate) async fn look_for_outage(&self) {
+        if let Some(armed) = self.armed_for_samples() {
+            self.unless_unresponsive(&armed, self.find_outage()).await;
+        }
+    }
+
     /// Runs `reload`, and repeats it if an outage may be why it failed.
     pub(super) async fn reload_through_outages<F: Future<Output = Result<(), ReloadFailure>>>(
         &self,
@@ -82,9 +89,7 @@ impl Kong {
     }
 
     async fn is_explained_by_outage(&self, failure: &Failure, began: Instant) -> bool {
-        if let Ok(armed) = self.armed() {
-            self.unless_unresponsive(&armed, self.find_outage()).await;
-        }
+        self.look_for_outage().await;
         failure.code == Code::DATABASE_UNREACHABLE || self.database_outage.since(began).is_some()
     }
 }

@@ -26,8 +26,8 @@ const OLD_WORKERS_SECONDS: i64 = 60;
 const COMPARISON: Duration = Duration::from_secs(60);
 /// How long an undo waits for the removals of earlier commands.
 const BEFORE_UNDO: Duration = Duration::from_secs(3);
-/// How long a change waits for the old workers that use a plugin server.
-const OLD_SERVERS: Duration = Duration::from_secs(15);
+/// How long a change waits for the old workers that use a plugin server. Those without long requests end sooner.
+const OLD_SERVERS: Duration = Duration::from_secs(5);
 /// Time for the old workers to end, and for the heartbeat with which the member then requests the migrations.
 const MIGRATIONS_BEGIN: Duration = Duration::from_secs(10);
 
@@ -101,14 +101,14 @@ pub async fn migrations(gateway: &Kong) {
     warn(gateway.unfinished().map(|why| format!("{}; to try again: kctl status --local", why.message)));
 }
 
-/// Waits until the agent has ended the servers of former releases in Go, which it does after the last old worker.
+/// Waits until the agent has ended the plugin servers of old workers, which it does after the last of them.
 pub async fn old_servers(gateway: &Kong, effect: Effect) {
-    let (begun, limit) = (Instant::now(), if effect == Effect::Changes { OLD_SERVERS } else { PATIENCE });
+    let begun = Instant::now();
+    let limit = if effect == Effect::Changes { OLD_SERVERS } else { Duration::ZERO };
     while !gateway.old_servers().is_empty() && begun.elapsed() < limit {
         tokio::time::sleep(POLL).await;
     }
-    let runs_on =
-        "old workers still use the server of a former release; to end it after them: kctl status --local";
+    let runs_on = "old workers still use a former plugin server; to end it after them: kctl status --local";
     warn((!gateway.old_servers().is_empty()).then(|| runs_on.to_owned()));
 }
 

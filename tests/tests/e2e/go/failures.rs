@@ -47,6 +47,11 @@ fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
     let wrong = wrong_answers(&nodes, || {
         kill(&keeper.into());
         until("another keeper", || Some(only_server(node)).filter(|(_, now)| *now != keeper));
+        // It opens the log once it has found the server.
+        until("the takeover", || {
+            let mut open = fs::read_dir(format!("/proc/{}/fd", only_server(node).1)).ok()?.flatten();
+            open.find(|file| file.path().read_link().is_ok_and(|path| path.ends_with("output.log")))
+        });
     });
     assert_eq!((wrong, only_server(node).0), ([].into(), server));
 

@@ -63,7 +63,7 @@ fn guarded_alone() -> Option<LoneKong> {
     Some(kong)
 }
 
-/// Makes the doctor reload Kong, with a line that Kong has not loaded.
+/// Makes the doctor reload Kong, after it has removed a missing plugin from kong.conf.
 fn fix_with_doctor(cluster: &Cluster, node: &Value) {
     fs::write(text(node, "conf"), conf(node).replace("bundled,", "bundled,absent,")).unwrap();
     cluster
@@ -89,11 +89,10 @@ fn every_kind_of_reload_gets_its_own_server() {
 
     renews(&|| drop(cluster.install(&plugins::good(root, "hello", "1.0.0")).ok()));
     renews(&|| drop(cluster.install(&plugins::good(root, "hello", "2.0.0")).ok()));
-    renews(&|| {
-        cluster
-            .install_unjudged(&plugins::broken_init_worker(root, "hello", "3.0.0"))
-            .fails_with("INIT_WORKER_FAILED")
-    });
+    // A scratch Kong has no database, so this release fails only after the reload, and is rolled back.
+    let code = "function Handler:init_worker() assert(kong.configuration.database == 'off') end";
+    let broken = plugins::with_code(root, "hello", "3.0.0", code);
+    renews(&|| cluster.install_unjudged(&broken).fails_with("INIT_WORKER_FAILED"));
     renews(&|| fix_with_doctor(&cluster, node));
     // The former release returns while its former workers still run.
     renews(&|| {

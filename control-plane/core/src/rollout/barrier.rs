@@ -159,7 +159,13 @@ fn reason(
 
     let status = place.report.map(|r| &r.status);
     let kong = status.map(|s| s.kong.state).unwrap_or_default();
-    if let Some(outage) = status.and_then(|s| s.database_outage()) {
+    // Files need no database, but an agent is slow while its Kong hangs.
+    let needs_database =
+        round.operation.current().is_some_and(|step| step.kind.reloads() || step.kind == StepKind::Preflight);
+    let is_late = round.now.since(since) > round.operation.policy.node_deadline_ms.min(GRACE_MS);
+    if (needs_database || is_late)
+        && let Some(outage) = status.and_then(|s| s.database_outage())
+    {
         return waiting(outage.code.clone(), outage.message.clone(), since);
     }
     let hook = status.and_then(|s| {

@@ -9,11 +9,12 @@ use kctl_shared::timeline::{Counts, Slice, Timeline};
 use crate::world::World;
 
 const NODES: usize = 4;
-const DEADLINE_MS: u64 = 60_000;
+/// Longer than the bake, and than a Kong may be unready.
+const OUTAGE_MS: u64 = 30_000;
 
 fn installing(policy: Policy) -> World {
     let mut world = World::new(1, NODES);
-    world.policy = Policy { bake_ms: 5_000, node_deadline_ms: DEADLINE_MS, ..policy };
+    world.policy = Policy { bake_ms: 5_000, ..policy };
     world.install("1.0.0");
     world
 }
@@ -24,10 +25,10 @@ fn baking() -> World {
     world
 }
 
-fn cut_for_half_the_deadline(world: &mut World) {
+fn cut_for_a_while(world: &mut World) {
     world.cut_database();
-    let end = world.now.plus_ms(DEADLINE_MS / 2);
-    world.run_until("half the deadline", |w| w.now >= end);
+    let end = world.now.plus_ms(OUTAGE_MS);
+    world.run_until("the end of the outage", |w| w.now >= end);
 }
 
 fn failure(world: &mut World) -> Code {
@@ -43,7 +44,7 @@ fn an_outage_at_any_moment_is_one_wait_and_the_rollout_goes_on() {
         if (0..NODES).all(|n| world.has(n)) {
             break;
         }
-        cut_for_half_the_deadline(&mut world);
+        cut_for_a_while(&mut world);
         let reasons: Vec<_> = world.waiting().iter().map(|wait| &wait.reason).collect();
         assert_eq!(reasons, [&Code::DATABASE_UNREACHABLE], "after {rounds} rounds");
 
@@ -58,6 +59,8 @@ fn past_any_deadline_the_failure_names_the_database() {
     let impatient = Policy { progress_deadline_ms: 10_000, ..Policy::default() };
     for mut world in [installing(Policy::default()), installing(impatient), baking()] {
         world.cut_database();
+        world.run(40);
+        world.now = world.now.plus_ms(world.operation().policy.node_deadline_ms / 2);
         assert_eq!(failure(&mut world), Code::DATABASE_UNREACHABLE);
 
         world.mend_database();
@@ -70,7 +73,7 @@ fn past_any_deadline_the_failure_names_the_database() {
 fn a_kong_that_stays_unready_after_the_outage_fails_after_the_usual_time() {
     let mut world = baking();
     (0..NODES).for_each(|n| world.unready(n, true));
-    cut_for_half_the_deadline(&mut world);
+    cut_for_a_while(&mut world);
 
     world.mend_database();
     world.run(2);

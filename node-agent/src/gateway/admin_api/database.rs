@@ -1,7 +1,7 @@
 //! Tells an outage of Kong's database from a fault of Kong or of a plugin.
 //!
 //! Without its database, Kong's APIs answer 500 or not at all, as they do with a broken plugin. Every request passes here, so all
-//! callers get the same `DATABASE_UNREACHABLE`. Only Kong's own check decides, never the words of an error.
+//! callers get the same `DATABASE_UNREACHABLE`. A check decides, never the words of an error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use kctl_shared::spec::{ConfigHome, Failure};
 use parking_lot::Mutex;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{AdminApi, answer};
@@ -23,6 +25,9 @@ const STATUS: &str = "/status";
 /// The database hangs if, in each of so many rounds, workers answer a simple request but not [`STATUS`].
 const ROUNDS: usize = 4;
 const ROUND: Duration = Duration::from_millis(700);
+/// Postgres's `SSLRequest`. A server answers it with one byte, before any login.
+const GREETING: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+const GREETING_LIMIT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Loss {
@@ -81,8 +86,8 @@ impl LastOutage {
 
 #[derive(Clone, Debug)]
 pub(super) struct Database {
-    /// The same on all its nodes, so that they have one problem.
-    name: String,
+    /// `HOST:PORT`, if it is Postgres.
+    address: Option<String>,
     last_outage: LastOutage,
 }
 
@@ -91,20 +96,19 @@ impl Database {
         if armed.home() != ConfigHome::Database {
             return None;
         }
-        let name = match (armed.database(), armed.get("pg_host")) {
-            ("postgres", Some(host)) => {
-                format!("Postgres at {host}:{}", armed.get("pg_port").unwrap_or("5432"))
-            }
-            (kind, _) => kind.to_owned(),
+        let address = match (armed.database(), armed.get("pg_host")) {
+            ("postgres", Some(host)) => Some(format!("{host}:{}", armed.get("pg_port").unwrap_or("5432"))),
+            _ => None,
         };
-        Some(Self { name, last_outage: LastOutage::default() })
+        Some(Self { address, last_outage: LastOutage::default() })
     }
 
+    /// The failure is the same on all nodes of the database, so that they have one problem.
     pub fn record(&self, loss: Loss) -> Failure {
-        let failure = Failure::new(
-            Code::DATABASE_UNREACHABLE,
-            format!("Kong cannot reach its database, {}", self.name),
-        );
+        let name =
+            self.address.as_ref().map(|address| format!(", Postgres at {address}")).unwrap_or_default();
+        let failure =
+            Failure::new(Code::DATABASE_UNREACHABLE, format!("Kong cannot reach its database{name}"));
         *self.last_outage.0.lock() = Some(Outage { failure: failure.clone(), loss, ended_at: None });
         failure
     }
@@ -132,6 +136,18 @@ impl AdminApi {
             told = self.ask_about(database) => told,
             told = self.watch_for_hang(database) => told,
         }
+    }
+
+    /// Finds out without Kong's help whether its Postgres leaves a new connection unanswered.
+    pub async fn find_hanging_database(&self) -> Option<Failure> {
+        let database = self.database.as_ref()?;
+        let address = database.address.as_ref()?;
+        let greeting = async {
+            let mut stream = TcpStream::connect(address).await?;
+            stream.write_all(&GREETING).await?;
+            stream.read_u8().await
+        };
+        timeout(GREETING_LIMIT, greeting).await.is_err().then(|| database.record(Loss::Hangs))
     }
 
     /// Awaits the answer to a request, and names the database if it is why Kong fails.

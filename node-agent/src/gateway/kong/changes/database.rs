@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::reload::ReloadFailure;
 use crate::gateway::WantedPlugins;
+use crate::gateway::admin_api::AdminApi;
 use crate::gateway::kong::Kong;
 
 const POLL: Duration = Duration::from_millis(500);
@@ -22,9 +23,10 @@ const MOST_RELOADS: usize = 3;
 impl Kong {
     /// Asks Kong whether it lacks its database. One that does not tell has another problem.
     pub(crate) async fn find_outage(&self) -> Option<Failure> {
-        let api =
-            self.armed_for_samples().and_then(|armed| self.status_api(&armed).or_else(|| self.admin(&armed)));
-        if let Some(api) = api
+        if let Some(outage) = self.find_outage_at_start().await {
+            return Some(outage);
+        }
+        if let Some(api) = self.any_api()
             && let Err(failure) = api.check_database().await
             && failure.code == Code::DATABASE_UNREACHABLE
         {
@@ -32,6 +34,19 @@ impl Kong {
         }
         self.database_outage.end();
         None
+    }
+
+    /// The outage that keeps new workers from starting. They wait for their database without a time limit, and answer nothing.
+    pub(super) async fn find_outage_at_start(&self) -> Option<Failure> {
+        if self.running().ok()?.starting == 0 {
+            return None;
+        }
+        self.any_api()?.find_hanging_database().await
+    }
+
+    fn any_api(&self) -> Option<AdminApi> {
+        let armed = self.armed_for_samples()?;
+        self.status_api(&armed).or_else(|| self.admin(&armed))
     }
 
     /// As [`Self::find_outage`], but asks only if an outage is known.

@@ -36,6 +36,8 @@ const POLL: Duration = Duration::from_millis(10);
 const POLL_WHILE_LOADING: Duration = Duration::from_millis(40);
 /// If all workers are new and the Admin API still fails after this time, it is broken and not just starting.
 const BROKEN_AFTER: Duration = Duration::from_secs(1);
+/// How often to check whether workers that are still starting wait for the database.
+const SLOW_START: Duration = Duration::from_secs(1);
 /// Number of requests, each on its own connection: enough that each of a few workers is likely to answer one.
 const FEWEST_ANSWERS: usize = 3;
 const MOST_ANSWERS: usize = 8;
@@ -230,6 +232,7 @@ impl Kong {
         let deadline = Instant::now() + self.limits.proof;
         let mut broken_since: Option<Instant> = None;
         let mut runtime_words = None;
+        let mut start_checked_at = Instant::now();
         let mut new_since: Option<Instant> = None;
         let mut patience = Some(if before.ends_distress { HUNG_IN_DISTRESS_AFTER } else { HUNG_AFTER });
 
@@ -290,6 +293,14 @@ impl Kong {
                 });
             }
 
+            if is_loading {
+                start_checked_at = Instant::now();
+            } else if start_checked_at.elapsed() > SLOW_START {
+                if let Some(outage) = self.find_outage_at_start().await {
+                    return Err(outage);
+                }
+                start_checked_at = Instant::now();
+            }
             tokio::time::sleep(if is_loading { POLL_WHILE_LOADING } else { POLL }).await;
         }
     }

@@ -93,11 +93,13 @@ impl<'a> Entry<'a> {
 
         let end = body.trim_end_matches('\n').len();
         let context = find_context(body).unwrap_or(end..end);
+        // An entry that was cut off may go on after a mark that it quotes.
+        let cut_at = if text.as_bytes().get(LONGEST - 1) == Some(&b'\n') { LONGEST - 1 } else { 0 };
         Some(Self {
             level: Level::parse(level)?,
             pid: pid.parse().ok()?,
             message: &body[..context.start],
-            text: &text[..header.len() + context.end],
+            text: &text[..cut_at.max(header.len() + context.end)],
             context: &body[context],
             header,
             has_connection: after_connection.is_some(),

@@ -118,7 +118,7 @@ const FORMATS: &[(&str, &str)] = &[
         r#"$remote_addr - $remote_user [$time_local] "$request" $status $bytes_sent "$http_user_agent""#,
     ),
     ("default", "$remote_addr $remote_user $request $http_user_agent [$time_local] $status $bytes_sent"),
-    ("default", "$remote_user\t$time_local\t$status\t$http_user_agent"),
+    ("default", "$remote_addr\t$remote_user\t$time_local\t$status\t$http_user_agent"),
     ("json", r#"{"agent":"$http_user_agent","time":"$time_local","status":$status,"request":"$request"}"#),
     ("json", r#""$http_user_agent" $status [$time_local] "$request""#),
     ("none", r#"$time_local|$status|"$request"|$http_user_agent"#),

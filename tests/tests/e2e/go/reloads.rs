@@ -29,6 +29,12 @@ impl SlowRequest {
         Self(stream)
     }
 
+    fn without_key(node: &Value) -> Self {
+        // An old worker of Kong 3.4 exits in the middle of the first request that it ever gets.
+        until_guarded(std::slice::from_ref(node));
+        Self::begin(node, "r", "wrong")
+    }
+
     /// Returns the status code.
     fn finish(mut self) -> u16 {
         self.0.write_all(b"\r\n").unwrap();
@@ -42,7 +48,7 @@ impl SlowRequest {
 /// Returns the former server.
 fn assert_renews(node: &Value, dir: &Path, reload: impl FnOnce()) -> Value {
     let [former] = until("one server", || <[u32; 1]>::try_from(processes(dir, NAME)).ok()).map(Value::from);
-    let slow = SlowRequest::begin(node, "r", "wrong");
+    let slow = SlowRequest::without_key(node);
 
     reload();
     assert!(processes(dir, NAME).len() > 1, "old and new workers share a server");
@@ -105,11 +111,13 @@ fn every_kind_of_reload_gets_its_own_server() {
 fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
     let Some((cluster, nodes)) = guarded(1, "3.4.2") else { return };
     let node = &nodes[0];
+    // On a busy machine, three changes take longer than nginx waits for the head of a request.
+    reshape(node, &[("nginx_http_client_header_timeout", "1h"), ("nginx_main_worker_processes", "1")]);
     let mut known = Vec::new();
     let [oldest, middle, newest] = ["1.0.0", "2.0.0", "3.0.0"].map(|version| {
         let server = processes(lua_dir(node), NAME).into_iter().find(|pid| !known.contains(pid)).unwrap();
         known.push(server);
-        let slow = SlowRequest::begin(node, "r", "wrong");
+        let slow = SlowRequest::without_key(node);
         cluster.install(&plugins::good(cluster.temp(), "hello", version)).ok();
         (Value::from(server), slow)
     });

@@ -40,8 +40,11 @@ pub(crate) fn judge(
     let is_down = place.report.is_none_or(|r| r.status.kong.state != KongState::Running);
     let may_be_going = is_ephemeral && is_down && step.kind.reloads();
 
+    // Until the agent has rolled back an unproven reload, it reports the former release, but Kong may run the new one.
+    let mut conditions = place.report.iter().flat_map(|report| &report.status.conditions);
     let is_restoring = step.kind == StepKind::Restore
-        && place.report.is_some_and(|r| database::holds_up_rollback(&r.status));
+        && !is_down
+        && conditions.any(|condition| condition.code == Code::PUT_BACK_DUE);
 
     // The node's answer comes first, so that a proof counts even if the node is held or overdue by now.
     if let Some(answer) = answer.filter(|a| !is_restoring && (!drained || a.failure.is_some())) {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, NodeStatus};
+use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 
 use super::fleet::{Fleet, Liveness};
@@ -27,14 +27,6 @@ pub(super) fn outage(fleet: &Fleet, node: &NodeId, now: Timestamp) -> Option<Wai
         message: outage.message.clone(),
         since: report.database_changed_at,
     })
-}
-
-/// Whether the agent has not rolled back an unproven reload yet for want of the database. It reports the former release
-/// meanwhile, but Kong may run the new one.
-pub(super) fn holds_up_rollback(status: &NodeStatus) -> bool {
-    let waits = status.plugins.values().flat_map(|plugin| &plugin.waiting);
-    status.conditions.iter().any(|condition| condition.code == Code::PUT_BACK_DUE)
-        && status.conditions.iter().chain(waits).any(|why| why.code == Code::DATABASE_UNREACHABLE)
 }
 
 /// The failure of a wait for the database that has reached its deadline.

@@ -10,7 +10,7 @@ use kctl_tests::until;
 use serde_json::{Value, json};
 
 use super::model::Route;
-use super::script::{Connections, Control, Routes, Setup, Store};
+use super::script::{Connections, Control, Language, Routes, Setup, Store};
 use super::websockets::{self, UPSTREAM};
 use crate::hybrid::{make_control, make_data, until_known};
 
@@ -118,8 +118,13 @@ impl Gateway {
 }
 
 fn configure(node: &Value, setup: Setup) {
-    // With one worker, a single websocket keeps a whole set of old workers.
-    let workers = if setup.connections == Connections::Websockets { "1" } else { "2" };
+    // With one worker, a single websocket keeps a whole set of old workers. With several, Kong 3.4 itself can give a
+    // plugin in Go the wrong configuration.
+    let workers = if setup.connections == Connections::Websockets || setup.language == Language::Go {
+        "1"
+    } else {
+        "2"
+    };
     let mut lines = vec![
         ("nginx_main_worker_processes", workers),
         ("db_update_frequency", "0.5"),

@@ -31,7 +31,7 @@ pub enum Flaw {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Release {
-    pub number: u32,
+    number: u32,
     pub has_extra: bool,
     pub flaw: Option<Flaw>,
 }

@@ -229,8 +229,12 @@ impl Operation {
 
     /// The phase in which the operation ends once its steps are over.
     pub fn final_phase(&self) -> Phase {
+        let compensates =
+            self.steps.iter().any(|step| matches!(step.kind, StepKind::Restore | StepKind::Attach));
         match (self.phase, self.interventions.aborted) {
-            (Phase::RollingBack, true) if self.kind == OperationKind::Remove => Phase::Compensated,
+            (Phase::RollingBack, true) if self.kind == OperationKind::Remove && compensates => {
+                Phase::Compensated
+            }
             (Phase::RollingBack, true) => Phase::Aborted,
             (Phase::RollingBack, false) => Phase::Failed,
             _ => Phase::Succeeded,

@@ -85,7 +85,9 @@ pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> O
     };
     let views = batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
     batches::show(ctx, &args.step_in.id, &views)?;
-    if action == Action::Abort && views.iter().all(|view| view.phase == Phase::Aborted) {
+    if action == Action::Abort
+        && views.iter().all(|view| view.phase == Phase::Aborted && view.refused.is_empty())
+    {
         return Ok(());
     }
     progress::verdicts(&ctx.client, &views)

@@ -10,7 +10,7 @@ use super::checks;
 use super::gateway::{Gateway, create};
 use super::model::{File, Flaw, Model, Release, Route};
 use super::releases::{write_file, write_release};
-use super::script::{Command, Connections, Control, Setup};
+use super::script::{Command, Connections, Control, Setup, Store};
 use super::websockets::Websocket;
 
 /// Exit codes.
@@ -98,11 +98,13 @@ impl User {
 
     fn act(&mut self, command: Command, before: &Model) {
         let key = format!("key={}", before.new_key());
+        let has_database = self.gateway.setup.store != Store::DbLess;
         match command {
             Command::Install => self.install(before.new_release(None), &[], DONE),
             Command::ChangeSchema if before.chosen_extra().is_some() => {
                 self.install(before.new_schema(), &[], TAKEN_BACK);
-                assert!(self.output.contains("CONFIG_BREAKS"), "kctl gives another reason\n{}", self.output);
+                let code = if has_database { "CONFIG_BREAKS" } else { "DECLARATIVE_CONFIG_INVALID" };
+                assert!(self.output.contains(code), "kctl gives another reason\n{}", self.output);
             }
             Command::ChangeSchema => self.install(before.new_schema(), &[], DONE),
             Command::InstallThrowing => {
@@ -121,7 +123,8 @@ impl User {
             Command::UndoAndAbort => self.abort_after_canary(&["undo", NAME]),
             Command::DetachAndAbort => {
                 self.change_plugin(&["remove", NAME, "--step", "detach"], DONE);
-                self.kctl(&["operation", "abort", NAME], TAKEN_BACK);
+                // An abort that re-creates entities ends as compensated.
+                self.kctl(&["operation", "abort", NAME], if has_database { TAKEN_BACK } else { DONE });
             }
             Command::SetKey => self.set(Route::Busy, &key),
             Command::SetIdleKey => self.set(Route::Idle, &key),

@@ -41,16 +41,15 @@ impl Kong {
     }
 
     /// Removes the values from the `stored` entities that the wanted release may drop, so that the preflight does not reject them.
-    /// Returns whether every entity fits then.
     pub(super) fn fit_entities(
         &self,
         plugin: &PluginName,
         wanted: &WantedPlugins,
         check: &ConfigCheck,
         stored: &mut ExistingConfigs,
-    ) -> bool {
+    ) {
         let schema_in = |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
-        let Some(next) = schema_in(wanted) else { return true };
+        let Some(next) = schema_in(wanted) else { return };
         let present = self.record.memory().proof.and_then(|proof| schema_in(&proof.wanted));
 
         if let Some(present) = &present {
@@ -58,7 +57,6 @@ impl Kong {
             stored.hidden.values_mut().for_each(|paths| paths.retain(|path| !present.has(path)));
         }
 
-        let mut all_fit = true;
         for entity in &mut stored.entities {
             let mut body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
             let Some(Value::Object(config)) = body.get_mut("config") else { continue };
@@ -74,10 +72,9 @@ impl Kong {
             if may_drop {
                 entity.body = body.to_string();
             } else {
-                all_fit = false;
+                stored.has_unknown_fields = true;
             }
         }
-        all_fit
     }
 
     fn own_entries_path(&self) -> PathBuf {

@@ -77,6 +77,7 @@ impl Kong {
                 secrets,
                 owner: owner.clone(),
                 hidden: Default::default(),
+                has_unknown_fields: false,
             });
             Ok::<Vec<_>, Failure>(stored.collect())
         };
@@ -85,12 +86,8 @@ impl Kong {
         // The new release may be the fix for an Admin API that does not work.
         let why = match self.unless_unresponsive(&armed, reading).await {
             Some(Ok(mut stored)) => {
-                let mut how = how;
                 for (stored, (plugin, check)) in stored.iter_mut().zip(plugins) {
-                    // A started Kong names the rejected values. Parsing would see only a file that is fitted already.
-                    if !self.fit_entities(plugin, wanted, check, stored) {
-                        how = Preflight::Boot;
-                    }
+                    self.fit_entities(plugin, wanted, check, stored);
                 }
                 return self.tried(wanted, how, &stored).await;
             }
@@ -150,7 +147,9 @@ impl Kong {
 
         let directory = self.running_in();
         let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
-        let refitted = self.refit_file(wanted)?.map(|(_, text)| text);
+        // A fitted file would hide that the release rejects a value which it may not drop.
+        let may_refit = stored.iter().all(|stored| !stored.has_unknown_fields);
+        let refitted = if may_refit { self.refit_file(wanted)?.map(|(_, text)| text) } else { None };
         let schemas = self.schemas();
         let trial = Trial {
             declared: declared.as_deref(),

@@ -30,6 +30,8 @@ pub struct ExistingConfigs {
     pub owner: Option<AdminApi>,
     /// These are not missing, even if the new release requires them.
     pub hidden: HiddenFields,
+    /// An entity is known to have a value that the new release has no field for.
+    pub has_unknown_fields: bool,
 }
 
 impl ExistingConfigs {

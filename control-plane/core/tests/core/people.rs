@@ -13,7 +13,8 @@ use crate::world::World;
 impl World {
     /// Intervenes like the API: expands steps from the current state, then proposes the command.
     pub fn intervene(&mut self, what: Intervention) -> Result<(), String> {
-        let id = format!("request-{}", self.now.0 * 1000 + self.rng.random_range(0..1000));
+        let accepted = self.operation().interventions.notes.len();
+        let id = format!("request-{accepted}-{}", self.now.0 * 1000 + self.rng.random_range(0..1000));
         let request = RequestKey { id, body: format!("{what:?}") };
         let operation = self.current.clone();
         let command = Command::Intervene { operation, request, reason: "because".into(), what };

@@ -10,7 +10,7 @@ use kctl_tests::shapes::{attach, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-use super::{hups, install, problem};
+use super::{clients, hups, install, problem};
 
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
 const WORDS: &str = "kong/plugins/moody/handler.lua:2: attempt to index field 'limits'";
@@ -45,7 +45,7 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
     // The other nodes get no request: one would make them count as busy from their agent's next sample.
     let cluster = configured(3);
     until_served(&cluster.nodes()[2..], Some("1.0.0"));
-    let _clients = Clients::of(&cluster.nodes()[2..]);
+    let _clients = clients(&cluster.nodes()[2..]);
     until("the node with traffic to come first", || {
         let plan: Value =
             serde_json::from_str(&install(&cluster, "1.1.0", "", &["--dry-run", "-o", "json"]).out).ok()?;

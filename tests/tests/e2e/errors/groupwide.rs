@@ -2,7 +2,7 @@
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::plugins;
-use kctl_tests::shapes::{attach, until_served};
+use kctl_tests::shapes::{attach, reshape, until_served};
 
 use super::{PLUGIN, Shop, access, clients, install, until_all_answer};
 
@@ -30,6 +30,11 @@ fn set(cluster: &Cluster, header: &str, flags: &[&str]) -> KctlOutput {
 #[test]
 fn a_configuration_that_throws_or_fails_requests_is_undone() {
     let Shop { cluster, .. } = &configured(2);
+    // These are Kong's defaults. With faster polling, two attempts are so close that their errors count as one series.
+    for node in cluster.nodes() {
+        reshape(&node, &[("db_update_frequency", "5"), ("worker_state_update_frequency", "5")]);
+    }
+    until_all_answer(&cluster.nodes(), 200);
     let _clients = clients(&cluster.nodes());
     // The errors of an attempt that was undone do not count as old ones.
     for (header, code) in

@@ -165,7 +165,7 @@ fn the_result_says_what_the_logs_allow_to_check() {
     let cluster = in_use(1);
     let node = &cluster.nodes()[0];
     reshape(node, &[("proxy_access_log", "off")]);
-    let _clients = Clients::of(&cluster.nodes());
+    let _clients = clients(&cluster.nodes());
     let ran = install(&cluster, "1.1.0", "", &[]);
     assert!(ran.code == 0 && ran.out.contains(" requests, no errors"), "{ran:?}");
 

@@ -1,8 +1,9 @@
 //! Plugins that have entities, and a Kong or a database that is down.
 
-use kctl_node_agent::gateway::{Changes as _, Entities as _, Runtime as _};
+use kctl_node_agent::gateway::{Changes as _, Entities as _, Runtime as _, Traffic as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
+use kctl_tests::wait::until_async;
 use serde_json::json;
 
 use super::NO_CONFIGS;
@@ -126,10 +127,8 @@ async fn a_reload_outlasts_an_outage_and_only_a_bad_release_fails() {
             }
         };
         let mend_once_noticed = async {
-            while !once.is_completed() || kctl_node_agent::gateway::Traffic::database_outage(&kong).is_none()
-            {
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-            }
+            let has_noticed = || once.is_completed() && kong.database_outage().is_some();
+            until_async("the agent to notice the outage", || async { has_noticed().then_some(()) }).await;
             database.up();
         };
         let intent = Default::default();

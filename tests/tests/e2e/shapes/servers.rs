@@ -127,7 +127,8 @@ fn changes_leave_the_server_alone(version: &str) {
 
     let wrong = guarded.wrong_answers(|| {
         let status = guarded.status("EXTERNAL PLUGINS");
-        assert!(status.contains("go-auth") && !status.contains(&format!("adopt {id} go-auth")), "{status}");
+        assert!(status.contains("go-auth"), "{status}");
+        assert!(!status.contains(&format!("adopt {id} go-auth")), "{status}");
         assert!(guarded.doctor().ok().contains("external plugins: go-auth"));
         guarded.status(&format!("adopt {id} handmade"));
         cluster.kctl(&["node", "adopt", id, "go-auth", "--yes"]).fails_with("plugin server");

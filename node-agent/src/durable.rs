@@ -276,3 +276,8 @@ pub fn ensure_free(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
     }
     Ok(())
 }
+
+/// `None` if the file is missing or damaged.
+pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}

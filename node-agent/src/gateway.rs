@@ -242,7 +242,7 @@ pub type ConfigChecks = BTreeMap<PluginName, ConfigCheck>;
 
 #[derive(Clone, Debug, Default)]
 pub struct ConfigCheck {
-    /// The secret fields, besides those that the schema marks.
+    /// The preflight masks these fields, in addition to the schema's secrets.
     pub secrets: BTreeSet<String>,
     /// On the way back, the release may lack the field of any value. Otherwise only that of a default.
     pub goes_back: bool,
@@ -312,8 +312,8 @@ pub trait Changes: Send + Sync {
         progress: Progress<'_>,
     ) -> Result<(), EnactError>;
 
-    /// Keeps the plugin servers running that Kong's workers may use, and removes those that nothing needs. Cheap enough to call
-    /// before every observation.
+    /// Keeps a plugin server running while workers may use it, and removes unused servers. Cheap enough to call before every
+    /// observation.
     async fn tend_servers(&self);
 
     /// Makes an [`Self::enact`] that waits for its proof roll back at once.

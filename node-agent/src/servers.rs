@@ -32,7 +32,7 @@ use kctl_shared::spec::{Architecture, DUMP, Failure};
 use serde::{Deserialize, Serialize};
 
 use crate::directory_lock::stays_locked;
-use crate::durable::{make_directories, sync_directory};
+use crate::durable::{make_directories, read_json, sync_directory};
 use crate::packages;
 pub use clients::Clients;
 pub use control::START;
@@ -128,7 +128,7 @@ impl Server {
 
     /// The server that is set up in `home`.
     pub fn at(home: &Path) -> Option<Self> {
-        let Record { plugin, digest, .. } = read(&home.join(RECORD))?;
+        let Record { plugin, digest, .. } = read_json(&home.join(RECORD))?;
         let lua_dir = home.parent()?.parent()?.to_owned();
         Some(Self { plugin, digest, lua_dir, id: home.file_name()?.to_str()?.to_owned() })
     }
@@ -183,15 +183,15 @@ impl Server {
 
     /// `None` until it is set up, and on a control plane.
     pub fn user(&self) -> Option<User> {
-        read::<Record>(&self.home().join(RECORD))?.user
+        read_json::<Record>(&self.home().join(RECORD))?.user
     }
 
     pub fn variables(&self) -> Variables {
-        read(&self.home().join(VARIABLES)).unwrap_or_default()
+        read_json(&self.home().join(VARIABLES)).unwrap_or_default()
     }
 
     fn prefix(&self) -> Option<PathBuf> {
-        read::<Record>(&self.home().join(RECORD))?.prefix
+        read_json::<Record>(&self.home().join(RECORD))?.prefix
     }
 
     /// Tells other processes that a successor is being set up, until the file is dropped. Other users cannot open that file.
@@ -312,10 +312,6 @@ pub fn remove(home: &Path) -> Result<(), Failure> {
 
 fn is_locked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
-}
-
-fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
 /// The umask does not apply.

@@ -99,7 +99,8 @@ impl Daemons {
             Config { control_plane: vec![url], is_passive: request.effect != Effect::Changes, ..config };
         let for_change = request.changes_plugins;
         let located = config.kong()?;
-        let (prefix, gateway) = (located.prefix.clone(), Arc::new(Kong::new(located)));
+        let prefix = located.prefix.clone();
+        let gateway = Arc::new(Kong::new(located));
         let (observed, kong) = watch::channel(None);
         let (stop, own_client, own_gateway) = (CancellationToken::new(), client.clone(), gateway.clone());
         let (stopped, node) = (stop.clone(), config.node.clone());

@@ -21,6 +21,8 @@ use kctl_shared::spec::Placement;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use crate::durable::read_json;
+
 const NOTE: &str = "release.json";
 /// Length of the hash over a method in a slot's name, in hexadecimal digits. It only has to distinguish a few methods.
 const TAG: usize = 16;
@@ -42,7 +44,7 @@ pub(super) struct Note {
 
 impl Note {
     pub fn read(slot: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(slot.join(NOTE)).ok()?).ok()
+        read_json(&slot.join(NOTE))
     }
 
     /// Name and content of the note; `None` if the slot needs none.

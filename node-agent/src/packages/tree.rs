@@ -63,7 +63,7 @@ impl RockTree<'_> {
     }
 
     fn claim(&self) -> Option<InstallRecord> {
-        serde_json::from_slice(&fs::read(self.claim_path()).ok()?).ok()
+        durable::read_json(&self.claim_path())
     }
 
     fn write_claim(&self, claim: &InstallRecord) -> Result<(), Failure> {

@@ -8,7 +8,8 @@ use std::io::Write as _;
 use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
-use super::{Server, read, replace};
+use super::{Server, replace};
+use crate::durable::read_json;
 use crate::gateway::process::{ProcessId, ProcessTree};
 use crate::packages;
 
@@ -52,7 +53,7 @@ impl Clients {
         !tree.is_settled() || tree.workers.iter().any(|worker| self.include(worker.id))
     }
 
-    /// Those that are left once the serving workers use other servers.
+    /// Keeps only the old workers. Call it once the serving workers use other servers.
     #[must_use]
     pub fn retire(&self, tree: &ProcessTree) -> Self {
         Self::Only(tree.draining().filter(|worker| self.include(*worker)).collect())
@@ -61,7 +62,7 @@ impl Clients {
 
 impl Server {
     pub fn clients(&self) -> Clients {
-        read(&self.home().join(FILE)).unwrap_or_default()
+        read_json(&self.home().join(FILE)).unwrap_or_default()
     }
 
     /// # Errors

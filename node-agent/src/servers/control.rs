@@ -85,7 +85,8 @@ impl Server {
                 self.down(&format!("runs as user {}; only that user and root can load the plugin", user.id))
             );
         }
-        let (before, deadline) = (self.exits().count, Instant::now() + limit);
+        let before = self.exits().count;
+        let deadline = Instant::now() + limit;
         self.keep_running()?;
 
         while self.connect().is_err() {
@@ -175,7 +176,8 @@ impl Server {
         for (program, signal) in
             [(&self.keeper(), Signal::KILL), (&program, Signal::TERM), (&program, Signal::KILL)]
         {
-            let (pids, deadline) = (self.running(program), Instant::now() + STOP);
+            let pids = self.running(program);
+            let deadline = Instant::now() + STOP;
             for pid in &pids {
                 let _ended = kill_process_group(*pid, signal).or_else(|_| kill_process(*pid, signal));
             }

@@ -36,7 +36,7 @@ pub(super) enum Loss {
 }
 
 impl Loss {
-    /// For how long requests still fail once the database is back. Those that hang wait for `pg_timeout`, by default 5 seconds.
+    /// For how long requests still fail once the database is back. A hanging request waits for `pg_timeout`, by default 5 seconds.
     fn aftermath(self) -> Duration {
         match self {
             Self::Refuses => Duration::from_secs(1),

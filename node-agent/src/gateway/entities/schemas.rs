@@ -12,6 +12,7 @@ use kctl_kong_config::schema::Schema;
 use kctl_net::tls::write_private;
 use kctl_shared::digest::Digest;
 
+use crate::durable::read_json;
 use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::AdminApi;
 
@@ -35,7 +36,7 @@ impl SchemaStore {
     }
 
     pub fn get(&self, release: &Digest) -> Option<Schema> {
-        Schema::parse(&serde_json::from_slice(&fs::read(self.path(release)).ok()?).ok()?).ok()
+        Schema::parse(&read_json(&self.path(release))?).ok()
     }
 
     /// The known schemas of the listed releases, by plugin.

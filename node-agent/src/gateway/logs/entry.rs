@@ -5,7 +5,7 @@
 //! └─ header ───────────────────────────┘       └─ context ─────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! nginx escapes nothing here. Clients choose most of the context, and whatever the message quotes. So a reader decides by the
+//! nginx escapes nothing here. Clients control most of the context and any text that the message quotes. So a reader decides by the
 //! header and by the *beginning* of the message, and never searches an entry.
 //!
 //! A quoted line break lets a client write a header too. [`entries`] finds most of these, and readers check the pid.
@@ -116,7 +116,7 @@ impl<'a> Entry<'a> {
         (!self.has_connection).then(|| first_line(self.message))
     }
 
-    /// Whether it is about a request. One that was cut off may be.
+    /// Whether the entry is about a request. A cut-off entry counts too, because it may have lost its context.
     pub fn is_of_request(&self) -> bool {
         let names_client = CLIENT_MARKS.iter().any(|mark| self.context.contains(mark));
         self.has_connection && (names_client || self.text.len() + 1 >= LONGEST)

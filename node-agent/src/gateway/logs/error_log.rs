@@ -118,7 +118,7 @@ pub fn crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
     Some(Crash { pid: pid.parse().ok()?, how: how.chars().take(60).collect() })
 }
 
-/// Whether the entry is the one that nginx writes after a start or a successful reload.
+/// Whether nginx announces new workers, as it does after a start or a successful reload.
 pub fn starts_workers(entry: &Entry<'_>) -> bool {
     entry.of_process() == Some("start worker processes")
 }

@@ -1,4 +1,4 @@
-//! Whatever a client sends, the readers of Kong's logs find the same.
+//! Text from clients does not change what kctl finds in Kong's logs.
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::time::Timestamp;

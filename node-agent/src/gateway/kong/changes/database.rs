@@ -21,7 +21,7 @@ const SECOND_OPINION_AFTER: Duration = Duration::from_secs(10);
 const MOST_RELOADS: usize = 3;
 
 impl Kong {
-    /// Asks Kong whether it lacks its database. One that does not tell has another problem.
+    /// Asks Kong whether it lacks its database. If Kong does not answer, that counts as no outage.
     pub(crate) async fn find_outage(&self) -> Option<Failure> {
         if let Some(outage) = self.find_outage_at_start().await {
             return Some(outage);

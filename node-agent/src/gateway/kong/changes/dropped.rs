@@ -11,6 +11,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Purpose};
 use serde_json::Value;
 
+use crate::durable::read_json;
 use crate::gateway::entities::config_cache;
 use crate::gateway::kong::Kong;
 use crate::gateway::scratch::preflight::HiddenFields;
@@ -79,8 +80,7 @@ impl Kong {
 
     /// The fields whose values changes of the plugin's release have dropped.
     pub(super) fn hidden_fields(&self, plugin: &PluginName) -> HiddenFields {
-        serde_json::from_slice(&std::fs::read(self.hidden_path(plugin)).unwrap_or_default())
-            .unwrap_or_default()
+        read_json(&self.hidden_path(plugin)).unwrap_or_default()
     }
 
     /// Lines for the first values, and the number of all. Defaults come last. Also records the [`Self::hidden_fields`].

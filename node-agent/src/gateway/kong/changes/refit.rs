@@ -83,8 +83,7 @@ impl Kong {
 
     /// The ids of the entries that kctl has written into the declarative file. It changes no others.
     fn own_entries(&self) -> BTreeSet<String> {
-        serde_json::from_slice(&std::fs::read(self.own_entries_path()).unwrap_or_default())
-            .unwrap_or_default()
+        durable::read_json(&self.own_entries_path()).unwrap_or_default()
     }
 
     pub(crate) fn record_own_entries(

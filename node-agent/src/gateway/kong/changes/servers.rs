@@ -32,8 +32,9 @@ use identity::workers_user;
 const WORKERS_PATIENCE: Duration = Duration::from_secs(15);
 
 impl Kong {
-    /// One server for each release in Go: that of the serving workers, or else one that is named, that exists, or a new one.
-    /// [`Self::renew_servers`] replaces it before a reload.
+    /// Chooses a server for each release in Go. It prefers the serving workers' server, then a configured server, then any
+    /// existing server.
+    /// [`Self::renew_servers`] replaces the chosen server before a reload.
     pub(crate) fn servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
         if wanted.in_go().next().is_none() {
             return Vec::new();

@@ -283,8 +283,8 @@ impl Kong {
         }
     }
 
-    /// The plugins that the workers have loaded, where no Admin API tells: those that were prepared before the
-    /// workers started, or that were proven. `None` when neither is known.
+    /// Infers the loaded plugins without the Admin API, from the proof or from files that were prepared before the workers
+    /// started. `None` when neither is known.
     fn started_with(&self, armed: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
         let tree = ProcessTree::of(self.prefix())?;
         let mut names = armed.dialect.expanded(&armed.plugins().ok()?);

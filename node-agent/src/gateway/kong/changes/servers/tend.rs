@@ -51,7 +51,7 @@ impl Kong {
         took(&armed, tree, false).ok().map(|()| own_servers(&armed))
     }
 
-    /// Starts the keeper if there is none. A server that stays down shows in Kong's observation.
+    /// Starts the server's keeper if it is missing. If the server stays down, the next observation reports that.
     async fn keep_server(&self, server: &Server, tree: &ProcessTree) {
         match server.keep_running() {
             Ok(true) => {

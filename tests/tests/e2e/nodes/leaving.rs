@@ -6,23 +6,27 @@ use kctl_tests::clients::Clients;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::newcomer::agent_config;
 use kctl_tests::process::stop;
+use kctl_tests::rocks::WebServer;
 use kctl_tests::shapes::stop_kong;
-use kctl_tests::shapes::{reshape, text, until_served, use_on_route};
+use kctl_tests::shapes::{reshape, text, until_served, use_on_route_to};
 use kctl_tests::{plugins, until};
 
 use super::{says, shown};
 
-fn with_plugin_in_use() -> Cluster {
+/// With a dead upstream, the 404s from before the route existed would make the later 502s look like harm.
+fn with_plugin_in_use() -> (Cluster, WebServer) {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     cluster.install(&plugins::good(cluster.temp(), "used", "1.0.0")).ok();
-    use_on_route(&cluster, "used");
+    let upstream = WebServer::start(cluster.temp(), None);
+    upstream.fail("", "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+    use_on_route_to(&cluster, "used", &upstream.url);
     until_served(&cluster.nodes(), Some("1.0.0"));
-    cluster
+    (cluster, upstream)
 }
 
 #[test]
 fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
-    let cluster = with_plugin_in_use();
+    let (cluster, _upstream) = with_plugin_in_use();
     let node = cluster.node("kong-2");
     let _traffic = Clients::of(&cluster.nodes());
     let before = cluster.footprint(&node);
@@ -56,7 +60,7 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
 
 #[test]
 fn a_decommission_that_waits_is_cancelled_or_keeps_the_plugins_instead() {
-    let cluster = with_plugin_in_use();
+    let (cluster, _upstream) = with_plugin_in_use();
     let node = cluster.node("kong-2");
     let decommission =
         |more: &[&str]| cluster.kctl(&[&["node", "decommission", "kong-2", "--yes"], more].concat());

@@ -303,3 +303,23 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
         }
     }
 }
+
+#[test]
+fn cold_caches_on_two_nodes_are_no_finding() {
+    let usual = Service { ms: 2.0, ..Service::default() };
+    let scenario = Scenario { rates: [100.0; 3], usual, cold_ms: 1_000, ..Scenario::default() };
+    let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(1));
+    while rollout.now < PAST_MS {
+        rollout.tick();
+    }
+    rollout.reloaded = [Some(PAST_MS); 3];
+    while rollout.now < PAST_MS + 1_000 {
+        rollout.tick();
+    }
+
+    let [node, other, _] = rollout.timelines.each_ref().map(|timeline| timeline.ending_at(timeline.until));
+    let at = Timestamp(PAST_MS);
+    let alone = Change { node, at, from: at, others: &[] };
+    assert_eq!(judge(alone)[0].certainty, Certainty::Suspected);
+    assert_eq!(judge(Change { others: &[other], ..alone }), []);
+}

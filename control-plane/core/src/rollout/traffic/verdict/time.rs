@@ -81,6 +81,10 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
         _ if is_lasting => Certainty::Clear,
         _ => Certainty::Suspected,
     };
+    // Cold caches on two nodes are neither a reason to watch on, nor worth telling.
+    if certainty == Certainty::Explained && !is_settled {
+        return None;
+    }
 
     let shown = |ms: f64| duration(ms as u64);
     let others =

@@ -103,7 +103,6 @@ impl Recorder {
         }
         (self.workers.coming, self.has_reloaded) = (Some(coming), true);
         self.busy_before_reload = self.activity.is_busy(now);
-        self.errors.note_reload(now);
     }
 
     /// Takes the present outage of Kong's database. Call it before each sample and each turn.

@@ -11,8 +11,6 @@ use crate::gateway::{ServerExit, UncaughtError};
 const KEPT: (usize, usize) = (16, 64);
 /// An error after so many milliseconds without one begins a new series.
 const PAUSE_MS: u64 = 5_000;
-/// So does one that was absent for so long before a reload: a change may follow closely on one that was taken back.
-const PAUSE_BEFORE_RELOAD_MS: u64 = 2_000;
 /// A series has ended after so many milliseconds without an error.
 const ENDED_MS: u64 = 60_000;
 
@@ -20,7 +18,6 @@ const ENDED_MS: u64 = 60_000;
 pub struct Tally {
     /// The line with the latest error comes last.
     errors: Vec<LuaError>,
-    reloaded_at: Timestamp,
 }
 
 impl Tally {
@@ -44,7 +41,7 @@ impl Tally {
             error.pattern = shared_pattern(&known, &error);
             error.count += known.count;
             (error.ongoing, error.earlier) = match (known.ongoing, now) {
-                (Some((first, latest)), Some(now)) if self.continues_series(latest, now) => {
+                (Some((first, latest)), Some(now)) if now.since(latest) < PAUSE_MS => {
                     (Some((first, now)), known.earlier)
                 }
                 (Some((_, latest)), Some(_)) => (ongoing, Some(latest)),
@@ -59,14 +56,6 @@ impl Tally {
         } else if self.errors.len() > KEPT.1 {
             self.errors.remove(0);
         }
-    }
-
-    pub fn note_reload(&mut self, now: Timestamp) {
-        self.reloaded_at = now;
-    }
-
-    fn continues_series(&self, latest: Timestamp, now: Timestamp) -> bool {
-        now.since(latest) < PAUSE_MS && self.reloaded_at.since(latest) < PAUSE_BEFORE_RELOAD_MS
     }
 
     pub fn expire(&mut self, now: Timestamp) {
@@ -139,18 +128,6 @@ mod tests {
             (&["ann", "bob"], "index field 'a'", false),
         ] {
             assert_eq!(counted(9, &[new]).repeats(&counted(2, former)), same, "{former:?} {new}");
-        }
-    }
-
-    #[test]
-    fn an_error_that_had_stopped_before_a_reload_begins_anew_after_it() {
-        for (reload, began) in [(1_500, 1_000), (3_500, 4_000)] {
-            let mut tally = Tally::default();
-            tally.record(&seen("needy", 1, "boom"), None, Some(Timestamp(1_000)));
-            tally.note_reload(Timestamp(reload));
-            tally.record(&seen("needy", 1, "boom"), None, Some(Timestamp(4_000)));
-
-            assert_eq!(tally.list()[0].ongoing, Some((Timestamp(began), Timestamp(4_000))));
         }
     }
 

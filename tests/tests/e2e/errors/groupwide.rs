@@ -30,9 +30,9 @@ fn set(cluster: &Cluster, header: &str, flags: &[&str]) -> KctlOutput {
 #[test]
 fn a_configuration_that_throws_or_fails_requests_is_undone() {
     let Shop { cluster, .. } = &configured(2);
-    // These are Kong's defaults. With faster polling, two attempts are so close that their errors count as one series.
+    // The attempts follow each other so closely that the agent reports their errors as one series.
     for node in cluster.nodes() {
-        reshape(&node, &[("db_update_frequency", "5"), ("worker_state_update_frequency", "5")]);
+        reshape(&node, &[("db_update_frequency", "1.5"), ("worker_state_update_frequency", "1.5")]);
     }
     until_all_answer(&cluster.nodes(), 200);
     let _clients = clients(&cluster.nodes());

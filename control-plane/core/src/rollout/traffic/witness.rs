@@ -1,9 +1,11 @@
 //! A node's measurements on the leader's clock, and what they say about a change.
 
+use std::ops::Range;
+
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::History;
+use kctl_shared::timeline::{History, JUST_BEFORE_MS};
 use kctl_shared::traffic::{LuaError, TrafficReport};
 
 use super::names_plugin;
@@ -100,7 +102,7 @@ impl<'a> Witness<'a> {
         let is_shared = |error: &&LuaError| others.iter().any(|other| other.has(error, at));
         let worst = begun.filter(|error| !is_shared(error)).max_by_key(|error| error.count);
         findings.extend(worst.filter(|_| !verdict::mends(self.history, at)).map(|error| {
-            let known_by = self.series(error).unwrap_or_default().0.plus_ms(ELSEWHERE_MS);
+            let known_by = self.series(error).unwrap_or_default().0.max(at).plus_ms(ELSEWHERE_MS);
             let is_compared = histories.iter().all(|other| other.until >= known_by);
             Finding {
                 harm: Harm::Throws,
@@ -126,8 +128,20 @@ impl<'a> Witness<'a> {
         let was_quiet = |earlier: Timestamp| {
             at.since(earlier) > QUIET_MS || was_taken_back(state, self.node, earlier, at)
         };
-        self.series(error).is_some_and(|(first, _)| first >= at)
+        self.series(error)
+            .is_some_and(|(first, latest)| first >= at || self.has_returned(state, first..latest, at))
             && error.earlier.is_none_or(|e| was_quiet(self.time(e)))
+    }
+
+    /// Whether the errors had stopped when their change was taken back, and came again with the change at `at`. If that one
+    /// follows within seconds, the agent reports both as one series.
+    fn has_returned(&self, state: &ClusterState, series: Range<Timestamp>, at: Timestamp) -> bool {
+        let mut slices = self.history.within(series.start.max(at.minus_ms(JUST_BEFORE_MS))..series.end);
+        let had_stopped = slices.any(|slice| slice.counts.requests > 0 && slice.counts.lua_errors == 0);
+        series.end >= at
+            && had_stopped
+            && was_taken_back(state, self.node, series.start, at)
+            && was_taken_back(state, self.node, at, at)
     }
 
     /// Whether this node has had the same error since `at`.

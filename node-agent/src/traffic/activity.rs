@@ -15,11 +15,13 @@ const BURSTS: usize = 3;
 pub struct Activity {
     /// When the latest bursts began, oldest first.
     bursts: VecDeque<Timestamp>,
+    last_request: Timestamp,
 }
 
 impl Activity {
     /// Requests have arrived since the last sample.
     pub fn record(&mut self, now: Timestamp) {
+        self.last_request = now;
         if self.bursts.back().is_none_or(|latest| now < *latest || now.since(*latest) >= BURST_MS) {
             self.bursts.push_back(now);
         }
@@ -33,13 +35,26 @@ impl Activity {
         let (Some(first), Some(latest)) = (self.bursts.front(), self.bursts.back()) else { return false };
         let pauses = latest.since(*first);
         let has_rhythm = self.bursts.len() == BURSTS && pauses <= 2 * WATCH_MS;
-        now.since(*latest) <= if has_rhythm { pauses.min(WATCH_MS) } else { BURST_MS }
+        if has_rhythm {
+            now.since(*latest) <= pauses.min(WATCH_MS)
+        } else {
+            now.since(self.last_request) <= BURST_MS
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn traffic_that_has_just_begun_keeps_a_node_busy_between_samples() {
+        let mut activity = Activity::default();
+        for sample in [1_000, 1_800] {
+            activity.record(Timestamp(sample));
+        }
+        assert!(activity.is_busy(Timestamp(2_000)));
+    }
 
     #[test]
     fn a_node_is_busy_until_its_next_request_is_overdue() {

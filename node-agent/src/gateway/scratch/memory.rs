@@ -1,4 +1,4 @@
-//! Finds how much more memory this process and its children may take.
+//! Finds how much more memory a process and its children may take.
 //!
 //! Kubernetes kills all processes of a container that exceeds its limit, Kong included.
 
@@ -28,12 +28,17 @@ const LAYOUTS: [Layout; 2] = [
 
 /// Bytes that are left below the tightest limit of this process's cgroups; `u64::MAX` without a limit.
 pub fn room() -> u64 {
-    own_cgroups().iter().filter_map(|cgroup| room_in(cgroup)).min().unwrap_or(u64::MAX)
+    room_of(std::process::id().cast_signed())
 }
 
-/// The directories of this process's cgroups, and of those above them.
-fn own_cgroups() -> Vec<PathBuf> {
-    let read = Process::myself().and_then(|me| Ok((me.cgroups()?, me.mountinfo()?)));
+/// The same for another process. Under systemd, Kong and the agent have limits of their own.
+pub fn room_of(pid: i32) -> u64 {
+    cgroups_of(pid).iter().filter_map(|cgroup| room_in(cgroup)).min().unwrap_or(u64::MAX)
+}
+
+/// The directories of a process's cgroups, and of those above them.
+fn cgroups_of(pid: i32) -> Vec<PathBuf> {
+    let read = Process::myself().and_then(|me| Ok((Process::new(pid)?.cgroups()?, me.mountinfo()?)));
     let Ok((cgroups, mounts)) = read else { return Vec::new() };
 
     let mut found = Vec::new();

@@ -46,7 +46,7 @@ fn observe_old_workers(armed: &KongEnv, tree: &ProcessTree, seen: &mut KongObser
     // Without old workers, waiting frees no memory.
     if seen.old_sets > 0 {
         let one_set: u64 = tree.serving().filter_map(|worker| private_memory(worker.pid)).sum();
-        seen.lacks_memory = memory::room() < 2 * one_set;
+        seen.lacks_memory = memory::room_of(tree.master.pid) < 2 * one_set;
     }
 }
 

@@ -115,6 +115,15 @@ fn a_rollback_and_the_fix_pass_the_limit_on_old_workers() {
 }
 
 #[test]
+fn an_upgrade_does_not_begin_at_the_limit_on_old_workers() {
+    let script =
+        Script::parse("postgres cluster lua few-routes websockets install set-key install install install");
+    let mut user = User::of(script.setup);
+    script.commands.into_iter().for_each(|command| user.run(command));
+    user.assert_change_waits_for_old_workers();
+}
+
+#[test]
 fn a_declarative_file_has_its_configurations_again_when_the_command_ends() {
     assert_passes(&Script::parse(
         "db-less local lua 1000-routes short-requests

@@ -72,6 +72,18 @@ impl User {
         checks::assert_at_rest(&self.gateway, &self.model, !self.websockets.is_empty());
     }
 
+    /// Tries a throwing release while no client closes its websocket, and gives up.
+    pub fn assert_change_waits_for_old_workers(&mut self) {
+        let _clients = self.start_clients();
+        self.install(self.model.new_release(Some(Flaw::Throws)), &["--detach"], DONE);
+        self.gateway.cluster().waits_for(NAME, "TOO_MANY_OLD_WORKERS");
+        checks::assert_served(&self.gateway, &self.model);
+
+        self.kctl(&["operation", "abort", NAME], DONE);
+        checks::assert_served(&self.gateway, &self.model);
+        checks::assert_at_rest(&self.gateway, &self.model, true);
+    }
+
     /// Opens one more websocket before a reload. Clients leave only where kctl is right to wait for them.
     fn move_websockets(&mut self, command: Command) {
         let is_fix = self.last_command == Some(Command::InstallThrowing);

@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use tonic::{Response, Status};
@@ -9,7 +10,7 @@ use tonic::{Response, Status};
 use super::batch::part;
 use super::{Api, request};
 use crate::rollout::runbook;
-use crate::state::operation::{Intervention, Operation, RequestKey};
+use crate::state::operation::{Intervention, Operation, Phase, RequestKey};
 use crate::state::{ClusterState, Command, batch};
 use crate::views::ViewSources;
 
@@ -21,9 +22,15 @@ pub(super) enum InterventionRequest {
     Pause,
     Resume,
     Promote,
-    Retry { failed_only: bool },
-    Excuse { node: String },
+    Retry {
+        failed_only: bool,
+    },
+    Excuse {
+        node: String,
+    },
     Abort,
+    /// An abort that also accepts a rollback under way.
+    Undo,
 }
 
 impl InterventionRequest {
@@ -46,7 +53,10 @@ impl InterventionRequest {
                 return Err(Fault::new(Code::INVALID_REASON, message).hint("add -m REASON"));
             }
             Self::Excuse { node } => Intervention::Excuse { node: request::node(node)? },
-            Self::Abort => Intervention::Abort { from, steps: runbook::abort(state, operation) },
+            Self::Undo if operation.phase == Phase::RollingBack && state.level() >= Level::FIVE => {
+                Intervention::Undo
+            }
+            Self::Abort | Self::Undo => Intervention::Abort { from, steps: runbook::abort(state, operation) },
         })
     }
 
@@ -59,6 +69,7 @@ impl InterventionRequest {
             Self::Retry { failed_only } => format!("retry {failed_only}"),
             Self::Excuse { node } => format!("excuse {node}"),
             Self::Abort => "abort".to_owned(),
+            Self::Undo => "undo".to_owned(),
         };
         format!("{verb} {}", request::body_hash(asked))
     }

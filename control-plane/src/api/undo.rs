@@ -38,7 +38,7 @@ impl Api {
 
     async fn abort_for_undo(&self, operation: &OperationId, key: RequestKey) -> Result<(), Fault> {
         let reason = "an undo was requested while clients suffered";
-        match self.propose_intervention(operation, key, reason, &InterventionRequest::Abort, false).await {
+        match self.propose_intervention(operation, key, reason, &InterventionRequest::Undo, false).await {
             Err(fault) if fault.code != Code::OPERATION_ROLLING_BACK => Err(fault),
             _ => Ok(()),
         }

@@ -68,6 +68,7 @@ pub(super) fn intervene(
         Intervention::Abort { from, steps } => {
             events.extend(abort::abort(state, at, id, from, reason, steps)?)
         }
+        Intervention::Undo => {}
     }
 
     // Only an accepted intervention leaves a note and uses up its request id.

@@ -11,7 +11,7 @@ use super::configs::Configs;
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::model::{ClusterState, Group};
-use super::operation::{Operation, OperationKind};
+use super::operation::{Intervention, Operation, OperationKind};
 use super::rejections::outdated;
 
 impl ClusterState {
@@ -55,6 +55,7 @@ impl Command {
             Self::ChangeGroup { change, .. } => of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
+            Self::Intervene { what: Intervention::Undo, .. } => Level::FIVE,
             Self::SetConfigs { revision, .. } if revision.watch.is_some() => Level::FOUR,
             Self::ConcludeWatch { .. }
             | Self::ChangeEphemeral { change: EphemeralChange::Excuse { is_absent: true, .. }, .. } => {

@@ -257,6 +257,26 @@ fn an_aborted_install_restores_the_former_state() {
     world.assert_everywhere("1.0.0");
 }
 
+#[test]
+fn an_undo_during_a_rollback_is_recorded_and_changes_no_step() {
+    let mut world = World::new(9, 5);
+    world.install("1.0.0");
+    world.heal();
+    world.install("2.0.0");
+    world.run_until("in its first wave", |w| {
+        w.operation().steps.iter().any(|s| s.kind == StepKind::Enable && s.is_over())
+    });
+    world.abort().unwrap();
+    let steps = world.operation().steps.clone();
+    let requests = world.state.requests.len();
+
+    world.intervene(Intervention::Undo).unwrap();
+    assert_eq!(world.operation().steps, steps);
+    assert_eq!(world.state.requests.len(), requests + 1);
+    world.heal();
+    world.assert_everywhere("1.0.0");
+}
+
 fn in_use(seed: u64) -> World {
     let mut world = World::new(seed, 5);
     world.install("1.0.0");

@@ -36,6 +36,8 @@ pub enum Intervention {
         from: usize,
         steps: Vec<Step>,
     },
+    /// An undo that finds the rollback under way. It only records the request, so that a retry goes back no further.
+    Undo,
 }
 
 impl Intervention {
@@ -47,6 +49,7 @@ impl Intervention {
             Self::Retry { .. } => "retry",
             Self::Excuse { .. } => "excuse",
             Self::Abort { .. } => "abort",
+            Self::Undo => "undo",
         }
     }
 

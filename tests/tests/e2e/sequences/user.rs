@@ -120,8 +120,11 @@ impl User {
             }
             Command::ChangeSchema => self.install(before.new_schema(), &[], DONE),
             Command::InstallThrowing => {
-                let _clients = self.start_clients();
+                let clients = self.start_clients();
                 self.install(before.new_wide_release(Some(Flaw::Throws)), &[], TAKEN_BACK);
+                if let [first, .., last] = clients.take_errors()[..] {
+                    println!("clients got errors for {:.1?}", last - first);
+                }
             }
             Command::InstallBroken => {
                 let unchecked = ["--no-lint", "--preflight", "parse"];

@@ -48,6 +48,9 @@ pub(crate) struct Readings {
     workers_changed_at: Option<Instant>,
     /// The lowest number in flight so far: Kong's own connections, and the agent's.
     at_rest: Option<u64>,
+    /// Old workers now, and the fewest that `at_rest` may include. Each keeps its request to Kong's event broker in flight.
+    old_workers: u64,
+    old_workers_at_rest: u64,
     /// The requests that are not the agent's and were passed on.
     total: Option<u64>,
     /// When `/metrics` was last asked, how long it took, and its counters.
@@ -73,6 +76,7 @@ impl Readings {
     /// Adds what was read since the last call.
     pub fn add_to(&mut self, sample: &mut TrafficSample) {
         self.count_wait(NOTABLE_WAIT);
+        self.old_workers = sample.draining.len() as u64;
         sample.counts += std::mem::take(&mut self.counts);
         sample.least_in_flight = self.least_in_flight.take();
         sample.is_counted |= self.total.is_some();
@@ -94,10 +98,15 @@ impl Readings {
         self.waiting_since = None;
         let Some(ServerGauges { connections_writing, total_requests }) = read else { return };
 
+        if self.at_rest.is_none() || self.old_workers < self.old_workers_at_rest {
+            self.old_workers_at_rest = self.old_workers;
+        }
         if self.workers_changed_at.is_none_or(|at| at.elapsed() >= SETTLING) {
             self.at_rest = self.at_rest.into_iter().chain([connections_writing]).min();
         }
-        let in_flight = connections_writing.saturating_sub(self.at_rest.unwrap_or(u64::MAX));
+        let left_by_reloads = self.old_workers - self.old_workers_at_rest;
+        let in_flight =
+            self.at_rest.map_or(0, |at_rest| connections_writing.saturating_sub(at_rest + left_by_reloads));
         self.counts += Counts { readings: 1, in_flight, ..Counts::default() };
         self.least_in_flight = self.least_in_flight.into_iter().chain([in_flight]).min();
 
@@ -160,6 +169,31 @@ impl Kong {
             readings.metrics.replace((asked, asked.elapsed(), counters)).and_then(|(.., counters)| counters);
         if let (Some(before), Some(now)) = (before, counters) {
             readings.counts += now.zip(before, u64::saturating_sub);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_in_flight(readings: &mut Readings, old_workers: i32, connections_writing: u64) -> u64 {
+        let mut sample = TrafficSample { draining: (0..old_workers).collect(), ..TrafficSample::default() };
+        readings.add_to(&mut sample);
+        readings.take(Some(ServerGauges { connections_writing, total_requests: 0 }));
+        readings.add_to(&mut sample);
+        sample.counts.in_flight
+    }
+
+    #[test]
+    fn old_workers_that_a_reload_leaves_add_no_requests_in_flight() {
+        for earlier in [0, 4] {
+            let mut readings = Readings::default();
+            assert_eq!(read_in_flight(&mut readings, earlier, 20), 0);
+            assert_eq!(read_in_flight(&mut readings, earlier + 4, 24), 0);
+            assert_eq!(read_in_flight(&mut readings, earlier + 4, 27), 3);
+            assert_eq!(read_in_flight(&mut readings, 0, 5), 0);
+            assert_eq!(read_in_flight(&mut readings, 0, 6), 1);
         }
     }
 }

@@ -5,11 +5,12 @@
 //! answers. Does not run `kong prepare` and signals no process: Kong's own unit prepares, in the environment that only
 //! it knows. An agent that starts later finds everything in place and proves it without a reload.
 //!
-//! Beside a running agent, the boot gate changes nothing.
+//! Beside a running agent, the boot gate only deletes stale sockets. It keeps Kong down only for a plugin; see [`Obstacle`].
 
 pub mod fallback;
 mod files;
 mod learn;
+mod obstacle;
 pub mod plan;
 pub(crate) mod unregistered;
 
@@ -26,8 +27,9 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
 
 use crate::config::{Config, duration};
-use crate::gateway::kong::{Kong, Limits};
-use crate::gateway::process::start_environment;
+use crate::gateway::kong::{Kong, Limits, LoadVerdict};
+use crate::gateway::process::start_environment::Variables;
+use crate::gateway::process::{stale_sockets, start_environment};
 use crate::gateway::{Runtime as _, WantedPlugins};
 use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
@@ -35,6 +37,7 @@ use fallback::Fallback;
 use files::Files;
 pub use learn::enroll;
 use learn::{Learned, NoSpecReason, learn};
+pub use obstacle::Obstacle;
 
 /// How long a node that has left its cluster waits for a spec.
 const GLANCE: Duration = Duration::from_secs(1);
@@ -47,7 +50,9 @@ pub fn command(daemon: Daemon) -> Command {
     daemon
         .command()
         .about("Prepares plugin files and kong.conf before Kong starts, then exits")
-        .after_help("Exit code 0: Kong may start. Exit code 1: Kong would fail to start or lack plugins.")
+        .after_help(
+            "Exit code 0: Kong may start. Exit code 1: Kong would fail because of a plugin, or lack one.",
+        )
         .arg(flag("once").required(true).help("Prepare the node once and exit"))
         .arg(
             wait.value_name("DURATION")
@@ -61,17 +66,32 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.main_of(command(daemon), args, |args, config, shutdown| {
         let options = BootGateOptions::of(args);
         async move {
-            let config = Config::load(&config)?;
+            let prepare = async { gate(&Config::load(&config)?, &options).await };
             let ended = tokio::select! {
-                () = shutdown.cancelled() => Err(Fault::new(Code::INTERRUPTED, "interrupted before the node was ready").hint("run it again")),
-                ended = gate(&config, &options) => ended,
+                () = shutdown.cancelled() => {
+                    let fault = Fault::new(Code::INTERRUPTED, "interrupted before the node was ready");
+                    Err(Obstacle::Plugin(fault.hint("run it again")))
+                }
+                ended = prepare => ended,
             };
             match ended {
-                Ok(report) => println!("✔ {}; Kong may start", report.sentence),
-                Err(fault) if options.best_effort => {
-                    eprintln!("⚠ {fault}\n  Kong starts with the present files and kong.conf (--best-effort)");
+                Ok(Prepared { sentence, untested: None, .. }) => println!("✔ {sentence}; Kong may start"),
+                Ok(Prepared { sentence, untested: Some(why), .. }) => {
+                    eprintln!("⚠ the plugins were not tested: {why}");
+                    println!("⚠ {sentence}; Kong may start");
                 }
-                Err(fault) => return Err(fault),
+                Err(Obstacle::Other(fault)) => {
+                    eprintln!(
+                        "⚠ {fault}\n  {}\n  Kong starts with the present files and kong.conf",
+                        fault.hint
+                    );
+                }
+                Err(Obstacle::Plugin(fault)) if options.best_effort => {
+                    eprintln!(
+                        "⚠ {fault}\n  Kong starts with the present files and kong.conf (--best-effort)"
+                    );
+                }
+                Err(Obstacle::Plugin(fault)) => return Err(fault),
             }
             Ok(())
         }
@@ -136,6 +156,8 @@ pub struct Prepared {
     /// Kong may lack a plugin or a release that its group has now.
     pub is_incomplete: bool,
     pub is_fallback: bool,
+    /// Why the gate could not test that the plugins load.
+    pub untested: Option<Failure>,
     /// Empty if the gate changed nothing.
     pub plugins: WantedPlugins,
 }
@@ -156,6 +178,7 @@ impl Prepared {
             sentence: why.into(),
             is_incomplete: false,
             is_fallback: false,
+            untested: None,
             plugins: WantedPlugins::default(),
         }
     }
@@ -166,15 +189,18 @@ impl Prepared {
 /// # Errors
 /// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of kong.conf, and those
 /// of a list that does not load. After an error kong.conf is unchanged.
-pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared, Fault> {
+pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared, Obstacle> {
+    let located = config.kong()?;
+    if options.then == NextStep::Exits {
+        stale_sockets::sweep(&located.prefix).await;
+    }
     let mut ledger = match Ledger::lock(config) {
         Err(fault) if fault.code == Code::AGENT_RUNNING => {
             return beside_agent(config).map(Prepared::unchanged);
         }
         opened => opened?.start(&config.node),
     };
-    let located = config.kong()?;
-    let kong = Kong::with_limits(located.clone(), Limits::default());
+    let kong = Kong::with_limits(located, Limits::default());
     let seen = kong.observe().await;
     if seen.facts.master_pid != 0 {
         return Ok(Prepared::unchanged("Kong is already running; nothing was changed"));
@@ -191,13 +217,13 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     if is_released(record) && options.then == NextStep::Exits {
         return Ok(Prepared::unchanged(RELEASED));
     }
-    let spec = spec_to_follow(config, options, record, missed.as_ref())?;
+    let spec = spec_to_follow(config, options, record, missed.as_ref()).map_err(Obstacle::Plugin)?;
     let fallback = options.fallback.as_ref().filter(|_| spec.is_none());
     sources.splice(..0, options.fallback.clone().map(|fallback| Box::new(fallback) as _));
 
     let names = match (&seen.conf_plugins, &seen.trouble) {
         (Some(names), _) => names.clone(),
-        (None, Some(trouble)) => return Err(fault(trouble.clone())),
+        (None, Some(trouble)) => return Err(trouble.clone().into()),
         (None, None) => Vec::new(),
     };
     let plan = match (&spec, options.then) {
@@ -209,40 +235,35 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     let mut wanted = plan.wanted;
     let own_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
 
-    let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
+    let packages = Packages::of(config)?;
     let lua_path = seen.lua_path.as_deref();
     let signed = spec.as_ref().map(|spec| &spec.signed).or(fallback.map(|fallback| &fallback.signed));
     let files = Files { config, options, sources: &sources, packages: &packages, signed, lua_path };
-    let lacking = files.provide(&mut wanted, &record.proven).await?;
-    packages.deploy(&wanted).await.map_err(fault)?;
+    let lacking = files.provide(&mut wanted, &record.proven).await.map_err(Obstacle::of_files)?;
+    packages.deploy(&wanted).await.map_err(fault).map_err(Obstacle::of_files)?;
     let own = start_environment::own();
     if options.then == NextStep::Exits {
-        start_environment::check(&own, &wanted).map_err(fault)?;
+        start_environment::check(&own, &wanted).map_err(fault).map_err(Obstacle::Plugin)?;
     }
     let reused = seen.conf_generation.filter(|g| packages.links_exactly(g, &wanted));
     let made = reused.is_none();
     wanted.generation = match reused {
         Some(generation) => Some(generation),
-        None => packages.link(ledger.next_generation(), &wanted, Links::Placed).map_err(fault)?,
+        None => packages
+            .link(ledger.next_generation(), &wanted, Links::Placed)
+            .map_err(fault)
+            .map_err(Obstacle::of_files)?,
     };
     // Under `run`, Kong's query starts the servers, so that a command that needs none gets none.
-    match options.then {
-        NextStep::StartsKong => kong.set_up_servers(&wanted).await.map_err(fault)?,
-        NextStep::Exits => kong.restart_servers(&wanted).await.map_err(fault)?,
-    }
-    match options.then {
-        NextStep::StartsKong => {}
-        NextStep::Exits if located.bin.is_file() => {
-            if let Err(failure) = kong.test_load(&wanted, &own).await {
-                // Delete the new generation: nothing refers to it, and the agent would delete it too.
-                wanted.generation.filter(|_| made).map(std::fs::remove_dir_all);
-                return Err(fault(failure));
-            }
-        }
-        NextStep::Exits => {
-            tracing::warn!(bin = %located.bin.display(), "Kong's executable is missing, so the plugin list was not tried");
-        }
-    }
+    let tested = match options.then {
+        NextStep::StartsKong => kong.set_up_servers(&wanted).await.map(|()| None),
+        NextStep::Exits => test(&kong, &wanted, &own).await,
+    };
+    let untested = tested.map_err(|failure| {
+        // Delete the new generation: nothing refers to it, and the agent would delete it too.
+        wanted.generation.as_ref().filter(|_| made).map(std::fs::remove_dir_all);
+        Obstacle::of_test(failure, &kong.identity())
+    })?;
     // Record the names before writing kong.conf. The agent leaves names alone that it has not recorded as its own.
     ledger.update("ledger.managed", |r| {
         r.managed.extend(own_names);
@@ -259,12 +280,27 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
                 sentence: sentence(&wanted, missed.as_ref(), spec.as_ref(), &lacking, changed),
                 is_incomplete: missed.is_some() || !lacking.is_empty(),
                 is_fallback: fallback.is_some(),
+                untested,
                 plugins: wanted,
             })
         }
         Err(failure) if failure.code == Code::KONG_RUNNING => Ok(Prepared::unchanged(failure.message)),
-        Err(failure) => Err(fault(failure)),
+        Err(failure) => Err(failure.into()),
     }
+}
+
+/// Starts the plugin servers, and tests the list. Returns why it could not be tested.
+async fn test(kong: &Kong, wanted: &WantedPlugins, own: &Variables) -> Result<Option<Failure>, Failure> {
+    kong.restart_servers(wanted).await?;
+    let untested = match kong.test_load(wanted, own).await {
+        LoadVerdict::Loads => None,
+        LoadVerdict::Untested(why) => Some(why),
+        LoadVerdict::Rejected(failure) => return Err(failure),
+    };
+    if let Some(doubt) = kong.identity().doubt() {
+        tracing::warn!("{doubt}");
+    }
+    Ok(untested)
 }
 
 /// The current or the last known spec; `None` if Kong may start without one.
@@ -302,20 +338,19 @@ pub(crate) fn fault(failure: Failure) -> Fault {
 }
 
 /// Runs while an agent holds the state directory: changes nothing, and lets Kong start if everything is in place.
-fn beside_agent(config: &Config) -> Result<String, Fault> {
+fn beside_agent(config: &Config) -> Result<String, Obstacle> {
     let record = Ledger::peek(&config.state_dir)?;
     if is_released(&record) {
         return Ok(RELEASED.into());
     }
 
     let running = |why: String| {
-        Err(Fault::new(
-            Code::AGENT_RUNNING,
+        Err(Obstacle::Plugin(Fault::new(Code::AGENT_RUNNING,
             format!(
                 "Kong is not ready to start: {why}. A running agent manages this node, so nothing was changed"
             ),
         )
-        .hint("stop the agent, run this, then start Kong and the agent"))
+        .hint("stop the agent, run this, then start Kong and the agent")))
     };
     let Some(spec) = record.spec.clone() else {
         return running("the agent has no spec yet".into());
@@ -337,7 +372,11 @@ fn beside_agent(config: &Config) -> Result<String, Fault> {
 
     let linked =
         generation.as_ref().is_some_and(|generation| packages.links_exactly(generation, &plan.wanted));
-    if !plan.wanted.listed.is_empty() && !linked {
+    let in_former_directory = generation
+        .as_ref()
+        .zip(config.former_lua_dir.as_ref())
+        .is_some_and(|(generation, former)| Packages::beside(former).links_exactly(generation, &plan.wanted));
+    if !plan.wanted.listed.is_empty() && !linked && !in_former_directory {
         return running("kong.conf refers to another generation directory".into());
     }
     Ok("a running agent manages this node, and everything is in place; nothing was changed".into())

@@ -17,6 +17,7 @@ use crate::gateway::kong::{Apply, KongConfig};
 use crate::gateway::{Credentials, Preflight};
 use crate::hooks::Hooks;
 use crate::reconcile::AgentPolicy;
+use crate::relocation;
 use crate::servers::Variables;
 
 /// The default of [`KongSection::reload_interval_ms`].
@@ -45,6 +46,8 @@ pub struct Config {
     /// The directory for plugin files; Kong's workers must be able to read it.
     #[serde(default = "default_lua_dir")]
     pub lua_dir: PathBuf,
+    /// A directory whose releases the agent copies to `lua_dir`; see [`relocation`].
+    pub former_lua_dir: Option<PathBuf>,
     /// What to do when others change kctl's files or directives.
     #[serde(default)]
     pub drift: Drift,
@@ -153,11 +156,11 @@ fn default_group() -> GroupName {
     "default".parse().expect("a valid name")
 }
 
-fn default_state_dir() -> PathBuf {
+pub fn default_state_dir() -> PathBuf {
     "/var/lib/kctl-node-agent".into()
 }
 
-fn default_lua_dir() -> PathBuf {
+pub fn default_lua_dir() -> PathBuf {
     "/opt/kctl".into()
 }
 
@@ -167,7 +170,11 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, Fault> {
         let text = std::fs::read_to_string(path)
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
-        Self::parse(&text, path)
+        let mut config = Self::parse(&text, path)?;
+        if let Some(safe) = relocation::choose(&config.lua_dir, &config.state_dir) {
+            config.former_lua_dir = Some(std::mem::replace(&mut config.lua_dir, safe));
+        }
+        Ok(config)
     }
 
     /// `origin`: the file that errors name.
@@ -192,7 +199,7 @@ impl Config {
             ));
         }
 
-        let places = [&kong.conf, &kong.prefix, &kong.nginx_conf, &kong.luarocks];
+        let places = [&kong.conf, &kong.prefix, &kong.nginx_conf, &kong.luarocks, &config.former_lua_dir];
         let credentials = [&kong.admin_token_file, &kong.admin_cert_file, &kong.admin_key_file];
         let given = places.into_iter().chain(credentials).flatten();
         for dir in [&config.state_dir, &config.lua_dir].into_iter().chain(given) {
@@ -232,6 +239,8 @@ impl Config {
             nginx_conf: told.nginx_conf,
             state_dir: self.state_dir.clone(),
             lua_dir: self.lua_dir.clone(),
+            former_lua_dir: self.former_lua_dir.clone(),
+            starts_kong: self.is_supervised,
             preflight: told.preflight,
             apply: told.apply,
             credentials: Credentials::new(told.admin_token_file, told.admin_cert_file, told.admin_key_file),

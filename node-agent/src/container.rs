@@ -126,7 +126,7 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         BootGateOptions { wait, best_effort, fallback, registers: is_node, then: NextStep::StartsKong };
     let passed = tokio::select! {
         signal = signals.stop() => Ok(Err(signal)),
-        prepared = boot_gate::gate(&config, &gate) => announce(prepared, &gate).map(Ok),
+        prepared = boot_gate::gate(&config, &gate) => announce(prepared.map_err(boot_gate::Obstacle::into_fault), &gate).map(Ok),
     };
     if is_node && !matches!(passed, Ok(Ok(_))) {
         // Take back the registration that the boot gate may have made.

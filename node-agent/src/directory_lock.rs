@@ -1,21 +1,29 @@
 //! Allows only one agent for one Kong, with a lock on the directories that it changes.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
+use crate::guarded::{Place, is_same_file};
+use crate::rights::Rights;
+
 /// How long to wait for a lock. A child of a killed agent holds it until the child has executed its program.
 const WAIT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(10);
 
-/// A lock that is held until dropped. It locks the directories themselves, so it leaves no lock files behind.
+/// The name of the file that is locked. Every user who can read a directory could lock the directory itself.
+pub const LOCK_FILE: &str = ".kctl-lock";
+
+/// A lock that is held until dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct DirectoryLock {
-    _held: Vec<File>,
+    _held: Vec<LockFile>,
 }
 
 impl DirectoryLock {
@@ -24,26 +32,122 @@ impl DirectoryLock {
     /// # Errors
     /// `AGENT_RUNNING`.
     pub fn on(directories: &[&Path]) -> Result<Self, Fault> {
+        let deadline = Instant::now() + WAIT;
         let mut held = Vec::new();
         for directory in directories {
-            let Ok(file) = File::open(directory) else { continue };
-            if stays_locked(&file) {
-                return Err(Fault::new(
-                    Code::AGENT_RUNNING,
-                    format!("another agent uses {}", directory.display()),
-                )
-                .hint("stop the other agent, or give each agent its own Kong and its own directories"));
+            match LockFile::take(directory, || Instant::now() < deadline) {
+                Ok(lock) => held.push(lock),
+                Err(TryLockError::Error(error)) => {
+                    tracing::debug!(%error, "cannot lock {}", directory.display())
+                }
+                Err(TryLockError::WouldBlock) => {
+                    return Err(Fault::new(
+                        Code::AGENT_RUNNING,
+                        format!("another agent uses {}", directory.display()),
+                    )
+                    .hint("stop the other agent, or give each agent its own Kong and its own directories"));
+                }
             }
-            held.push(file);
         }
         Ok(Self { _held: held })
     }
 }
 
+/// The lock of one directory. Only root and the directory's owner can open its file. Dropping it deletes the file.
+#[derive(Debug)]
+pub struct LockFile {
+    /// `None` if this process cannot create the file, as on a full disk.
+    file: Option<(Place, File)>,
+    /// kctl before 0.4 locks only the directory.
+    directory: File,
+}
+
+impl LockFile {
+    /// Takes the lock, and waits for it while `is_patient`.
+    ///
+    /// # Errors
+    /// `WouldBlock`, or why the directory cannot be opened.
+    pub fn take(directory: &Path, is_patient: impl Fn() -> bool) -> Result<Self, TryLockError> {
+        loop {
+            match Self::try_take(directory) {
+                Err(TryLockError::WouldBlock) if is_patient() => std::thread::sleep(POLL),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// # Errors
+    /// As [`Self::take`].
+    pub fn try_take(directory: &Path) -> Result<Self, TryLockError> {
+        let place = Place::inside(directory).map_err(TryLockError::Error)?.beside(LOCK_FILE);
+        let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
+        if is_taken(&directory) && is_locked_by_writer(&directory) {
+            return Err(TryLockError::WouldBlock);
+        }
+        let Ok(file) = open_or_create(&place, &directory) else { return Ok(Self { file: None, directory }) };
+        // The previous holder may have deleted the file since it was opened.
+        if is_taken(&file) || !is_at(&file, &place) {
+            return Err(TryLockError::WouldBlock);
+        }
+        Ok(Self { file: Some((place, file)), directory })
+    }
+
+    /// Lets child processes inherit the lock, so that it lasts while they outlive this process.
+    ///
+    /// # Errors
+    /// Those of `fcntl`.
+    pub fn pass_to_children(&self) -> io::Result<()> {
+        let file = self.file.as_ref().map_or(&self.directory, |(_, file)| file);
+        Ok(rustix::io::fcntl_setfd(file, rustix::io::FdFlags::empty())?)
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        if let Some((place, _)) = self.file.as_ref().filter(|(place, file)| is_at(file, place)) {
+            let _a_leftover_is_reused = place.remove();
+        }
+    }
+}
+
+/// Takes the lock on `file`, unless another process has it.
+fn is_taken(file: &File) -> bool {
+    matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+}
+
+fn is_at(file: &File, place: &Place) -> bool {
+    file.metadata().is_ok_and(|file| place.metadata().is_ok_and(|there| is_same_file(&file, &there)))
+}
+
+fn open_or_create(place: &Place, directory: &File) -> io::Result<File> {
+    place.check_writable()?;
+    loop {
+        match place.create() {
+            Ok(file) => {
+                let _only_root_may = fchown(&file, Some(directory.metadata()?.uid()), None);
+                return Ok(file);
+            }
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            Err(_) => {}
+        }
+        match place.open() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            opened => return opened,
+        }
+    }
+}
+
+/// Whether a user who may change the directory has locked the directory itself.
+fn is_locked_by_writer(directory: &File) -> bool {
+    let Ok(directory) = directory.metadata() else { return false };
+    let locks = procfs::locks().unwrap_or_default().into_iter().filter(|lock| lock.inode == directory.ino());
+    locks.filter_map(|lock| Rights::of_process(lock.pid?)).any(|holder| holder.may_change(&directory))
+}
+
 /// Takes the lock on `file`, unless another process keeps it for [`WAIT`].
 pub(crate) fn stays_locked(file: &File) -> bool {
     let deadline = Instant::now() + WAIT;
-    while let Err(std::fs::TryLockError::WouldBlock) = file.try_lock() {
+    while is_taken(file) {
         if Instant::now() >= deadline {
             return true;
         }

@@ -7,12 +7,14 @@ pub mod faults;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, symlink};
 use std::path::{Path, PathBuf};
 
 pub use faults::pass;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
+
+use crate::guarded;
 
 /// All durable steps with the points that each of them passes, in order.
 pub const STEPS: &[(&str, &[&str])] = &[
@@ -119,6 +121,24 @@ pub fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
 /// Those of `open` and `write`; a partial file may remain.
 pub fn write_new(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_all_new(step, &[(path.to_owned(), bytes)], mode)
+}
+
+/// Like [`write_new`], with the owner and the permissions of `model`.
+///
+/// # Errors
+/// Also those of `chown`.
+pub fn write_like(step: &'static str, path: &Path, bytes: &[u8], model: &fs::Metadata) -> io::Result<()> {
+    let file = written(step, path, bytes, 0o600)?;
+    copy_access(model, &file)?;
+    sync(&file);
+    faults::synced(path);
+    pass(step, "synced")
+}
+
+/// Gives `file` the owner and the permissions of `model`.
+pub(crate) fn copy_access(model: &fs::Metadata, file: &File) -> io::Result<()> {
+    fchown(file, Some(model.uid()), Some(model.gid()))?;
+    file.set_permissions(fs::Permissions::from_mode(model.mode() & 0o777))
 }
 
 /// Writes a new file without syncing it.
@@ -279,5 +299,5 @@ pub fn ensure_free(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
 
 /// `None` if the file is missing or damaged.
 pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
+    serde_json::from_slice(&guarded::read(path).ok()?).ok()
 }

@@ -95,7 +95,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let dialer = dialer(network, config.insecure).with_keys(certificates.keys());
     let control_plane = certificates.members(&config)?;
     let ledger = ledger.start(&config.node);
-    let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
+    let packages = Packages::of(&config)?;
     let _ours = DirectoryLock::on(&[&config.lua_dir])?;
     let identity = Identity::new(&config, ledger.record());
     // Observe Kong before the first message to the control plane, so that its first status is correct.

@@ -18,6 +18,7 @@ pub mod adapter_state;
 pub mod admin_api;
 pub mod conf;
 pub(crate) mod entities;
+pub mod identity;
 pub mod installation;
 pub mod kong;
 pub mod logs;

@@ -24,6 +24,7 @@ use crate::attempts::Attempts;
 use crate::config::Config;
 use crate::durable;
 use crate::gateway::WantedPlugins;
+use crate::guarded;
 use crate::next_start::NextStart;
 use crate::reconcile::DrainState;
 use crate::takeovers::Takeovers;
@@ -275,7 +276,7 @@ impl Ledger {
     /// `LEDGER_CORRUPT`, `STATE_DIR`.
     pub fn peek(dir: &Path) -> Result<LedgerState, Fault> {
         let path = dir.join("ledger");
-        let bytes = fs::read(&path).map_err(|e| unusable(&path, &e))?;
+        let bytes = guarded::read(&path).map_err(|e| unusable(&path, &e))?;
         parse(&bytes).map_err(|why| corrupt(&path, why))
     }
 

@@ -10,7 +10,8 @@
 //! Watches carry state (the newest wins), the channel carries specs. [`reconcile`], [`attempts`] and [`action`] are
 //! pure; [`gateway`] is the port to Kong, [`packages`] the one to plugin files. [`entities`] reads and writes Kong's
 //! plugin entities beside the loop. [`boot_gate`] prepares a node before Kong starts, without the loop.
-//! [`servers`] runs the plugins in Go. [`entry`] wires everything together.
+//! [`servers`] runs the plugins in Go. [`rights`] and [`guarded`] keep root from acting for other users.
+//! [`entry`] wires everything together.
 
 pub mod action;
 pub mod agent;
@@ -25,6 +26,7 @@ pub mod entities;
 pub mod entry;
 pub mod gateway;
 pub mod goodbye;
+pub mod guarded;
 pub mod hooks;
 pub mod leader;
 pub mod ledger;
@@ -33,7 +35,9 @@ pub mod next_start;
 pub mod packages;
 mod process_group;
 pub mod reconcile;
+pub mod relocation;
 mod repairs;
+pub mod rights;
 pub mod servers;
 pub mod session;
 pub mod status;

@@ -23,6 +23,7 @@ mod remove;
 mod slot;
 mod stage;
 mod tree;
+mod workshop;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,7 +42,9 @@ use kctl_shared::spec::{DUMP, Failure, Placement};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
+use crate::config::Config;
 use crate::gateway::WantedPlugins;
+use crate::relocation;
 pub(crate) use discovered::artifact_in_go;
 pub(crate) use disk::failed;
 use disk::make_dirs;
@@ -90,10 +93,20 @@ impl Packages {
             }
             Ok(())
         };
-        make().map_err(|e| {
-            Fault::new(Code::LUA_DIR, format!("{}: {e}", root.display())).hint("check the agent's lua_dir")
-        })?;
-        Ok(Self { luarocks: Luarocks { bin: luarocks }, ..Self::beside(root) })
+        make().map_err(|error| unusable(root, &error))?;
+        Ok(Self { luarocks: Luarocks { bin: luarocks, agent: None }, ..Self::beside(root) })
+    }
+
+    /// Opens the Lua directory of an agent.
+    ///
+    /// # Errors
+    /// `LUA_DIR`.
+    pub fn of(config: &Config) -> Result<Self, Fault> {
+        let mut packages = Self::open(&config.lua_dir, config.kong.luarocks.clone())?;
+        packages.luarocks.agent = Some(config.clone().into());
+        relocation::bring_releases(config, &packages.staging_dir())
+            .map_err(|error| unusable(&config.lua_dir, &error))?;
+        Ok(packages)
     }
 
     /// Opens the directories read-only, while another process may work on them.
@@ -209,4 +222,8 @@ impl Packages {
             })
         })
     }
+}
+
+fn unusable(lua_dir: &Path, error: &io::Error) -> Fault {
+    Fault::new(Code::LUA_DIR, format!("{}: {error}", lua_dir.display())).hint("check the agent's lua_dir")
 }

@@ -14,6 +14,7 @@
 mod clients;
 mod control;
 pub mod keeper;
+mod keeper_copy;
 mod output;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +34,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory_lock::stays_locked;
 use crate::durable::{make_directories, read_json, sync_directory};
+use crate::guarded;
 use crate::packages;
+use crate::rights::Rights;
 pub use clients::Clients;
 pub use control::START;
 pub use output::Exits;
@@ -69,6 +72,12 @@ impl User {
     /// Whether it may connect to the socket of a server that runs as `other`.
     pub fn can_reach(&self, other: &Self) -> bool {
         [0, other.id].contains(&self.id)
+    }
+}
+
+impl From<Rights> for User {
+    fn from(rights: Rights) -> Self {
+        Self::new(rights.user, rights.group, rights.groups)
     }
 }
 
@@ -183,7 +192,14 @@ impl Server {
 
     /// `None` until it is set up, and on a control plane.
     pub fn user(&self) -> Option<User> {
-        read_json::<Record>(&self.home().join(RECORD))?.user
+        let file = guarded::open(&self.home().join(RECORD)).ok()?;
+        let named = serde_json::from_reader::<_, Record>(io::BufReader::new(&file)).ok()?.user?;
+        // Only root can ask root for any user and groups.
+        let author = file.metadata().ok()?;
+        if Rights::new(author.uid(), author.gid()).drops_root() {
+            return Some(Rights::of_owner((author.uid(), author.gid())).into());
+        }
+        Some(named)
     }
 
     pub fn variables(&self) -> Variables {
@@ -196,7 +212,7 @@ impl Server {
 
     /// Tells other processes that a successor is being set up, until the file is dropped. Other users cannot open that file.
     pub fn lock_for_renewal(&self) -> Option<File> {
-        File::open(self.home().join(VARIABLES)).ok().filter(|file| !stays_locked(file))
+        guarded::open(&self.home().join(VARIABLES)).ok().filter(|file| !stays_locked(file))
     }
 
     pub fn is_being_renewed(&self) -> bool {
@@ -277,21 +293,6 @@ impl Server {
             home.ancestors().skip(1).take(2).try_for_each(sync_directory)
         };
         write().map_err(|error| packages::failed("cannot set up", &home, &error))
-    }
-
-    /// Links the keeper of another home if it is this program. A copy takes time and room, which a rollback may lack.
-    fn place_keeper(&self) -> io::Result<()> {
-        let program = Path::new("/proc/self/exe");
-        let is_own_copy = |other: &PathBuf| {
-            let user = rustix::process::geteuid().as_raw();
-            fs::symlink_metadata(other).is_ok_and(|file| file.is_file() && file.uid() == user)
-                && control::is_same_file(program, other).unwrap_or_default()
-        };
-        let mut others = Self::homes(&self.lua_dir).into_iter().map(|home| home.join(keeper::PROGRAM));
-        if others.find(is_own_copy).is_some_and(|other| fs::hard_link(other, self.keeper()).is_ok()) {
-            return Ok(());
-        }
-        replace(&self.keeper(), 0o755, |file| io::copy(&mut File::open(program)?, file).map(drop))
     }
 }
 

@@ -19,6 +19,7 @@ pub mod members;
 pub mod net;
 pub mod newcomer;
 pub mod node_invariants;
+pub mod packaged;
 pub mod plugins;
 pub mod process;
 pub mod relay;

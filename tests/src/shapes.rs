@@ -14,8 +14,11 @@ pub fn text<'a>(node: &'a Value, key: &str) -> &'a str {
     node[key].as_str().unwrap()
 }
 
+/// Runs a command of Kong, through the command line in `supervisor` if the node has one.
 pub fn kong(node: &Value, args: &[&str]) -> String {
-    let ended = Command::new(text(node, "kong")).args(args).output().unwrap();
+    let supervisor = node["supervisor"].as_str().unwrap_or_default();
+    let mut words = supervisor.split_whitespace().chain([text(node, "kong")]);
+    let ended = Command::new(words.next().unwrap()).args(words).args(args).output().unwrap();
     String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned()
 }
 

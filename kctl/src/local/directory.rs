@@ -8,7 +8,7 @@
 //! state/unfinished          the command in progress, if a repeat must not do it twice
 //! ```
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -16,8 +16,10 @@ use std::path::{Path, PathBuf};
 use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::kong_conf::is_usable_lua_dir;
 use kctl_net::tls::write_private;
-use kctl_node_agent::durable::make_directories;
+use kctl_node_agent::directory_lock::{LOCK_FILE, LockFile};
+use kctl_node_agent::durable::{make_directories, sorted_entries};
 use kctl_node_agent::gateway::conf::file::ConfFile;
+use kctl_node_agent::guarded::{self, find_exposure};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
@@ -32,7 +34,7 @@ const LOG_BYTES: u64 = 4 << 20;
 #[derive(Debug)]
 pub struct Directory {
     root: PathBuf,
-    _lock: File,
+    _lock: LockFile,
 }
 
 /// The Lua directories of kctl that a kong.conf names.
@@ -64,6 +66,34 @@ fn failed(path: &Path, why: impl std::fmt::Display) -> Fault {
     Fault::new(Code::STATE_DIR, format!("cannot use {}: {why}", path.display())).hint(HINT)
 }
 
+/// Root runs what the directory names, so no other user may be able to change it.
+fn check_exposure(root: &Path) -> Result<(), Fault> {
+    let Some(exposure) = find_exposure(root) else { return Ok(()) };
+    let found = fs::symlink_metadata(root);
+    if let Some(other) = found.as_ref().ok().map(|found| found.uid()).filter(|user| *user != 0) {
+        return Err(belongs_to(root, other));
+    }
+    let is_used = root.join("state").exists();
+    // Kong loads plugins from it already, and their removal must work.
+    if is_used && found.is_ok_and(|found| found.mode() & 0o022 == 0) {
+        eprintln!(
+            "▲ {exposure}, so others can replace {}; give that directory to root alone",
+            root.display()
+        );
+        return Ok(());
+    }
+    let hint = if is_used {
+        "check its files, and close it with chmod go-w"
+    } else {
+        "unset KCTL_LOCAL_DIR, or set it to a directory that only root can change"
+    };
+    Err(failed(root, exposure).hint(hint))
+}
+
+fn belongs_to(root: &Path, owner: u32) -> Fault {
+    failed(root, format_args!("it belongs to user {owner}")).hint("run the command as that user")
+}
+
 impl Directory {
     /// Creates the user's directory if it is missing.
     ///
@@ -72,6 +102,7 @@ impl Directory {
     pub fn open() -> Result<Self, Fault> {
         let given =
             chosen().ok_or_else(|| Fault::new(Code::STATE_DIR, "there is no home directory").hint(HINT))?;
+        check_exposure(&given)?;
         let root = std::path::absolute(&given)
             .and_then(|root| make_directories(&root).and_then(|()| root.canonicalize()));
         let directory = Self::lock(&root.map_err(|error| failed(&given, error))?)?;
@@ -84,11 +115,12 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`.
     pub fn lock(root: &Path) -> Result<Self, Fault> {
-        let lock = File::open(root).map_err(|error| failed(root, error))?;
-        if lock.try_lock().is_err() {
+        let mut taken = LockFile::try_take(root);
+        if let Err(TryLockError::WouldBlock) = taken {
             eprintln!("… waiting for another command that uses {}", root.display());
-            lock.lock().map_err(|error| failed(root, error))?;
+            taken = LockFile::take(root, || true);
         }
+        let lock = taken.map_err(|error| failed(root, io::Error::from(error)))?;
         Ok(Self { root: root.to_owned(), _lock: lock })
     }
 
@@ -103,9 +135,7 @@ impl Directory {
         // Its owner decides which code Kong runs, and could not use the files of another user.
         let owner = fs::metadata(root).map_err(|error| failed(root, error))?.uid();
         if owner != rustix::process::geteuid().as_raw() {
-            return Err(
-                failed(root, format_args!("it belongs to user {owner}")).hint("run the command as that user")
-            );
+            return Err(belongs_to(root, owner));
         }
         if !self.config().exists() && (self.lua().exists() || self.state().exists()) {
             let message = format!("{} has a `lua` or `state` that is not from --local", root.display());
@@ -115,7 +145,14 @@ impl Directory {
     }
 
     pub fn remove_if_empty(&self) {
-        let _has_files = fs::remove_dir(&self.root);
+        if self.is_empty() {
+            let _kept =
+                guarded::remove_file(&self.root.join(LOCK_FILE)).and_then(|()| fs::remove_dir(&self.root));
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        sorted_entries(&self.root).iter().all(|entry| entry.ends_with(LOCK_FILE))
     }
 
     pub fn root(&self) -> &Path {
@@ -149,7 +186,7 @@ impl Directory {
     pub fn prepare(&self, config: &str) -> Result<(), Fault> {
         let prepare = || -> io::Result<()> {
             // `mktemp -d` closes a directory to Kong's workers.
-            if fs::read_dir(&self.root)?.next().is_none() {
+            if self.is_empty() {
                 fs::set_permissions(&self.root, Permissions::from_mode(0o755))?;
             }
             if fs::read_to_string(self.config()).ok().as_deref() != Some(config) {

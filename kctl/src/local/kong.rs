@@ -129,8 +129,8 @@ fn has_agent(kong: &Installation) -> Fault {
 
 fn check_user(kong: &Installation) -> Result<(), Fault> {
     let me = rustix::process::geteuid();
-    match ProcessTree::of(&kong.prefix).and_then(|tree| tree.user()) {
-        Some((user, _)) if user != me.as_raw() && !me.is_root() => {
+    match ProcessTree::of(&kong.prefix).map(|tree| tree.rights.user) {
+        Some(user) if user != me.as_raw() && !me.is_root() => {
             let message = format!("the Kong in {} runs as user {user}", kong.prefix.display());
             Err(Fault::new(Code::WRONG_USER, message).hint("run the command as that user, or with sudo"))
         }

@@ -2,6 +2,7 @@
 //! nothing.
 //!
 //! Every probe has a time limit, so gathering always ends. Facts that could not be checked are marked as such.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod location;
 mod lost;
@@ -57,7 +58,8 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
 
     progress("kong.conf and the prefix");
     let tree = ProcessTree::of(&facts.prefix);
-    let settings = place.settings(dialect.grammar, tree.is_some());
+    let cli = place.cli(&facts.prefix);
+    let settings = place.settings(dialect.grammar, tree.is_some(), &cli);
     let file = settings.as_ref().map(|settings| &settings.file);
     let env = armed_env(file, &facts);
     facts.conf_source = settings.as_ref().map(|settings| settings.source).unwrap_or_default();
@@ -88,8 +90,8 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
 
     let home = file.map(|file| ConfigHome::of(|key| file.conf.get(key)));
     facts.database.used = home.ok().or(env.as_ref().ok().map(KongEnv::home)) == Some(ConfigHome::Database);
-    let cli = place.cli(&facts.prefix, env.as_ref().ok());
-    let reader = plugins::reader(tree.as_ref(), &facts, env.as_ref().ok());
+
+    let reader = plugins::reader(tree.as_ref(), &cli.identity, &facts, env.as_ref().ok());
     if let (Ok(file), true) = (file, runnable) {
         let trials = trials::Trials { place, cli: &cli, file, env: env.as_ref().ok(), progress };
         trials.run(&mut facts).await;
@@ -215,7 +217,7 @@ fn processes(prefix: &Path, tree: Option<&ProcessTree>, env: Option<&KongEnv>) -
     Processes {
         state: if tree.stopped { State::Held } else { State::Running },
         master: tree.master.pid,
-        user: process::credentials(tree.master.pid).map_or(0, |(user, _)| user),
+        user: tree.rights.user,
         serving: tree.serving().count(),
         older_than_armed: armed_at.is_some_and(|at| tree.serving().any(|worker| worker.started + 200 < at)),
         youngest: tree.serving().map(|worker| age(worker.started)).min().unwrap_or_default(),

@@ -2,23 +2,28 @@
 //!
 //! A new kong.conf must first load in a scratch Kong. If the real Kong then rejects it, the previous file is restored.
 //! Repairs delete nothing but a stale pid file, change no entities and start no Kong.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt as _, lchown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::{PreflightSupport, ReloadMethod};
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath};
 use kctl_conf_editor::node_conf::NodeConf;
+use kctl_node_agent::durable::make_directories;
 use kctl_node_agent::gateway::conf::effective::Environment;
 use kctl_node_agent::gateway::conf::file::ConfFile;
+use kctl_node_agent::gateway::conf::rendered;
 use kctl_node_agent::gateway::installation::cli::Cli;
 use kctl_node_agent::gateway::installation::migrations::{Migrations, custom_plugins};
 use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig, Limits};
 use kctl_node_agent::gateway::logs::subject::subject;
 use kctl_node_agent::gateway::process::ProcessTree;
 use kctl_node_agent::gateway::{Changes as _, Preflight, WantedPlugins};
+use kctl_node_agent::guarded::{self, Place};
+use kctl_node_agent::rights::Rights;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
@@ -83,17 +88,12 @@ fn at_once(repair: &Repair) -> Result<(), Failure> {
     };
     match repair {
         Repair::Readable(paths) => paths.iter().try_for_each(|path| {
-            let mode = fs::metadata(path).map_err(failed(path))?.permissions().mode();
-            let more = if path.is_dir() { 0o555 } else { 0o444 };
-            fs::set_permissions(path, fs::Permissions::from_mode(mode | more)).map_err(failed(path))
+            Place::to_change(path).and_then(|place| place.make_readable()).map_err(failed(path))
         }),
         Repair::Owner { path, user } => {
-            let give = |path: &Path| lchown(path, Some(*user), Some(*user)).map_err(failed(path));
-            give(path)?;
-            let all = fs::read_dir(path).map_err(failed(path))?.flatten().map(|e| e.path());
-            all.filter(|p| !p.is_dir()).try_for_each(|p| give(&p))
+            give_prefix(path, &Rights::of_owner((*user, *user))).map_err(failed(path))
         }
-        Repair::RemoveFile(path) => match fs::remove_file(path) {
+        Repair::RemoveFile(path) => match guarded::remove_file(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path)(error)),
             _ => Ok(()),
         },
@@ -101,6 +101,22 @@ fn at_once(repair: &Repair) -> Result<(), Failure> {
         Repair::End(pids) => pids.iter().try_for_each(|pid| signal(*pid, Signal::TERM)),
         Repair::List { .. } | Repair::Lines(_) | Repair::Load | Repair::Migrate => Ok(()),
     }
+}
+
+/// Gives Kong's user the prefix and the files that Kong has rendered there. Other files may be keys of root.
+fn give_prefix(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
+    let directory = Place::inside(prefix)?;
+    directory.check_writable()?;
+    directory.give_to(owner)?;
+    for entry in directory.entries()? {
+        let name = entry.name().to_string_lossy();
+        let is_kongs = rendered::is_kongs(&name)
+            || [".kong_", "kong.", ".ca_combined"].iter().any(|start| name.starts_with(start));
+        if is_kongs && entry.metadata()?.is_file() {
+            entry.give_to(owner)?;
+        }
+    }
+    Ok(())
 }
 
 fn signal(pid: i32, signal: Signal) -> Result<(), Failure> {
@@ -129,6 +145,9 @@ struct Repairer<'a> {
 impl<'a> Repairer<'a> {
     fn new(place: &'a KongLocation, facts: &'a Facts) -> Result<Self, Failure> {
         let file = ConfFile::read(&place.conf, facts.dialect.grammar)?;
+        let cli = place.cli(&facts.prefix);
+        cli.check_reads(&place.conf)?;
+        file.check_open_to(|| cli.identity.clone())?;
         let env = armed_env(Ok(&file), facts).ok();
         // Keep the settings that come from outside the file; take all others from the file.
         let environment =
@@ -137,7 +156,7 @@ impl<'a> Repairer<'a> {
         Ok(Self {
             place,
             facts,
-            cli: place.cli(&facts.prefix, env.as_ref()),
+            cli,
             environment,
             ours: ManagedLuaPath::new(&lua_dir),
             lua_dir,
@@ -232,13 +251,15 @@ impl<'a> Repairer<'a> {
             preflight: Preflight::Boot,
             apply: Apply::default(),
             credentials: self.place.credentials.clone(),
+            former_lua_dir: None,
+            starts_kong: false,
             server_env: Default::default(),
         };
         Kong::beside(config, Limits { command: self.place.limit, ..Limits::default() })
     }
 
     async fn load(&self, text: &[u8]) -> Result<(), Failure> {
-        let backups = backups();
+        let backups = backups()?;
         if text != self.file.text {
             self.file.replace_keeping(text, &backups)?;
         }
@@ -280,6 +301,7 @@ impl<'a> Repairer<'a> {
     }
 
     /// Waits for idle workers of the previous configuration, which exit within a few seconds.
+    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn turned_over(&self) {
         let deadline = tokio::time::Instant::now() + TURNOVER;
         let lingers =
@@ -305,16 +327,29 @@ impl<'a> Repairer<'a> {
 }
 
 /// The folder for copies of kong.conf: the agent's own, or one in the user's state directory.
-fn backups() -> PathBuf {
+#[expect(clippy::disallowed_methods, reason = "the variable only chooses a directory")]
+fn backups() -> Result<PathBuf, Failure> {
     let state = Path::new("/var/lib/kctl-node-agent");
     if state.is_dir() && rustix::process::geteuid().is_root() {
-        return state.join("backup");
+        return Ok(state.join("backup"));
     }
     let uid = rustix::process::geteuid().as_raw();
-    std::env::var_os("XDG_STATE_HOME").map_or_else(
-        || std::env::temp_dir().join(format!("kctl-backup-{uid}")),
-        |d| PathBuf::from(d).join("kctl/backup"),
-    )
+    if let Some(home) = std::env::var_os("XDG_STATE_HOME")
+        .map(PathBuf::from)
+        .filter(|home| guarded::find_exposure(home).is_none())
+    {
+        return Ok(home.join("kctl/backup"));
+    }
+    // Any user can take this name first.
+    let usual = std::env::temp_dir().join(format!("kctl-backup-{uid}"));
+    if make_directories(&usual)
+        .and_then(|()| fs::symlink_metadata(&usual))
+        .is_ok_and(|found| found.is_dir() && found.uid() == uid)
+    {
+        return Ok(usual);
+    }
+    let other = tempfile::TempDir::with_prefix("kctl-backup-");
+    other.map(tempfile::TempDir::keep).map_err(|error| Failure::new(Code::SCRATCH_FAILED, error.to_string()))
 }
 
 /// `LUA_DIR` of the first `LUA_DIR/gen/N` in the file's Lua path.

@@ -12,6 +12,7 @@ use crate::boot_gate::{Prepared, unregistered};
 use crate::config::Config;
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
+use crate::gateway::identity::Identity;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::entry;
 use crate::gateway::logs::kong_messages::{self, quote};
@@ -123,7 +124,9 @@ fn log_missing(stderr: &Stderr) {
 }
 
 async fn kong_version(config: &Config) -> Option<String> {
-    let ended =
-        Cli::plain(&config.kong().ok()?.bin).run(&["version"], &Environment::new(), LIMIT).await.ok()?;
+    let ended = Cli::new(&config.kong().ok()?.bin, Identity::own().into())
+        .run(&["version"], &Environment::new(), LIMIT)
+        .await
+        .ok()?;
     Some(Dialect::of(&ended.stdout).ok()?.version.to_string())
 }

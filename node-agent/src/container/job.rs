@@ -16,7 +16,7 @@ use super::kong_settings::KongSettings;
 use super::signals::Signals;
 use super::{output, supervisor};
 use crate::config::Config;
-use crate::gateway::kong::{Kong, Limits};
+use crate::gateway::kong::{Kong, Limits, LoadVerdict};
 use crate::gateway::logs::subject::subject;
 use crate::gateway::process::start_environment;
 use crate::gateway::process::supervised::Stream;
@@ -67,6 +67,10 @@ pub async fn may_not_load(config: &Config, settings: &KongSettings, plugins: &Wa
     let Some(located) = config.kong().ok().filter(|_| !plugins.listed.is_empty()) else { return false };
     let mut own = start_environment::own();
     own.retain(|name, _| !settings.moved().contains(name));
-    let tested = Kong::beside(located, Limits::default()).test_load(plugins, &own).await;
-    tested.is_err_and(|failure| subject(&failure.message).is_some())
+    match Kong::beside(located, Limits::default()).test_load(plugins, &own).await {
+        LoadVerdict::Loads => false,
+        LoadVerdict::Rejected(failure) | LoadVerdict::Untested(failure) => {
+            subject(&failure.message).is_some()
+        }
+    }
 }

@@ -3,6 +3,7 @@
 //!
 //! It is safe to lose. Everything in it is about one master of one boot. Without it the adapter observes again, reloads
 //! once more than needed, or keeps a directory longer.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,6 +21,7 @@ use super::WantedPlugins;
 use super::logs::error_log::{ErrorLog, LogMark};
 use super::process::{self, ProcessId, ProcessTree};
 use crate::durable::{Replacement, replace, replace_all};
+use crate::guarded;
 
 /// Number of reloads that are remembered. Older ones have no workers left in practice.
 const MAX_LOADS: usize = 64;
@@ -189,14 +191,16 @@ impl AdapterStateFile {
     /// Reads the record. Starts an empty one if it cannot be read.
     pub fn open(state_dir: &Path) -> Self {
         let path = state_dir.join("kong.json");
-        let memory =
-            fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let memory = guarded::read(&path)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default();
         Self { path, armed: state_dir.join("kong_env"), memory: Mutex::new(memory) }
     }
 
     /// Gives the record to another agent of the same Kong, which then needs no reload for its first proof.
     pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
-        match fs::read(Self::open(from).path) {
+        match guarded::read(Self::open(from).path) {
             Ok(bytes) => replace("kong.intend", &Self::open(to).path, &bytes),
             Err(_) => Ok(()),
         }
@@ -211,8 +215,8 @@ impl AdapterStateFile {
 
     /// The content of `.kong_env`, unless it is empty or already copied.
     fn unkept(&self, path: &Path) -> Option<Vec<u8>> {
-        let bytes = fs::read(path).ok().filter(|bytes| !bytes.is_empty())?;
-        (fs::read(&self.armed).ok().as_ref() != Some(&bytes)).then_some(bytes)
+        let bytes = guarded::read(path).ok().filter(|bytes| !bytes.is_empty())?;
+        (guarded::read(&self.armed).ok().as_ref() != Some(&bytes)).then_some(bytes)
     }
 
     pub fn memory(&self) -> AdapterState {
@@ -355,6 +359,7 @@ mod tests {
         };
         ProcessTree {
             master: ProcessId { pid: 1, started: 5 },
+            rights: crate::rights::Rights::own(),
             stopped: false,
             workers: workers.iter().map(worker).collect(),
             starting: 0,

@@ -34,6 +34,7 @@ use serde_json::Value;
 
 use super::conf::kong_env::KongEnv;
 use super::entities::ingress;
+use super::scratch::secret::{self, Secret};
 use database::{Database, Loss};
 use listen::{Endpoint, Server};
 
@@ -74,6 +75,7 @@ pub struct AdminApi {
     limit: Duration,
     credentials: Credentials,
     token_header: String,
+    secret: Option<Secret>,
     detour: Option<root::Detour>,
     database: Option<Database>,
 }
@@ -102,9 +104,15 @@ impl AdminApi {
             limit,
             credentials: Credentials::default(),
             token_header: TOKEN_HEADER.into(),
+            secret: None,
             detour: None,
             database: None,
         }
+    }
+
+    /// For a scratch Kong.
+    pub(crate) fn with_secret(self, secret: Secret) -> Self {
+        Self { secret: Some(secret), ..self }
     }
 
     /// The Admin API of a Kong, if it has one that the agent can use.
@@ -331,6 +339,9 @@ impl AdminApi {
                 .header("user-agent", USER_AGENT.as_str());
             if let Some(token) = &token {
                 request = request.header(&self.token_header, token);
+            }
+            if let Some(secret) = &self.secret {
+                request = request.header(secret::HEADER, secret.as_str());
             }
             if let Some(json) = json {
                 request = request.header("content-type", "application/json").body(json.to_owned());

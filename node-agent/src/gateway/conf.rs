@@ -7,9 +7,12 @@
 //! | [`kong_env`] | Reads `.kong_env`, which the next reload loads |
 //! | [`effective`] | Compares what a `prepare` would render with what runs |
 //! | [`nginx_conf`], [`rendered`] | Read nginx's files, and compare them likewise |
+//! | [`targets`] | Remembers where the links to them lead |
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod effective;
 pub mod file;
 pub mod kong_env;
 pub(crate) mod nginx_conf;
-pub(crate) mod rendered;
+pub mod rendered;
+pub(crate) mod targets;

@@ -2,6 +2,7 @@
 //!
 //! Kong's executable does not say where the rest is. Packages put it into the `bin` of the tree. Other installations
 //! start it through a script, which names the tree or the next executable.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod cli;
 pub mod distribution;
@@ -12,7 +13,7 @@ pub mod resolve;
 mod rocks;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -24,6 +25,7 @@ use kctl_shared::spec::Shipped;
 use rustix::fs::Access;
 
 use super::conf::kong_env::changed_at;
+use crate::guarded;
 use rocks::Manifest;
 
 const MANIFEST: &str = "lib/luarocks/rocks-5.1/manifest";
@@ -101,7 +103,7 @@ impl Installation {
         let mut files: Vec<PathBuf> = self.manifests().collect();
         files.extend(&on_path.collect::<BTreeSet<_>>() - &files.iter().cloned().collect());
         let manifests: Vec<Manifest> =
-            files.iter().filter_map(|file| Manifest::parse(&fs::read(file).ok()?)).collect();
+            files.iter().filter_map(|file| Manifest::parse(&guarded::read(file).ok()?)).collect();
 
         let rocks = manifests.iter().find_map(|manifest| manifest.shipped(dialect)).unwrap_or_default();
         let found: Vec<_> = roots.iter().map(|root| modules::below(root)).collect();
@@ -135,7 +137,7 @@ pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
 /// The absolute paths in a script, and the system's tree; none for another kind of file.
 fn named_paths(file: &Path) -> Vec<PathBuf> {
     let mut head = Vec::new();
-    let _unreadable = File::open(file).and_then(|file| file.take(MAX_SCRIPT_BYTES).read_to_end(&mut head));
+    let _unreadable = guarded::open(file).and_then(|file| file.take(MAX_SCRIPT_BYTES).read_to_end(&mut head));
     let Some(script) = head.strip_prefix(b"#!").map(String::from_utf8_lossy) else { return Vec::new() };
 
     // The first line names the interpreter.

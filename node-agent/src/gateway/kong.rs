@@ -9,6 +9,7 @@ mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub use self::changes::boot::LoadVerdict;
 use self::changes::migrate;
 use self::changes::servers::ServerGroups;
 use self::entities::{declare, detach, fileless};
@@ -33,7 +35,9 @@ use super::admin_api::{AdminApi, Credentials, LastOutage};
 use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
 use super::conf::kong_env::KongEnv;
+use super::conf::targets::KnownTargets;
 use super::entities::config_cache::ConfigCache;
+use super::identity::{Identity, IdentityCache};
 use super::installation::cli::Cli;
 use super::installation::locate;
 use super::process::{self, ProcessTree, supervised, working_directory};
@@ -52,6 +56,10 @@ pub struct KongConfig {
     pub state_dir: PathBuf,
     /// Holds `gen/<generation>`.
     pub lua_dir: PathBuf,
+    /// See [`crate::relocation`].
+    pub former_lua_dir: Option<PathBuf>,
+    /// This process starts Kong, so Kong has its user and variables.
+    pub starts_kong: bool,
     pub preflight: Preflight,
     pub apply: Apply,
     pub credentials: Credentials,
@@ -100,6 +108,8 @@ pub struct Kong {
     config: KongConfig,
     limits: Limits,
     ours: ManagedLuaPath,
+    identity: IdentityCache,
+    targets: KnownTargets,
     inferred: EnvironmentCache,
     record: AdapterStateFile,
     known: Mutex<Option<dialect::Answer>>,
@@ -144,9 +154,11 @@ impl Kong {
 
     /// For use beside an agent that may be working on the same node: does not delete that agent's temporary files.
     pub fn beside(config: KongConfig, limits: Limits) -> Self {
-        let (ours, record) =
-            (ManagedLuaPath::new(&config.lua_dir), AdapterStateFile::open(&config.state_dir));
+        let ours = ManagedLuaPath::new(&config.lua_dir).with_former(config.former_lua_dir.as_deref());
+        let record = AdapterStateFile::open(&config.state_dir);
         Self {
+            identity: IdentityCache::default(),
+            targets: KnownTargets::open(&config.state_dir),
             config,
             limits,
             ours,
@@ -189,7 +201,23 @@ impl Kong {
         let (path, grammar) = (&self.config.conf, self.dialect().grammar);
         // Only a file at a default path may be missing. Any other path was configured and would be wrong.
         let read = if locate::is_usual(path) { ConfFile::read_or_begin } else { ConfFile::read };
-        read(path, grammar)
+        let file = read(path, grammar)?;
+        if let Some(place) = file.place() {
+            self.targets
+                .accept(path, place)
+                .map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
+        }
+        file.check_open_to(|| self.identity())?;
+        Ok(file)
+    }
+
+    pub fn identity(&self) -> Arc<Identity> {
+        self.identity.of(&self.config, ProcessTree::of(self.prefix()).as_ref())
+    }
+
+    /// For commands that need nothing of the node.
+    fn plain_cli(&self) -> Cli {
+        Cli::new(&self.config.bin, self.identity())
     }
 
     /// The configuration that the next HUP loads. If a killed `prepare` left none, the copy of the former one.
@@ -208,19 +236,21 @@ impl Kong {
     }
 
     /// Kong's command line, with the user and the limits that this prefix needs.
-    fn cli(&self, armed: Option<&KongEnv>, tree: Option<&ProcessTree>) -> Result<Cli, Failure> {
+    fn cli(&self, tree: Option<&ProcessTree>) -> Result<Cli, Failure> {
         let me = rustix::process::geteuid().as_raw();
-        let user = armed.map(|armed| armed.user(tree)).filter(|(user, _)| *user != me);
-        if let Some((user, _)) = user.filter(|_| me != 0) {
+        let cli = Cli::new(&self.config.bin, self.identity.of(&self.config, tree));
+        let user = cli.identity.rights.user;
+        if ![0, user].contains(&me) {
             let message = format!(
                 "the Kong in {} belongs to user {user}, and the agent runs as {me}; run the agent as that user or as root",
                 self.prefix().display()
             );
             return Err(Failure::new(Code::WRONG_USER, message));
         }
+        cli.check_reads(&self.config.conf)?;
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
         let (template, node) = (self.template(tree), Some(self.prefix().to_owned()));
-        Ok(Cli { user, open_files, template, node, ..Cli::plain(&self.config.bin) })
+        Ok(Cli { open_files, template, node, ..cli })
     }
 
     fn admin(&self, armed: &KongEnv) -> Option<AdminApi> {

@@ -4,7 +4,9 @@
 //! `nginx: worker process` is the title of a worker that has finished `init_worker`; before that it has its master's.
 
 pub(crate) mod control_groups;
+mod master;
 pub mod plugin_servers;
+pub(crate) mod stale_sockets;
 pub mod start_command;
 pub mod start_environment;
 pub(crate) mod supervised;
@@ -24,6 +26,9 @@ use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
+
+use crate::guarded;
+use crate::rights::Rights;
 
 const MASTER: &str = "nginx: master process";
 const WORKER: &str = "nginx: worker process";
@@ -48,6 +53,8 @@ pub struct Worker {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProcessTree {
     pub master: ProcessId,
+    /// Those of the master.
+    pub rights: Rights,
     /// Stopped by a signal or a tracer.
     pub stopped: bool,
     pub workers: Vec<Worker>,
@@ -58,10 +65,11 @@ pub struct ProcessTree {
 impl ProcessTree {
     /// The processes of the Kong that runs in `prefix`; `None` when no master runs.
     pub fn of(prefix: &Path) -> Option<Self> {
-        let master = master(prefix)?;
+        let (master, rights) = master(prefix)?;
         let stat = master.stat().ok()?;
         let mut tree = Self {
             master: ProcessId { pid: stat.pid, started: stat.starttime },
+            rights,
             stopped: matches!(stat.state, 'T' | 't'),
             workers: Vec::new(),
             starting: 0,
@@ -80,10 +88,9 @@ impl ProcessTree {
         Some(tree)
     }
 
-    /// Effective user and group of the master.
-    pub fn user(&self) -> Option<(u32, u32)> {
-        let status = Process::new(self.master.pid).ok()?.status().ok()?;
-        Some((status.euid, status.egid))
+    /// The rights of the workers that take connections.
+    pub fn workers_rights(&self) -> Option<Rights> {
+        self.serving().find_map(|worker| Rights::of_process(worker.pid))
     }
 
     /// The master's executable. After a package has replaced it, the path names no file.
@@ -164,27 +171,29 @@ fn title(process: &Process) -> String {
 pub fn pid_file(prefix: &Path) -> Option<(PathBuf, i32)> {
     // Before 0.9 it lies in the directory itself.
     let files = ["pids/nginx.pid", "nginx.pid"].map(|name| prefix.join(name));
-    let (text, path) = files.into_iter().find_map(|path| Some((fs::read_to_string(&path).ok()?, path)))?;
+    let (text, path) =
+        files.into_iter().find_map(|path| Some((guarded::read_to_string(&path).ok()?, path)))?;
     Some((path, text.trim().parse().ok()?))
 }
 
-fn master(prefix: &Path) -> Option<Process> {
+fn master(prefix: &Path) -> Option<(Process, Rights)> {
     let named = pid_file(prefix).and_then(|(_, pid)| Process::new(pid).ok());
-    let is_master = |process: &Process| is_master_of(process, prefix);
+    let verify = |process: Process| rights_as_master(&process, prefix).map(|rights| (process, rights));
     // The pid file may be lost. If its master counted as down, its files could be deleted.
-    named.filter(is_master).or_else(|| all().find(is_master))
+    named.and_then(verify).or_else(|| all().find_map(verify))
 }
 
 /// Working directory of the running master of `prefix`.
 pub fn master_directory(prefix: &Path) -> Option<PathBuf> {
-    master(prefix)?.cwd().ok()
+    master(prefix)?.0.cwd().ok()
 }
 
 /// Prefixes of all Kongs that run on this machine: of nginx masters whose prefix `kong prepare` has rendered.
 pub fn prefixes() -> BTreeSet<PathBuf> {
     let named = all().filter_map(|process| Some((prefix_in(&title(&process))?, process)));
-    let kongs =
-        named.filter(|(prefix, process)| prefix.join(".kong_env").exists() && is_master_of(process, prefix));
+    let kongs = named.filter(|(prefix, process)| {
+        prefix.join(".kong_env").exists() && rights_as_master(process, prefix).is_some()
+    });
     kongs.map(|(prefix, _)| prefix).collect()
 }
 
@@ -196,13 +205,14 @@ fn prefix_in(title: &str) -> Option<PathBuf> {
 
 /// `nginx: master process <binary> -p <prefix> -c nginx.conf`; a freshly forked worker has the same title and a master
 /// for its parent.
-fn is_master_of(process: &Process, prefix: &Path) -> bool {
+fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
     let title = title(process);
-    if !prefix_in(&title).is_some_and(|theirs| is_same(&theirs, prefix)) {
-        return false;
+    prefix_in(&title).filter(|theirs| is_same(theirs, prefix))?;
+    let stat = process.stat().ok()?;
+    if stat.state == 'Z' || Process::new(stat.ppid).is_ok_and(|parent| self::title(&parent) == title) {
+        return None;
     }
-    let Ok(stat) = process.stat() else { return false };
-    stat.state != 'Z' && !Process::new(stat.ppid).is_ok_and(|parent| self::title(&parent) == title)
+    master::verify(process, prefix)
 }
 
 /// Whether two paths are the same directory, links followed. Different paths that do not exist never match: a master
@@ -354,5 +364,5 @@ pub fn time_of(ticks: u64) -> Timestamp {
 
 /// Id of the current boot. Remembered ticks are valid only within one boot.
 pub fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+    procfs::sys::kernel::random::boot_id().unwrap_or_default().trim().to_owned()
 }

@@ -1,19 +1,20 @@
 //! A temporary prefix to render a configuration, to test a list of plugins or to start a Kong for a moment.
 //!
-//! Its path is short, because Kong creates unix sockets in it. All users can enter it, because nginx's workers run as
-//! another user. Dropping it deletes it and ends every process in it.
+//! Its path is short, because Kong creates unix sockets in it. Only the users of Kong's master and workers can enter it.
+//! Dropping it deletes it and ends every process in it.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod directory;
 pub(crate) mod inheritance;
 mod isolation;
 pub(crate) mod memory;
 pub mod preflight;
+pub(crate) mod secret;
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::{
-    MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown, lchown, symlink,
-};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,22 +23,27 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
-use tempfile::TempDir;
 
+use self::directory::PrivateDirectory;
 use super::conf::effective::{self, Environment};
 use super::conf::rendered;
 use super::installation::cli::{Cli, CommandOutput};
 use super::process::{self, ProcessTree, signal};
+use crate::rights::Rights;
 
 /// A killed process ends only after its current system call.
 const STOP_LIMIT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(2);
+const PREFIX: &str = "p";
+/// The directory for files that a command writes outside its prefix.
+const OUTPUT: &str = "o";
 const STORE: &str = "lmdb_environment_path";
 
 #[derive(Debug)]
 pub struct Scratch {
-    directory: TempDir,
-    user: Option<(u32, u32)>,
+    directory: PrivateDirectory,
+    /// Those of Kong's commands.
+    rights: Rights,
 }
 
 /// Common beginning of the names of one agent's scratch prefixes, by which the agent recognizes its own.
@@ -47,18 +53,18 @@ fn tag(prefix: &Path) -> String {
 }
 
 impl Scratch {
-    /// Creates a scratch prefix for the node whose prefix is `prefix`; its files belong to `user`.
+    /// Creates a scratch prefix for the node whose prefix is `prefix`, and for the user of `cli`.
     ///
     /// # Errors
     /// `SCRATCH_FAILED`.
-    pub fn new(prefix: &Path, user: Option<(u32, u32)>) -> Result<Self, Failure> {
+    pub fn new(prefix: &Path, cli: &Cli) -> Result<Self, Failure> {
         let made = || -> io::Result<Self> {
-            let directory = tempfile::Builder::new().prefix(&tag(prefix)).rand_bytes(6).tempdir()?;
-            fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
-            if let Some((uid, gid)) = user {
-                chown(directory.path(), Some(uid), Some(gid))?;
-            }
-            Ok(Self { directory, user })
+            let rights = cli.identity.rights.clone();
+            let directory = PrivateDirectory::create(&tag(prefix))?;
+            directory.give_directory(PREFIX, &rights)?;
+            directory.give_directory(OUTPUT, &rights)?;
+            directory.admit(std::slice::from_ref(&rights))?;
+            Ok(Self { directory, rights })
         };
         made().map_err(|e| failed(&e))
     }
@@ -68,24 +74,33 @@ impl Scratch {
     /// # Errors
     /// `SCRATCH_FAILED`.
     pub fn for_nginx(prefix: &Path, cli: &Cli) -> Result<Self, Failure> {
-        let scratch = Self::new(prefix, cli.user)?;
+        let scratch = Self::new(prefix, cli)?;
         let Some(template) = &cli.template else { return Ok(scratch) };
-        for file in isolation::owners_files(&template.prefix) {
-            scratch.link(&template.prefix, &file).map_err(|e| failed(&e))?;
-        }
+        let link_all = || {
+            isolation::owners_files(&template.prefix)
+                .iter()
+                .try_for_each(|file| scratch.link(&template.prefix, file))
+        };
+        scratch.rights.act(link_all).map_err(|e| failed(&e))?;
         Ok(scratch)
     }
 
-    /// A link keeps a key under the permissions that its owner gave it.
-    fn link(&self, from: &Path, file: &Path) -> io::Result<()> {
-        let mut target = self.prefix();
-        for part in file {
-            fs::create_dir_all(&target)?;
-            if let Some((uid, gid)) = self.user {
-                lchown(&target, Some(uid), Some(gid))?;
-            }
-            target.push(part);
+    /// Lets the workers of a master that is root enter. `directive` is the value of nginx's `user`.
+    fn admit_workers(&self, cli: &Cli, directive: Option<&str>) -> Result<(), Failure> {
+        if self.rights.user != 0 {
+            return Ok(());
         }
+        let mut users = vec![cli.identity.workers(directive)];
+        // nginx may be built with another default user.
+        users.extend(cli.node.as_deref().and_then(|prefix| ProcessTree::of(prefix)?.workers_rights()));
+        self.directory.admit(&users).map_err(|e| failed(&e))
+    }
+
+    /// A link keeps a key under the permissions that its owner gave it.
+    #[expect(clippy::disallowed_methods, reason = "it runs with Kong's rights")]
+    fn link(&self, from: &Path, file: &Path) -> io::Result<()> {
+        let target = self.prefix().join(file);
+        target.parent().map_or(Ok(()), fs::create_dir_all)?;
         match symlink(from.join(file), target) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             linked => linked,
@@ -93,7 +108,7 @@ impl Scratch {
     }
 
     pub fn prefix(&self) -> PathBuf {
-        self.directory.path().join("p")
+        self.directory.path().join(PREFIX)
     }
 
     /// Writes a file that only the user of Kong's commands can read, because a kong.conf has passwords in it.
@@ -101,17 +116,12 @@ impl Scratch {
     /// # Errors
     /// `SCRATCH_FAILED`.
     pub fn write(&self, name: &str, text: &[u8]) -> Result<PathBuf, Failure> {
-        let path = self.directory.path().join(name);
-        let written = || -> io::Result<()> {
-            path.parent().map_or(Ok(()), fs::create_dir_all)?;
-            let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-            if let Some((uid, gid)) = self.user {
-                fchown(&file, Some(uid), Some(gid))?;
-            }
-            file.write_all(text)
-        };
-        written().map_err(|e| failed(&e))?;
-        Ok(path)
+        self.directory.write(name, text, &self.rights).map_err(|e| failed(&e))
+    }
+
+    /// A path at which one of Kong's commands can create a file.
+    pub fn output(&self, name: &str) -> PathBuf {
+        self.directory.path().join(OUTPUT).join(name)
     }
 
     /// Runs a command that starts no Kong, such as `prepare`, with all the node's settings: the text `conf` and `environment`.
@@ -133,7 +143,7 @@ impl Scratch {
         let store = environment.get(&variable).or(cli.variables.get(&variable)).cloned();
         let store =
             store.or_else(|| KongConf::parse(conf).ok()?.get(STORE)).filter(|path| path.starts_with('/'));
-        let own_store = self.directory.path().join("lmdb").to_string_lossy().into_owned();
+        let own_store = self.output("lmdb").to_string_lossy().into_owned();
         let mut environment = environment.clone();
         environment.extend(store.as_ref().map(|_| (variable, own_store.clone())));
 
@@ -142,11 +152,12 @@ impl Scratch {
         let ended = cli.run(&[command, &["-c", &file, "-p", &prefix]].concat(), &environment, limit).await?;
 
         if let Some(store) = store {
-            self.replace_rendered(&own_store, &store).map_err(|e| failed(&e))?;
+            self.rights.act(|| self.replace_rendered(&own_store, &store)).map_err(|e| failed(&e))?;
         }
         Ok(ended)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it runs with Kong's rights")]
     fn replace_rendered(&self, from: &str, to: &str) -> io::Result<()> {
         for entry in fs::read_dir(self.prefix()).into_iter().flatten().flatten() {
             let is_rendered = entry
@@ -163,6 +174,7 @@ impl Scratch {
     }
 
     /// Kills a Kong that runs in it, and waits for the end of its master. It has no clients and nothing to save.
+    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub async fn stop(&self) {
         kill_all(&self.prefix());
         let deadline = tokio::time::Instant::now() + STOP_LIMIT;
@@ -180,9 +192,10 @@ impl Drop for Scratch {
 
 /// Deletes the scratch prefixes that a killed agent left behind, with their processes. Deletes only directories of the
 /// agent's or Kong's own user, because any user can create one with such a name.
+#[expect(clippy::disallowed_methods, reason = "`remove_dir_all` follows no link")]
 pub fn sweep(prefix: &Path) {
     let tag = tag(prefix);
-    let master = ProcessTree::of(prefix).and_then(|tree| tree.user()).map(|(user, _)| user);
+    let master = ProcessTree::of(prefix).map(|tree| tree.rights.user);
     let owners =
         [Some(rustix::process::geteuid().as_raw()), fs::metadata(prefix).ok().map(|m| m.uid()), master];
     let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
@@ -190,7 +203,7 @@ pub fn sweep(prefix: &Path) {
         if !fs::symlink_metadata(entry.path()).is_ok_and(|m| m.is_dir() && owners.contains(&Some(m.uid()))) {
             continue;
         }
-        kill_all(&entry.path().join("p"));
+        kill_all(&entry.path().join(PREFIX));
         if let Err(error) = fs::remove_dir_all(entry.path()) {
             tracing::warn!(%error, path = %entry.path().display(), "cannot delete a scratch prefix");
         }
@@ -210,6 +223,7 @@ fn kill_all(prefix: &Path) {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "it reads variables")]
 fn failed(error: &io::Error) -> Failure {
     let directory = std::env::temp_dir();
     let message = format!(

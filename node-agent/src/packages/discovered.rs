@@ -1,7 +1,7 @@
 //! Discovers plugins that others installed on the node. Reports them and packs them on request, but never changes them.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,7 @@ use kctl_shared::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
 use super::integrity::stamp;
 use super::{Packages, failed, path_method};
 use crate::gateway::KongObservation;
+use crate::guarded;
 use crate::ledger::LedgerState;
 
 /// Where a plugin was found, with a stamp of its files and its digest.
@@ -110,7 +111,7 @@ impl Packages {
         if Some(digest) != found.digest {
             return Err(changed("the files have changed since they were found".into()));
         }
-        let read = |path: String| fs::read(dir.join(&path)).map(|bytes| (path, bytes));
+        let read = |path: String| guarded::read(dir.join(&path)).map(|bytes| (path, bytes));
         let files = files.into_iter().map(|f| read(f.path)).collect::<Result<Vec<_>, _>>();
         let files = files.map_err(|e| changed(e.to_string()))?;
         let mut package = Package::new(found.plugin.clone(), files)?;

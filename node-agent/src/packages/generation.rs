@@ -17,6 +17,7 @@ use super::Packages;
 use super::disk::{failed, make_dirs, sync_dirs, write_new};
 use crate::durable;
 use crate::gateway::{WantedPlugins, extras_list};
+use crate::guarded;
 use crate::reconcile::Conflicts;
 
 /// The relative path from the directory of `path` in a generation to the Lua directory. Relative links still work if
@@ -120,7 +121,7 @@ impl Packages {
     }
 
     fn content(&self, plugin: &PluginName, placement: &Placement, extra: &str) -> Option<Digest> {
-        fs::read(self.kept_root(plugin, placement).join(extra)).ok().map(|bytes| Digest::of(&bytes))
+        guarded::read(self.kept_root(plugin, placement).join(extra)).ok().map(|bytes| Digest::of(&bytes))
     }
 
     /// The links of a generation for `wanted`: relative paths with their targets.

@@ -2,17 +2,23 @@
 //! and home, no dependencies, a time limit, and never `--force`.
 //!
 //! Callers do not trust its exit code: they hash the files afterwards.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use tokio::process::Command;
 
 use super::disk::{failed, write_all_new, write_new};
+use super::workshop::Workshop;
+use crate::config::Config;
+use crate::gateway::installation::cli::DEFAULT_PATH;
+use crate::gateway::installation::locate;
+use crate::guarded;
 use crate::process_group::ProcessGroup;
 
 /// Time limit of one command. A rock of two thousand files takes a few seconds.
@@ -22,12 +28,13 @@ const MAX_WORDS: usize = 2_000;
 const CONFIG: &str = "hooks_enabled = false\nlocal_by_default = false\nrocks_servers = {}\n";
 /// Sets the umask, which LuaRocks applies to its files, so that Kong's workers can read them.
 const SHELL: &str = "umask 022 && exec \"$0\" \"$@\"";
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Luarocks {
     /// The configured executable; `None` searches for it.
     pub bin: Option<PathBuf>,
+    /// Tells where Kong is.
+    pub agent: Option<Arc<Config>>,
 }
 
 /// A rock, with the name and version that a tree uses.
@@ -75,7 +82,7 @@ pub(super) fn installed(tree: &Path) -> Vec<Rock> {
 }
 
 fn manifest(tree: &Path) -> String {
-    fs::read_to_string(rocks(tree).join("manifest")).unwrap_or_default()
+    guarded::read_to_string(rocks(tree).join("manifest")).unwrap_or_default()
 }
 
 /// Whether the tree has only this version of the rock, and its manifest agrees.
@@ -114,41 +121,44 @@ impl Luarocks {
             let found = bin.is_file().then(|| bin.clone());
             return found.ok_or_else(|| missing(format!("LuaRocks is not at {}", bin.display())));
         }
-        let path = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
-        let mut places = std::env::split_paths(&path).chain(std::env::split_paths(PATH));
+        let path = locate::search_path();
+        let mut places = std::env::split_paths(&path).chain(std::env::split_paths(DEFAULT_PATH));
         places
             .find_map(|dir| Some(dir.join("luarocks")).filter(|bin| bin.is_file()))
             .ok_or_else(|| missing("luarocks is not in PATH".into()))
     }
 
-    /// Installs a package into `tree`, as a rock or from sources. `work` must be an empty directory.
+    /// Installs a package into `tree`, as a rock or from sources. `work` must be new.
     ///
     /// # Errors
     /// `LUAROCKS_NOT_FOUND`, `LUAROCKS_FAILED` with its output, `LUAROCKS_HANGS`, `DISK_FULL`, `PLACING_FAILED`.
     pub async fn install(
         &self,
-        work: &Path,
+        work: &Workshop,
         tree: &Path,
         package: &Package,
         make: bool,
     ) -> Result<(), Failure> {
         let stem = rock::stem(package);
         let (source, command, file) = if make {
-            (work.join("source"), "make", format!("{stem}.rockspec"))
+            (work.path().join("source"), "make", format!("{stem}.rockspec"))
         } else {
-            (work.join("rock"), "install", format!("{stem}.all.rock"))
+            (work.path().join("rock"), "install", format!("{stem}.all.rock"))
         };
 
         let (main, copy) = (source.join(&file), package.clone());
         let root = source.clone();
+        let rights = work.rights.clone();
         super::blocking(move || {
-            let written = if make {
-                let files: Vec<_> = copy.placed().map(|(path, bytes)| (root.join(path), bytes)).collect();
-                write_all_new(&files).and_then(|()| write_new(&main, rock::rockspec(&copy).as_bytes()))
-            } else {
-                rock::rock(&copy).and_then(|bytes| write_new(&main, &bytes))
+            let write = || {
+                if make {
+                    let files: Vec<_> = copy.placed().map(|(path, bytes)| (root.join(path), bytes)).collect();
+                    write_all_new(&files).and_then(|()| write_new(&main, rock::rockspec(&copy).as_bytes()))
+                } else {
+                    rock::rock(&copy).and_then(|bytes| write_new(&main, &bytes))
+                }
             };
-            written.map_err(|e| failed("cannot write", &root, &e))
+            rights.act(write).map_err(|e| failed("cannot write", &root, &e))
         })
         .await?;
 
@@ -156,7 +166,7 @@ impl Luarocks {
 
         // Do not rely on the exit status: check that the tree lists the rock.
         let rock = Rock::of(&package.plugin, &package.version);
-        let listed = self.run(work, work, tree, &["list", "--porcelain"]).await?;
+        let listed = self.run(work, work.path(), tree, &["list", "--porcelain"]).await?;
         let line = format!("{}\t{}\tinstalled\t", rock.name, rock.version);
         if listed.lines().any(|l| l.starts_with(&line)) {
             return Ok(());
@@ -174,16 +184,19 @@ impl Luarocks {
     ///
     /// # Errors
     /// As [`Self::install`].
-    pub async fn remove(&self, work: &Path, tree: &Path, rock: &Rock) -> Result<(), Failure> {
-        self.run(work, work, tree, &["remove", "--deps-mode=none", &rock.name, &rock.version]).await.map(drop)
+    pub async fn remove(&self, work: &Workshop, tree: &Path, rock: &Rock) -> Result<(), Failure> {
+        self.run(work, work.path(), tree, &["remove", "--deps-mode=none", &rock.name, &rock.version])
+            .await
+            .map(drop)
     }
 
     /// The modules of a rock, according to the tree.
     ///
     /// # Errors
     /// As [`Self::install`].
-    pub async fn modules(&self, work: &Path, tree: &Path, rock: &Rock) -> Result<Vec<String>, Failure> {
-        let shown = self.run(work, work, tree, &["show", "--porcelain", &rock.name, &rock.version]).await?;
+    pub async fn modules(&self, work: &Workshop, tree: &Path, rock: &Rock) -> Result<Vec<String>, Failure> {
+        let shown =
+            self.run(work, work.path(), tree, &["show", "--porcelain", &rock.name, &rock.version]).await?;
         let module = |line: &str| Some(line.strip_prefix("module\t")?.split('\t').next()?.to_owned());
         Ok(shown.lines().filter_map(module).collect())
     }
@@ -192,40 +205,48 @@ impl Luarocks {
     ///
     /// # Errors
     /// As [`Self::install`].
-    pub async fn rebuild(&self, work: &Path, tree: &Path) -> Result<(), Failure> {
+    pub async fn rebuild(&self, work: &Workshop, tree: &Path) -> Result<(), Failure> {
         let bin = self.find()?.with_file_name("luarocks-admin");
-        self.run_bin(&bin, work, work, tree, &["make_manifest", "--local-tree"]).await.map(drop)
+        self.run_bin(&bin, work, work.path(), tree, &["make_manifest", "--local-tree"]).await.map(drop)
     }
 
-    async fn run(&self, work: &Path, dir: &Path, tree: &Path, args: &[&str]) -> Result<String, Failure> {
+    async fn run(&self, work: &Workshop, dir: &Path, tree: &Path, args: &[&str]) -> Result<String, Failure> {
         self.run_bin(&self.find()?, work, dir, tree, args).await
     }
 
     async fn run_bin(
         &self,
         bin: &Path,
-        work: &Path,
+        work: &Workshop,
         dir: &Path,
         tree: &Path,
         args: &[&str],
     ) -> Result<String, Failure> {
-        let config = work.join("config.lua");
+        let config = work.path().join("config.lua");
         if !config.exists() {
-            write_new(&config, CONFIG.as_bytes()).map_err(|e| failed("cannot write", &config, &e))?;
+            work.rights
+                .act(|| write_new(&config, CONFIG.as_bytes()))
+                .map_err(|e| failed("cannot write", &config, &e))?;
         }
 
-        let mut command = Command::new("/bin/sh");
+        let tree = work.view_of(tree).map_err(|e| failed("cannot work in", work.path(), &e))?;
+        let mut command = work.rights.command(Path::new("/bin/sh"), dir);
+        // A distribution's LuaRocks looks for its modules in the tree of Kong's package too.
+        let is_foreign = |path: &Path| guarded::find_other_owner(path).is_some();
+        if !work.rights.drops_root() && !is_foreign(bin) && is_foreign(Path::new("/usr/local/share/lua")) {
+            command
+                .env("LUA_PATH", "/usr/share/lua/5.1/?.lua;/usr/share/lua/5.1/?/init.lua")
+                .env("LUA_CPATH", "/usr/lib/lua/5.1/?.so");
+        }
         command
             .args(["-c", SHELL])
             .arg(bin)
             .args(["--lua-version=5.1", "--tree"])
             .arg(tree)
             .args(args)
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH.into()))
-            .env("HOME", work)
-            .env("LUAROCKS_CONFIG", &config)
-            .current_dir(dir);
+            .env("PATH", locate::search_path())
+            .env("HOME", work.path())
+            .env("LUAROCKS_CONFIG", &config);
 
         let not_run = |e: std::io::Error| {
             Failure::new(Code::LUAROCKS_FAILED, format!("cannot run {} ({e})", bin.display()))

@@ -39,7 +39,7 @@ impl Packages {
     /// `PLACING_FAILED`, `LUAROCKS_…`, `TREE_…`, `REMOVE_INCOMPLETE`.
     pub async fn remove(&self, plugin: &PluginName, placement: &Placement) -> Result<(), Failure> {
         let target = self.slot(plugin, placement);
-        let work = self.staging()?;
+
         match &placement.method {
             Method::Store => self.discard(&target),
             Method::Path { .. } => {
@@ -54,8 +54,9 @@ impl Packages {
                 let (dir, root) = (self.kept_dir(plugin, placement), self.kept_root(plugin, placement));
                 let kept = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
                 let (_, files, extras) = kept.unwrap_or_else(|_| (placement.digest, Vec::new(), Vec::new()));
+                let work = self.workshop(Some(Path::new(tree)))?;
                 let tree = self.tree(plugin, Path::new(tree));
-                let left = tree.undeploy(work.path(), &placement.digest, &files, &extras).await?;
+                let left = tree.undeploy(&work, &placement.digest, &files, &extras).await?;
 
                 if !left.is_empty() {
                     let message = format!(
@@ -77,8 +78,9 @@ impl Packages {
                 self.forget(&target);
 
                 // The tree belongs to the agent and is deleted as a whole, even if LuaRocks fails.
-                for rock in luarocks::installed(&tree) {
-                    if let Err(failure) = self.luarocks.remove(work.path(), &tree, &rock).await {
+                let work = self.workshop(None)?;
+                for rock in luarocks::installed(&tree).into_iter().filter(|_| !work.rights.drops_root()) {
+                    if let Err(failure) = self.luarocks.remove(&work, &tree, &rock).await {
                         tracing::warn!(%plugin, %failure, "LuaRocks failed to remove the rock; deleting its tree anyway");
                     }
                 }

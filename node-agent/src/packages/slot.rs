@@ -30,6 +30,9 @@ const TAG: usize = 16;
 /// The directory of Lua modules in a LuaRocks tree.
 pub(super) const TREE_LUA: &str = "share/lua/5.1";
 
+/// The directory with the records of a LuaRocks tree.
+pub(super) const TREE_RECORDS: &str = "lib/luarocks";
+
 /// The note in a slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Note {

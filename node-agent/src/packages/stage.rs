@@ -1,6 +1,5 @@
 //! Places releases. A release gets its final name only when it is complete and synced. Shared trees are filled from it.
 
-use std::fs;
 use std::fs::{File, Permissions};
 use std::io;
 use std::io::Read;
@@ -22,6 +21,7 @@ use super::tree::RockTree;
 use super::{Packages, blocking, path_method};
 use crate::durable;
 use crate::gateway::WantedPlugins;
+use crate::guarded::{self, Place};
 
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
 const PER_FILE: u64 = 4096;
@@ -97,14 +97,14 @@ impl Packages {
         // Build the slot in a staging directory and rename it last, so that a crash leaves no partial slot.
         durable::ensure_room(&[&self.root], room_for(&package, &release.method))?;
         let staging = self.staging()?;
-        let (root, work) = (staging.path().join("slot"), staging.path().join("work"));
-        make_dirs(&root).and_then(|()| make_dirs(&work)).map_err(|e| failed("cannot work in", &root, &e))?;
+        let root = staging.path().join("slot");
+        make_dirs(&root).map_err(|e| failed("cannot work in", &root, &e))?;
         let extras: Vec<String> = package.extras.iter().map(|f| f.entry.path.clone()).collect();
         let mut note = Note { method: release.method.clone(), found: None, extras: extras.clone() };
 
         match &release.method {
             Method::Luarocks { tree: None, make } => {
-                self.luarocks.install(&work, &root, &package, *make).await?;
+                self.install_privately(&root, &package, *make).await?;
                 if !(RockTree { extras, ..self.tree(plugin, &root) }).holds(&release.digest) {
                     let message =
                         format!("the files that LuaRocks installed differ from {plugin} {}", release.version);
@@ -112,6 +112,7 @@ impl Packages {
                 }
             }
             Method::Luarocks { tree: Some(tree), .. } => {
+                let work = self.workshop(Some(Path::new(tree)))?;
                 RockTree { extras, ..self.tree(plugin, Path::new(tree)) }.check(&work, &package).await?
             }
             Method::Path { dir } => {
@@ -164,6 +165,19 @@ impl Packages {
         ))
     }
 
+    /// Lets LuaRocks fill a tree of the agent's own.
+    async fn install_privately(&self, tree: &Path, package: &Package, make: bool) -> Result<(), Failure> {
+        let work = self.workshop(None)?;
+        if !work.rights.drops_root() {
+            return self.luarocks.install(&work, tree, package, make).await;
+        }
+        let built = work.path().join("tree");
+        self.luarocks.install(&work, &built, package, make).await?;
+        Place::to_change(&built)
+            .and_then(|built| guarded::tree::copy(&built, tree))
+            .map_err(|e| failed("cannot place", tree, &e))
+    }
+
     /// Installs the releases of `wanted` into their shared trees.
     ///
     /// # Errors
@@ -171,11 +185,11 @@ impl Packages {
     pub async fn deploy(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         for (plugin, release) in &wanted.listed {
             let Some(tree) = release.method.shared_tree() else { continue };
-            let staging = self.staging()?;
+            let work = self.workshop(Some(tree))?;
             let package = self.repack(plugin, release)?;
             let extras = package.extras.iter().map(|f| f.entry.path.clone()).collect();
             let tree = RockTree { extras, ..self.tree(plugin, tree) };
-            tree.deploy(staging.path(), &package, release.method.makes()).await?;
+            tree.deploy(&work, &package, release.method.makes()).await?;
         }
         Ok(())
     }
@@ -191,7 +205,7 @@ impl Packages {
             return Err(changed(format!("the files no longer match {plugin} {}", release.version)));
         }
         let read = |root: &Path, list: Vec<FileEntry>| -> io::Result<Vec<(String, Vec<u8>)>> {
-            list.into_iter().map(|f| Ok((f.path.clone(), fs::read(root.join(f.path))?))).collect()
+            list.into_iter().map(|f| Ok((f.path.clone(), guarded::read(root.join(f.path))?))).collect()
         };
         let (files, extras) = read(&dir, files)
             .and_then(|f| Ok((f, read(&root, extras)?)))

@@ -8,9 +8,10 @@
 //!
 //! The agent locks the tree, and hashes it after LuaRocks ran. Before an upgrade replaces files that Kong runs, the
 //! agent links the rollback target to its own copies. It deletes files only after a scratch Kong loaded without them.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -24,8 +25,11 @@ use serde::{Deserialize, Serialize};
 
 use super::disk::{self, failed};
 use super::luarocks::{Luarocks, Rock, installed, is_settled, is_stale};
-use super::slot::TREE_LUA;
+use super::slot::{TREE_LUA, TREE_RECORDS};
+use super::workshop::Workshop;
+use crate::directory_lock::LockFile;
 use crate::durable;
+use crate::guarded::{self, Place};
 
 /// How long to wait for the lock on the tree.
 const LOCK: Duration = Duration::from_secs(10);
@@ -66,10 +70,10 @@ impl RockTree<'_> {
         durable::read_json(&self.claim_path())
     }
 
-    fn write_claim(&self, claim: &InstallRecord) -> Result<(), Failure> {
+    fn write_claim(&self, work: &Workshop, claim: &InstallRecord) -> Result<(), Failure> {
         let path = self.claim_path();
         let bytes = serde_json::to_vec(claim).unwrap_or_default();
-        disk::replace(&path, &bytes).map_err(|e| failed("cannot write", &path, &e))
+        work.rights.act(|| disk::replace(&path, &bytes)).map_err(|e| failed("cannot write", &path, &e))
     }
 
     pub fn dir(&self) -> PathBuf {
@@ -90,9 +94,9 @@ impl RockTree<'_> {
     ///
     /// # Errors
     /// `LUAROCKS_NOT_FOUND`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `MODULE_OWNED_BY`.
-    pub async fn check(&self, work: &Path, package: &Package) -> Result<(), Failure> {
+    pub async fn check(&self, work: &Workshop, package: &Package) -> Result<(), Failure> {
         self.luarocks.find()?;
-        let _lock = self.lock().await?;
+        let _lock = self.lock(work).await?;
         self.owned_by_others(work, package).await
     }
 
@@ -100,7 +104,7 @@ impl RockTree<'_> {
     ///
     /// # Errors
     /// As [`Self::check`] and [`Luarocks::install`], `DIGEST_MISMATCH`.
-    pub async fn deploy(&self, work: &Path, package: &Package, make: bool) -> Result<(), Failure> {
+    pub async fn deploy(&self, work: &Workshop, package: &Package, make: bool) -> Result<(), Failure> {
         let digest = package.digest();
         let rock = Rock::of(self.plugin, &package.version);
         if self.is_ours(&digest) && is_settled(self.tree, &rock) && self.holds(&digest) {
@@ -108,7 +112,7 @@ impl RockTree<'_> {
         }
 
         // Read the claim again under the lock: another agent that shares the tree may have changed it.
-        let _lock = self.lock().await?;
+        let _lock = self.lock(work).await?;
         self.owned_by_others(work, package).await?;
         let claim = self.claim();
         let known = is_settled(self.tree, &rock) && self.holds(&digest);
@@ -130,7 +134,7 @@ impl RockTree<'_> {
             InstallRecord { version: package.version.clone(), digest, owners, extras: both, former };
 
         // Write the claim before LuaRocks runs. Otherwise the files of an interrupted install would look foreign.
-        self.write_claim(&claim)?;
+        self.write_claim(work, &claim)?;
         if known {
             return Ok(());
         }
@@ -140,10 +144,10 @@ impl RockTree<'_> {
         }
         self.luarocks.install(work, self.tree, package, make).await?;
         let dir = self.dir();
-        disk::sync_all(&dir).map_err(|e| failed("cannot sync", &dir, &e))?;
+        work.rights.act(|| disk::sync_all(&dir)).map_err(|e| failed("cannot sync", &dir, &e))?;
         for extra in &self.extras {
             let path = self.tree.join(TREE_LUA).join(extra);
-            let file = File::open(&path).map_err(|e| failed("cannot sync", &path, &e))?;
+            let file = work.rights.open(&path).map_err(|e| failed("cannot sync", &path, &e))?;
             durable::sync(&file);
         }
 
@@ -151,14 +155,14 @@ impl RockTree<'_> {
             // LuaRocks renamed the files that it found. They are parts of the same release, so delete them.
             let own = package.files.iter().map(|f| dir.join(format!("{}~", f.entry.path)));
             let beside = self.extras.iter().map(|e| self.tree.join(TREE_LUA).join(format!("{e}~")));
-            own.chain(beside).for_each(|backup| drop(fs::remove_file(backup)));
+            own.chain(beside).for_each(|backup| drop(work.remove_file(&backup)));
         }
 
         if self.holds(&digest) {
-            self.sweep(&claim)?;
+            self.sweep(work, &claim)?;
             claim.extras = extras;
             claim.former = BTreeSet::new();
-            return self.write_claim(&claim);
+            return self.write_claim(work, &claim);
         }
 
         let message = format!(
@@ -177,7 +181,7 @@ impl RockTree<'_> {
     /// `LUAROCKS_…`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `REMOVE_INCOMPLETE`.
     pub async fn undeploy(
         &self,
-        work: &Path,
+        work: &Workshop,
         digest: &Digest,
         files: &[FileEntry],
         extras: &[FileEntry],
@@ -186,11 +190,11 @@ impl RockTree<'_> {
             return Ok(Vec::new());
         }
 
-        let _lock = self.lock().await?;
+        let _lock = self.lock(work).await?;
         let Some(mut claim) = self.claim() else { return Ok(Vec::new()) };
         claim.owners.remove(self.owner);
         if !claim.owners.is_empty() {
-            self.write_claim(&claim)?;
+            self.write_claim(work, &claim)?;
             return Ok(Vec::new());
         }
 
@@ -201,15 +205,15 @@ impl RockTree<'_> {
             self.luarocks.remove(work, self.tree, &version).await?;
         }
         self.mend(work, &rock).await?;
-        self.sweep(&claim)?;
+        self.sweep(work, &claim)?;
 
         let dir = self.dir();
         let found = hash_tree(&dir, self.plugin).map(|(_, found)| found).unwrap_or_default();
         let (own, left): (Vec<_>, Vec<_>) = found.into_iter().partition(|f| files.contains(f));
         for path in own.into_iter().map(|f| dir.join(f.path)).chain(self.unchanged(extras)) {
             // These files remain if LuaRocks was killed halfway before and no longer knows them.
-            fs::remove_file(&path).map_err(|e| failed("cannot delete", &path, &e))?;
-            disk::prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA));
+            work.remove_file(&path).map_err(|e| failed("cannot delete", &path, &e))?;
+            work.prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA));
         }
         if rock.dir(self.tree).is_dir() {
             let message = format!("{} still lists {} {}", self.tree.display(), rock.name, rock.version);
@@ -217,16 +221,16 @@ impl RockTree<'_> {
         }
 
         // Delete the claim last, so that a retry after a failure still treats the files as kctl's.
-        disk::prune(&dir, &self.tree.join(TREE_LUA));
+        work.prune(&dir, &self.tree.join(TREE_LUA));
         let claim = self.claim_path();
-        fs::remove_file(&claim).map_err(|e| failed("cannot delete", &claim, &e))?;
-        disk::prune(claim.parent().unwrap_or(&claim), &self.tree.join("lib/luarocks"));
+        work.remove_file(&claim).map_err(|e| failed("cannot delete", &claim, &e))?;
+        work.prune(claim.parent().unwrap_or(&claim), &self.tree.join("lib/luarocks"));
         Ok(left.into_iter().map(|f| f.path).collect())
     }
 
     /// Repairs the tree's records about the rock after LuaRocks was killed halfway.
-    async fn mend(&self, work: &Path, rock: &Rock) -> Result<(), Failure> {
-        self.forget_half(rock);
+    async fn mend(&self, work: &Workshop, rock: &Rock) -> Result<(), Failure> {
+        self.forget_half(work, rock);
         if is_stale(self.tree, &rock.name) {
             self.luarocks.rebuild(work, self.tree).await?;
         }
@@ -234,7 +238,7 @@ impl RockTree<'_> {
     }
 
     /// Deletes the directories that LuaRocks moved aside if it was killed while it replaced a version.
-    fn sweep(&self, claim: &InstallRecord) -> Result<(), Failure> {
+    fn sweep(&self, work: &Workshop, claim: &InstallRecord) -> Result<(), Failure> {
         let versions = claim.former.iter().chain([&claim.version]);
         let aside: Vec<String> = versions.map(|v| Rock::of(self.plugin, v).versioned_prefix()).collect();
         let root = self.tree.join(TREE_LUA);
@@ -242,19 +246,19 @@ impl RockTree<'_> {
             let name = entry.file_name().to_string_lossy().into_owned();
             if aside.iter().any(|prefix| name.starts_with(prefix.as_str())) {
                 let path = entry.path();
-                fs::remove_dir_all(&path).map_err(|e| failed("cannot delete", &path, &e))?;
+                work.remove_tree(&path).map_err(|e| failed("cannot delete", &path, &e))?;
             }
         }
         Ok(())
     }
 
     /// Deletes the records of a version whose install was interrupted. LuaRocks fails on a rock without a manifest.
-    fn forget_half(&self, rock: &Rock) {
+    fn forget_half(&self, work: &Workshop, rock: &Rock) {
         let place = rock.dir(self.tree);
         let versions = place.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten();
         for version in versions.map(|e| e.path()).filter(|v| v.is_dir() && !v.join("rock_manifest").exists())
         {
-            if let Err(error) = fs::remove_dir_all(&version) {
+            if let Err(error) = work.remove_tree(&version) {
                 tracing::warn!(%error, path = %version.display(), "could not delete an incomplete rock");
             }
         }
@@ -264,39 +268,53 @@ impl RockTree<'_> {
     fn unchanged(&self, extras: &[FileEntry]) -> Vec<PathBuf> {
         let root = self.tree.join(TREE_LUA);
         let same = |extra: &&FileEntry| {
-            fs::read(root.join(&extra.path)).is_ok_and(|bytes| Digest::of(&bytes) == extra.sha256)
+            guarded::read(root.join(&extra.path)).is_ok_and(|bytes| Digest::of(&bytes) == extra.sha256)
         };
         extras.iter().filter(same).map(|extra| root.join(&extra.path)).collect()
     }
 
-    /// Locks the tree, because LuaRocks before 3.10 has no lock of its own. Closing the file releases it.
-    async fn lock(&self) -> Result<File, Failure> {
+    /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
+    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
+    async fn lock(&self, work: &Workshop) -> Result<LockFile, Failure> {
         let closed = |e: io::Error| {
-            let message = format!("the agent cannot write to the tree {} ({e})", self.tree.display());
+            let mut message = format!("the agent cannot write to the tree {} ({e})", self.tree.display());
+            if work.rights.drops_root() {
+                message += &format!(
+                    "; it acts as user {}, who can replace LuaRocks or the tree, so give the tree to that user",
+                    work.rights.user
+                );
+            }
             Failure::new(Code::TREE_NOT_WRITABLE, message)
         };
+        for part in [TREE_LUA, TREE_RECORDS].into_iter().filter(|_| work.rights.drops_root()) {
+            let hand_back = |top| guarded::tree::hand_back(&top, &work.rights);
+            let _checked_below = Place::to_change(&self.tree.join(part)).and_then(hand_back);
+        }
         for place in [TREE_LUA, "lib/luarocks/rocks-5.1"] {
             let place = self.tree.join(place);
-            disk::make_dirs(&place).map_err(closed)?;
+            work.rights.act(|| disk::make_dirs(&place)).map_err(closed)?;
             // Only a real write also detects read-only mounts and quotas.
-            drop(tempfile::tempfile_in(&place).map_err(closed)?);
+            drop(work.rights.act(|| tempfile::tempfile_in(&place)).map_err(closed)?);
         }
-        let file = File::open(self.tree).map_err(closed)?;
         let until = Instant::now() + LOCK;
-        while file.try_lock().is_err() {
-            if Instant::now() > until {
-                let message = format!("another process is changing the tree {}", self.tree.display());
-                return Err(Failure::new(Code::TREE_BUSY, message));
+        let file = loop {
+            match LockFile::try_take(self.tree) {
+                Ok(file) => break file,
+                Err(TryLockError::Error(error)) => return Err(closed(error)),
+                Err(TryLockError::WouldBlock) if Instant::now() > until => {
+                    let message = format!("another process is changing the tree {}", self.tree.display());
+                    return Err(Failure::new(Code::TREE_BUSY, message));
+                }
+                Err(TryLockError::WouldBlock) => tokio::time::sleep(POLL).await,
             }
-            tokio::time::sleep(POLL).await;
-        }
+        };
         // LuaRocks inherits the lock, so the tree stays locked if LuaRocks outlives this agent.
-        rustix::io::fcntl_setfd(&file, rustix::io::FdFlags::empty()).map_err(|e| closed(e.into()))?;
+        file.pass_to_children().map_err(closed)?;
         Ok(file)
     }
 
     /// Fails if files of others are where the plugin would be installed.
-    async fn owned_by_others(&self, work: &Path, package: &Package) -> Result<(), Failure> {
+    async fn owned_by_others(&self, work: &Workshop, package: &Package) -> Result<(), Failure> {
         let claim = self.claim();
         let wanted = Rock::of(self.plugin, &package.version);
         let same = claim.is_none() && wanted.dir(self.tree).is_dir() && self.holds(&package.digest());
@@ -347,8 +365,8 @@ impl RockTree<'_> {
     }
 
     /// Whether the rock has modules of the plugin. LuaRocks is asked only if the rock's list of files has its name.
-    async fn has_modules(&self, work: &Path, rock: &Rock) -> Result<bool, Failure> {
-        let manifest = fs::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
+    async fn has_modules(&self, work: &Workshop, rock: &Rock) -> Result<bool, Failure> {
+        let manifest = guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
         if !manifest.contains(self.plugin.as_str()) || !manifest.contains("plugins") {
             return Ok(false);
         }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::sleep;
@@ -17,8 +18,10 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
+use super::keeper_copy::OWN_PROGRAM;
 use super::{Server, is_locked, keeper};
 use crate::gateway::process::{self, control_groups};
+use crate::guarded;
 
 /// How long a server may take to listen.
 pub const START: Duration = Duration::from_secs(20);
@@ -47,9 +50,10 @@ impl Server {
             return Ok(false);
         }
 
-        let mut detach = Command::new(self.keeper());
-        detach.arg(keeper::DETACH).env_clear().current_dir("/").stdin(Stdio::null());
-        let why = match patiently(|| detach.output()) {
+        // The copy in the home runs only after this program has switched to the user of the server.
+        let mut detach = Command::new(OWN_PROGRAM);
+        detach.arg0(self.keeper()).arg(keeper::DETACH).env_clear().current_dir("/").stdin(Stdio::null());
+        let why = match detach.output() {
             Ok(ended) if ended.status.success() => return Ok(true),
             Ok(ended) => String::from_utf8_lossy(&ended.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
@@ -173,19 +177,22 @@ impl Server {
     /// Ends the keeper and the server, and waits for that.
     pub fn stop(&self) {
         let program = self.executable();
-        for (program, signal) in
-            [(&self.keeper(), Signal::KILL), (&program, Signal::TERM), (&program, Signal::KILL)]
-        {
-            let pids = self.running(program);
-            let deadline = Instant::now() + STOP;
-            for pid in &pids {
-                let _ended = kill_process_group(*pid, signal).or_else(|_| kill_process(*pid, signal));
-            }
-            while pids.iter().any(|pid| self.runs(*pid, program)) && Instant::now() < deadline {
-                sleep(POLL);
-            }
+        self.end(&self.keeper(), Signal::KILL);
+        self.end(&program, Signal::TERM);
+        self.end(&program, Signal::KILL);
+        let _absent = guarded::remove_file(&self.socket());
+    }
+
+    /// Signals the processes that run `program` for this server, and waits for their end.
+    pub(super) fn end(&self, program: &Path, signal: Signal) {
+        let pids = self.running(program);
+        let deadline = Instant::now() + STOP;
+        for pid in &pids {
+            let _ended = kill_process_group(*pid, signal).or_else(|_| kill_process(*pid, signal));
         }
-        let _absent = fs::remove_file(self.socket());
+        while pids.iter().any(|pid| self.runs(*pid, program)) && Instant::now() < deadline {
+            sleep(POLL);
+        }
     }
 
     /// Moves the keeper and the server into the control groups of the process `kong`, so that they outlive the login or the unit

@@ -26,6 +26,7 @@ use rustix::process::{Gid, Pid, Signal, Uid, geteuid, kill_process_group};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
 use super::control::patiently;
+use super::keeper_copy::OWN_PROGRAM;
 use super::output::Output;
 use super::{RECORD, Server};
 use crate::directory_lock::stays_locked;
@@ -88,15 +89,17 @@ fn detach(server: &Server) -> io::Result<()> {
     drop_inheritance()?;
     rustix::process::setsid()?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    if let Some(user) = server.user().filter(|user| user.id != 0 && geteuid().is_root()) {
+    let user = server.user().ok_or_else(|| io::Error::other(format!("{RECORD} names no user")))?;
+    if user.id != 0 && geteuid().is_root() {
         set_thread_groups(&Vec::from_iter(user.groups.iter().copied().map(Gid::from_raw)))?;
         set_thread_gid(Gid::from_raw(user.group))?;
         set_thread_uid(Uid::from_raw(user.id))?;
     }
 
-    let mut keep = Command::new(server.keeper());
-    keep.arg(KEEP).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    keep.spawn().map(drop)
+    // Root runs no copy, because other users may be able to replace it.
+    let mut keep = Command::new(if user.id == 0 { OWN_PROGRAM.into() } else { server.keeper() });
+    keep.arg0(server.keeper()).arg(KEEP).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    patiently(|| keep.spawn()).map(drop)
 }
 
 /// nginx's master passes on its listening sockets, which would outlive Kong, and blocks the signals that end a process.

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::kong::db::ApiError;
 use crate::kong::nginx::Incoming;
 use crate::kong::node::{AdminApi, Node};
-use crate::kong::{enterprise, hybrid, log, version};
+use crate::kong::{directives, enterprise, hybrid, log, version};
 
 /// Status and JSON body; no body for 204.
 type Answer = Result<(u16, Value), ApiError>;
@@ -30,6 +30,9 @@ const BROKEN_PAGE: &str = "<html>\n<head><title>500 Internal Server Error</title
 
 /// Answers a request to the Admin API.
 pub async fn admin(node: &Rc<Node>, request: Incoming) -> Response {
+    if !directives::admits(&node.engine.host().conf, "admin", &request.parts.headers) {
+        return respond(Ok((403, Value::Null)));
+    }
     node.adopt_if_due();
     warn_if_unsafe(node, &request);
     if node.admin.get() == AdminApi::Unloaded {

@@ -172,3 +172,12 @@ pub fn check(conf: &Conf) -> Result<(), String> {
     }
     Ok(())
 }
+
+/// Whether a request passes an injected `if ($http_NAME != VALUE) { return 403; }` of the server `block`.
+pub fn admits(conf: &Conf, block: &str, headers: &http::HeaderMap) -> bool {
+    let family = format!("nginx_{block}_");
+    let values = conf.settings().filter(|(key, _)| key.starts_with(&family)).map(|(_, value)| value);
+    let mut demands =
+        values.filter_map(|value| value.split_once("if ($http_")?.1.split_once(')')?.0.split_once(" != "));
+    demands.all(|(name, wanted)| headers.get(name.replace('_', "-")).is_some_and(|sent| sent == wanted))
+}

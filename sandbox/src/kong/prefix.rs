@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -56,13 +57,31 @@ pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
     let conf = &conf.with_certificate_files().map_err(failed)?;
     write_conf(conf, &prefix, custom).map_err(failed)?;
     write_env(conf, &prefix).map_err(failed)?;
-    directives::check(conf).map_err(|complaint| {
+    directives::check(conf).and_then(|()| check_rights(conf)).map_err(|complaint| {
         format!(
             "nginx configuration is invalid (exit code 1):\nnginx: [emerg] {complaint}\n\
              nginx: configuration file {}/nginx.conf test failed\n",
             prefix.display()
         )
     })
+}
+
+/// `nginx -t` opens the keys and binds the ports. It accepts a port that is in use.
+fn check_rights(conf: &Conf) -> Result<(), String> {
+    let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    if let Some(key) =
+        grammar::items(conf.text("ssl_cert_key")).iter().find(|key| fs::File::open(key).is_err_and(is_denied))
+    {
+        return Err(format!("cannot load certificate key \"{key}\": Permission denied"));
+    }
+    let addresses = conf.listeners("proxy_listen").iter().map(|listener| listener.address);
+    match addresses
+        .filter(|address| address.port() < 1024)
+        .find(|address| TcpListener::bind(address).is_err_and(is_denied))
+    {
+        Some(address) => Err(format!("bind() to {address} failed (13: Permission denied)")),
+        None => Ok(()),
+    }
 }
 
 /// Replaces `.kong_env` atomically, because commands may run at the same time. Its owner's group can read it.

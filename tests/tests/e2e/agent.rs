@@ -85,6 +85,8 @@ pub async fn run_watched(
         preflight: Preflight::Parse,
         apply: Apply::default(),
         credentials: Default::default(),
+        former_lua_dir: None,
+        starts_kong: false,
         server_env: Default::default(),
     }));
     let ledger = Ledger::open(&job.path("state"), &spec.node).unwrap();

@@ -284,3 +284,30 @@ fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
     stop(machines, 2, AGENT);
     machines.sh(2, "kctl plugin list --local").fails_with("AGENT_RUNNING");
 }
+
+#[test]
+fn a_node_copies_the_local_plugins_of_kongs_user() {
+    let Some(machines) = Machines::boot(&[Archive]) else { return };
+    let machines = &machines;
+    machines.install_kong(1, CONF);
+    machines
+        .sh(1, "mkdir /opt/home; chown -R daemon: /opt/home /etc/kong /usr/local/kong \"$SHARED/datastore\"")
+        .ok();
+    let as_kong =
+        "cd /opt/home; umask 022; setpriv --reuid daemon --regid daemon --clear-groups env HOME=/opt/home";
+    machines.sh(1, &format!("{as_kong} kong start >/var/log/kong 2>&1")).ok();
+    machines
+        .sh(1, &format!("{as_kong} sh -ec 'kctl plugin new stamp; kctl plugin install ./stamp --local'"))
+        .ok();
+    let conf = machines.sh(1, &format!("cat {CONF}")).ok();
+
+    machines.sh(1, &line(&machines.sh(1, FIRST).ok(), "kctl node init")).ok();
+    machines.sh(1, "grep -x 'lua_dir = \"/opt/kctl\"' /etc/kctl/agent.toml").ok();
+    assert_eq!(json(machines, 1, "kctl plugin get stamp")["stage"], "Enabled");
+    assert_eq!(machines.sh(1, &format!("cat {CONF}")).ok(), conf);
+
+    machines.sh(1, "cd; kctl plugin new other; kctl plugin install ./other --all-nodes").ok();
+    assert_eq!(machines.sh(1, "find /opt/home -user root; find /opt/kctl ! -user root").ok(), "");
+    machines.sh(1, &format!("rm -r /opt/home; ! grep /opt/home {CONF}")).ok();
+    machines.sh(1, "kctl plugin remove stamp --all-nodes --yes").ok();
+}

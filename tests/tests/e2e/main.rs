@@ -57,6 +57,7 @@ mod run;
 mod sequences;
 mod shapes;
 mod signatures;
+mod trust;
 mod undo;
 mod upgrade;
 mod versions;

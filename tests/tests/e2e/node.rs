@@ -351,6 +351,8 @@ impl Node {
             preflight: Preflight::Parse,
             apply: Apply::Reload,
             credentials: Default::default(),
+            former_lua_dir: None,
+            starts_kong: false,
             server_env: Default::default(),
         }
     }

@@ -220,6 +220,7 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
     let (node, world, root) = (name.to_owned(), world.clone(), root.join(name));
     sim.host(name, move || {
         let config = AgentConfig {
+            former_lua_dir: None,
             node: node.parse().expect("a valid name"),
             group: "default".parse().expect("a valid name"),
             control_plane: MEMBERS.map(url).to_vec(),

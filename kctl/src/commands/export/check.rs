@@ -101,6 +101,8 @@ impl LocalKong {
             preflight,
             apply,
             credentials,
+            former_lua_dir: None,
+            starts_kong: true,
             server_env: Default::default(),
         });
         let seen = gateway.observe().await;

@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use kctl_doctor::discovery::Installation;
+use kctl_node_agent::config::default_state_dir;
+use kctl_node_agent::relocation;
 use kctl_shared::name::{GroupName, NodeId};
 use toml_edit::{Array, Value};
 
@@ -109,7 +111,7 @@ pub fn agent_config(
     kind: NodeKind<'_>,
     group: &GroupName,
     kong: &Installation,
-    lua_dir: Option<&PathBuf>,
+    local_lua_dir: Option<&PathBuf>,
 ) -> String {
     let identity = match kind {
         NodeKind::Permanent(node) => format!("node = \"{node}\"\n"),
@@ -121,10 +123,14 @@ pub fn agent_config(
         Some(format!("{key} = {}\n", Value::from(&*path?.to_string_lossy())))
     };
 
+    let safe = local_lua_dir.and_then(|local| relocation::choose(local, &default_state_dir()));
+    let directories =
+        [("lua_dir", safe.as_ref().or(local_lua_dir)), ("former_lua_dir", safe.as_ref().and(local_lua_dir))];
+
     format!(
         "# Written by `kctl node init`, which keeps your changes. Restart the agent after a change.\n\
          {identity}group = \"{group}\"\n{}\n[kong]\n{}",
-        line(("lua_dir", lua_dir)).unwrap_or_default(),
+        directories.into_iter().filter_map(line).collect::<String>(),
         paths.filter_map(line).collect::<String>()
     )
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -30,7 +31,13 @@ pub fn claim(dry_run: bool) -> Outcome<Option<File>> {
     }
 
     let path = Path::new("/run/kctl-init.lock");
-    let lock = File::create(path).map_err(|e| not_written(path, &e))?;
+    // Every user who can open the file can hold the lock.
+    let lock = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(|e| not_written(path, &e))?;
     if lock.try_lock().is_err() {
         eprintln!("… waiting for another kctl init on this machine");
         lock.lock()?;

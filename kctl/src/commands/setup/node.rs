@@ -7,7 +7,7 @@ use std::time::Duration;
 use kctl_doctor::discovery::{self, Installation};
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::Material;
-use kctl_node_agent::boot_gate::{self, BootGateOptions, NextStep};
+use kctl_node_agent::boot_gate::{self, BootGateOptions, NextStep, Obstacle, Prepared};
 use kctl_node_agent::certificates::Certificates;
 use kctl_node_agent::config::{Config, KongSection};
 use kctl_node_agent::ledger::Ledger;
@@ -78,7 +78,8 @@ pub async fn run(
         wanted.new_config(&secret).await?
     };
     let is_new = matches!(file, AgentConfig::Missing(_));
-    let local = LocalPlugins::find(&kong.conf)?.filter(|local| local.directory.lua() == config.lua_dir);
+    let taken_over = config.former_lua_dir.as_ref().unwrap_or(&config.lua_dir);
+    let local = LocalPlugins::find(&kong.conf)?.filter(|local| local.directory.lua() == *taken_over);
     let node = Node { config: Config { join_token: Some(secret), ..config }, token, is_new, local };
     let facts = node.facts(file, &kong).await?;
     let mut plan = plan::node(&machine::survey(kong.unit.as_deref())?, &facts);
@@ -309,9 +310,17 @@ impl Role for Node {
             then: NextStep::Exits,
         };
         match boot_gate::gate(&self.config, &options).await {
+            Ok(Prepared { sentence, untested: Some(why), .. }) => {
+                eprintln!("▲ Kong will start with {sentence}\n  the plugins were not tested: {why}");
+            }
             Ok(report) => eprintln!("✔ Kong will start with {}", report.sentence),
             // The agent must start anyway: an install can repair a Kong that is down.
-            Err(fault) => eprintln!("▲ the boot gate would not let Kong start: {fault}\n  {}", fault.hint),
+            Err(Obstacle::Other(fault)) => {
+                eprintln!("▲ the boot gate could not prepare Kong: {fault}\n  {}", fault.hint)
+            }
+            Err(Obstacle::Plugin(fault)) => {
+                eprintln!("▲ the boot gate would not let Kong start: {fault}\n  {}", fault.hint)
+            }
         }
     }
 

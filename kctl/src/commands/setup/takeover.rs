@@ -2,13 +2,15 @@
 //!
 //! The agent gets the same Lua directory and the last proof, so neither kong.conf nor Kong changes. A node may not bring
 //! plugins into its group, so the cluster adopts them with the credentials of the user.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use kctl_node_agent::config::Config;
+use kctl_node_agent::durable;
 use kctl_node_agent::gateway::adapter_state::AdapterStateFile;
+use kctl_node_agent::guarded::{Place, find_other_owner};
 use kctl_node_agent::ledger::{Ledger, LedgerState};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -46,18 +48,22 @@ impl LocalPlugins {
             let message = format!("a change of {plugin} with --local is not finished; nothing was changed");
             return Err(Fault::new(Code::PLUGIN_BUSY, message).hint("finish it first: kctl status --local"));
         }
+        check_trees(root, &state)?;
         Ok(Some(Self { directory, state }))
     }
 
     /// Gives the state to the agent. The old state is put aside: a later `--local` would restore what the cluster has changed.
+    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
         let mut ledger = Ledger::lock(agent)?;
         let (from, state) = (self.directory.agent(), self.directory.state());
         AdapterStateFile::copy(&from, &agent.state_dir).map_err(|e| not_written(&agent.state_dir, &e))?;
         ledger.update("ledger.managed", |record| record.take_over(self.state.clone()));
 
-        let aside = state.with_extension(jiff::Timestamp::now().as_second().to_string());
-        fs::rename(&state, &aside).map_err(|e| not_written(&aside, &e))
+        let aside = format!("state.{}", jiff::Timestamp::now().as_second());
+        let put_aside =
+            |place: Place| durable::rename("takeover", &place.pinned(), &place.beside(aside).pinned());
+        Place::to_change(&state).and_then(put_aside).map_err(|e| not_written(&state, &e))
     }
 
     /// Lets the cluster manage those of the plugins that its group does not have.
@@ -77,6 +83,24 @@ impl LocalPlugins {
         }
         Ok(())
     }
+}
+
+/// Another user's ledger must not make the agent install rocks into a tree of root.
+fn check_trees(root: &Path, state: &LedgerState) -> Result<(), Fault> {
+    let Some(author) = find_other_owner(root) else { return Ok(()) };
+    for (plugin, release) in &state.proven.listed {
+        let Some(tree) = release.method.shared_tree() else { continue };
+        if find_other_owner(&tree.join("share/lua/5.1")).is_none_or(|owner| owner.user != author.user) {
+            let message = format!(
+                "{plugin} is in the tree {}, which does not belong to user {}; nothing was changed",
+                tree.display(),
+                author.user
+            );
+            return Err(Fault::new(Code::TREE_NOT_WRITABLE, message)
+                .hint(format!("as that user: kctl plugin remove {plugin} --local")));
+        }
+    }
+    Ok(())
 }
 
 /// What is left to do if [`LocalPlugins::adopt`] did not run, or failed.

@@ -17,11 +17,22 @@ const TEMPLATES: [&str; 2] = ["/?.lua", "/?/init.lua"];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagedLuaPath {
     root: PathBuf,
+    former_root: Option<PathBuf>,
 }
 
 impl ManagedLuaPath {
     pub fn new(lua_dir: &Path) -> Self {
-        Self { root: lua_dir.join("gen") }
+        Self { root: lua_dir.join("gen"), former_root: None }
+    }
+
+    /// Also recognizes the entries of a Lua directory that the agent has left.
+    #[must_use]
+    pub fn with_former(self, lua_dir: Option<&Path>) -> Self {
+        Self { former_root: lua_dir.map(|lua_dir| lua_dir.join("gen")), ..self }
+    }
+
+    fn has(&self, generation: &Path) -> bool {
+        generation.parent().is_some_and(|root| root == self.root || Some(root) == self.former_root.as_deref())
     }
 
     /// The generation directory, when `entry` is one of ours.
@@ -30,7 +41,7 @@ impl ManagedLuaPath {
         // The longer template first.
         let directory = TEMPLATES.iter().rev().find_map(|template| entry.strip_suffix(template))?;
         let directory = Path::new(directory);
-        (directory.parent() == Some(&self.root)).then(|| directory.to_path_buf())
+        self.has(directory).then(|| directory.to_path_buf())
     }
 
     /// The generation directory of the first entry of ours in a Lua path.
@@ -48,7 +59,7 @@ impl ManagedLuaPath {
     /// # Errors
     /// `LUA_DIR_UNUSABLE`.
     pub fn entries(&self, generation: &Path) -> Result<String, Failure> {
-        if generation.parent() != Some(&self.root) || !is_usable_lua_dir(generation) {
+        if !self.has(generation) || !is_usable_lua_dir(generation) {
             let message = format!(
                 "{} cannot be used in `lua_package_path`; choose a Lua directory whose path has only letters, digits, `-`, `_`, `.` and `/`",
                 generation.display()

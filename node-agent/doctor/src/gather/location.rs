@@ -1,15 +1,18 @@
 //! Where a node's Kong is, and which settings it starts with.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
+use kctl_node_agent::config::default_state_dir;
 use kctl_node_agent::container::{self, EDITED};
 use kctl_node_agent::gateway::admin_api::{AdminApi, Credentials};
 use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
+use kctl_node_agent::gateway::identity::{Clues, Identity, Source};
 use kctl_node_agent::gateway::installation::cli::{Cli, Template};
 use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::process::start_environment::{self, Variables};
@@ -73,7 +76,12 @@ impl KongLocation {
     /// The file, with the variables that override it as further lines.
     ///
     /// Beside a running Kong that has a file, the variables of this process may not be Kong's. Its prefix shows those.
-    pub(super) fn settings(&self, grammar: Grammar, is_running: bool) -> Result<Settings, Failure> {
+    pub(super) fn settings(
+        &self,
+        grammar: Grammar,
+        is_running: bool,
+        cli: &Cli,
+    ) -> Result<Settings, Failure> {
         let Surroundings { variables, may_lack_conf, stderr_copy } = &self.surroundings;
         let is_copy = stderr_copy.is_some();
         let mut file = match ConfFile::read_named(&self.conf, grammar) {
@@ -82,6 +90,10 @@ impl KongLocation {
             }
             file => file?,
         };
+        file.check_open_to(|| cli.identity.clone())?;
+        // A container that has no file takes its settings from the variables of every process in it.
+        let is_container = is_copy || (file.is_new && cli.identity.source == Source::Guess);
+        let variables = if is_container { variables.clone() } else { cli.identity.without_roots(variables) };
         let mut source = if file.is_new || is_copy { ConfSource::Environment } else { ConfSource::File };
         let written = if source == ConfSource::File { file.text.clone() } else { Vec::new() };
 
@@ -106,14 +118,16 @@ impl KongLocation {
         Ok(Settings { file, written, source })
     }
 
-    pub(crate) fn cli(&self, prefix: &Path, env: Option<&KongEnv>) -> Cli {
+    pub(crate) fn identity(&self, prefix: &Path) -> Arc<Identity> {
+        let clues = Clues { bin: &self.bin, conf: &self.conf, prefix, state_dir: &default_state_dir() };
+        Identity::find(clues, ProcessTree::of(prefix).as_ref()).into()
+    }
+
+    pub(crate) fn cli(&self, prefix: &Path) -> Cli {
         let tree = ProcessTree::of(prefix);
         let path = self.nginx_conf.clone().or_else(|| start_command::template(prefix, tree.as_ref()));
         let template = path.map(|path| Template { path, prefix: prefix.to_owned() });
-        // Only root can switch to Kong's user.
-        let is_root = rustix::process::geteuid().is_root();
-        let user = env.map(|env| env.user(tree.as_ref())).filter(|(user, _)| is_root && *user != 0);
-        Cli { user, template, node: Some(prefix.to_owned()), ..Cli::plain(&self.bin) }
+        Cli { template, node: Some(prefix.to_owned()), ..Cli::new(&self.bin, self.identity(prefix)) }
     }
 
     pub fn prefix(&self, grammar: Grammar) -> PathBuf {

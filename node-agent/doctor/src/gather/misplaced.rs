@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kctl_node_agent::durable::sorted_entries;
+use kctl_node_agent::guarded;
 
 use super::plugins::real;
 use crate::spelling::is_folder_of;
@@ -73,6 +74,7 @@ pub fn around(lua_path: &str, directory: &Path, conf: &Path) -> Vec<PathBuf> {
 
 /// Searches for the folder with the files of plugin `name`. It finishes each folder of `begin` before the next, which
 /// may contain other installations.
+#[expect(clippy::disallowed_methods, reason = "it reads the clock")]
 pub fn find(name: &str, begin: &[PathBuf]) -> Option<PathBuf> {
     let until = Instant::now() + LONGEST;
     let mut seen = BTreeSet::new();
@@ -109,7 +111,7 @@ fn is_plugin(folder: &Path, name: &str) -> bool {
 /// Whether a schema names the plugin, whose folder may have any name.
 fn says(schema: &Path, name: &str) -> bool {
     let small = fs::metadata(schema).is_ok_and(|m| m.len() <= MOST_BYTES);
-    let text = small.then(|| fs::read_to_string(schema).ok()).flatten().unwrap_or_default();
+    let text = small.then(|| guarded::read_to_string(schema).ok()).flatten().unwrap_or_default();
     let flat: String = text.chars().filter(|c| !c.is_whitespace()).collect();
     // The plugin's own name comes first in its schema.
     flat.split_once("name=").is_some_and(|(_, rest)| {

@@ -6,8 +6,11 @@ use std::path::{Path, PathBuf};
 
 use kctl_node_agent::durable::sorted_entries;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
+use kctl_node_agent::gateway::identity::Identity;
 use kctl_node_agent::gateway::installation::resolve::{self, WorkerUser};
-use kctl_node_agent::gateway::process::{self, ProcessTree};
+use kctl_node_agent::gateway::process::ProcessTree;
+use kctl_node_agent::guarded::{self, Place};
+use kctl_node_agent::rights::Rights;
 use kctl_package::hash_tree;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
@@ -28,45 +31,29 @@ pub const READ: u32 = 0o4;
 pub const WRITE: u32 = 0o2;
 const ENTER: u32 = 0o1;
 
-/// Fields of a line in /etc/passwd.
-const NAME: usize = 0;
-const UID: usize = 2;
-const GID: usize = 3;
-
 /// The user and groups that workers read files with.
-pub fn reader(tree: Option<&ProcessTree>, facts: &Facts, env: Option<&KongEnv>) -> WorkerUser {
-    let running = tree.and_then(|tree| process::credentials(tree.serving().next()?.pid));
-    if let Some(running) = running {
-        return running;
-    }
-    // A master that is not root cannot change its user.
-    let owner = env.map(|env| env.owner).filter(|owner| owner.0 != 0);
-    if let Some((user, group)) = owner {
-        return (user, vec![group]);
-    }
-    let me = rustix::process::geteuid().as_raw();
-    if me != 0 {
-        return (me, vec![rustix::process::getegid().as_raw()]);
-    }
+pub fn reader(
+    tree: Option<&ProcessTree>,
+    identity: &Identity,
+    facts: &Facts,
+    env: Option<&KongEnv>,
+) -> WorkerUser {
     let key = ["nginx_main_user", "nginx_user"];
     let set = key
         .iter()
         .find_map(|k| facts.conf()?.values.get(*k).cloned().or_else(|| env?.get(k).map(str::to_owned)));
-    let name = set.as_deref().and_then(|v| v.split_whitespace().next()).unwrap_or("kong");
-    account(NAME, name).or_else(|| account(NAME, "nobody")).unwrap_or((65534, vec![65534]))
+    with_groups(
+        tree.and_then(ProcessTree::workers_rights).unwrap_or_else(|| identity.workers(set.as_deref())),
+    )
 }
 
-/// The first user in /etc/passwd whose `field` has this value, with its primary group.
-fn account(field: usize, value: &str) -> Option<WorkerUser> {
-    let text = fs::read_to_string("/etc/passwd").ok()?;
-    let mut lines = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let fields = lines.find(|fields| fields.get(field) == Some(&value))?;
-    Some((fields.get(UID)?.parse().ok()?, vec![fields.get(GID)?.parse().ok()?]))
+fn with_groups(rights: Rights) -> WorkerUser {
+    (rights.user, rights.groups.into_iter().chain([rights.group]).collect())
 }
 
-/// Whether the user, with its primary group only, has the `needed` permission.
+/// Whether the user has the `needed` permission.
 pub fn may(user: u32, needed: u32, path: &Path) -> bool {
-    let identity = account(UID, &user.to_string()).unwrap_or((user, Vec::new()));
+    let identity = Rights::of_account(&user.to_string()).map_or((user, Vec::new()), with_groups);
     fs::metadata(path).is_ok_and(|m| resolve::permits(&m, needed, &identity))
 }
 
@@ -236,7 +223,13 @@ fn closed_steps(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
     let is_closed = |step: &&Path| {
         fs::metadata(step).is_ok_and(|m| !resolve::permits(&m, if m.is_dir() { ENTER } else { READ }, reader))
     };
-    path.ancestors().chain(real(path).ancestors()).filter(is_closed).map(real).collect()
+    // A repair opens these to all users, so another user's link must not choose them.
+    let resolve = |step: &Path| match Place::of(step) {
+        Ok(place) => place.check_writable().is_ok().then(|| place.real_path()),
+        Err(_) => Some(step.to_owned()),
+    };
+    let Some(real) = resolve(path) else { return Vec::new() };
+    path.ancestors().chain(real.ancestors()).filter(is_closed).filter_map(resolve).collect()
 }
 
 /// The path without links, if it exists.
@@ -267,7 +260,7 @@ fn old_style(file: &Path, directory: &Path) -> Option<String> {
     {
         return None;
     }
-    let text = fs::read_to_string(file).ok()?;
+    let text = guarded::read_to_string(file).ok()?;
     let shown = file.strip_prefix(directory).unwrap_or(file).display();
     let code = text.lines().map(|line| line.split("--").next().unwrap_or_default());
     for line in code.clone() {

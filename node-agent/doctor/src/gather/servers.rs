@@ -19,6 +19,7 @@ const WRAPPERS: [&str; 4] = ["env", "exec", "nice", "nohup"];
 const POLL: Duration = Duration::from_millis(100);
 
 /// `env` and `tree` are the prepared configuration and the processes of the node's Kong.
+#[expect(clippy::disallowed_methods, reason = "it reads the clock")]
 pub async fn look(facts: &Facts, env: Option<&KongEnv>, tree: Option<&ProcessTree>) -> PluginServers {
     let values = facts.conf().map(|conf| conf.values.clone()).unwrap_or_default();
     let written = configured(&values, &facts.environment, facts.dialect.version);
@@ -86,6 +87,7 @@ fn trouble(command: &str, directory: &Path) -> Option<String> {
     Some(format!("{script} does not exist"))
 }
 
+#[expect(clippy::disallowed_methods, reason = "it reads variables")]
 fn found(program: &str, directory: &Path) -> Option<PathBuf> {
     if program.contains('/') {
         return Some(directory.join(program)).filter(|path| path.exists());

@@ -18,6 +18,7 @@ use kctl_node_agent::gateway::logs::kong_messages::{self, SAID, quote};
 use kctl_node_agent::gateway::logs::subject::subject;
 use kctl_node_agent::gateway::scratch::Scratch;
 use kctl_node_agent::gateway::scratch::preflight::{self, Checked, Trial};
+use kctl_node_agent::guarded;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -36,8 +37,7 @@ const LISTS: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
 pub async fn version(place: &KongLocation) -> Result<(String, Dialect), Failure> {
-    // The command reads and writes no files, so any user may run it.
-    let cli = Cli::plain(&place.bin);
+    let cli = Cli::new(&place.bin, place.identity(&place.prefix(Dialect::default().grammar)));
     let ended = cli.run(&["version"], &Environment::new(), place.limit).await?;
     if !ended.succeeded() {
         return Err(Failure::new(
@@ -46,9 +46,7 @@ pub async fn version(place: &KongLocation) -> Result<(String, Dialect), Failure>
         ));
     }
     let mut dialect = Dialect::of(&ended.stdout)?;
-    if let Some(own) =
-        Distribution::ask(&place.bin, &place.prefix(dialect.grammar), &dialect, place.limit).await
-    {
+    if let Some(own) = Distribution::ask(&cli, &place.prefix(dialect.grammar), &dialect, place.limit).await {
         dialect.bundled = own.bundled;
     }
 
@@ -67,12 +65,26 @@ pub struct Trials<'a> {
 
 impl Trials<'_> {
     pub async fn run(&self, facts: &mut Facts) {
+        if let Err(failure) = self.cli.check_reads(&self.place.conf) {
+            facts.untested = Some(failure);
+            return;
+        }
         if facts.dialect.takes == ReloadMethod::Reload {
             (self.progress)("what Kong makes of kong.conf");
             facts.rendered = Some(self.rendered(facts).await);
             self.rendered_again(facts).await;
             if let Some(Err(failure)) = &facts.rendered {
                 facts.untested = (failure.code == Code::KONG_HANGS).then(|| failure.clone());
+                // Kong's real user may have the rights that the guessed one lacks.
+                if let Some(doubt) =
+                    self.cli.identity.doubt().filter(|_| kong_messages::may_lack_rights(&failure.message))
+                {
+                    facts.untested = Some(Failure::new(
+                        Code::NO_PREFLIGHT,
+                        format!("{doubt}, and as that user: {}", failure.message),
+                    ));
+                    facts.rendered = None;
+                }
                 return;
             }
         }
@@ -143,7 +155,7 @@ impl Trials<'_> {
         let Some(Ok(rendered)) = &facts.rendered else { return };
         let injected = rendered.differing.iter().any(|key| key.starts_with("nginx_"));
         let Some(env) = self.env.filter(|_| injected) else { return };
-        let Ok(text) = std::fs::read(KongEnv::path(&facts.prefix, &facts.dialect)) else { return };
+        let Ok(text) = guarded::read(KongEnv::path(&facts.prefix, &facts.dialect)) else { return };
         let refused = self
             .prepare(facts, &text)
             .await
@@ -241,9 +253,7 @@ impl Trials<'_> {
     /// Reads the plugins in use from the database, for a Kong whose Admin API does not answer.
     async fn in_use(&self, facts: &Facts, environment: &Environment) -> Option<BTreeSet<String>> {
         let scratch = self.scratch(facts).ok()?;
-        let file = scratch.write("export.yml", b"").ok()?;
-        // Kong refuses to write over a file.
-        std::fs::remove_file(&file).ok()?;
+        let file = scratch.output("export.yml");
         let mut environment = environment.clone();
         // Use a list that always loads; the one in the file may not.
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
@@ -253,7 +263,7 @@ impl Trials<'_> {
             tracing::debug!(words = ended.words(), "could not export the configuration");
             return None;
         }
-        Some(plugin_names(&std::fs::read_to_string(&file).ok()?))
+        Some(plugin_names(&guarded::read_to_string(&file).ok()?))
     }
 
     async fn declarative(&self, facts: &Facts, environment: &Environment) -> Option<Failure> {

@@ -1,4 +1,5 @@
 //! Credentials for Kong's APIs. Their files are read for each request, because they may be replaced at any time.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::path::PathBuf;
 
@@ -9,6 +10,7 @@ use reqwest::{Method, StatusCode};
 
 use super::AdminApi;
 use crate::gateway::admin_api::listen::ClientCertificate;
+use crate::guarded;
 
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
@@ -30,7 +32,7 @@ impl Credentials {
             Failure::new(Code::ADMIN_TOKEN_UNREADABLE, format!("{}: {why}", path.display()))
         };
 
-        let text = std::fs::read_to_string(path).map_err(|e| unusable(&e))?;
+        let text = guarded::read_to_string(path).map_err(|e| unusable(&e))?;
         let mut value = HeaderValue::from_str(text.trim()).map_err(|_| unusable(&"not a valid token"))?;
         value.set_sensitive(true);
         Ok(Some(value))

@@ -1,4 +1,5 @@
 //! Finds the listener of one of Kong's servers that this machine can reach, and builds an HTTP client for it.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod tls;
 

@@ -96,7 +96,7 @@ impl EnvironmentCache {
         master: Option<ProcessId>,
     ) -> Result<Environment, Failure> {
         let conf = NodeConf::parse(text, armed.dialect.grammar)?;
-        let fingerprint = fingerprint(&conf, armed, renderer.cli.template_path());
+        let fingerprint = fingerprint(&conf, armed, renderer.cli);
 
         if let Some(key) = armed.secret_from_environment().filter(|_| !supervised::is_supervised()) {
             let message = format!(
@@ -152,12 +152,15 @@ impl EnvironmentCache {
 }
 
 /// A hash of the template and of all settings except the values that kctl changes, which do not affect the others.
-fn fingerprint(conf: &NodeConf, armed: &KongEnv, template: Option<&Path>) -> u64 {
+fn fingerprint(conf: &NodeConf, armed: &KongEnv, cli: &Cli) -> u64 {
     let mut hasher = DefaultHasher::new();
     for settings in [&conf.to_map(), &armed.values] {
         Vec::from_iter(settings.iter().filter(|(key, _)| !is_ours(key))).hash(&mut hasher);
     }
-    template.and_then(|path| std::fs::read(path).ok()).unwrap_or_default().hash(&mut hasher);
+    cli.template_path()
+        .and_then(|path| cli.identity.rights.read(path).ok())
+        .unwrap_or_default()
+        .hash(&mut hasher);
     hasher.finish()
 }
 

@@ -1,9 +1,10 @@
 //! Reads a node's configuration file, with a clear error for every problem, and replaces it atomically.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Grammar;
@@ -14,6 +15,8 @@ use kctl_shared::spec::Failure;
 use rustix::process::{getegid, geteuid};
 
 use crate::durable::{self, faults, pass};
+use crate::gateway::identity::{Identity, Source};
+use crate::guarded::{self, Place};
 
 const STEP: &str = "conf.write";
 /// First line of a kong.conf that kctl creates because there was none.
@@ -21,12 +24,25 @@ const NEW: &[u8] =
     b"# Created by kctl: this node had no kong.conf. KONG_... variables in Kong's start environment override it.\n";
 /// Backups kept beside the agent's state.
 const BACKUPS: usize = 10;
+/// Settings by which a file under another name shows that it is a kong.conf.
+const TYPICAL_KEYS: [&str; 8] = [
+    "proxy_listen",
+    "admin_listen",
+    "pg_host",
+    "pg_database",
+    "pg_password",
+    "declarative_config",
+    "cluster_cert",
+    "lua_package_path",
+];
 
 /// A kong.conf or kong.yml as it was read.
 #[derive(Debug)]
 pub struct ConfFile {
     /// The file itself, when the path given was a symbolic link.
     target: PathBuf,
+    /// Where and what the file was when it was read; `None` if it is new.
+    origin: Option<(Place, fs::Metadata)>,
     pub text: Vec<u8>,
     pub conf: NodeConf,
     pub modified: SystemTime,
@@ -42,8 +58,8 @@ impl ConfFile {
     /// `CONF_YAML_UNSAFE`.
     pub fn read(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let shown = path.display();
-        let target = fs::canonicalize(path).map_err(|e| trouble(path, &e))?;
-        let metadata = fs::metadata(&target).map_err(|e| trouble(path, &e))?;
+        let place = Place::of(path).map_err(|e| trouble(path, &e))?;
+        let metadata = place.metadata().map_err(|e| trouble(path, &e))?;
         if !metadata.is_file() {
             let what = if metadata.is_dir() { "a directory" } else { "not a regular file" };
             let message = format!("{shown} is {what}; name the kong.conf that this node was started with");
@@ -53,7 +69,8 @@ impl ConfFile {
             return Err(too_large());
         }
         let mut text = Vec::new();
-        let file = File::open(&target).map_err(|e| trouble(path, &e))?;
+        let file = place.open().map_err(|e| trouble(path, &e))?;
+        let metadata = file.metadata().map_err(|e| trouble(path, &e))?;
         file.take(MAX_BYTES as u64 + 1).read_to_end(&mut text).map_err(|e| trouble(path, &e))?;
         if text.is_empty() {
             let message = format!(
@@ -65,10 +82,36 @@ impl ConfFile {
             conf: NodeConf::parse(&text, grammar)?,
             text,
             modified: metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH),
-            mode: metadata.permissions().mode() & 0o7777,
+            mode: metadata.permissions().mode() & 0o777,
             owner: (metadata.uid(), metadata.gid()),
-            target,
+            target: place.real_path(),
+            origin: Some((place, metadata)),
             is_new: false,
+        })
+    }
+
+    pub fn place(&self) -> Option<&Place> {
+        self.origin.as_ref().map(|(place, _)| place)
+    }
+
+    /// Checks that Kong may read the file, if another user can have put it in the place of kong.conf.
+    ///
+    /// # Errors
+    /// `CONF_UNREADABLE`.
+    pub fn check_open_to(&self, kong: impl FnOnce() -> Arc<Identity>) -> Result<(), Failure> {
+        let exposed =
+            self.origin.as_ref().filter(|(place, _)| place.exposure().is_some() || place.has_foreign_link());
+        let Some((place, metadata)) = exposed else { return Ok(()) };
+        let kong = kong();
+        // The boot gate must edit a file that only root reads, even if it cannot test it.
+        if kong.source == Source::Guess && !place.has_foreign_link() {
+            return Ok(());
+        }
+        place.check_readable(metadata, &kong.rights).map_err(|error| {
+            Failure::new(
+                Code::CONF_UNREADABLE,
+                format!("{error}, and Kong runs as that user; check that this file is Kong's, and its mode"),
+            )
         })
     }
 
@@ -100,6 +143,7 @@ impl ConfFile {
                 mode: 0o644,
                 owner: (geteuid().as_raw(), getegid().as_raw()),
                 target: path.to_owned(),
+                origin: None,
                 is_new: true,
             }),
             read => read,
@@ -111,16 +155,17 @@ impl ConfFile {
     ///
     /// # Errors
     /// Those of `mkdir` and `readdir`.
+    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub fn backup(&self, backups: &Path) -> io::Result<Option<PathBuf>> {
-        fs::create_dir_all(backups)?;
+        durable::make_directories(backups)?;
         let mut kept: Vec<PathBuf> =
             fs::read_dir(backups)?.filter_map(|e| e.ok().map(|e| e.path())).collect();
         kept.sort();
-        if kept.last().and_then(|newest| fs::read(newest).ok()).as_ref() == Some(&self.text) {
+        if kept.last().and_then(|newest| guarded::read(newest).ok()).as_ref() == Some(&self.text) {
             return Ok(None);
         }
         let surplus = (kept.len() + 1).saturating_sub(BACKUPS);
-        kept.iter().take(surplus).for_each(|old| drop(fs::remove_file(old)));
+        kept.iter().take(surplus).for_each(|old| drop(guarded::remove_file(old)));
         let stamp = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
         Ok(Some(backups.join(format!("kong.conf.{stamp:015}"))))
     }
@@ -150,36 +195,46 @@ impl ConfFile {
             return Err(Failure::new(Code::CONF_READ_ONLY, message));
         }
 
-        let directory = self.target.parent().unwrap_or(Path::new("/"));
-        if self.is_new {
-            fs::create_dir_all(directory).map_err(|e| self.not_written(&e))?;
-            tracing::info!(path = %self.target.display(), "created, because this node had no kong.conf");
-        }
-
-        let temporary = temporary_beside(&self.target);
+        let place = self.place_to_write()?;
+        let temporary = temporary_beside(&place);
         let renamed = || -> io::Result<()> {
-            durable::renamed(&temporary, &self.target)?;
+            durable::renamed(&temporary.pinned(), &place.pinned())?;
             pass(STEP, "renamed")?;
-            durable::sync_directory(directory)?;
+            durable::sync_directory(&place.pinned_directory())?;
             pass(STEP, "done")
         };
-        let written = self.write_beside(&temporary, text).and_then(|()| self.unchanged());
+        let written = self.write_beside(&temporary, text).and_then(|()| self.unchanged(&place));
         let done = written.and_then(|()| renamed().map_err(|e| self.not_written(&e)));
 
         if done.is_err() {
             // Delete the temporary file, if it is still there.
-            let _ = fs::remove_file(&temporary);
+            let _ = temporary.remove();
         }
         done
     }
 
-    fn write_beside(&self, temporary: &Path, text: &[u8]) -> Result<(), Failure> {
+    fn place_to_write(&self) -> Result<Place, Failure> {
+        let Some(place) = self.place() else {
+            tracing::info!(path = %self.target.display(), "created, because this node had no kong.conf");
+            let made = self.target.parent().map_or(Ok(()), durable::make_directories);
+            return made.and_then(|()| Place::to_change(&self.target)).map_err(|e| self.not_written(&e));
+        };
+        // Kong's package gives root's links to Kong's user. That user cannot make another file of root look like a kong.conf.
+        let is_kongs =
+            place.name() == "kong.conf" || TYPICAL_KEYS.iter().any(|key| self.conf.get(key).is_some());
+        if !is_kongs {
+            place.check_writable().map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
+        }
+        Ok(place.clone())
+    }
+
+    fn write_beside(&self, place: &Place, text: &[u8]) -> Result<(), Failure> {
         // The owner or mode of a file that an earlier run left behind may be wrong.
-        let _ = fs::remove_file(temporary);
+        let _ = place.remove();
+        let temporary = &place.pinned();
         let failed = |error: io::Error| self.not_written(&error);
         pass(STEP, "before").map_err(failed)?;
-        let mut file =
-            File::options().write(true).create_new(true).mode(0o600).open(temporary).map_err(failed)?;
+        let mut file = place.create().map_err(failed)?;
         faults::created(temporary);
         file.write_all(text).map_err(failed)?;
         let now = file.metadata().map_err(failed)?;
@@ -201,8 +256,8 @@ impl ConfFile {
         pass(STEP, "synced").map_err(failed)
     }
 
-    fn unchanged(&self) -> Result<(), Failure> {
-        let same = match fs::read(&self.target) {
+    fn unchanged(&self, place: &Place) -> Result<(), Failure> {
+        let same = match place.read() {
             Ok(now) => !self.is_new && now == self.text,
             Err(error) => self.is_new && error.kind() == io::ErrorKind::NotFound,
         };
@@ -232,15 +287,15 @@ impl ConfFile {
     }
 }
 
-pub(crate) fn temporary_beside(target: &Path) -> PathBuf {
-    target.with_file_name(format!(".{}.kctl-new", target.file_name().unwrap_or_default().to_string_lossy()))
+pub(crate) fn temporary_beside(target: &Place) -> Place {
+    target.beside(format!(".{}.kctl-new", target.name().display()))
 }
 
 /// Deletes the temporary file that an agent left behind if it was killed during [`ConfFile::replace`].
 pub fn sweep(path: &Path) {
-    if let Ok(target) = fs::canonicalize(path) {
+    if let Ok(target) = Place::of(path) {
         // Usually there is none.
-        let _ = fs::remove_file(temporary_beside(&target));
+        let _ = temporary_beside(&target).remove();
     }
 }
 

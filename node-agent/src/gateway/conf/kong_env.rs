@@ -22,7 +22,10 @@ use sha2::{Digest as _, Sha256};
 use super::effective::variable;
 use super::file::ConfFile;
 use crate::gateway::admin_api::listen::{Listener, Server};
-use crate::gateway::process::{self, ProcessTree, supervised};
+use crate::gateway::logs::log_file;
+use crate::gateway::process::{self, supervised};
+use crate::guarded;
+use crate::rights::Rights;
 
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
 const TRUSTED: &str = "lua_ssl_trusted_certificate";
@@ -77,7 +80,7 @@ impl KongEnv {
             Grammar::Conf(style) => Grammar::Conf(Style { comments: Comments::Unescaped, ..style }),
             Grammar::Yml(key) => Grammar::Yml(key),
         };
-        let conf = NodeConf::parse(&fs::read(path).map_err(failed)?, grammar)?;
+        let conf = NodeConf::parse(&guarded::read(path).map_err(failed)?, grammar)?;
         if conf.get("prefix").is_none() {
             return Err(failed(io::ErrorKind::NotFound.into()));
         }
@@ -111,12 +114,6 @@ impl KongEnv {
         ]);
         let owner = fs::metadata(prefix).map_or(file.owner, |m| (m.uid(), m.gid()));
         Ok(Self { values, conf: conf.clone(), dialect, modified: file.modified, owner })
-    }
-
-    /// User and group for Kong's commands: those of the master, which must accept their signals and read their files. The
-    /// file's owner is only a guess for a Kong that is down, because every upgrade of Kong's package changes it.
-    pub fn user(&self, tree: Option<&ProcessTree>) -> (u32, u32) {
-        tree.and_then(ProcessTree::user).unwrap_or(self.owner)
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
@@ -179,8 +176,8 @@ impl KongEnv {
         }
         let key = if self.get("cluster_mtls") == Some("shared") { "cluster_cert" } else { "cluster_ca_cert" };
         let Some(value) = self.get(key) else { return String::new() };
-        // Either a file or the certificate itself.
-        let text = fs::read(value).unwrap_or_else(|_| value.into());
+        // Either a file or the certificate itself. Only its hash leaves this function.
+        let text = Rights::own().read(Path::new(value)).unwrap_or_else(|_| value.into());
         hex::encode(Sha256::digest(text.trim_ascii()))
     }
 
@@ -228,7 +225,7 @@ impl KongEnv {
         if self.role() != KongRole::DataPlane {
             return String::new();
         }
-        let kept = || fs::read_to_string(prefix.join("kong.id")).unwrap_or_default();
+        let kept = || guarded::read_to_string(prefix.join("kong.id")).unwrap_or_default();
         self.get("node_id").map_or_else(kept, str::to_owned).trim().to_owned()
     }
 
@@ -256,7 +253,7 @@ impl KongEnv {
             let path = match name {
                 "stderr" => supervised::Stream::Error.copy(),
                 _ if name.is_empty() || name.starts_with("syslog:") => None,
-                _ => Some(supervised::readable(prefix.join(name))),
+                _ => log_file::locate(prefix, name),
             };
             if let Some(path) = path.filter(|path| !paths.contains(path)) {
                 paths.push(path);
@@ -339,7 +336,7 @@ fn set(list: Option<&str>) -> BTreeSet<&str> {
 /// `lua_package_path` as nginx got it: `<conf value>;<LUA_PATH of the command>;;`.
 pub fn rendered_lua_path(prefix: &Path) -> Option<String> {
     let files = ["nginx-kong.conf", "nginx.conf"].map(|name| prefix.join(name));
-    let text = files.iter().find_map(|path| fs::read_to_string(path).ok())?;
+    let text = files.iter().find_map(|path| guarded::read_to_string(path).ok())?;
     let line = text
         .lines()
         .find_map(|line| line.trim().strip_prefix("lua_package_path")?.trim().strip_suffix(';'))?;

@@ -9,6 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::nginx_conf::{self, Directive};
+use crate::guarded;
 
 /// The file that a template is rendered to.
 pub const MAIN: &str = "nginx.conf";
@@ -123,7 +124,7 @@ pub fn is_kongs(name: &str) -> bool {
 
 /// The text of a file, even if a comment in it is not UTF-8.
 pub fn read(path: &Path) -> Option<String> {
-    fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    guarded::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn is_same(a: &Directive, b: &Directive) -> bool {

@@ -2,6 +2,7 @@
 //!
 //! Kong 3 keeps the cache in LMDB, with values in LuaJIT's serialization. Neither is a promised interface, and Kong Enterprise
 //! can encrypt the file. So an entity that is found here is certain, but finding none proves nothing.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod lmdb;
 mod lua_value;

@@ -1,16 +1,20 @@
 //! Replaces a declarative file that belongs to somebody else. Links to it, its owner and its mode stay as they are.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, lchown};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 
 use kctl_shared::spec::Failure;
 use rustix::fs::{Access, access};
 
-use super::declarative_plugins::{invalid, read_text};
+use super::declarative_plugins::{invalid, text_of, unreadable};
 use crate::durable;
 use crate::gateway::conf::file::temporary_beside;
+use crate::gateway::conf::targets::KnownTargets;
+use crate::guarded::Place;
+use crate::rights::Rights;
 
 const STEP: &str = "declarative";
 
@@ -19,7 +23,7 @@ pub struct DeclarativeFile {
     /// The path in Kong's configuration.
     path: PathBuf,
     /// The file itself, without symbolic links.
-    target: PathBuf,
+    target: Place,
     metadata: Metadata,
     pub text: String,
 }
@@ -27,30 +31,40 @@ pub struct DeclarativeFile {
 /// New content beside the file. Dropping it deletes it.
 pub struct StagedFile<'a> {
     file: &'a DeclarativeFile,
-    temporary: PathBuf,
+    temporary: Place,
 }
 
 impl DeclarativeFile {
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`, also for a file that cannot be replaced.
-    pub fn open(path: PathBuf) -> Result<Self, Failure> {
-        let target = fs::canonicalize(&path).map_err(|e| invalid(path.display(), e))?;
-        let metadata = fs::metadata(&target).map_err(|e| invalid(path.display(), e))?;
-        let file = Self { text: read_text(&target)?, path, target, metadata };
+    pub fn open(path: PathBuf, kong: &Rights, known: &KnownTargets) -> Result<Self, Failure> {
+        let target = Place::of(&path).map_err(|e| invalid(path.display(), e))?;
+        known.accept(&path, &target).map_err(|e| invalid(path.display(), e))?;
+        let opened = target.open().map_err(|e| unreadable(&path, e))?;
+        let metadata = opened.metadata().map_err(|e| unreadable(&path, e))?;
+        target.check_readable(&metadata, kong).map_err(|e| unreadable(&path, e))?;
+
+        let file = Self { text: text_of(&opened, &path)?, path, target, metadata };
+        // Kong's user can name any YAML file of root in Kong's settings.
+        if !file.text.contains("_format_version") {
+            return Err(invalid(
+                file.place(),
+                "it has no _format_version, so it is no configuration of Kong",
+            ));
+        }
 
         if file.metadata.nlink() > 1 {
             let why = "it has other hard links, which would keep the old content; use symbolic links instead";
             return Err(invalid(file.place(), why));
         }
-        let directory = file.target.parent().unwrap_or(Path::new("/"));
-        access(directory, Access::WRITE_OK).map_err(|e| file.not_written(&e.into()))?;
+        access(file.target.pinned_directory(), Access::WRITE_OK).map_err(|e| file.not_written(&e.into()))?;
         Ok(file)
     }
 
     /// For messages.
     pub fn place(&self) -> String {
         if self.path.is_symlink() {
-            format!("{} (a link to {})", self.path.display(), self.target.display())
+            format!("{} (a link to {})", self.path.display(), self.target.real_path().display())
         } else {
             self.path.display().to_string()
         }
@@ -58,20 +72,22 @@ impl DeclarativeFile {
 
     /// Does everything for a replacement that can fail for lack of room or rights.
     pub fn stage(&self, text: &str) -> Result<StagedFile<'_>, Failure> {
-        let name = self.target.file_name().unwrap_or_default().to_string_lossy();
         let staged = StagedFile { file: self, temporary: temporary_beside(&self.target) };
-        let first = self.target.with_file_name(format!("{name}.before-kctl"));
+        let first = self.target.beside(format!("{}.before-kctl", self.target.name().display()));
 
         let written = || -> io::Result<()> {
             // The copy has the same mode, because the file can have keys in it.
-            if !first.exists() {
-                fs::copy(&self.target, &first)?;
+            if first.metadata().is_err() {
+                durable::write_like(
+                    "declarative.backup",
+                    &first.pinned(),
+                    self.text.as_bytes(),
+                    &self.metadata,
+                )?;
             }
             // A killed agent can have left one.
-            let _ = fs::remove_file(&staged.temporary);
-            durable::write_new(STEP, &staged.temporary, text.as_bytes(), 0o600)?;
-            lchown(&staged.temporary, Some(self.metadata.uid()), Some(self.metadata.gid()))?;
-            fs::set_permissions(&staged.temporary, self.metadata.permissions())
+            let _ = staged.temporary.remove();
+            durable::write_like(STEP, &staged.temporary.pinned(), text.as_bytes(), &self.metadata)
         };
         written().map_err(|e| self.not_written(&e))?;
         Ok(staged)
@@ -88,19 +104,22 @@ impl StagedFile<'_> {
     /// Replaces the file, unless it has changed since it was read.
     pub fn commit(self) -> Result<(), Failure> {
         let file = self.file;
-        if read_text(&file.path)? != file.text {
+        let now =
+            Place::of(&file.path).and_then(|place| place.open()).map_err(|e| unreadable(&file.path, e))?;
+        if text_of(&now, &file.path)? != file.text {
             return Err(invalid(
                 file.place(),
                 "another program changed it at the same moment; kctl tries again",
             ));
         }
-        durable::rename(STEP, &self.temporary, &file.target).map_err(|e| file.not_written(&e))
+        durable::rename(STEP, &self.temporary.pinned(), &file.target.pinned())
+            .map_err(|e| file.not_written(&e))
     }
 }
 
 impl Drop for StagedFile<'_> {
     fn drop(&mut self) {
         // It is gone after a commit.
-        let _ = fs::remove_file(&self.temporary);
+        let _ = self.temporary.remove();
     }
 }

@@ -1,8 +1,9 @@
 //! Reads the declarative configuration of a node without a database: its plugins and what they are attached to.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::fs;
+use std::fs::File;
 use std::path::Path;
 
 use kctl_kong_config::declarative::{self, Entities};
@@ -10,6 +11,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 
 use crate::gateway::admin_api::attachment;
+use crate::guarded;
+use crate::rights::Rights;
 
 /// Largest declarative configuration that the agent reads, in bytes.
 const MAX_BYTES: u64 = 256 << 20;
@@ -26,8 +29,8 @@ pub struct DeclarativePlugins {
 impl DeclarativePlugins {
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`.
-    pub fn read(path: &Path) -> Result<Self, Failure> {
-        Self::parse(read_text(path)?, path.display().to_string())
+    pub fn read(path: &Path, kong: &Rights) -> Result<Self, Failure> {
+        Self::parse(read_text(path, kong)?, path.display().to_string())
     }
 
     /// # Errors
@@ -54,15 +57,21 @@ pub fn invalid(place: impl Display, why: impl Display) -> Failure {
     Failure::new(Code::DECLARATIVE_CONFIG_INVALID, format!("{place}: {why}"))
 }
 
-pub fn read_text(path: &Path) -> Result<String, Failure> {
-    let unreadable = |why: &dyn Display| {
-        invalid(path.display(), format!("this node's declarative configuration cannot be read: {why}"))
-    };
-    if fs::metadata(path).map_err(|e| unreadable(&e))?.len() > MAX_BYTES {
-        return Err(unreadable(&"it is too large"));
+/// Kong's settings name the file, so it is read with Kong's rights.
+pub fn read_text(path: &Path, kong: &Rights) -> Result<String, Failure> {
+    text_of(&kong.open(path).map_err(|e| unreadable(path, e))?, path)
+}
+
+pub(super) fn text_of(file: &File, path: &Path) -> Result<String, Failure> {
+    if file.metadata().map_err(|e| unreadable(path, e))?.len() > MAX_BYTES {
+        return Err(unreadable(path, "it is too large"));
     }
-    let bytes = fs::read(path).map_err(|e| unreadable(&e))?;
-    String::from_utf8(bytes).map_err(|_| unreadable(&"save it with the encoding UTF-8"))
+    let bytes = guarded::read_all(file).map_err(|e| unreadable(path, e))?;
+    String::from_utf8(bytes).map_err(|_| unreadable(path, "save it with the encoding UTF-8"))
+}
+
+pub(super) fn unreadable(path: &Path, why: impl Display) -> Failure {
+    invalid(path.display(), format!("this node's declarative configuration cannot be read: {why}"))
 }
 
 fn entity(all: &Entities, row: &declarative::Entity) -> Entity {

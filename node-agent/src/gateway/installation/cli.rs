@@ -1,23 +1,25 @@
 //! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded output. Leaves no
 //! processes behind.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use rustix::fs::{Access, Mode};
+use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, umask};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
-use super::resolve::permits;
+use super::locate;
 use crate::gateway::conf::effective::Environment;
+use crate::gateway::identity::Identity;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::process::start_command::TEMPLATE;
 use crate::gateway::process::{ProcessTree, supervised};
+use crate::gateway::scratch::inheritance::is_for_plugins;
 use crate::process_group::ProcessGroup;
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
@@ -43,15 +45,14 @@ pub struct Template {
 #[derive(Clone, Debug)]
 pub struct Cli {
     pub bin: PathBuf,
-    /// User and group of Kong's master, when the agent runs as root and must switch to them.
-    pub user: Option<(u32, u32)>,
+    pub identity: Arc<Identity>,
     /// Soft limit on open files; Kong renders its worker connections from it.
     pub open_files: Option<u64>,
     /// Every command that writes nginx.conf gets it.
     pub template: Option<Template>,
-    /// Variables that every command gets: under `run`, Kong's own environment.
+    /// Variables that every command gets: Kong's own, without its settings unless `run` has started it.
     pub variables: Environment,
-    /// Prefix of the node's Kong, whose variables a scratch Kong gets.
+    /// Prefix of the node's Kong, whose workers show the user of those in a scratch Kong.
     pub node: Option<PathBuf>,
     /// Commands run at a lower priority.
     pub gives_way: bool,
@@ -88,13 +89,16 @@ impl CommandOutput {
 
 impl Cli {
     /// For commands that touch no prefix.
-    pub fn plain(bin: &Path) -> Self {
+    pub fn new(bin: &Path, identity: Arc<Identity>) -> Self {
+        let mut variables = identity.variables.clone();
+        variables.retain(|name, _| !name.starts_with("KONG_") && is_for_plugins(name));
+        variables.extend(supervised::environment());
         Self {
             bin: bin.to_owned(),
-            user: None,
+            identity,
             open_files: None,
             template: None,
-            variables: supervised::environment(),
+            variables,
             node: None,
             gives_way: false,
         }
@@ -102,6 +106,21 @@ impl Cli {
 
     pub fn template_path(&self) -> Option<&Path> {
         self.template.as_ref().map(|template| template.path.as_path())
+    }
+
+    /// Checks that Kong's user may read the node's kong.conf, of which scratch prefixes get a copy.
+    ///
+    /// # Errors
+    /// `CONF_UNREADABLE`.
+    pub fn check_reads(&self, conf: &Path) -> Result<(), Failure> {
+        if !self.identity.rights.is_denied(conf) {
+            return Ok(());
+        }
+        let who = self
+            .identity
+            .doubt()
+            .unwrap_or_else(|| format!("Kong runs as user {}", self.identity.rights.user));
+        Err(Failure::new(Code::CONF_UNREADABLE, format!("{who}, who may not read {}", conf.display())))
     }
 
     /// Runs `kong ARGS…` with PATH, HOME, its variables and `environment`, and nothing else. Under `run`, it also gets
@@ -175,25 +194,14 @@ impl Cli {
         self.raise_open_files()?;
         loosen_umask();
 
-        let mut command = Command::new(program);
+        let rights = &self.identity.rights;
+        let home = locate::home().filter(|_| !rights.drops_root());
+        let mut command = rights.command(program, directory);
         command
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into()))
-            .env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/".into()))
-            .envs(&self.variables)
-            .current_dir(if self.may_enter(directory) { directory } else { Path::new("/") });
-        if let Some((user, group)) = self.user {
-            command.uid(user).gid(group);
-        }
+            .env("PATH", locate::search_path())
+            .env("HOME", home.unwrap_or_else(|| "/".into()))
+            .envs(&self.variables);
         Ok(command)
-    }
-
-    fn may_enter(&self, directory: &Path) -> bool {
-        let Some((user, group)) = self.user else {
-            return rustix::fs::access(directory, Access::EXEC_OK).is_ok();
-        };
-        let reader = (user, vec![group]);
-        directory.ancestors().all(|step| fs::metadata(step).is_ok_and(|m| permits(&m, 0o1, &reader)))
     }
 
     /// Sets the agent's own soft limit, which commands inherit. Raising it up to the hard limit is harmless.

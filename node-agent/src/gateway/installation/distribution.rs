@@ -36,19 +36,19 @@ pub struct Distribution {
 
 impl Distribution {
     /// `None` if Kong is too old for the question or does not answer it. `prefix` is that of the node.
-    pub async fn ask(bin: &Path, prefix: &Path, dialect: &Dialect, limit: Duration) -> Option<Self> {
+    pub async fn ask(cli: &Cli, prefix: &Path, dialect: &Dialect, limit: Duration) -> Option<Self> {
         if dialect.trials != PreflightSupport::ParseAndBoot {
             return None;
         }
         let warn = |failure: &Failure| {
             tracing::warn!(%failure, "Kong did not name its bundled plugins; assuming those of open-source Kong");
         };
-        answer(bin, prefix, limit).await.inspect_err(warn).ok()
+        answer(cli, prefix, limit).await.inspect_err(warn).ok()
     }
 }
 
-async fn answer(bin: &Path, prefix: &Path, limit: Duration) -> Result<Distribution, Failure> {
-    let scratch = Scratch::new(prefix, None)?;
+async fn answer(cli: &Cli, prefix: &Path, limit: Duration) -> Result<Distribution, Failure> {
+    let scratch = Scratch::new(prefix, cli)?;
     // Depending on its version, Kong loads the schema or the handler first.
     let schema = scratch.write(&format!("kong/plugins/{PLUGIN}/schema.lua"), QUESTION.as_bytes())?;
     scratch.write(&format!("kong/plugins/{PLUGIN}/handler.lua"), QUESTION.as_bytes())?;
@@ -56,7 +56,7 @@ async fn answer(bin: &Path, prefix: &Path, limit: Duration) -> Result<Distributi
     let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {own_path}\n");
 
     // The node's settings would replace those of the question.
-    let mut cli = Cli::plain(bin);
+    let mut cli = cli.clone();
     cli.variables.retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
     let command = ["config", "parse", &*schema.to_string_lossy()];
     let ended = scratch.run(&cli, &command, conf.as_bytes(), &Environment::new(), limit).await?;

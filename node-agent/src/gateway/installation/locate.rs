@@ -1,11 +1,14 @@
 //! Finds a node's Kong when the agent's configuration does not say where it is.
+#![expect(clippy::disallowed_methods, reason = "it reads variables")]
 
 use std::env;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
+use super::cli::DEFAULT_PATH;
 use crate::gateway::process;
 
 /// Kong's default.
@@ -53,6 +56,15 @@ pub fn bin() -> Result<PathBuf, Fault> {
     let mut places = env::split_paths(&path).chain(["/usr/local/bin".into(), "/usr/bin".into()]);
     let found = places.find_map(|dir| Some(dir.join("kong")).filter(|path| path.is_file()));
     found.ok_or_else(|| not_located("`kong` is not in PATH".into(), "bin"))
+}
+
+/// `PATH` for the programs that the agent runs.
+pub(crate) fn search_path() -> OsString {
+    env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into())
+}
+
+pub(super) fn home() -> Option<OsString> {
+    env::var_os("HOME")
 }
 
 fn not_located(why: String, key: &str) -> Fault {

@@ -81,6 +81,7 @@ impl Migrations<'_> {
     ///
     /// # Errors
     /// `MIGRATIONS_NOT_OURS`, `MIGRATIONS_UNFINISHED`, `MIGRATIONS_FAILED`, `DATABASE_UNREACHABLE`.
+    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub async fn up(&self, unfinished: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
         let deadline = Instant::now() + self.limit;
         let is_planned = |name: &String| self.planned.contains(name);
@@ -155,7 +156,7 @@ impl Migrations<'_> {
 
     /// Uses a scratch prefix. In the real one, Kong would read the rendered settings instead of the file.
     async fn run(&self, verb: &str, environment: &Environment) -> Result<CommandOutput, Failure> {
-        let scratch = Scratch::new(self.prefix, self.cli.user)?;
+        let scratch = Scratch::new(self.prefix, self.cli)?;
         scratch.run(self.cli, &["migrations", verb], self.conf, environment, self.limit).await
     }
 }

@@ -14,6 +14,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
 use crate::gateway::conf::effective::Environment;
+use crate::guarded;
 
 /// Both must exist, in the same directory.
 const MODULES: [&str; 2] = ["handler", "schema"];
@@ -158,7 +159,7 @@ pub(crate) fn extras_list(plugin: &PluginName) -> String {
 }
 
 pub(crate) fn extras_of(generation: &Path, plugin: &PluginName) -> Vec<String> {
-    let list = fs::read(generation.join(extras_list(plugin))).ok();
+    let list = guarded::read(generation.join(extras_list(plugin))).ok();
     list.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 

@@ -1,5 +1,6 @@
 //! Tests a change of plugins, makes it, proves it, and rolls it back.
 
+pub(super) mod boot;
 mod database;
 mod distress;
 mod down;
@@ -52,7 +53,7 @@ impl Changes for Kong {
         self.set_up_servers(wanted).await?;
         if wanted.listed.contains_key(plugin) {
             let (environment, other) = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
-            let cli = self.cli(armed.as_ref(), None)?;
+            let cli = self.cli(None)?;
             let (_, edited) = self.edited(&self.change_for(wanted))?;
             let obstacle = match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
                 // The owner has to migrate before Kong starts, and Kong's command may need this release for that.

@@ -23,13 +23,14 @@ use crate::gateway::admin_api::USER_AGENT;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::{self, resolve};
 use crate::gateway::logs::access_log::{Answer, Formats};
-use crate::gateway::logs::log_file::{LogFile, id};
+use crate::gateway::logs::log_file::{self, LogFile, id};
 use crate::gateway::logs::uncaught::{self, Module};
 use crate::gateway::logs::{entry, error_log};
 use crate::gateway::process::plugin_servers;
 use crate::gateway::process::supervised::{self, Stream};
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::gateway::{Pace, Traffic, TrafficSample};
+use crate::guarded;
 use crate::servers::{Exits, Server};
 use kctl_shared::time::Timestamp;
 
@@ -196,7 +197,7 @@ impl Kong {
                         .filter_map(|path| id(path))
                         .any(|o| file.ids().any(|a| a == o));
                 let confs = ["nginx-kong.conf", "nginx.conf"]
-                    .map(|name| fs::read_to_string(self.prefix().join(name)));
+                    .map(|name| guarded::read_to_string(self.prefix().join(name)));
                 let formats = Formats::of(options.first().copied(), &confs.map(Result::unwrap_or_default));
                 AccessLog {
                     file,
@@ -308,7 +309,7 @@ fn log_path(prefix: &Path, setting: &str, master: i32) -> PathBuf {
         "/dev/stderr" | "stderr" => {
             Stream::Error.copy().unwrap_or_else(|| format!("/proc/{master}/fd/2").into())
         }
-        name => supervised::readable(prefix.join(name)),
+        name => log_file::locate(prefix, name).unwrap_or_default(),
     }
 }
 

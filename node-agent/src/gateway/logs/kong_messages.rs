@@ -135,6 +135,13 @@ pub fn is_about_licence(words: &str) -> bool {
         || (names_one && !is_plugins.iter().any(|mark| words.contains(mark)))
 }
 
+/// Whether Kong or nginx could not open a port or a file. Kong reports a key that it may not read like a damaged one.
+pub fn may_lack_rights(words: &str) -> bool {
+    ["Permission denied", "failed loading key", "failed loading certificate"]
+        .iter()
+        .any(|part| words.contains(part))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

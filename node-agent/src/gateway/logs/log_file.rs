@@ -1,4 +1,5 @@
 //! Follows a log file across rotations, like `tail -F`.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -6,6 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+
+use crate::gateway::process::{ProcessTree, supervised};
+use crate::guarded::{self, Place};
 
 /// A position in a log file that stays valid when the agent restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +91,19 @@ impl LogFile {
     }
 }
 
+/// The file of the log that a setting names; `None` if Kong's master may not read it.
+pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
+    let path = supervised::readable(prefix.join(name));
+    let Some(tree) = ProcessTree::of(prefix).filter(|_| !supervised::is_copy(&path)) else {
+        return Some(path);
+    };
+    if tree.rights.user != 0 {
+        return Some(path).filter(|path| !tree.rights.is_denied(path));
+    }
+    // Root's master writes through a link of Kong's user even to a file that this user may not read.
+    Some(Place::of(&path).ok().filter(Place::has_foreign_link).map_or(path, |place| place.real_path()))
+}
+
 /// Device and inode of a file. Follows links.
 pub fn id(path: &Path) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
@@ -100,9 +117,8 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Opens regular files only, because opening a pipe could block forever.
     fn open(path: &Path) -> Option<Self> {
-        let file = fs::metadata(path).ok()?.is_file().then(|| File::open(path).ok())??;
+        let file = guarded::open(path).ok()?;
         let metadata = file.metadata().ok()?;
         Some(Self { file, id: (metadata.dev(), metadata.ino()), offset: 0 })
     }

@@ -1,12 +1,13 @@
 //! Finds the command that starts Kong: in its systemd unit, or among the processes above a Kong in the foreground. A
 //! `kong start` from a shell leaves no trace.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::unit::Unit;
 use super::{ProcessTree, working_directory};
 use crate::gateway::process;
+use crate::guarded;
 
 /// Kong's option for a custom nginx template.
 pub const TEMPLATE: &str = "--nginx-conf";
@@ -40,7 +41,8 @@ pub fn is_visible(prefix: &Path, tree: Option<&ProcessTree>) -> bool {
         let program = words.first().and_then(|path| path.rsplit('/').next());
         matches!(program, Some("kong" | "nginx"))
     };
-    let stated = fs::read_to_string(prefix.join(PLAIN_START)).ok().and_then(|pid| pid.trim().parse().ok());
+    let stated =
+        guarded::read_to_string(prefix.join(PLAIN_START)).ok().and_then(|pid| pid.trim().parse().ok());
     tree.is_some_and(|tree| stated == Some(tree.master.pid)) || commands(prefix, tree).iter().any(runs_kong)
 }
 

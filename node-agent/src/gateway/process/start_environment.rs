@@ -14,6 +14,7 @@ use kctl_shared::spec::Failure;
 use super::unit::Unit;
 use super::{ProcessTree, supervised};
 use crate::gateway::conf::effective::variable;
+use crate::gateway::identity::Identity;
 use crate::gateway::{WantedPlugins, process};
 
 pub type Variables = BTreeMap<String, String>;
@@ -58,17 +59,6 @@ pub fn of_next_start(prefix: &Path) -> Variables {
     own().into_iter().chain(unit).filter(|(key, _)| key.starts_with("KONG_")).collect()
 }
 
-/// All variables that plugins find when the Kong of `prefix` loads them; `None` if it is down or hides them.
-pub fn of_running(prefix: &Path) -> Option<Variables> {
-    process::start_variables(ProcessTree::of(prefix)?.master.pid).map(Variables::from_iter)
-}
-
-/// The best guess where [`of_running`] has no answer: the variables of this process, and those of Kong's systemd unit.
-pub fn guessed(prefix: &Path) -> Variables {
-    let unit = Unit::of(prefix, ProcessTree::of(prefix).as_ref()).map(|unit| unit.variables());
-    process::in_text(std::env::vars_os()).chain(unit.unwrap_or_default()).collect()
-}
-
 /// Variables that nginx passes from its own environment to Kong's workers: the names in `nginx_main_env` without a
 /// value.
 fn handed_on(main_env: &str) -> impl Iterator<Item = &str> {
@@ -76,22 +66,28 @@ fn handed_on(main_env: &str) -> impl Iterator<Item = &str> {
     entries.filter(|entry| !entry.is_empty() && !entry.contains('='))
 }
 
-/// Variables of this process that Kong needs at its start besides its settings.
-pub fn to_restart_with(main_env: &str) -> Variables {
+/// Variables that Kong needs at its start besides its settings. Kong's user writes `main_env`, so it never names root's.
+pub fn to_restart_with(main_env: &str, identity: &Identity) -> Variables {
     let named: Vec<&str> = handed_on(main_env).collect();
     let needed = |key: &str| named.contains(&key) || READ_BY_KONG.contains(&key);
-    process::in_text(std::env::vars_os()).filter(|(key, _)| needed(key)).collect()
+    let mut variables = if identity.rights.drops_root() {
+        identity.variables.clone()
+    } else {
+        process::in_text(std::env::vars_os()).collect()
+    };
+    variables.retain(|key, _| needed(key));
+    variables
 }
 
 /// Returns an error when a Kong that this process starts would lack variables that the running one was started with.
 ///
 /// # Errors
 /// `RESTART_LOSES_ENVIRONMENT`.
-pub fn can_restart(tree: Option<&ProcessTree>, main_env: &str) -> Result<(), Failure> {
+pub fn can_restart(tree: Option<&ProcessTree>, main_env: &str, identity: &Identity) -> Result<(), Failure> {
     let read = tree.into_iter().flat_map(started).map(|(key, _)| key);
     let read = read.filter(|key| READ_BY_KONG.contains(&key.as_str()));
     let needed: BTreeSet<String> = handed_on(main_env).map(str::to_owned).chain(read).collect();
-    let own = to_restart_with(main_env);
+    let own = to_restart_with(main_env, identity);
     let missing: Vec<String> = needed.into_iter().filter(|key| !own.contains_key(key)).collect();
     if missing.is_empty() {
         return Ok(());
@@ -140,10 +136,10 @@ mod tests {
 
     #[test]
     fn a_restart_that_would_lose_a_variable_is_refused() {
-        let refused = can_restart(None, "PATH; env KCTL_NOWHERE; env GIVEN=1").unwrap_err();
+        let refused = can_restart(None, "PATH; env KCTL_NOWHERE; env GIVEN=1", &Identity::own()).unwrap_err();
         assert!(refused.message.contains("with KCTL_NOWHERE,"), "{refused}");
-        assert_eq!(can_restart(None, "PATH"), Ok(()));
-        assert!(to_restart_with("PATH").contains_key("PATH"));
+        assert_eq!(can_restart(None, "PATH", &Identity::own()), Ok(()));
+        assert!(to_restart_with("PATH", &Identity::own()).contains_key("PATH"));
     }
 
     #[test]

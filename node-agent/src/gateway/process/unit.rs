@@ -1,15 +1,20 @@
 //! Reads the systemd unit that starts Kong.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::thread::CapabilitySet;
+
 use super::ProcessTree;
 use crate::gateway::process;
+use crate::guarded;
+use crate::rights::{Rights, find_group};
 
 /// Units in Kong's packages.
 const PACKAGED: [&str; 2] = ["kong.service", "kong-enterprise-edition.service"];
-const PROPERTIES: &str = "--property=Id,MainPID,LoadState,User,WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
+const PROPERTIES: &str = "--property=Id,MainPID,LoadState,UnitFileState,Job,User,Group,SupplementaryGroups,AmbientCapabilities,\
+    WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
 
 /// The answer of `systemctl show` about one unit.
 #[derive(Clone, Debug)]
@@ -29,8 +34,12 @@ impl Unit {
         show(&PACKAGED).into_iter().filter(Self::is_loaded)
     }
 
+    pub fn named(name: &str) -> Option<Self> {
+        show(&[name]).pop().filter(Self::is_loaded)
+    }
+
     pub fn of_process(pid: i32) -> Option<Self> {
-        let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+        let groups = guarded::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
         let name =
             groups.lines().filter_map(|line| line.rsplit('/').next()).find(|n| n.ends_with(".service"))?;
         show(&[name]).pop()
@@ -44,9 +53,23 @@ impl Unit {
         self.values("Id").next().map(str::to_owned)
     }
 
-    /// The name or number of the user that it starts Kong as.
-    pub fn user(&self) -> &str {
-        self.values("User").find(|user| !user.is_empty()).unwrap_or("root")
+    /// The rights that it starts Kong with; `None` if its user does not exist.
+    pub fn rights(&self) -> Option<Rights> {
+        let words = |key| self.values(key).flat_map(str::split_whitespace);
+        let user = words("User").next().unwrap_or("root");
+        let without_account = || user.parse().ok().map(|number| Rights::new(number, number));
+        let mut rights = Rights::of_account(user).or_else(without_account)?;
+        rights.group = words("Group").find_map(find_group).unwrap_or(rights.group);
+        rights.groups.extend(words("SupplementaryGroups").filter_map(find_group));
+        rights.capabilities =
+            words("AmbientCapabilities").filter_map(capability_bits).fold(0, |all, bits| all | bits);
+        Some(rights)
+    }
+
+    /// Whether systemd starts it at boot, or is starting it now.
+    pub fn is_in_use(&self) -> bool {
+        self.values("UnitFileState").ne(["disabled"])
+            || self.values("Job").any(|job| !matches!(job, "" | "0"))
     }
 
     pub fn main_pid(&self) -> Option<i32> {
@@ -88,7 +111,7 @@ impl Unit {
         let mut found: Vec<_> = self.values("Environment").flat_map(assignments).collect();
         for file in self.values("EnvironmentFiles") {
             let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
-            let text = fs::read_to_string(path).unwrap_or_default();
+            let text = guarded::read_to_string(path).unwrap_or_default();
             let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
             found.extend(lines.flat_map(assignments));
         }
@@ -102,6 +125,14 @@ impl Unit {
             "" => Some("/".into()),
             folder => Some(PathBuf::from(folder)).filter(|folder| folder.is_absolute()),
         }
+    }
+}
+
+/// systemd shows names such as `cap_net_bind_service`. Old versions show a number.
+fn capability_bits(word: &str) -> Option<u64> {
+    match word.strip_prefix("cap_") {
+        Some(name) => CapabilitySet::from_name(&name.to_uppercase()).map(|capability| capability.bits()),
+        None => word.parse().ok(),
     }
 }
 

@@ -2,17 +2,23 @@
 //!
 //! Plugins may need its dictionaries and variables. But it also names ports, logs and caches of the running Kong, which
 //! a second one must not touch.
+//!
+//! Kong's user can include any file, so call this module with Kong's rights.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use kctl_conf_editor::dialect::Dialect;
 
+use super::secret::Secret;
 use crate::gateway::conf::nginx_conf::{self, Directive};
 use crate::gateway::conf::rendered::{self, MAIN};
+use crate::rights::Rights;
 
 /// Depth to which includes are followed. It also ends a cycle.
 const MAX_DEPTH: usize = 8;
+/// The position of the stream listener among the addresses. It has no routes, and no headers for a secret.
+const STREAM: usize = 3;
 const LMDB: [(&str, &str); 2] = [("lmdb_environment_path", "dbless.lmdb"), ("lmdb_map_size", "128m")];
 
 /// The owner's files in `prefix` that its nginx configuration names by a relative path. nginx looks for them in a
@@ -21,7 +27,7 @@ pub fn owners_files(prefix: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![(prefix.join(MAIN), 0)];
     while let Some((file, depth)) = open.pop() {
-        for directive in nginx_conf::parse(&rendered::read(&file).unwrap_or_default()) {
+        for directive in nginx_conf::parse(&read(&file)) {
             let (name, path) = (directive.name.as_str(), directive.first());
             let reads = ["include", "load_module", "_file", "_certificate", "_key", "_dhparam", "_crl"];
             if !reads.iter().any(|end| name.ends_with(end)) {
@@ -41,6 +47,10 @@ pub fn owners_files(prefix: &Path) -> Vec<PathBuf> {
         }
     }
     found
+}
+
+fn read(path: &Path) -> String {
+    String::from_utf8_lossy(&Rights::own().read(path).unwrap_or_default()).into_owned()
 }
 
 /// The files that a path with `*` and `?` in it names, in order.
@@ -70,10 +80,10 @@ fn fits(mask: &[u8], name: &[u8]) -> bool {
 }
 
 /// The configuration that is rendered in the prefix `scratch`, as one text that writes only there. It listens on
-/// `addresses`, and on sockets in that prefix in place of all others.
-pub fn isolated(scratch: &Path, addresses: &[String], dialect: &Dialect) -> String {
-    let text = Isolation { scratch, addresses, moved: 0 }.file(&scratch.join(MAIN), 0);
-    completed(text, &rendered::read(&scratch.join("nginx-kong.conf")).unwrap_or_default(), dialect)
+/// `addresses` for callers with the secret, and on sockets in that prefix in place of all others.
+pub fn isolated(scratch: &Path, addresses: &[String], secret: &Secret, dialect: &Dialect) -> String {
+    let text = Isolation { scratch, addresses, secret, moved: 0 }.file(&scratch.join(MAIN), 0);
+    completed(text, &read(&scratch.join("nginx-kong.conf")), dialect)
 }
 
 /// Adds what a Kong without a database needs, and what a template for one with a database may lack. `kongs` is the text that
@@ -121,13 +131,14 @@ fn reaches_out(directive: &str) -> bool {
 struct Isolation<'a> {
     scratch: &'a Path,
     addresses: &'a [String],
+    secret: &'a Secret,
     /// Number of sockets and directories that were moved into the scratch prefix.
     moved: usize,
 }
 
 impl Isolation<'_> {
     fn file(&mut self, path: &Path, depth: usize) -> String {
-        let mut text = rendered::read(path).filter(|_| depth <= MAX_DEPTH).unwrap_or_default();
+        let mut text = if depth <= MAX_DEPTH { read(path) } else { String::new() };
         for directive in nginx_conf::parse(&text).into_iter().rev() {
             let is_block = text[directive.span.clone()].ends_with('{');
             if let Some(new) = self.replacement(&directive, is_block, depth) {
@@ -139,8 +150,8 @@ impl Isolation<'_> {
 
     fn replacement(&mut self, directive: &Directive, is_block: bool, depth: usize) -> Option<String> {
         let (name, first) = (directive.name.as_str(), directive.first());
-        let is_own = self.addresses.iter().any(|address| address == first)
-            || Path::new(first.trim_start_matches("unix:")).starts_with(self.scratch);
+        let is_port = self.addresses.iter().any(|address| address == first);
+        let is_own = is_port || Path::new(first.trim_start_matches("unix:")).starts_with(self.scratch);
         let value = match name {
             "include" => {
                 // A template may name Kong's own files by their path in the real prefix.
@@ -152,6 +163,9 @@ impl Isolation<'_> {
             // Without a `listen`, nginx would open port 80. Another one does no harm.
             "server" if directive.args.is_empty() => {
                 return Some(format!("server {{ listen unix:{};", self.place()));
+            }
+            "listen" if is_port && self.addresses.get(STREAM).is_none_or(|stream| stream != first) => {
+                return Some(format!("listen {}; {}", directive.args.join(" "), self.secret.directive()));
             }
             "listen" => return (!is_own).then(String::new),
             // A member of an `upstream`.
@@ -200,7 +214,9 @@ mod tests {
              vhost_traffic_status_dump /real/dump; server { listen 9000 reuseport; access_log /real/log; } # end",
         );
 
-        let text = isolated(prefix.path(), &["127.0.0.1:7".into()], &Dialect::default());
+        let secret = Secret::generate();
+        let text = isolated(prefix.path(), &["127.0.0.1:7".into()], &secret, &Dialect::default());
+        assert!(text.contains(&format!(":7; {}", secret.directive())), "{text}");
         for gone in ["/real", "9000", "daemon off"] {
             assert!(!text.contains(gone), "{gone}: {text}");
         }

@@ -1,6 +1,7 @@
 //! Finds how much more memory a process and its children may take.
 //!
 //! Kubernetes kills all processes of a container that exceeds its limit, Kong included.
+#![expect(clippy::disallowed_methods, reason = "it reads the kernel's files")]
 
 use std::fs;
 use std::path::{Path, PathBuf};

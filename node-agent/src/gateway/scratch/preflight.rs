@@ -21,15 +21,17 @@ use std::time::Duration;
 
 pub use existing_configs::{ExistingConfigs, HiddenFields};
 use futures_util::future::try_join_all;
-use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport, ReloadMethod};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::inheritance::Inherited;
+use super::secret::Secret;
 use super::{Scratch, free_ports, isolation, memory};
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::admin_api::listen::Endpoint;
 use crate::gateway::conf::effective::Environment;
+use crate::gateway::conf::nginx_conf;
 use crate::gateway::entities::schemas::SchemaStore;
 use crate::gateway::installation::cli::{Cli, CommandOutput, Template};
 use crate::gateway::logs::error_log::{ErrorLog, LoggedError};
@@ -223,9 +225,11 @@ impl Trial<'_> {
     async fn boot_in(&self, scratch: &Scratch, settings: &Settings) -> Result<(), Failure> {
         let prefix = scratch.prefix();
         let ports @ [admin, _, _, _] = free_ports()?;
-        self.start(scratch, settings, ports).await?;
+        let secret = Secret::generate();
+        self.start(scratch, settings, ports, &secret).await?;
 
-        let api = AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit);
+        let api =
+            AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit).with_secret(secret);
         let asked = self.ask(&api, &prefix).await;
         let findings = ErrorLog::from_start(&prefix.join("logs/error.log")).poll();
         if asked.is_ok()
@@ -251,23 +255,45 @@ impl Trial<'_> {
     }
 
     /// Starts the scratch Kong. It listens only on `ports`; the first is that of its Admin API.
-    async fn start(&self, scratch: &Scratch, settings: &Settings, ports: [u16; 4]) -> Result<(), Failure> {
+    async fn start(
+        &self,
+        scratch: &Scratch,
+        settings: &Settings,
+        ports: [u16; 4],
+        secret: &Secret,
+    ) -> Result<(), Failure> {
         let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
-        let Inherited { conf, environment } = settings.to_start(&addresses);
+        let mut inherited = settings.to_start(&addresses);
+        for server in ["admin", "status", "proxy"].into_iter().filter(|_| self.dialect.injects()) {
+            let (key, value) = secret.setting(server);
+            inherited.set(&key, value);
+        }
+        let Inherited { conf, environment } = inherited;
         let (file, prefix) = (scratch.write("kong.conf", &conf)?, scratch.prefix());
         let (file, there) = (file.to_string_lossy(), prefix.to_string_lossy());
         let args = |verb| [verb, "-c", &*file, "-p", &*there];
 
         let mut cli = self.bare_cli();
-        if cli.template.is_some() || settings.nginx_reaches_out {
+        let mut workers_user = settings.workers_user.clone();
+        let lacks_secret = !self.dialect.injects() && self.dialect.takes == ReloadMethod::Reload;
+        if cli.template.is_some() || settings.nginx_reaches_out || lacks_secret {
+            let dialect = &self.dialect;
+            let isolate = || {
+                let read = || Ok(isolation::isolated(&prefix, &addresses, secret, dialect));
+                scratch.rights.act(read).map_err(|error| super::failed(&error))
+            };
             succeeded(&cli.run(&args("prepare"), &environment, self.limit).await?)?;
-            let mut text = isolation::isolated(&prefix, &addresses, &self.dialect);
+            let mut text = isolate()?;
             if !text.contains(&addresses[0]) {
                 // A template that ignores `admin_listen` would leave nothing to ask.
                 cli.template = None;
                 succeeded(&cli.run(&args("prepare"), &environment, self.limit).await?)?;
-                text = isolation::isolated(&prefix, &addresses, &self.dialect);
+                text = isolate()?;
             }
+            let user = nginx_conf::parse(&text)
+                .into_iter()
+                .find(|found| found.name == "user" && found.context.is_empty());
+            workers_user = Some(user.map_or_else(|| "nobody".into(), |user| user.args.join(" ")));
             // Kong must not take the rendered text for a template again.
             let whole = scratch.write("isolated.conf", text.as_bytes())?;
             let path =
@@ -275,10 +301,12 @@ impl Trial<'_> {
             cli.template = Some(Template { path, prefix: prefix.clone() });
         }
 
+        scratch.admit_workers(&cli, workers_user.as_deref())?;
         succeeded(&cli.run(&args("start"), &environment, self.limit).await?)
     }
 
     /// Waits for the Admin API's first answer.
+    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn ask(&self, api: &AdminApi, prefix: &Path) -> Result<(), Failure> {
         let deadline = tokio::time::Instant::now() + self.limit;
         loop {

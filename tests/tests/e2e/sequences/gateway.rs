@@ -5,12 +5,13 @@ use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
 use kctl_tests::lone::LoneKong;
+use kctl_tests::packaged::{Master, PackagedNode, can_switch_users};
 use kctl_tests::shapes::{reshape, text};
 use kctl_tests::until;
 use serde_json::{Value, json};
 
 use super::model::Route;
-use super::script::{Connections, Control, Language, Routes, Setup, Store};
+use super::script::{Connections, Control, Language, Layout, Routes, Setup, Store};
 use super::websockets::{self, UPSTREAM};
 use crate::hybrid::{make_control, make_data, until_known};
 
@@ -25,6 +26,8 @@ enum Kongs {
 
 pub struct Gateway {
     pub setup: Setup,
+    /// Empty for [`Layout::OneUser`].
+    packaged: Vec<PackagedNode>,
     kongs: Kongs,
     /// The first one has an Admin API.
     pub nodes: Vec<Value>,
@@ -52,7 +55,12 @@ impl Gateway {
             Control::Cluster => Kongs::Cluster(cluster),
             Control::Local => Kongs::Lone(LoneKong::of(cluster)),
         };
-        let gateway = Self { setup, kongs, nodes };
+        let mut gateway = Self { setup, packaged: Vec::new(), kongs, nodes };
+        match setup.layout {
+            Layout::Packaged if can_switch_users() => gateway.package(Master::Root),
+            Layout::Rootless if can_switch_users() => gateway.package(Master::KongsUser),
+            _ => {}
+        }
         gateway.wait_until_ready();
         if setup.store == Store::DbLess {
             until("kctl to own the files", || {
@@ -60,6 +68,16 @@ impl Gateway {
             });
         }
         gateway
+    }
+
+    fn package(&mut self, master: Master) {
+        let convert = |node| PackagedNode::convert(self.cluster(), text(node, "id"), master);
+        self.packaged = self.nodes.iter().map(convert).collect();
+        self.nodes = self.packaged.iter().map(|packaged| packaged.node.clone()).collect();
+        match &mut self.kongs {
+            Kongs::Cluster(_) => self.packaged.iter_mut().for_each(PackagedNode::start_agent),
+            Kongs::Lone(lone) => lone.node = self.nodes[0].clone(),
+        }
     }
 
     pub fn cluster(&self) -> &Cluster {
@@ -85,6 +103,7 @@ impl Gateway {
     }
 
     pub fn restart(&self) {
+        self.packaged.iter().for_each(PackagedNode::upgrade_package);
         self.nodes.iter().for_each(|node| reshape(node, &[]));
         self.wait_until_ready();
     }

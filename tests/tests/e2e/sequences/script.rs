@@ -48,6 +48,17 @@ word_enum! {
 }
 
 word_enum! {
+    pub enum Layout {
+        /// The user of the test owns and runs everything.
+        OneUser = "one-user",
+        /// Kong's package, with a master that is root.
+        Packaged = "packaged",
+        /// Kong's package, with a master that is Kong's user.
+        Rootless = "rootless",
+    }
+}
+
+word_enum! {
     pub enum Command {
         /// Installs a new release, with the same schema.
         Install = "install",
@@ -103,10 +114,11 @@ pub struct Setup {
     pub language: Language,
     pub routes: Routes,
     pub connections: Connections,
+    pub layout: Layout,
 }
 
 impl Setup {
-    /// The periods have no common factor. So neighbouring seeds differ in much, and 420 seeds have every combination.
+    /// The periods have no common factor. So neighbouring seeds differ in much, and 4,620 seeds have every combination.
     fn of(seed: u64) -> Self {
         // `--local` changes one Kong, and hybrid mode has two.
         let (store, control) = match seed % 5 {
@@ -122,14 +134,19 @@ impl Setup {
             language: if seed % 4 == 3 { Language::Go } else { Language::Lua },
             routes: if seed % 7 == 1 { Routes::Thousand } else { Routes::Few },
             connections: if seed % 3 == 2 { Connections::Short } else { Connections::Websockets },
+            layout: match seed % 11 {
+                1 | 4 | 9 => Layout::OneUser,
+                0 | 3 | 6 | 8 => Layout::Packaged,
+                _ => Layout::Rootless,
+            },
         }
     }
 }
 
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { store, control, language, routes, connections } = self;
-        write!(f, "{store} {control} {language} {routes} {connections}")
+        let Self { store, control, language, routes, connections, layout } = self;
+        write!(f, "{store} {control} {language} {routes} {connections} {layout}")
     }
 }
 
@@ -157,12 +174,16 @@ impl Script {
         let [store, control, language, routes, connections, commands @ ..] = &words[..] else {
             panic!("a script begins with a gateway, such as: {}", Setup::of(0));
         };
+        // The layout is optional.
+        let layout = commands.first().and_then(|word| Layout::parse(word));
+        let commands = &commands[usize::from(layout.is_some())..];
         let setup = Setup {
             store: Store::parse(store).expect(store),
             control: Control::parse(control).expect(control),
             language: Language::parse(language).expect(language),
             routes: Routes::parse(routes).expect(routes),
             connections: Connections::parse(connections).expect(connections),
+            layout: layout.unwrap_or(Layout::OneUser),
         };
         Self { setup, commands: commands.iter().map(|word| Command::parse(word).expect(word)).collect() }
     }

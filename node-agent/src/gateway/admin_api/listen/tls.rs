@@ -21,6 +21,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use x509_parser::x509::SubjectPublicKeyInfo;
 
+use crate::rights::Rights;
+
 /// The keys that this process has accepted from each listener. After a renewal replaces a certificate's file, Kong
 /// shows the former one until its next reload.
 static ACCEPTED: Mutex<BTreeSet<(SocketAddr, Vec<u8>)>> = Mutex::new(BTreeSet::new());
@@ -99,7 +101,8 @@ pub fn distrust(error: &(dyn std::error::Error + 'static), files: &[PathBuf]) ->
 
 /// The certificates in a file; at least one.
 fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let text = std::fs::read(file).map_err(|e| invalid(file, e))?;
+    // Certificates are public, and nothing else in the file is used.
+    let text = Rights::own().read(file).map_err(|e| invalid(file, e))?;
     let chain = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| invalid(file, "this is not a PEM certificate"))
 }

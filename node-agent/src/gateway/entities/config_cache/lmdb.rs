@@ -7,6 +7,8 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
+use crate::guarded;
+
 const MAGIC: u32 = 0xBEEF_C0DE;
 const FORMAT: u32 = 1;
 const PAGE_HEADER: usize = 16;
@@ -50,7 +52,7 @@ struct Node<'a> {
 
 impl Snapshot {
     pub fn open(path: &Path) -> Option<Self> {
-        let file = File::open(path).ok()?;
+        let file = guarded::open(path).ok()?;
         // The first two pages describe the last two transactions.
         let meta = |offset: u64| {
             let meta = read(&file, offset + PAGE_HEADER as u64, 136)?;

@@ -32,7 +32,7 @@ impl Kong {
 
         self.try_servers(wanted, &edited).await?;
         let armed = self.armed().ok();
-        let cli = self.cli(armed.as_ref(), None)?;
+        let cli = self.cli(None)?;
         let mut environment = self.start_settings(&cli, &conf, wanted, &started).await?;
         let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
         let directory = self.running_in();

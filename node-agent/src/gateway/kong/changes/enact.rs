@@ -67,7 +67,7 @@ impl Kong {
         clear.map_err(waiting)?;
         let kept = self.reload_keeps_entities(&armed, &wanted.unlisted);
         self.check_if_responsive(&armed, &names, kept).await.map_err(refused)?;
-        let cli = self.cli(Some(&armed), Some(&tree)).map_err(refused)?;
+        let cli = self.cli(Some(&tree)).map_err(refused)?;
         let environment =
             self.environment(&cli, &edited, &armed, wanted, Some(tree.master)).await.map_err(refused)?;
         self.keeps_nginx_conf(&cli, &tree).map_err(refused)?;
@@ -169,7 +169,7 @@ impl Kong {
         }
 
         // Restore the files before requiring a running Kong, so that its next start uses the former configuration.
-        let cli = self.cli(Some(&armed), tree.as_ref())?;
+        let cli = self.cli(tree.as_ref())?;
         let environment =
             self.environment(&cli, &edited, &armed, before, tree.as_ref().map(|t| t.master)).await?;
         self.write_and_refit(&change, before)?;

@@ -33,7 +33,7 @@ impl Kong {
             Err(failure) if !admin_api::FAILURES.contains(&failure.code) => return Err(failure),
             Err(_) | Ok(()) => {}
         }
-        let cli = self.cli(Some(&armed), Some(&tree))?;
+        let cli = self.cli(Some(&tree))?;
         let wanted =
             WantedPlugins { generation: conf.conf.generation(&self.ours), ..WantedPlugins::default() };
         self.prepare(&cli, environment).await?;
@@ -50,8 +50,8 @@ impl Kong {
     pub async fn arm(&self, environment: &Environment) -> Result<(), Failure> {
         let _one = self.changing.lock().await;
         self.ask_version().await?;
-        let (armed, tree) = (self.armed().ok(), ProcessTree::of(self.prefix()));
-        let cli = self.cli(armed.as_ref(), tree.as_ref())?;
+        let tree = ProcessTree::of(self.prefix());
+        let cli = self.cli(tree.as_ref())?;
         self.prepare(&cli, environment).await
     }
 

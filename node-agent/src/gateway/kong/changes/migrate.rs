@@ -91,7 +91,7 @@ impl Kong {
             return Ok(false);
         }
 
-        let cli = self.cli(Some(&armed), Some(&tree))?;
+        let cli = self.cli(Some(&tree))?;
         let environment = self.environment(&cli, &conf.text, &armed, proven, Some(tree.master)).await?;
         let plugins: Vec<_> = proven.listed.keys().collect();
         match self.migrations(&plugins, &conf.text, &cli, &environment)? {

@@ -28,6 +28,7 @@ use crate::gateway::logs::error_log::{ErrorLog, LoggedError};
 use crate::gateway::logs::kong_messages::quote;
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::gateway::scratch::preflight::{crippled, runtime};
+use crate::rights::Rights;
 use crate::servers::Server;
 
 /// Time between two checks of the processes.
@@ -68,7 +69,13 @@ impl ReloadBaseline {
     /// For a Kong that is down: all its processes will be new.
     pub fn down(log: ErrorLog) -> Self {
         let nobody = ProcessId { pid: 0, started: 0 };
-        let tree = ProcessTree { master: nobody, stopped: false, workers: Vec::new(), starting: 0 };
+        let tree = ProcessTree {
+            master: nobody,
+            rights: Rights::own(),
+            stopped: false,
+            workers: Vec::new(),
+            starting: 0,
+        };
         Self {
             tree,
             at: process::ticks_now(),

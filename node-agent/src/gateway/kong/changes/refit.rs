@@ -1,6 +1,7 @@
 //! Changes configurations together with the release, where its schema has fewer fields or more.
 //!
 //! A database needs no write: Kong skips unknown fields when it reads an entity. A declarative file has to fit before the reload.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -107,7 +108,7 @@ impl Kong {
             return None;
         }
         let path = self.declared_file(&self.armed().ok()?)?;
-        let text = read_text(&path).ok()?;
+        let text = read_text(&path, &self.identity().rights).ok()?;
         Some((path, text))
     }
 
@@ -129,7 +130,7 @@ impl Kong {
         if fitted == text {
             return Ok(None);
         }
-        let file = DeclarativeFile::open(path)?;
+        let file = DeclarativeFile::open(path, &self.identity().rights, &self.targets)?;
         if file.text != text {
             return Err(invalid(file.place(), "another program changed it at the same moment"));
         }

@@ -2,9 +2,9 @@
 //!
 //! One scratch `prepare` shows whether a reload would change other settings (`conf/effective.rs`) or nginx's files
 //! (`conf/rendered.rs`). Its result is kept while the master, the settings and the template stay the same.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 use kctl_conf_editor::dialect::ReloadMethod;
@@ -19,6 +19,7 @@ use crate::gateway::installation::cli::{Cli, Template};
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessId, ProcessTree, start_command, supervised};
 use crate::gateway::scratch::Scratch;
+use crate::guarded;
 
 impl Kong {
     pub(crate) fn template(&self, tree: Option<&ProcessTree>) -> Option<Template> {
@@ -51,12 +52,12 @@ impl Kong {
     pub async fn keeps_template(&self) -> Result<(), Failure> {
         let renders = self.ask_version().await?.takes == ReloadMethod::Reload;
         let (true, Some(tree), Ok(armed), Ok(settings)) =
-            (renders, ProcessTree::of(self.prefix()), self.armed(), fs::read(self.armed_path()))
+            (renders, ProcessTree::of(self.prefix()), self.armed(), guarded::read(self.armed_path()))
         else {
             return Ok(());
         };
 
-        let cli = self.cli(Some(&armed), Some(&tree))?;
+        let cli = self.cli(Some(&tree))?;
         let scratch = Scratch::for_nginx(self.prefix(), &cli)?;
         // Kong writes the files even if nginx then rejects them, which may be the fault to repair.
         scratch.run(&cli, &["prepare"], &settings, &Environment::new(), self.limits.command).await?;
@@ -73,7 +74,7 @@ impl Kong {
     /// Fills the cache of [`Self::environment`].
     pub(crate) async fn render_ahead(&self) -> Option<Environment> {
         let (conf, armed, tree) = (self.conf().ok()?, self.armed().ok()?, ProcessTree::of(self.prefix())?);
-        let cli = self.cli(Some(&armed), Some(&tree)).ok()?;
+        let cli = self.cli(Some(&tree)).ok()?;
         self.environment(&cli, &conf.text, &armed, &WantedPlugins::default(), Some(tree.master)).await.ok()
     }
 

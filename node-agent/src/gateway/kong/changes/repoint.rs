@@ -2,20 +2,20 @@
 //!
 //! Most upgrades change nothing else. The agent first checks that Kong renders the same files from kong.conf. Replacing the
 //! directory's name then gives the same result as the command. If in doubt, the agent runs the command.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::node_conf::NodeConf;
 
-use crate::durable::{pass, sorted_entries};
+use crate::durable::{copy_access, pass, sorted_entries};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::conf::rendered;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;
+use crate::guarded::Place;
 
 const STEP: &str = "kong.repoint";
 
@@ -50,7 +50,7 @@ impl Kong {
             return None;
         }
 
-        let cli = self.cli(Some(armed), Some(tree)).ok()?;
+        let cli = self.cli(Some(tree)).ok()?;
         cli.nginx_accepts(tree, self.prefix(), self.limits.command).await.then_some(Repointing { from, to })
     }
 
@@ -87,18 +87,16 @@ impl Repointing {
 
     /// Replaces the file, with its owner and mode. The prefix belongs to Kong's user, so links are not followed.
     fn edit(&self, path: &Path) -> io::Result<()> {
-        let metadata = fs::symlink_metadata(path)?;
-        if !metadata.is_file() {
-            return Err(io::ErrorKind::InvalidInput.into());
-        }
-        let text = fs::read_to_string(path)?;
+        let place = Place::to_change(path)?;
+        let file = place.open()?;
+        let metadata = file.metadata()?;
+        let text = io::read_to_string(file)?;
         if !text.contains(&self.from) {
             return Ok(());
         }
 
-        kctl_net::file::replace(path, 0o600, |file| {
-            fchown(&*file, Some(metadata.uid()), Some(metadata.gid()))?;
-            file.set_permissions(metadata.permissions())?;
+        kctl_net::file::replace(&place.pinned(), 0o600, |file| {
+            copy_access(&metadata, file)?;
             file.write_all(text.replace(&self.from, &self.to).as_bytes())
         })
     }

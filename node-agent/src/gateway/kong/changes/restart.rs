@@ -26,7 +26,11 @@ impl Kong {
         if !self.restarts() {
             return Ok(());
         }
-        start_environment::can_restart(tree, armed.get("nginx_main_env").unwrap_or_default())?;
+        start_environment::can_restart(
+            tree,
+            armed.get("nginx_main_env").unwrap_or_default(),
+            &self.identity(),
+        )?;
         let in_foreground =
             ["nginx_main_daemon", "nginx_daemon"].iter().any(|key| armed.get(key) == Some("off"));
         if !in_foreground {
@@ -50,7 +54,7 @@ impl Kong {
         }
         let mut environment = environment.clone();
         let main_env = armed.get("nginx_main_env").unwrap_or_default();
-        environment.extend(start_environment::to_restart_with(main_env));
+        environment.extend(start_environment::to_restart_with(main_env, &cli.identity));
         // Relative entries of Kong's Lua path start in the directory in which it is started.
         let ended = cli.run_in(&self.running_in(), &args, &environment, self.limits.command).await?;
         if ended.succeeded() {

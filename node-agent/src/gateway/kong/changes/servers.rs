@@ -111,7 +111,10 @@ impl Kong {
     /// # Errors
     /// Those of [`Server::set_up`] and [`Server::start`].
     pub async fn restart_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        self.servers(wanted).iter().for_each(Server::stop);
+        for server in self.servers(wanted) {
+            server.stop();
+            server.renew_keeper();
+        }
         self.start_servers(wanted).await
     }
 
@@ -134,7 +137,7 @@ impl Kong {
         let tree = ProcessTree::of(self.prefix());
         let serves = self.setting("role").is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
         let user = serves.then(|| self.server_user(server, tree.as_ref()));
-        let (server, variables) = (server.clone(), self.server_variables(server, tree.as_ref()));
+        let (server, variables) = (server.clone(), self.server_variables(server));
         let clients = match &tree {
             None => Clients::Any,
             // Workers may still use the socket of a home that others have deleted.
@@ -155,8 +158,8 @@ impl Kong {
     async fn check_only_server(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
         let (dialect, plugin) = (self.dialect(), server.plugin.as_str());
         let conf = NodeConf::parse(edited, dialect.grammar)?;
-        let (armed, tree) = (self.armed().ok(), ProcessTree::of(self.prefix()));
-        let shell = Cli { bin: "/bin/sh".into(), ..self.cli(armed.as_ref(), tree.as_ref())? };
+        let tree = ProcessTree::of(self.prefix());
+        let shell = Cli { bin: "/bin/sh".into(), ..self.cli(tree.as_ref())? };
 
         for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
             let Some(query) = other.query.filter(|_| !settings::is_own(&other.name)) else { continue };
@@ -262,7 +265,10 @@ impl Kong {
                 .filter(|server| server.is_set_up() && server.fits(&found, self.dialect().version))
         };
         let own = conf.as_conf().into_iter().flat_map(|conf| conf.own_servers().into_values());
-        own.filter_map(fitting).map(|server| server.digest).collect()
+        own.filter_map(fitting)
+            .filter(|server| server.home().starts_with(&self.config.lua_dir))
+            .map(|server| server.digest)
+            .collect()
     }
 }
 

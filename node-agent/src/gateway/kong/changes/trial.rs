@@ -121,7 +121,7 @@ impl Kong {
 
         let tree = ProcessTree::of(self.prefix());
         let armed = self.armed().ok();
-        let cli = self.cli(armed.as_ref(), tree.as_ref())?;
+        let cli = self.cli(tree.as_ref())?;
         let started = start_environment::of(tree.as_ref());
         let environment = match &armed {
             Some(armed) => {
@@ -173,25 +173,6 @@ impl Kong {
         Ok(())
     }
 
-    /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it uses only the settings
-    /// that kong.conf does not have. Those came from Kong's start environment, like `own`.
-    ///
-    /// # Errors
-    /// As [`crate::gateway::Changes::preflight`].
-    pub async fn test_load(&self, wanted: &WantedPlugins, own: &Environment) -> Result<(), Failure> {
-        let dialect = self.ask_version().await?;
-        let (conf, edited) = self.edited(&self.change_for(wanted))?;
-        if dialect.trials == PreflightSupport::None {
-            return Ok(());
-        }
-        let armed = self.armed().ok();
-        let cli = self.cli(armed.as_ref(), None)?;
-        let environment = self.start_settings(&cli, &conf, wanted, own).await?;
-        let directory = self.running_in();
-        let trial = self.trial(&cli, &environment, &directory, Preflight::Parse);
-        trial.judge(&edited, &conf.text).await.map(drop)
-    }
-
     /// The settings of Kong's next start that are not in kong.conf: prepared ones, and the visible variables `own`.
     pub(crate) async fn start_settings(
         &self,
@@ -200,6 +181,7 @@ impl Kong {
         wanted: &WantedPlugins,
         own: &Environment,
     ) -> Result<Environment, Failure> {
+        let own = &cli.identity.without_roots(own);
         let Ok(armed) = self.armed() else { return Ok(own.clone()) };
         let edited = self.edit(conf, &self.change_for(wanted))?;
         let ours = self.changing_keys(&edited, wanted, &armed)?;

@@ -3,6 +3,7 @@
 //! Applies, undos, healing and removals all pass [`Kong::checked_edit`].
 //!
 //! Unless Kong's hash is that of the file, the edit also compares the file with `GET /config`.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -70,7 +71,7 @@ impl Kong {
         edit: &Edit,
         differs: bool,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
-        let file = DeclarativeFile::open(self.declarative_file()?)?;
+        let file = DeclarativeFile::open(self.declarative_file()?, &self.identity().rights, &self.targets)?;
         let edited = edit.apply(&file.text);
         if edited.as_ref() == Ok(&file.text) && !differs {
             return Ok(None);
@@ -102,7 +103,7 @@ impl Configurations for Kong {
             return Ok(entities);
         }
         let mut hasher = DefaultHasher::new();
-        std::fs::read(self.declarative_file()?).unwrap_or_default().hash(&mut hasher);
+        self.identity().rights.read(&self.declarative_file()?).unwrap_or_default().hash(&mut hasher);
         Ok(entities.wrapping_add(hasher.finish()))
     }
 

@@ -17,6 +17,7 @@ use crate::gateway::entities::declarative_plugins::DeclarativePlugins;
 use crate::gateway::entities::ingress;
 use crate::gateway::kong::Kong;
 use crate::gateway::{Entities as _, POSTED};
+use crate::guarded::Place;
 
 /// Scans further apart than this belong to different removals.
 const CONTINUOUS: Duration = Duration::from_secs(30);
@@ -55,7 +56,11 @@ impl Kong {
     /// setting.
     pub(crate) fn declared(&self, armed: &KongEnv) -> Result<Option<DeclarativePlugins>, Failure> {
         if let Some(file) = self.declared_file(armed) {
-            return DeclarativePlugins::read(&file).map(Some);
+            if let Ok(place) = Place::of(&file) {
+                // Reading needs only Kong's rights. A later edit repeats this check.
+                let _recorded = self.targets.accept(&file, &place);
+            }
+            return DeclarativePlugins::read(&file, &self.identity().rights).map(Some);
         }
         if !armed.home().is_declarative() {
             return Ok(None);

@@ -9,7 +9,6 @@ use kctl_shared::spec::{Failure, Shipped};
 
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::Installation;
-use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::distribution::Distribution;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessId, ProcessTree};
@@ -65,7 +64,7 @@ impl Kong {
         };
         if distribution.as_ref().is_none_or(|(files, _)| *files != stamp.0)
             && let Some(new) =
-                Distribution::ask(&self.config.bin, self.prefix(), &dialect, self.limits.command).await
+                Distribution::ask(&self.plain_cli(), self.prefix(), &dialect, self.limits.command).await
         {
             (distribution, shipped) = (Some((stamp.0, new)), None);
         }
@@ -95,10 +94,9 @@ impl Kong {
             let kong = self.clone();
             for_change.then(|| tokio::spawn(async move { kong.render_ahead().await }))
         };
-        let (_, distribution) = tokio::join!(
-            version,
-            Distribution::ask(&self.config.bin, self.prefix(), &newest, self.limits.command)
-        );
+        let cli = self.plain_cli();
+        let (_, distribution) =
+            tokio::join!(version, Distribution::ask(&cli, self.prefix(), &newest, self.limits.command));
 
         if let (Some(answer), Some(distribution)) = (&mut *self.known.lock(), distribution) {
             answer.dialect.bundled = distribution.bundled.clone();
@@ -107,8 +105,7 @@ impl Kong {
     }
 
     async fn run_version(&self) -> Result<Dialect, Failure> {
-        // The command reads and writes no files of Kong, so it can run as any user.
-        let cli = Cli::plain(&self.config.bin);
+        let cli = self.plain_cli();
         let ended = cli.run(&["version"], &Environment::new(), self.limits.command).await?;
         if !ended.succeeded() {
             let message = format!("`kong version` failed, so Kong's version is unknown: {}", ended.quoted());

@@ -208,7 +208,7 @@ impl Kong {
 
         let tree = ProcessTree::of(self.prefix());
         let (conf, armed) = (self.conf()?, self.armed().ok());
-        let cli = self.cli(armed.as_ref(), tree.as_ref())?;
+        let cli = self.cli(tree.as_ref())?;
         let started = start_environment::of(tree.as_ref());
         let proven = self.record.memory().proof.map_or_else(WantedPlugins::default, |proof| proof.wanted);
         let environment = self.start_settings(&cli, &conf, &proven, &started).await?;

@@ -9,9 +9,10 @@ use kctl_shared::spec::Failure;
 
 use super::Trial;
 use crate::gateway::conf::effective::Environment;
+use crate::gateway::identity::{Identity, Source};
 use crate::gateway::installation::resolve;
 use crate::gateway::process::plugin_servers::PluginServer;
-use crate::gateway::process::{plugin_servers, start_environment, supervised};
+use crate::gateway::process::{plugin_servers, supervised};
 use crate::gateway::scratch::inheritance::{self, Datastore, Inherited};
 use crate::gateway::scratch::isolation;
 
@@ -50,6 +51,8 @@ pub(super) struct Settings {
     datastore: Datastore,
     /// The node has the stream subsystem.
     pub streams: bool,
+    /// The value of nginx's directive `user`, if a setting has one.
+    pub workers_user: Option<String>,
     /// Some `nginx_…` settings must be isolated, as a template is.
     pub nginx_reaches_out: bool,
     /// The variables of the node's Kong could not be read.
@@ -62,8 +65,13 @@ impl Settings {
     /// The settings for a trial of `conf`, the text of a kong.conf.
     pub fn of(trial: &Trial<'_>, conf: &[u8]) -> Result<Self, Failure> {
         let Trial { ref dialect, directory, .. } = *trial;
-        let (mut variables, guesses_variables) = plugins_variables(trial.cli.node.as_deref());
-        variables.extend(trial.cli.variables.clone().into_iter().chain(trial.environment.clone()));
+        let identity = &trial.cli.identity;
+        let guesses_variables = identity.source != Source::Master
+            && !identity.rights.drops_root()
+            && !supervised::is_supervised();
+        let mut variables = trial.cli.variables.clone();
+        variables.extend(plugins_variables(identity));
+        variables.extend(trial.environment.clone());
         let variables = resolve::spelled_out(&variables, conf, dialect.grammar, directory);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
             return Err(Failure::new(Code::NO_PREFLIGHT, "a scratch Kong needs a kong.conf"));
@@ -90,6 +98,7 @@ impl Settings {
             datastore,
             streams: !matches!(setting("stream_listen"), "" | "off"),
             nginx_reaches_out: nodes.iter().any(|(key, value)| isolation::concerns(key, value)),
+            workers_user: nodes.get("nginx_main_user").or(nodes.get("nginx_user")).cloned(),
             guesses_variables,
             lua_plugins: (!servers.is_empty()).then(lua),
         })
@@ -148,17 +157,14 @@ impl Settings {
     }
 }
 
-/// The variables that plugins have in the Kong of `prefix`, and whether they are only a guess. Under `run`, every command has them.
-fn plugins_variables(prefix: Option<&Path>) -> (Environment, bool) {
-    let Some(prefix) = prefix.filter(|_| !supervised::is_supervised()) else {
-        return (Environment::new(), false);
-    };
-    let read = start_environment::of_running(prefix);
-    let is_guess = read.is_none();
-
-    let mut variables = read.unwrap_or_else(|| start_environment::guessed(prefix));
+/// The variables that plugins have in the node's Kong. Under `run`, every command has them.
+fn plugins_variables(identity: &Identity) -> Environment {
+    if supervised::is_supervised() {
+        return Environment::new();
+    }
+    let mut variables = identity.likely_variables();
     variables.retain(|name, _| inheritance::is_for_plugins(name));
-    (variables, is_guess)
+    variables
 }
 
 /// The names in the list `plugins` that come with Kong or have a handler on the Lua path.

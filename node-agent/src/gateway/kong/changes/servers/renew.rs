@@ -18,6 +18,7 @@ use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::repoint::Repointing;
 use crate::gateway::process::ProcessTree;
+use crate::guarded;
 use crate::packages::blocking;
 use crate::servers::{self, Clients, Server};
 
@@ -89,9 +90,9 @@ impl Kong {
 
     /// Checks that the doctor may add servers. The owner of their directory could not remove those of another user.
     pub(crate) fn check_owns_servers(&self) -> Result<(), Failure> {
-        let mut owners = Server::homes(&self.config.lua_dir)
-            .into_iter()
-            .filter_map(|home| Some(home.metadata().ok()?.uid()));
+        let mut owners = Server::homes(&self.config.lua_dir).into_iter().filter_map(|home| {
+            guarded::find_other_owner(&home).map(|other| other.user).or(Some(home.metadata().ok()?.uid()))
+        });
         let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
             return Ok(());
         };

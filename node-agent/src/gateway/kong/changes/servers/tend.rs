@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::spec::Failure;
 
 use super::own_servers;
@@ -13,6 +14,7 @@ use crate::servers::{self, Clients, Server};
 
 impl Kong {
     pub(crate) async fn tend_servers_now(&self) {
+        self.stop_former_servers().await;
         // The doctor may be adding a server. It holds its lock until kong.conf names that one, so read in this order.
         let homes = Server::homes(&self.config.lua_dir);
         let mut set_up = homes.iter().filter_map(|home| Server::at(home));
@@ -39,6 +41,26 @@ impl Kong {
         }
     }
 
+    /// Stops the servers in the Lua directory that the agent has left, once no worker can use them.
+    async fn stop_former_servers(&self) {
+        let homes = self.config.former_lua_dir.as_deref().map(Server::homes).unwrap_or_default();
+        for server in
+            homes.iter().filter_map(|home| Server::at(home)).filter(|server| server.listens_since().is_some())
+        {
+            let has_moved_on = |tree: ProcessTree| {
+                tree.is_settled()
+                    && tree.draining().next().is_none()
+                    && self.record.memory().pending.is_none()
+                    && self.record.memory().proof_of(&tree).is_some()
+            };
+            if !self.named_homes().contains(&server.home())
+                && ProcessTree::of(self.prefix()).is_none_or(has_moved_on)
+            {
+                let _panicked = spawn_blocking(move || server.stop()).await;
+            }
+        }
+    }
+
     /// The servers of the workers that take new connections; `None` if they are unknown, as during a reload.
     fn serving_servers(&self, tree: &ProcessTree) -> Option<Vec<Server>> {
         if !tree.is_settled() {
@@ -53,6 +75,8 @@ impl Kong {
 
     /// Starts the server's keeper if it is missing. If the server stays down, the next observation reports that.
     async fn keep_server(&self, server: &Server, tree: &ProcessTree) {
+        let renewed = server.clone();
+        let _panicked = spawn_blocking(move || renewed.renew_keeper()).await;
         match server.keep_running() {
             Ok(true) => {
                 tracing::info!(plugin = %server.plugin, "started the keeper of a plugin server again");

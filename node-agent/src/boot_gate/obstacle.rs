@@ -1,0 +1,58 @@
+//! Decides whether a failure of the boot gate keeps Kong down.
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::spec::Failure;
+
+use crate::gateway::identity::Identity;
+
+#[derive(Clone, Debug)]
+pub enum Obstacle {
+    /// Kong would fail because of a plugin, or would lack one. It stays down.
+    Plugin(Fault),
+    /// The gate could not do its work, or is unsure of its result. Kong may try to start.
+    Other(Fault),
+}
+
+impl Obstacle {
+    /// A test under a guessed user may fail where Kong would not.
+    pub(super) fn of_test(failure: Failure, identity: &Identity) -> Self {
+        match identity.doubt() {
+            Some(doubt) => {
+                Failure { message: format!("{doubt}, and as that user: {}", failure.message), ..failure }
+                    .into()
+            }
+            None => Self::of_files(super::fault(failure)),
+        }
+    }
+
+    /// A disk that takes no new release still has those that kong.conf names.
+    pub(super) fn of_files(fault: Fault) -> Self {
+        match fault.code {
+            Code::DISK_FULL
+            | Code::PLACING_FAILED
+            | Code::TREE_BUSY
+            | Code::TREE_NOT_WRITABLE
+            | Code::LUAROCKS_NOT_FOUND => Self::Other(fault),
+            _ => Self::Plugin(fault),
+        }
+    }
+
+    pub fn into_fault(self) -> Fault {
+        match self {
+            Self::Plugin(fault) | Self::Other(fault) => fault,
+        }
+    }
+}
+
+impl From<Fault> for Obstacle {
+    fn from(fault: Fault) -> Self {
+        Self::Other(fault)
+    }
+}
+
+impl From<Failure> for Obstacle {
+    fn from(failure: Failure) -> Self {
+        Self::Other(super::fault(failure))
+    }
+}

@@ -1,0 +1,48 @@
+//! Remembers which files Kong's kong.conf and declarative file are.
+//!
+//! Root may link kong.conf to a file of its own, and Kong's package then gives the link to Kong's user. Only the past tells
+//! that link from one that this user has made.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use kctl_net::tls::write_private;
+use parking_lot::Mutex;
+
+use crate::durable::read_json;
+use crate::guarded::Place;
+
+#[derive(Debug)]
+pub struct KnownTargets {
+    file: PathBuf,
+    targets: Mutex<BTreeMap<PathBuf, PathBuf>>,
+}
+
+impl KnownTargets {
+    pub fn open(state_dir: &Path) -> Self {
+        let file = state_dir.join("targets.json");
+        Self { targets: Mutex::new(read_json(&file).unwrap_or_default()), file }
+    }
+
+    /// Records that `path` leads to `place`.
+    ///
+    /// # Errors
+    /// If it has led elsewhere before, as [`Place::check_writable`].
+    pub fn accept(&self, path: &Path, place: &Place) -> io::Result<()> {
+        let target = place.real_path();
+        let mut targets = self.targets.lock();
+        match targets.get(path) {
+            Some(known) if *known == target => return Ok(()),
+            Some(_) => place.check_writable()?,
+            // No other user can put a link there.
+            None if place.exposure().is_none() && !place.has_foreign_link() => return Ok(()),
+            None => {}
+        }
+        targets.insert(path.to_owned(), target);
+        if let Err(error) = write_private(&self.file, &serde_json::to_vec(&*targets).unwrap_or_default()) {
+            tracing::warn!(%error, path = %path.display(), "cannot record where a file of Kong is");
+        }
+        Ok(())
+    }
+}

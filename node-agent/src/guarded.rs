@@ -1,0 +1,95 @@
+//! Touches files that another user can replace (I26). Kong's package gives its configuration, its prefix and its Lua tree to
+//! Kong's user, while kctl runs as root.
+//!
+//! | The path | How to touch it |
+//! |---|---|
+//! | comes from Kong's settings | Read it with Kong's [`Rights`] |
+//! | is kctl's choice | [`read`] follows another user's link only to a file that this user may read |
+//! | is to be changed | A [`Place`] holds its directory open, and follows such a link only to where this user may write |
+//!
+//! All of them open regular files only: a pipe would block, and a device may act when it is opened. Modules that touch such files
+//! deny `clippy::disallowed_methods`, which lists the plain calls.
+
+mod place;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tree;
+
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+
+use crate::rights::Rights;
+pub use place::{Exposure, Place};
+
+/// Opens a regular file for reading.
+///
+/// # Errors
+/// As [`Place::of`], [`Place::open`] and [`Place::check_readable`].
+pub fn open(path: &Path) -> io::Result<File> {
+    let place = Place::of(path)?;
+    let file = place.open()?;
+    for owner in place.link_owners() {
+        place.check_readable(&file.metadata()?, &owner)?;
+    }
+    Ok(file)
+}
+
+/// # Errors
+/// As [`open`].
+pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    read_all(&open(path.as_ref())?)
+}
+
+/// # Errors
+/// As [`open`].
+pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
+    io::read_to_string(open(path.as_ref())?)
+}
+
+/// Deletes a file, a socket or a link.
+///
+/// # Errors
+/// As [`Place::to_change`], and those of `unlink`.
+pub fn remove_file(path: &Path) -> io::Result<()> {
+    Place::to_change(path)?.remove()
+}
+
+/// The first directory on the way to `path`, or `path` itself, that other users can change. It need not exist yet. Always `None`
+/// unless this process is root.
+pub fn find_exposure(path: &Path) -> Option<Exposure> {
+    path.ancestors().find_map(|directory| Place::inside(directory).ok())?.exposure().cloned()
+}
+
+/// A user other than root who owns the file or directory `path`, or a directory on the way to it.
+pub fn find_other_owner(path: &Path) -> Option<Rights> {
+    path.ancestors().find_map(|path| Place::of(path).ok())?.other_owner().map(Rights::of_owner)
+}
+
+pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+pub(crate) fn read_all(mut file: &File) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+pub(crate) fn open_regular(path: &Path, flags: OFlags) -> io::Result<File> {
+    let handle = File::from(rustix::fs::open(path, flags | OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
+    match handle.metadata()? {
+        found if found.is_file() => File::open(path_of(&handle)),
+        found if found.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")),
+    }
+}
+
+/// A path that leads to an open file, even if others have renamed it.
+fn path_of(handle: &impl AsRawFd) -> PathBuf {
+    format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
+}

@@ -1,0 +1,316 @@
+//! Walks a path one name at a time, and notes which other users had a say in where it leads.
+//!
+//! `openat2` can only forbid all links, or those that leave a directory. A linked kong.conf is both.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Metadata, Permissions};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use rustix::fs::{CWD, Mode, OFlags, openat, readlinkat};
+use rustix::io::Errno;
+
+use super::{is_same_file, open_regular, path_of, read_all};
+use crate::rights::Rights;
+
+/// The kernel's limit.
+const MAX_LINKS: usize = 40;
+const HANDLE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+
+/// A name in an open directory. Later renames and links on the way cannot redirect it. The file need not exist.
+#[derive(Clone, Debug)]
+pub struct Place {
+    directory: Arc<File>,
+    /// The directory's path without links.
+    way: PathBuf,
+    name: OsString,
+    /// It counts as root. In a user namespace, the host's root has another number.
+    system_owner: u32,
+    foreign_links: Vec<ForeignLink>,
+    exposures: Vec<Exposure>,
+}
+
+#[derive(Clone, Debug)]
+struct ForeignLink {
+    path: PathBuf,
+    owner: (u32, u32),
+}
+
+/// A directory in which other users than root can replace files.
+#[derive(Clone, Debug)]
+pub struct Exposure {
+    pub directory: PathBuf,
+    /// `None` if it belongs to root, and its mode lets others write.
+    pub owner: Option<(u32, u32)>,
+}
+
+impl fmt::Display for Exposure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.owner {
+            Some((user, _)) => write!(f, "{} belongs to user {user}", self.directory.display()),
+            None => write!(f, "other users may write to {}", self.directory.display()),
+        }
+    }
+}
+
+impl Place {
+    /// Where `path` leads, with all links followed.
+    ///
+    /// # Errors
+    /// Those of `open` for its directory.
+    pub fn of(path: &Path) -> io::Result<Self> {
+        Self::walk(names_of(&std::path::absolute(path)?).collect())
+    }
+
+    /// The entry `.` of a directory.
+    ///
+    /// # Errors
+    /// Those of `open`.
+    pub fn inside(directory: &Path) -> io::Result<Self> {
+        Self::walk([".".into()].into_iter().chain(names_of(&std::path::absolute(directory)?)).collect())
+    }
+
+    /// The last name of `path` itself, even if it is a link.
+    ///
+    /// # Errors
+    /// As [`Self::inside`] and [`Self::check_writable`].
+    pub fn to_change(path: &Path) -> io::Result<Self> {
+        let path = std::path::absolute(path)?;
+        let place = match path.parent().zip(path.file_name()) {
+            Some((directory, name)) => Self::inside(directory)?.beside(name),
+            None => Self::inside(&path)?,
+        };
+        place.check_writable()?;
+        Ok(place)
+    }
+
+    /// `ahead` has the next name last.
+    fn walk(mut ahead: Vec<OsString>) -> io::Result<Self> {
+        let root = File::from(openat(CWD, "/", HANDLE, Mode::empty())?);
+        let mut place = Self {
+            system_owner: root.metadata()?.uid(),
+            directory: Arc::new(root),
+            way: PathBuf::new(),
+            name: ".".into(),
+            foreign_links: Vec::new(),
+            exposures: Vec::new(),
+        };
+        let mut links = 0;
+        while let Some(name) = ahead.pop() {
+            let entry = match place.open_entry(&name) {
+                Err(Errno::NOENT) if ahead.is_empty() => return Ok(Self { name, ..place }),
+                opened => opened?,
+            };
+            let metadata = entry.metadata()?;
+            if metadata.is_symlink() {
+                links += 1;
+                if links > MAX_LINKS {
+                    return Err(Errno::LOOP.into());
+                }
+                if let Some(owner) = place.foreign_owner(&metadata) {
+                    place.foreign_links.push(ForeignLink { path: place.way.join(name), owner });
+                }
+                let target = readlinkat(&entry, "", Vec::new())?;
+                ahead.extend(names_of(Path::new(OsStr::from_bytes(target.as_bytes()))));
+            } else if ahead.is_empty() && name != "/" && name != ".." {
+                return Ok(Self { name, ..place });
+            } else {
+                place.enter(&name, entry, &metadata);
+            }
+        }
+        Ok(place)
+    }
+
+    fn open_entry(&self, name: &OsStr) -> Result<File, Errno> {
+        // Only the request for a directory starts an automount.
+        match openat(&self.directory, name, HANDLE | OFlags::DIRECTORY, Mode::empty()) {
+            Err(Errno::NOTDIR | Errno::LOOP) => openat(&self.directory, name, HANDLE, Mode::empty()),
+            opened => opened,
+        }
+        .map(File::from)
+    }
+
+    fn enter(&mut self, name: &OsStr, directory: File, metadata: &Metadata) {
+        if name == ".." {
+            self.way.pop();
+        } else if name != "." {
+            self.way.push(name);
+        }
+        self.directory = Arc::new(directory);
+
+        let writers = if metadata.gid() == 0 { libc::S_IWOTH } else { libc::S_IWOTH | libc::S_IWGRP };
+        let is_open = metadata.mode() & writers != 0 && metadata.mode() & libc::S_ISVTX == 0;
+        let owner = self.foreign_owner(metadata);
+        if owner.is_some() || (is_open && rustix::process::geteuid().is_root()) {
+            self.exposures.push(Exposure { directory: self.way.clone(), owner });
+        }
+    }
+
+    fn foreign_owner(&self, file: &Metadata) -> Option<(u32, u32)> {
+        let is_foreign =
+            ![0, self.system_owner].contains(&file.uid()) && rustix::process::geteuid().is_root();
+        is_foreign.then(|| (file.uid(), file.gid()))
+    }
+
+    /// Another name in the same directory.
+    #[must_use]
+    pub fn beside(&self, name: impl Into<OsString>) -> Self {
+        Self { name: name.into(), ..self.clone() }
+    }
+
+    pub fn name(&self) -> &OsStr {
+        &self.name
+    }
+
+    /// Its path without links, for messages and comparisons.
+    pub fn real_path(&self) -> PathBuf {
+        self.way.join(&self.name)
+    }
+
+    /// A path through the open directory, valid while this value lives. Use it only for calls that do not follow a link at
+    /// the last name, such as an exclusive creation or a rename.
+    pub fn pinned(&self) -> PathBuf {
+        self.pinned_directory().join(&self.name)
+    }
+
+    pub fn pinned_directory(&self) -> PathBuf {
+        path_of(&self.directory)
+    }
+
+    pub fn exposure(&self) -> Option<&Exposure> {
+        self.exposures.first()
+    }
+
+    /// The nearest owner other than root: of the file, or of a directory on the way.
+    pub(super) fn other_owner(&self) -> Option<(u32, u32)> {
+        let of_file = self.metadata().ok().and_then(|file| self.foreign_owner(&file));
+        of_file.or_else(|| self.exposures.iter().rev().find_map(|exposure| exposure.owner))
+    }
+
+    pub fn has_foreign_link(&self) -> bool {
+        !self.foreign_links.is_empty()
+    }
+
+    pub(super) fn link_owners(&self) -> impl Iterator<Item = Rights> {
+        self.foreign_links.iter().map(|link| Rights::of_owner(link.owner))
+    }
+
+    /// Checks that `reader` can open `file`, which was opened here.
+    ///
+    /// # Errors
+    /// `PermissionDenied`.
+    pub fn check_readable(&self, file: &Metadata, reader: &Rights) -> io::Result<()> {
+        let path = self.real_path();
+        let opens =
+            || reader.open(&path).and_then(|own| own.metadata()).is_ok_and(|own| is_same_file(&own, file));
+        if !reader.drops_root() || file.uid() == reader.user || opens() {
+            return Ok(());
+        }
+        Err(denied(format!("user {} may not read {}", reader.user, path.display())))
+    }
+
+    /// Checks that the owner of each link on the way could change the file without root.
+    ///
+    /// # Errors
+    /// `PermissionDenied`.
+    pub fn check_writable(&self) -> io::Result<()> {
+        for ForeignLink { path, owner } in &self.foreign_links {
+            let owns_file = self.metadata().is_ok_and(|file| file.uid() == owner.0);
+            if !owns_file && !Rights::of_owner(*owner).may_change(&self.directory.metadata()?) {
+                let link = path.to_string_lossy();
+                return Err(denied(format!(
+                    "the link {link} belongs to user {}, who may not change {}; if the link is right: chown -h root {}",
+                    owner.0,
+                    self.real_path().display(),
+                    shlex::try_quote(&link).unwrap_or_default()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// Those of `lstat`.
+    pub fn metadata(&self) -> io::Result<Metadata> {
+        fs::symlink_metadata(self.pinned())
+    }
+
+    /// Opens the regular file for reading, with the rights of this process.
+    ///
+    /// # Errors
+    /// Those of `open`; `IsADirectory` or `InvalidInput` for another kind of file.
+    pub fn open(&self) -> io::Result<File> {
+        open_regular(&self.pinned(), OFlags::NOFOLLOW)
+    }
+
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn read(&self) -> io::Result<Vec<u8>> {
+        read_all(&self.open()?)
+    }
+
+    /// Creates a file that only its owner can open.
+    ///
+    /// # Errors
+    /// Those of `open`; `AlreadyExists` even for a dangling link.
+    pub fn create(&self) -> io::Result<File> {
+        File::options().write(true).create_new(true).mode(0o600).open(self.pinned())
+    }
+
+    /// # Errors
+    /// Those of `unlink`.
+    pub fn remove(&self) -> io::Result<()> {
+        fs::remove_file(self.pinned())
+    }
+
+    /// Lets all users read the file, or read and enter the directory.
+    ///
+    /// # Errors
+    /// Those of `chmod`; `PermissionDenied` for a link.
+    pub fn make_readable(&self) -> io::Result<()> {
+        let (handle, metadata) = self.open_unlinked()?;
+        let more = if metadata.is_dir() { 0o555 } else { 0o444 };
+        fs::set_permissions(path_of(&handle), Permissions::from_mode(metadata.mode() | more))
+    }
+
+    /// # Errors
+    /// Those of `chown`; `PermissionDenied` for a link.
+    pub fn give_to(&self, owner: &Rights) -> io::Result<()> {
+        let (handle, _) = self.open_unlinked()?;
+        chown(path_of(&handle), Some(owner.user), Some(owner.group))
+    }
+
+    /// Mode and owner belong to the file, so a hard link would carry their change to another directory.
+    fn open_unlinked(&self) -> io::Result<(File, Metadata)> {
+        let handle = self.open_entry(&self.name)?;
+        let metadata = handle.metadata()?;
+        let is_hard_link = !metadata.is_dir() && metadata.nlink() > 1 && self.exposure().is_some();
+        if metadata.is_symlink() || is_hard_link {
+            return Err(denied(format!("{} is a link", self.real_path().display())));
+        }
+        Ok((handle, metadata))
+    }
+
+    /// The entries of the directory at this place. It must not be a link.
+    ///
+    /// # Errors
+    /// Those of `open` and `readdir`.
+    pub fn entries(&self) -> io::Result<Vec<Self>> {
+        let (directory, metadata) = self.open_unlinked()?;
+        let mut inside = self.clone();
+        inside.enter(&self.name, directory, &metadata);
+        fs::read_dir(inside.pinned_directory())?.map(|entry| Ok(inside.beside(entry?.file_name()))).collect()
+    }
+}
+
+/// The last name comes first. An absolute path ends with `/`.
+fn names_of(path: &Path) -> impl Iterator<Item = OsString> {
+    path.iter().rev().map(OsStr::to_owned)
+}
+
+fn denied(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, why)
+}

@@ -1,0 +1,229 @@
+//! A node as Kong's package leaves it: its configuration, prefix and executable belong to Kong's user, and the agent is root.
+//!
+//! It also listens on port 443, with a key that only root and a group can read.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, KctlOutput, kctl_binary};
+use crate::daemon::Daemon;
+use crate::newcomer::agent_config;
+use crate::process::stop;
+use crate::shapes::{kong, reshape, stop_kong, text};
+use crate::skip;
+
+/// Kong's user. nginx needs an account with a group of the same name, and every Linux has this one.
+pub const ACCOUNT: &str = "daemon";
+/// A local user who has nothing to do with Kong.
+pub const STRANGER: u32 = 4242;
+/// The group that reads the key. Kong's user is in it only through its supervisor.
+pub const KEY_GROUP: u32 = 4300;
+
+/// Who runs Kong's master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Master {
+    Root,
+    /// With [`KEY_GROUP`], and the capability for low ports.
+    KongsUser,
+}
+
+#[derive(Debug)]
+pub struct PackagedNode {
+    /// Its entry of `dev.json`, with the new paths.
+    pub node: Value,
+    /// Root's directory around all of it.
+    pub home: PathBuf,
+    pub config: PathBuf,
+    agent: Option<Daemon>,
+}
+
+/// Whether this process can act as other users. Skips the test otherwise.
+pub fn can_switch_users() -> bool {
+    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
+    if !is_root {
+        skip("only root can run Kong as another user");
+    }
+    is_root
+}
+
+pub fn kongs_user() -> u32 {
+    run(Command::new("id").args(["-u", ACCOUNT])).trim().parse().unwrap()
+}
+
+/// A line of bash as `user`, in `directory`.
+pub fn shell_as(user: u32, directory: &Path, line: &str) -> Command {
+    let mut command = Command::new("bash");
+    command.args(["-ec", line]).uid(user).gid(user).current_dir(directory).env_remove("BASH_ENV");
+    command
+}
+
+pub fn write_with_mode(path: &Path, content: &str, mode: u32) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+/// What the package's installation script does.
+pub fn give_to_kong(path: &Path) {
+    // Kong may delete a file meanwhile.
+    let _gone = Command::new("chown").args(["-R", &format!("{ACCOUNT}:")]).arg(path).output();
+    let _gone = Command::new("chmod").args(["-R", "g=u"]).arg(path).output();
+    assert_eq!(fs::symlink_metadata(path).unwrap().uid(), kongs_user());
+}
+
+#[track_caller]
+fn run(command: &mut Command) -> String {
+    KctlOutput::from(command.output().unwrap()).ok()
+}
+
+impl PackagedNode {
+    /// Converts a node of a cluster with `--no-restart`. Kong runs afterwards, but no agent.
+    pub fn convert(cluster: &Cluster, id: &str, master: Master) -> Self {
+        let former = cluster.node(id);
+        if former["agent_pid"] != 0 {
+            stop(&former["agent_pid"]);
+        }
+        stop_kong(&former);
+
+        let config = agent_config(&former);
+        let home = config.parent().unwrap().to_owned();
+        let mut packaged = Self { node: former, home, config, agent: None };
+        packaged.move_configuration();
+        let [certificate, key] = packaged.create_key();
+        packaged.wrap_executable();
+        give_to_kong(&cluster.dir.join("datastore"));
+        packaged.upgrade_package();
+
+        if master == Master::KongsUser {
+            let line = format!(
+                "setpriv --reuid {ACCOUNT} --regid {ACCOUNT} --groups {KEY_GROUP} \
+                 --inh-caps +net_bind_service --ambient-caps +net_bind_service env -C /"
+            );
+            packaged.node["supervisor"] = line.into();
+        }
+        // The node's own port makes the address unique.
+        let proxy = text(&packaged.node, "proxy").trim_start_matches("http://");
+        let [high, low] = proxy.rsplit(':').next().unwrap().parse::<u16>().unwrap().to_be_bytes();
+        let listen = format!("{proxy}, 127.1.{high}.{low}:443 ssl");
+        reshape(
+            &packaged.node,
+            &[
+                ("proxy_listen", &listen),
+                ("ssl_cert", &certificate),
+                ("ssl_cert_key", &key),
+                ("nginx_user", ACCOUNT),
+            ],
+        );
+        packaged
+    }
+
+    /// Moves kong.conf, and copies the files that it names, into `etc`.
+    fn move_configuration(&mut self) {
+        let etc = self.home.join("etc");
+        fs::create_dir(&etc).unwrap();
+        let mut conf = String::new();
+        for line in fs::read_to_string(self.path("conf")).unwrap().lines() {
+            conf += &match line.split_once(" = ") {
+                Some((key @ ("declarative_config" | "cluster_cert" | "cluster_cert_key"), file)) => {
+                    let copy = etc.join(Path::new(file).file_name().unwrap());
+                    fs::copy(file, &copy).unwrap();
+                    format!("{key} = {}\n", copy.display())
+                }
+                _ => format!("{line}\n"),
+            };
+        }
+        write_with_mode(&etc.join("kong.conf"), &conf, 0o640);
+        self.set_path("conf", &etc.join("kong.conf"));
+    }
+
+    fn create_key(&self) -> [String; 2] {
+        let [certificate, key] =
+            ["tls.crt", "tls.key"].map(|name| self.home.join(name).display().to_string());
+        kong(&self.node, &["hybrid", "gen_cert", &certificate, &key]);
+        chown(&key, None, Some(KEY_GROUP)).unwrap();
+        fs::set_permissions(&key, Permissions::from_mode(0o640)).unwrap();
+        fs::set_permissions(&certificate, Permissions::from_mode(0o644)).unwrap();
+        [certificate, key]
+    }
+
+    /// The new executable notes the user and the variables of each call.
+    fn wrap_executable(&mut self) {
+        let mut real = self.path("kong");
+        let is_closed = |step: &Path| fs::metadata(step).unwrap().mode() & 0o001 == 0;
+        // The stand-in may be built in root's home.
+        if fs::canonicalize(&real).unwrap().ancestors().any(is_closed) {
+            run(Command::new("cp").arg(&real).arg(&self.home));
+            real = self.home.join(real.file_name().unwrap());
+        }
+        self.forget_calls();
+        let script = format!(
+            "#!/bin/sh\n{{ echo \"call by $(id -u)\"; export -p; }} >>'{}'\nexec '{}' \"$@\"\n",
+            self.home.join("calls").display(),
+            real.display()
+        );
+        write_with_mode(&self.home.join("bin/kong"), &script, 0o755);
+        self.set_path("kong", &self.home.join("bin/kong"));
+    }
+
+    /// Changes a path in the node's entry and in the agent's configuration.
+    pub fn set_path(&mut self, key: &str, path: &Path) {
+        let config = fs::read_to_string(&self.config).unwrap();
+        fs::write(&self.config, config.replace(&self.node[key].to_string(), &json!(path).to_string()))
+            .unwrap();
+        self.node[key] = json!(path);
+    }
+
+    pub fn path(&self, key: &str) -> PathBuf {
+        text(&self.node, key).into()
+    }
+
+    /// Gives Kong's files to its user again.
+    pub fn upgrade_package(&self) {
+        for directory in [self.home.join("etc"), self.home.join("bin"), self.path("prefix")] {
+            give_to_kong(&directory);
+        }
+    }
+
+    /// What Kong's executable has noted: `call by USER`, and then its variables.
+    pub fn calls(&self) -> String {
+        fs::read_to_string(self.home.join("calls")).unwrap()
+    }
+
+    pub fn forget_calls(&self) {
+        write_with_mode(&self.home.join("calls"), "", 0o666);
+    }
+
+    /// Runs a line of bash as Kong's user, in the node's home.
+    #[track_caller]
+    pub fn as_kong(&self, line: &str) {
+        run(&mut shell_as(kongs_user(), &self.home, line));
+    }
+
+    /// Starts the agent, and waits until it has observed Kong and reached a member.
+    pub fn start_agent(&mut self) {
+        let agent = Daemon::agent(&self.config);
+        agent.until_said("connected");
+        self.agent = Some(agent);
+    }
+
+    pub fn stop_agent(&mut self) {
+        self.agent.take().into_iter().for_each(Daemon::stop);
+    }
+
+    /// Stops the agent and Kong, as before a reboot.
+    pub fn shut_down(&mut self) {
+        self.stop_agent();
+        stop_kong(&self.node);
+    }
+
+    pub fn boot_gate(&self) -> Command {
+        let mut command = Command::new(kctl_binary());
+        command.args(["node-agent", "sync", "--once", "--config"]).arg(&self.config);
+        command
+    }
+}

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, KctlOutput, kctl_binary};
 use crate::daemon::Daemon;
 use crate::newcomer::agent_config;
 use crate::process::stop;
-use crate::shapes::{kong, reshape, stop_kong, text};
+use crate::shapes::{reshape, stop_kong, text};
 use crate::skip;
 
 /// Kong's user. nginx needs an account with a group of the same name, and every Linux has this one.
@@ -144,10 +144,10 @@ impl PackagedNode {
     fn create_key(&self) -> [String; 2] {
         let [certificate, key] =
             ["tls.crt", "tls.key"].map(|name| self.home.join(name).display().to_string());
-        kong(&self.node, &["hybrid", "gen_cert", &certificate, &key]);
+        let made = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
+        write_with_mode(Path::new(&certificate), &made.cert.pem(), 0o644);
+        write_with_mode(Path::new(&key), &made.signing_key.serialize_pem(), 0o640);
         chown(&key, None, Some(KEY_GROUP)).unwrap();
-        fs::set_permissions(&key, Permissions::from_mode(0o640)).unwrap();
-        fs::set_permissions(&certificate, Permissions::from_mode(0o644)).unwrap();
         [certificate, key]
     }
 

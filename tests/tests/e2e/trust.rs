@@ -64,7 +64,8 @@ impl Site {
     fn doctor(&self, flags: &[&str]) -> Command {
         let node = &self.kong.node;
         self.cluster.command(
-            &[&["doctor", "--conf", text(node, "conf"), "--kong", text(node, "kong")], flags].concat(),
+            &[&["doctor", "--local", "--conf", text(node, "conf"), "--kong", text(node, "kong")], flags]
+                .concat(),
         )
     }
 

@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::dialect::PreflightSupport;
+use kctl_node_agent::config::default_state_dir;
+use kctl_node_agent::gateway::identity::{Clues, Identity, Source};
 use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
+use kctl_node_agent::gateway::process::{self, ProcessTree};
 use kctl_node_agent::gateway::{Changes as _, Credentials, Preflight, Runtime as _, WantedPlugins};
 use kctl_package::{KnownKong, Package, module_name};
 use kctl_shared::codes::Code;
@@ -87,10 +91,12 @@ impl LocalKong {
         // Kong's workers may run as another user.
         fs::set_permissions(work.path(), Permissions::from_mode(0o755))
             .and_then(|()| fs::write(&conf, SETTINGS))
+            .and_then(|()| fs::set_permissions(&conf, Permissions::from_mode(0o644)))
             .ok()?;
 
         let credentials = Credentials::new(None, None, None);
         let (preflight, apply) = Default::default();
+        let starts_kong = !runs_without_root(&bin);
         let gateway = Kong::new(KongConfig {
             bin,
             conf,
@@ -102,7 +108,7 @@ impl LocalKong {
             apply,
             credentials,
             former_lua_dir: None,
-            starts_kong: true,
+            starts_kong,
             server_env: Default::default(),
         });
         let seen = gateway.observe().await;
@@ -158,4 +164,14 @@ impl LocalKong {
         eprintln!("✔ loaded     in a scratch Kong {version}");
         Ok(Some(version.clone()))
     }
+}
+
+/// Whether this machine's Kong is known to run without root. Root then runs its executable only as the owner of that file.
+fn runs_without_root(bin: &Path) -> bool {
+    let runs_so = |prefix: PathBuf| {
+        let clues = Clues { bin, conf: &locate::conf(), prefix: &prefix, state_dir: &default_state_dir() };
+        let identity = Identity::find(clues, ProcessTree::of(&prefix).as_ref());
+        identity.rights.drops_root() && identity.source != Source::Guess
+    };
+    process::prefixes().into_iter().chain([locate::PREFIX.into()]).any(runs_so)
 }

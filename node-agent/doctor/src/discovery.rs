@@ -88,11 +88,15 @@ pub async fn kong(told: &KongSection) -> Result<Installation, Fault> {
     let above = tree.iter().flat_map(|tree| process::commands_above(tree.master.pid));
     let in_unit = unit.as_ref().and_then(Start::of);
     let bin = bin(told, in_unit.as_ref())?;
+    let is_from_title = in_unit.is_none() && told.conf.is_none();
     let start = in_unit.or_else(|| above.into_iter().find_map(|words| Start::parse(&words)));
 
     let directory = known.as_deref().map(working_directory::of).or_else(|| unit.as_ref()?.directory());
     let absolute = |path: &PathBuf| directory.as_deref().unwrap_or(Path::new("/")).join(path);
     let named = told.conf.clone().or_else(|| start.as_ref()?.conf.as_ref().map(absolute));
+    if let Some((conf, tree)) = named.as_ref().zip(tree.as_ref()).filter(|_| is_from_title) {
+        check_title(conf, tree)?;
+    }
     let mut place = KongLocation {
         conf: named.clone().unwrap_or_else(locate::conf),
         prefix: known.or_else(|| start.as_ref()?.prefix.as_ref().map(absolute)),
@@ -121,6 +125,18 @@ pub async fn kong(told: &KongSection) -> Result<Installation, Fault> {
         conf: place.conf,
         nginx_conf: place.nginx_conf,
     })
+}
+
+/// Kong's user chooses the titles of its processes, and must not make root edit just any file.
+fn check_title(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
+    let is_doubtful = |file: ConfFile| file.owner.0 != tree.rights.user && !file.is_clearly_kongs();
+    if tree.rights.drops_root() && ConfFile::read(conf, Dialect::default().grammar).is_ok_and(is_doubtful) {
+        return Err(not_located(
+            format!("Kong's command line names {}, which does not look like a kong.conf", conf.display()),
+            "--conf",
+        ));
+    }
+    Ok(())
 }
 
 /// The prefix that the file names, if Kong has used it. So a kong.conf is enough to choose one of several Kongs.

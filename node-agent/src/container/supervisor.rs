@@ -21,6 +21,7 @@ use crate::gateway::process::supervised::Stream;
 use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::scratch;
 use crate::goodbye::{self, Ending};
+use crate::guarded;
 
 /// Time between two looks at Kong's processes.
 const TICK: Duration = Duration::from_millis(200);
@@ -74,7 +75,7 @@ impl Supervisor {
     ) -> Result<Self, Fault> {
         // A restarted container reuses pids, and `kong start` would take another process for a running Kong.
         if let (None, Some((file, _))) = (ProcessTree::of(&prefix), process::pid_file(&prefix)) {
-            let _read_only = std::fs::remove_file(file);
+            let _read_only = guarded::remove_file(&file);
         }
 
         let (command, output) = spawn(command, directory, &Stream::ALL)?;

@@ -79,9 +79,7 @@ impl Identity {
         let pid = tree.master.pid;
         let (source, variables) = match process::start_variables(pid) {
             Some(variables) => (Source::Master, variables),
-            None => {
-                (Source::ClosedMaster, Unit::of_process(pid).map(|unit| unit.variables()).unwrap_or_default())
-            }
+            None => (Source::ClosedMaster, unit_of(tree).map(|unit| unit.variables()).unwrap_or_default()),
         };
         Self { rights: tree.rights.clone(), source, variables: variables.into_iter().collect() }
     }
@@ -150,6 +148,12 @@ impl Identity {
     }
 }
 
+/// The unit of the master, unless it is another user's. A deployment's unit may start Kong through `su`.
+fn unit_of(tree: &ProcessTree) -> Option<Unit> {
+    Unit::of_process(tree.master.pid)
+        .filter(|unit| unit.rights().is_some_and(|its| its.user == tree.rights.user))
+}
+
 impl Clues<'_> {
     fn last_master(&self) -> Option<LastMaster> {
         read_json::<LastMaster>(&self.state_dir.join(LAST_MASTER))
@@ -169,16 +173,14 @@ impl Clues<'_> {
         files.flatten().map(|file| (file.uid(), file.gid())).find(|(user, _)| *user != own.as_raw())
     }
 
-    fn remember(&self, identity: &Identity, master: ProcessId) {
-        let starts_it = |unit: &Unit| {
-            unit.main_pid() == Some(master.pid)
-                && unit.rights().is_some_and(|its| its.user == identity.rights.user)
-        };
+    fn remember(&self, identity: &Identity, tree: &ProcessTree) {
         let last = LastMaster {
             prefix: self.prefix.to_owned(),
             rights: identity.rights.clone(),
             variables: identity.variables.clone(),
-            unit: Unit::of_process(master.pid).filter(starts_it).and_then(|unit| unit.name()),
+            unit: unit_of(tree)
+                .filter(|unit| unit.main_pid() == Some(tree.master.pid))
+                .and_then(|unit| unit.name()),
         };
         if self.last_master().as_ref() != Some(&last)
             && let Err(error) = write_private(
@@ -222,8 +224,8 @@ impl IdentityCache {
                 None if is_supervised => Identity::own(),
                 _ => Identity::find(config.clues(), tree),
             };
-            if let Some(master) = master.filter(|_| !is_supervised) {
-                config.clues().remember(&identity, master);
+            if let Some(tree) = tree.filter(|_| !is_supervised) {
+                config.clues().remember(&identity, tree);
             }
             Answer { identity: identity.into(), master, found: Instant::now() }
         };

@@ -27,6 +27,13 @@ fn up(path: &str) -> PathBuf {
     std::iter::repeat_n("..", depth).collect()
 }
 
+/// Checks that `path` stays in a generation with these links. The note of a copied release was another user's.
+fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()> {
+    let is_plain = path.split('/').all(|name| !matches!(name, "" | "." | ".."));
+    let passes_link = path.match_indices('/').any(|(end, _)| links.contains_key(&path[..end]));
+    if is_plain && !passes_link { Ok(()) } else { Err(io::Error::other(format!("{path} leads out of it"))) }
+}
+
 /// The number of links below a directory.
 fn links(dir: &Path) -> usize {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -184,6 +191,11 @@ impl Packages {
         }
 
         let work = || -> io::Result<()> {
+            planned
+                .keys()
+                .chain(files.keys())
+                .chain(lists.keys())
+                .try_for_each(|path| check_inside(path, &planned))?;
             let staging = tempfile::tempdir_in(self.root.join("staging"))?;
             let tree = staging.path().join("gen");
             make_dirs(&tree.join("kong/plugins"))?;
@@ -244,5 +256,19 @@ impl Packages {
             work().map_err(|e| failed("cannot delete", &generation, &e))?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_path_leads_out_of_a_generation() {
+        let links = BTreeMap::from([("resty/a.lua".to_owned(), PathBuf::from("/elsewhere"))]);
+        for path in ["../a.lua", "/a.lua", "resty/a.lua/b.lua", "resty//a.lua/b.lua", "resty/./a.lua/b.lua"] {
+            assert!(check_inside(path, &links).is_err(), "{path}");
+        }
+        check_inside("resty/a.lua", &links).unwrap();
     }
 }

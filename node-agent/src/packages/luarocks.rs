@@ -33,7 +33,7 @@ const SHELL: &str = "umask 022 && exec \"$0\" \"$@\"";
 pub(super) struct Luarocks {
     /// The configured executable; `None` searches for it.
     pub bin: Option<PathBuf>,
-    /// Tells where Kong is.
+    /// Tells where Kong is, and which Lua directory the agent had before.
     pub agent: Option<Arc<Config>>,
 }
 

@@ -67,7 +67,12 @@ impl RockTree<'_> {
     }
 
     fn claim(&self) -> Option<InstallRecord> {
-        durable::read_json(&self.claim_path())
+        let mut claim: InstallRecord = durable::read_json(&self.claim_path())?;
+        let former = self.luarocks.agent.as_ref().and_then(|agent| agent.former_lua_dir.as_ref());
+        if former.is_some_and(|former| claim.owners.remove(former)) {
+            claim.owners.insert(self.owner.to_owned());
+        }
+        Some(claim)
     }
 
     fn write_claim(&self, work: &Workshop, claim: &InstallRecord) -> Result<(), Failure> {

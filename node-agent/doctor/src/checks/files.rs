@@ -68,6 +68,11 @@ fn closed(facts: &Facts, name: &str, files: &Files) -> Finding {
         .detail(format!("not readable for that user: {}", paths.join(", ")))
         .detail("the master reads them as root, so a reload seems to work, but workers fail when they load a file later")
         .fix(format!("chmod a+rX {} && kong reload -p {}", paths.join(" "), facts.prefix.display()));
+    // Kong's user writes the Lua path, which can name any file as a handler.
+    let is_plugins = |file: &PathBuf| root_of(file, name).is_some() && file.iter().all(|part| part != "..");
+    if !files.handlers.iter().chain(&files.schemas).all(is_plugins) {
+        return finding;
+    }
     let repair = Repair::Readable(files.closed.clone());
     // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on purpose.
     let own = |path: &PathBuf| {

@@ -90,6 +90,11 @@ impl ConfFile {
         })
     }
 
+    /// Whether its name or its settings show that it is a kong.conf. Almost any text parses as one.
+    pub fn is_clearly_kongs(&self) -> bool {
+        self.target.ends_with("kong.conf") || TYPICAL_KEYS.iter().any(|key| self.conf.get(key).is_some())
+    }
+
     pub fn place(&self) -> Option<&Place> {
         self.origin.as_ref().map(|(place, _)| place)
     }
@@ -220,9 +225,7 @@ impl ConfFile {
             return made.and_then(|()| Place::to_change(&self.target)).map_err(|e| self.not_written(&e));
         };
         // Kong's package gives root's links to Kong's user. That user cannot make another file of root look like a kong.conf.
-        let is_kongs =
-            place.name() == "kong.conf" || TYPICAL_KEYS.iter().any(|key| self.conf.get(key).is_some());
-        if !is_kongs {
+        if !self.is_clearly_kongs() {
             place.check_writable().map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
         }
         Ok(place.clone())

@@ -53,7 +53,10 @@ async fn a_scratch_kong_has_the_variables_of_the_running_one_or_says_that_it_doe
     kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap();
 
     node.stop();
-    let failure = kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap_err();
+    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap();
+
+    fs::remove_file(node.path("state/master.json")).unwrap();
+    let failure = node.gateway().preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap_err();
     assert!(failure.message.contains("set it for the agent too"), "{failure}");
 }
 

@@ -169,6 +169,11 @@ fn its_links_in_a_plugin_make_the_doctor_open_no_file_of_root() {
     run(&mut site.doctor(&["--fix", "--yes"]));
     assert_eq!(fs::metadata(site.at("roots")).unwrap().mode() & 0o777, 0o600);
     assert_eq!(fs::metadata(own).unwrap().mode() & 0o777, 0o644);
+
+    write_with_mode(&site.at("keys/key"), MARKER, 0o600);
+    site.kong.as_kong("sed -i \"s,^lua_package_path = ,&$PWD/keys/key;,\" etc/kong.conf");
+    run(&mut site.doctor(&["--fix", "--yes"]));
+    assert_eq!(fs::metadata(site.at("keys/key")).unwrap().mode() & 0o777, 0o600);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod sources;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kctl_node_agent::directory_lock::LOCK_FILE;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::go::{self, Mode, NAME, guard_route, processes, until_guarded, wrong_answers};
 use kctl_tests::shapes::text;
@@ -77,7 +78,10 @@ fn assert_no_trace(node: &Value, original_conf: &str) {
     assert!(!prepared.contains("my_auth") && !prepared.contains(NAME), "{prepared}");
     assert_eq!(conf(node), original_conf);
     assert_nothing_runs(lua_dir(node));
-    assert_eq!(files(lua_dir(node)), Vec::<PathBuf>::new());
+    let mut left = files(lua_dir(node));
+    // The running agent holds it.
+    left.retain(|file| !file.ends_with(LOCK_FILE));
+    assert_eq!(left, Vec::<PathBuf>::new());
 }
 
 fn a_life_cycle_gives_no_wrong_answer(version: &str) {

@@ -58,7 +58,7 @@ fn a_scratch_kong_is_closed() {
             if is_isolated { format!("unix:{}", site.at("prefix/own").display()) } else { String::new() };
         reshape(
             &site.kong.node,
-            &[("nginx_proxy_add_header", &format!("X-Token {MARKER}")), ("nginx_admin_listen", &socket)],
+            &[("nginx_http_add_header", &format!("X-Token {MARKER}")), ("nginx_admin_listen", &socket)],
         );
         let note = site.at("scratch");
         write_with_mode(&note, "", 0o666);

@@ -94,7 +94,10 @@ pub async fn kong(told: &KongSection) -> Result<Installation, Fault> {
     let directory = known.as_deref().map(working_directory::of).or_else(|| unit.as_ref()?.directory());
     let absolute = |path: &PathBuf| directory.as_deref().unwrap_or(Path::new("/")).join(path);
     let named = told.conf.clone().or_else(|| start.as_ref()?.conf.as_ref().map(absolute));
-    if let Some((conf, tree)) = named.as_ref().zip(tree.as_ref()).filter(|_| is_from_title) {
+    if is_from_title
+        && let Some(conf) = &named
+        && let Some(tree) = &tree
+    {
         check_title(conf, tree)?;
     }
     let mut place = KongLocation {

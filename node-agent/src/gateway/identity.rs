@@ -224,7 +224,7 @@ impl IdentityCache {
                 None if is_supervised => Identity::own(),
                 _ => Identity::find(config.clues(), tree),
             };
-            if let Some(tree) = tree.filter(|_| !is_supervised) {
+            if !is_supervised && let Some(tree) = tree {
                 config.clues().remember(&identity, tree);
             }
             Answer { identity: identity.into(), master, found: Instant::now() }

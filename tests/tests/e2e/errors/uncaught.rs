@@ -84,7 +84,8 @@ fn only_new_errors_of_the_plugin_itself_count() {
         plugins::with_code(cluster.temp(), "angry", "1.0.0", "function Handler:log() error('not moody') end");
     assert_eq!(cluster.install(&other).code, 0);
     attach(&cluster, "angry");
-    let _clients = Clients::of(&cluster.nodes());
+    // Waiting for the route left some 404s in the log. Among few requests, they would make the upstream's 502s look new.
+    let _clients = clients(&cluster.nodes());
     until_throwing(&cluster, 1);
 
     let logs = "function Handler:access() kong.log.err(select(2, pcall(function() error('caught') end))) end";

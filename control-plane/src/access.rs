@@ -21,7 +21,8 @@ pub mod table;
 pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
 pub use authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
 pub use caller::{
-    Caller, Privilege, caller, may_read_artifact, may_touch, may_use, no_caller, require, speaks_for,
+    Caller, Privilege, caller, may_read_artifact, may_touch, may_use, no_caller, require,
+    speaks_for,
 };
 pub use connection_limits::ANONYMOUS;
 pub use forward::{FORWARDED, Forwarder};

@@ -60,9 +60,9 @@ macro_rules! operation_request {
     ($kind:expr, $request:ident) => {
         $crate::admission::OperationRequest {
             kind: $kind,
-            id: kctl_shared::operation_id::OperationId::new($crate::admission::request::request_id(
-                &$request.request_id,
-            )?),
+            id: kctl_shared::operation_id::OperationId::new(
+                $crate::admission::request::request_id(&$request.request_id)?,
+            ),
             body: $crate::admission::request::body_hash($request),
             plugin: $crate::admission::request::plugin(&$request.plugin)?,
             group: $crate::admission::request::group(&$request.group)?,
@@ -87,8 +87,16 @@ impl OperationRequest {
         let nodes = request::resolve(s.state, &self.group, &self.target)?;
         let policy = policy::policy(self.kind, self.policy, nodes.len())?;
         // Older members would drop the check from the operation. Its result then says that there was none.
-        let needed = if self.kind == OperationKind::Remove { Level::FOUR } else { Level::THREE };
-        let traffic = if s.state.feature_level < needed { TrafficCheck::Off } else { policy.traffic };
+        let needed = if self.kind == OperationKind::Remove {
+            Level::FOUR
+        } else {
+            Level::THREE
+        };
+        let traffic = if s.state.feature_level < needed {
+            TrafficCheck::Off
+        } else {
+            policy.traffic
+        };
         let policy = Policy { traffic, ..policy };
         let steps = plan(&nodes, &policy.waves)?;
 
@@ -156,10 +164,15 @@ impl OperationRequest {
 
 /// The decision of the first request with this id, if this one is a retry. Fails if the two requests differ.
 fn known(state: &ClusterState, id: &str, body: &str) -> Result<Option<Decision>, Fault> {
-    let Some(record) = state.requests.get(id) else { return Ok(None) };
+    let Some(record) = state.requests.get(id) else {
+        return Ok(None);
+    };
     if record.body == body {
         return Ok(Some(Decision::Known(record.operation.clone())));
     }
-    Err(Fault::new(Code::REQUEST_ID_REUSED, format!("request id {id} belongs to another request"))
-        .hint("use a new --request-id for a new request"))
+    Err(Fault::new(
+        Code::REQUEST_ID_REUSED,
+        format!("request id {id} belongs to another request"),
+    )
+    .hint("use a new --request-id for a new request"))
 }

@@ -81,14 +81,19 @@ impl Api {
     /// The present addresses of this member.
     fn own_address(&self) -> MemberAddress {
         let is_encrypted = self.consensus.with_state(|s| s.access.required);
-        if is_encrypted { self.address.clone().encrypted() } else { self.address.clone() }
+        if is_encrypted {
+            self.address.clone().encrypted()
+        } else {
+            self.address.clone()
+        }
     }
 
     fn not_leader(&self) -> Fault {
         match self.publisher.leader_url() {
-            Some(url) => {
-                Fault::new(Code::NOT_LEADER, format!("this member is a follower; the leader is at {url}"))
-            }
+            Some(url) => Fault::new(
+                Code::NOT_LEADER,
+                format!("this member is a follower; the leader is at {url}"),
+            ),
             None => Fault::new(
                 Code::NO_QUORUM,
                 "the cluster has no leader: a majority of the members must be reachable",
@@ -105,10 +110,11 @@ impl Api {
         match tokio::time::timeout(READ_TIMEOUT, self.consensus.linearizable()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(self.not_leader()),
-            Err(_) => {
-                Err(Fault::new(Code::NO_QUORUM, "a majority of members did not confirm this leader in time")
-                    .hint("kctl cluster status"))
-            }
+            Err(_) => Err(Fault::new(
+                Code::NO_QUORUM,
+                "a majority of members did not confirm this leader in time",
+            )
+            .hint("kctl cluster status")),
         }
     }
 
@@ -130,16 +136,24 @@ impl Api {
         }
 
         let mut state = self.consensus.with_state(Clone::clone);
-        let at = LogStamp { index: state.generation + 1, offset: 0, proposed_at: Timestamp::now() };
+        let at = LogStamp {
+            index: state.generation + 1,
+            offset: 0,
+            proposed_at: Timestamp::now(),
+        };
         for command in commands {
             apply(&mut state, at, command)?;
         }
-        Ok(self.publisher.view(|s| read(ViewSources { state: &state, ..s })))
+        Ok(self
+            .publisher
+            .view(|s| read(ViewSources { state: &state, ..s })))
     }
 
     /// Sends a request to an agent for the caller. What an agent knows belongs to its group.
     fn ask_agent(&self, node: &NodeId, ask: AgentRequest) -> Result<(), Fault> {
-        let group = self.consensus.with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
+        let group = self
+            .consensus
+            .with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
         may_use(&group.ok_or_else(|| unknown(node))?)?;
         self.inventory.ask(node, ask)
     }
@@ -168,7 +182,8 @@ impl Api {
 
     /// Commits a decision of the control plane itself. It checks no caller's rights.
     async fn propose_as_control_plane(&self, command: Command) -> Result<Vec<Event>, Fault> {
-        self.commit_by(crate::state::CONTROL_PLANE.into(), command).await
+        self.commit_by(crate::state::CONTROL_PLANE.into(), command)
+            .await
     }
 
     /// Commits a command once all members understand it.
@@ -177,9 +192,9 @@ impl Api {
         Box::pin(self.levels.require(command.level())).await?;
 
         match self.consensus.propose_by(vec![command], author).await {
-            Ok(mut outcomes) => {
-                outcomes.pop().ok_or_else(|| Fault::new(Code::INTERNAL, "an entry without outcome"))?
-            }
+            Ok(mut outcomes) => outcomes
+                .pop()
+                .ok_or_else(|| Fault::new(Code::INTERNAL, "an entry without outcome"))?,
             Err(ProposeError::NotLeader) => Err(self.not_leader()),
             Err(error) => Err(Fault::new(
                 Code::NO_QUORUM,

@@ -61,7 +61,13 @@ impl Artifacts {
         own: MemberKeys,
     ) -> Result<Self, Fault> {
         let store = Arc::new(FileStore::open(&data_dir.join("artifacts"))?);
-        Ok(Self { store, lent: Arc::default(), consensus, dialer, own })
+        Ok(Self {
+            store,
+            lent: Arc::default(),
+            consensus,
+            dialer,
+            own,
+        })
     }
 
     /// A release's artifact, for an agent or a user. Fetches it from a peer if this member lacks it.
@@ -74,7 +80,10 @@ impl Artifacts {
             self.ensure(digest).await?;
             let blob = self.get(digest).await?;
             if store::is_sealed(&blob) {
-                let fault = Fault::new(Code::ARTIFACT_NOT_FOUND, format!("{digest} is not a release"));
+                let fault = Fault::new(
+                    Code::ARTIFACT_NOT_FOUND,
+                    format!("{digest} is not a release"),
+                );
                 return Err(fault.hint("kctl plugin list"));
             }
             Ok(blob)
@@ -84,7 +93,11 @@ impl Artifacts {
 
     fn peers(&self) -> Vec<(u64, MemberInfo)> {
         let me = self.consensus.id();
-        self.consensus.members().into_iter().filter(|(id, _)| *id != me).collect()
+        self.consensus
+            .members()
+            .into_iter()
+            .filter(|(id, _)| *id != me)
+            .collect()
     }
 
     /// Returns what each member has stored, including this member. Omits members that do not answer.
@@ -95,15 +108,33 @@ impl Artifacts {
                 Some(level) => (answer.version, level),
                 None => {
                     let probed = levels::probe(&self.dialer, &members.get(&id)?.address.grpc);
-                    (levels::UNREPORTED.to_owned(), tokio::time::timeout(ASK_TIMEOUT, probed).await.ok()??)
+                    (
+                        levels::UNREPORTED.to_owned(),
+                        tokio::time::timeout(ASK_TIMEOUT, probed).await.ok()??,
+                    )
                 }
             };
-            let HoldingsResponse { applied_index, artifacts_missing, sealing_keys, .. } = answer;
-            let certificate =
-                CertificateReport::read(answer.valid_from_ms, answer.valid_until_ms, answer.renewal_failure);
+            let HoldingsResponse {
+                applied_index,
+                artifacts_missing,
+                sealing_keys,
+                ..
+            } = answer;
+            let certificate = CertificateReport::read(
+                answer.valid_from_ms,
+                answer.valid_until_ms,
+                answer.renewal_failure,
+            );
             Some((
                 id,
-                Holdings { applied_index, artifacts_missing, version, level, certificate, sealing_keys },
+                Holdings {
+                    applied_index,
+                    artifacts_missing,
+                    version,
+                    level,
+                    certificate,
+                    sealing_keys,
+                },
             ))
         };
 
@@ -119,12 +150,18 @@ impl Artifacts {
     /// Asks every other member whether this one was removed from the cluster.
     pub async fn is_removed(&self) -> bool {
         let epoch = self.consensus.epoch();
-        self.ask_peers(false).await.iter().any(|(_, answer)| answer.removed && answer.epoch == epoch)
+        self.ask_peers(false)
+            .await
+            .iter()
+            .any(|(_, answer)| answer.removed && answer.epoch == epoch)
     }
 
     /// The answers of the other members that come in time.
     async fn ask_peers(&self, artifacts: bool) -> Vec<(u64, HoldingsResponse)> {
-        let question = HoldingsRequest { member: self.consensus.id(), artifacts };
+        let question = HoldingsRequest {
+            member: self.consensus.id(),
+            artifacts,
+        };
         let answers = self.peers().into_iter().map(|(id, p)| async move {
             let asked = peer::holdings(&p.address.raft, &self.dialer, question);
             let answer = tokio::time::timeout(ASK_TIMEOUT, asked).await.ok()?;
@@ -147,7 +184,9 @@ impl Artifacts {
 
         let send = |(id, p): (u64, MemberInfo)| async move {
             let sent = peer::send(&p.address.raft, &self.dialer, *digest, blob).await;
-            sent.map_err(|fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"))
+            sent.map_err(
+                |fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"),
+            )
         };
         let mut sending: FuturesUnordered<_> = others.into_iter().map(send).collect();
 
@@ -158,7 +197,10 @@ impl Artifacts {
                 None => {
                     return Err(Fault::new(
                         Code::NO_QUORUM,
-                        format!("only {copies} of {} stored the artifact", plural::count(voters, "member")),
+                        format!(
+                            "only {copies} of {} stored the artifact",
+                            plural::count(voters, "member")
+                        ),
                     )
                     .hint("kctl cluster status"));
                 }
@@ -188,8 +230,11 @@ impl Artifacts {
                 }
             }
         }
-        Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("no reachable member has {digest}"))
-            .hint("kctl cluster status"))
+        Err(Fault::new(
+            Code::ARTIFACT_NOT_FOUND,
+            format!("no reachable member has {digest}"),
+        )
+        .hint("kctl cluster status"))
     }
 
     /// Fetches missing artifacts and deletes unneeded sealed entities until `shutdown`.

@@ -80,9 +80,18 @@ impl Manifest {
         let plugins = state.groups.iter().flat_map(|(group, g)| {
             g.plugins.iter().filter_map(move |(name, p)| {
                 let digest = p.release?;
-                let version = state.releases.get(&digest).map(|r| r.version.clone()).unwrap_or_default();
+                let version = state
+                    .releases
+                    .get(&digest)
+                    .map(|r| r.version.clone())
+                    .unwrap_or_default();
                 let (name, group) = (name.to_string(), group.to_string());
-                Some(PluginPart { name, version, group, digest: digest.to_string() })
+                Some(PluginPart {
+                    name,
+                    version,
+                    group,
+                    digest: digest.to_string(),
+                })
             })
         });
         Self {

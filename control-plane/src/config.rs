@@ -81,10 +81,17 @@ pub(crate) fn invalid(message: impl Into<String>) -> Fault {
 
 /// Names the line without quoting it, because it may hold a token or the webhook's URL.
 fn malformed(path: &Path, text: &str, mut error: toml::de::Error) -> Fault {
-    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let before = error
+        .span()
+        .and_then(|span| text.get(..span.start))
+        .unwrap_or_default();
     let line = before.matches('\n').count() + 1;
     error.set_input(None);
-    let why = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+    let why = error
+        .to_string()
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
     invalid(format!("{}, line {line}: {why}", path.display()))
 }
 
@@ -112,32 +119,52 @@ impl Config {
         }
 
         let members = self.members()?;
-        let urls =
-            || members.values().flat_map(|m| [&m.grpc, &m.http, &m.raft]).chain(self.join.iter().flatten());
-        if urls().any(|url| endpoint::is_encrypted(url)) != urls().all(|url| endpoint::is_encrypted(url)) {
+        let urls = || {
+            members
+                .values()
+                .flat_map(|m| [&m.grpc, &m.http, &m.raft])
+                .chain(self.join.iter().flatten())
+        };
+        if urls().any(|url| endpoint::is_encrypted(url))
+            != urls().all(|url| endpoint::is_encrypted(url))
+        {
             return Err(invalid(
                 "some addresses start with https:// and some with http://; use one of them for all",
             ));
         }
 
         if self.tls.cert_file.is_some() != self.tls.key_file.is_some() {
-            return Err(invalid("[tls] needs both cert_file and key_file, or none of them"));
+            return Err(invalid(
+                "[tls] needs both cert_file and key_file, or none of them",
+            ));
         }
         if !self.node_tokens.is_empty() && !self.is_encrypted() {
-            return Err(invalid("[node_tokens] needs addresses that start with https://"));
+            return Err(invalid(
+                "[node_tokens] needs addresses that start with https://",
+            ));
         }
         if let Some(name) = self.tls.names.iter().find(|name| !is_host(name)) {
-            return Err(invalid(format!("[tls] names: {name:?} is neither a host name nor an IP address")));
+            return Err(invalid(format!(
+                "[tls] names: {name:?} is neither a host name nor an IP address"
+            )));
         }
 
         if !members.contains_key(&self.id) {
-            return Err(invalid(format!("`members` has no entry for this member's id, {}", self.id)));
+            return Err(invalid(format!(
+                "`members` has no entry for this member's id, {}",
+                self.id
+            )));
         }
         if self.join.is_some() && members.len() > 1 {
-            return Err(invalid("with `join`, `members` must contain only this member"));
+            return Err(invalid(
+                "with `join`, `members` must contain only this member",
+            ));
         }
         if !matches!(members.len(), 1 | 3 | 5) {
-            return Err(invalid(format!("a cluster starts with 1, 3 or 5 members, not {}", members.len())));
+            return Err(invalid(format!(
+                "a cluster starts with 1, 3 or 5 members, not {}",
+                members.len()
+            )));
         }
 
         for member in members.values() {
@@ -153,7 +180,9 @@ impl Config {
 
     /// Whether members speak TLS and callers need credentials.
     pub fn is_encrypted(&self) -> bool {
-        self.members.values().any(|member| endpoint::is_encrypted(&member.grpc))
+        self.members
+            .values()
+            .any(|member| endpoint::is_encrypted(&member.grpc))
     }
 
     /// The keys in `sealing_key_file`; none without such a file.
@@ -161,19 +190,29 @@ impl Config {
     /// # Errors
     /// `CONFIG_INVALID` if other users can read the file, or if it contains no key.
     pub fn sealing_keys(&self) -> Result<Vec<SealingKey>, Fault> {
-        let Some(path) = &self.sealing_key_file else { return Ok(Vec::new()) };
+        let Some(path) = &self.sealing_key_file else {
+            return Ok(Vec::new());
+        };
         let failed = |why: String| invalid(format!("sealing_key_file {}: {why}", path.display()));
         let file = std::fs::metadata(path).map_err(|e| failed(e.to_string()))?;
         // Kubernetes mounts a Secret for root, and lets the pod read it through a group.
         let is_mounted = file.uid() == 0 && file.gid() != 0;
         if file.mode() & if is_mounted { 0o037 } else { 0o077 } != 0 {
-            return Err(failed("users other than its owner can read it; run chmod 600".into()));
+            return Err(failed(
+                "users other than its owner can read it; run chmod 600".into(),
+            ));
         }
         let text = std::fs::read_to_string(path).map_err(|e| failed(e.to_string()))?;
         let read = |line: &str| hex::decode(line).ok()?.try_into().ok().map(SealingKey);
-        let keys: Option<Vec<_>> = text.trim_start_matches('\u{feff}').split_whitespace().map(read).collect();
+        let keys: Option<Vec<_>> = text
+            .trim_start_matches('\u{feff}')
+            .split_whitespace()
+            .map(read)
+            .collect();
         keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
-            failed("each line must have 64 hex digits; create them with: openssl rand -hex 32".into())
+            failed(
+                "each line must have 64 hex digits; create them with: openssl rand -hex 32".into(),
+            )
         })
     }
 
@@ -182,7 +221,12 @@ impl Config {
     /// # Errors
     /// `CONFIG_INVALID`.
     pub fn address(&self) -> Result<MemberAddress, Fault> {
-        let missing = || invalid(format!("`members` has no entry for this member's id, {}", self.id));
+        let missing = || {
+            invalid(format!(
+                "`members` has no entry for this member's id, {}",
+                self.id
+            ))
+        };
         self.members()?.remove(&self.id).ok_or_else(missing)
     }
 
@@ -192,7 +236,8 @@ impl Config {
         let parse = |id: &str| id.parse::<u64>().ok().filter(|id| *id > 0);
         let entry = |(id, address): (&String, &MemberAddress)| {
             Ok((
-                parse(id).ok_or_else(|| invalid(format!("member id {id:?} is not a positive number")))?,
+                parse(id)
+                    .ok_or_else(|| invalid(format!("member id {id:?} is not a positive number")))?,
                 address.clone(),
             ))
         };

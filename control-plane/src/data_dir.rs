@@ -16,8 +16,11 @@ use crate::raft::Consensus;
 const MARK: &str = "feature-level";
 
 fn failed(path: &Path, error: &std::io::Error) -> Fault {
-    Fault::new(Code::STORE_UNREADABLE, format!("{}: {error}", path.display()))
-        .hint("check the data directory")
+    Fault::new(
+        Code::STORE_UNREADABLE,
+        format!("{}: {error}", path.display()),
+    )
+    .hint("check the data directory")
 }
 
 /// Without a readable mark, snapshot and log still tell their level.

@@ -31,5 +31,11 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
 /// usually 1024.
 pub fn raise_open_files() {
     let most = getrlimit(Resource::Nofile).maximum;
-    let _denied = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
+    let _denied = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: most,
+            maximum: most,
+        },
+    );
 }

@@ -29,7 +29,9 @@ use axum::{Json, Router, middleware};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{AuditRequest, AuditResponse, OperationView, RevisionView, StatusView};
+use kctl_shared::proto::v1::{
+    AuditRequest, AuditResponse, OperationView, RevisionView, StatusView,
+};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -79,7 +81,11 @@ pub trait MemberReads: Send + Sync {
     fn audit(&self, asked: &AuditRequest) -> AuditResponse;
 
     /// Reads the artifact of a release for a caller. Without one, it fails.
-    async fn artifact(&self, digest: Digest, caller: Option<Caller>) -> Result<CachedArtifact, Fault>;
+    async fn artifact(
+        &self,
+        digest: Digest,
+        caller: Option<Caller>,
+    ) -> Result<CachedArtifact, Fault>;
 }
 
 /// Everything the router needs.
@@ -105,7 +111,9 @@ pub struct HttpState {
 
 impl fmt::Debug for HttpState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HttpState").field("member", &self.member).finish_non_exhaustive()
+        f.debug_struct("HttpState")
+            .field("member", &self.member)
+            .finish_non_exhaustive()
     }
 }
 
@@ -142,10 +150,16 @@ pub fn router(state: HttpState) -> Router {
         .layer(DefaultBodyLimit::max(MAX_FORM))
         .fallback(no_such_path)
         .method_not_allowed_fallback(no_such_method)
-        .layer(middleware::from_fn_with_state(shared.clone(), session::admit))
+        .layer(middleware::from_fn_with_state(
+            shared.clone(),
+            session::admit,
+        ))
         // After the layer above: the rows of the gRPC methods decide, and no cookie counts.
         .merge(rpc::routes())
-        .layer(middleware::from_fn_with_state(shared.clone(), guard::check_host))
+        .layer(middleware::from_fn_with_state(
+            shared.clone(),
+            guard::check_host,
+        ))
         .layer(middleware::map_response(guard::harden))
         .with_state(shared)
 }
@@ -162,18 +176,23 @@ async fn ready(State(shared): Context) -> Response {
 }
 
 async fn no_such_path() -> Response {
-    let fault = Fault::new(Code::NOT_FOUND, "this path does not exist").hint("GET / or GET /api/v1/status");
+    let fault =
+        Fault::new(Code::NOT_FOUND, "this path does not exist").hint("GET / or GET /api/v1/status");
     refuse(StatusCode::NOT_FOUND, &fault)
 }
 
 async fn no_such_method() -> Response {
-    let fault = Fault::new(Code::METHOD_NOT_ALLOWED, "this path does not support the method")
-        .hint("GET /api/v1/openapi.json lists the paths and their methods");
+    let fault = Fault::new(
+        Code::METHOD_NOT_ALLOWED,
+        "this path does not support the method",
+    )
+    .hint("GET /api/v1/openapi.json lists the paths and their methods");
     refuse(StatusCode::METHOD_NOT_ALLOWED, &fault)
 }
 
 /// A fault as an answer: `{"code","message","hint"}`.
 fn refuse(status: StatusCode, fault: &Fault) -> Response {
-    let challenge = (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+    let challenge =
+        (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
     (status, challenge, Json(fault)).into_response()
 }

@@ -67,7 +67,9 @@ impl Interners {
 
 impl Inner {
     fn present(&self, handle: &SessionHandle) -> Option<&SessionEntry> {
-        self.sessions.get(&handle.node).filter(|session| session.id == handle.id)
+        self.sessions
+            .get(&handle.node)
+            .filter(|session| session.id == handle.id)
     }
 }
 
@@ -87,7 +89,10 @@ pub enum AgentRequest {
     /// Upload the files that the node has under this name.
     Collect { plugin: PluginName, digest: Digest },
     /// Find the configurations that refer to the plugin. Dropped without an answer if the stream ends.
-    References { plugin: PluginName, answer: oneshot::Sender<pb::References> },
+    References {
+        plugin: PluginName,
+        answer: oneshot::Sender<pb::References>,
+    },
     /// Answer the question about plugin configurations that has this id; see [`crate::api`].
     Configs { question: u64 },
 }
@@ -103,7 +108,10 @@ pub struct SessionHandle {
 
 impl Default for Inventory {
     fn default() -> Self {
-        Self { inner: Mutex::default(), changed: watch::Sender::new(0) }
+        Self {
+            inner: Mutex::default(),
+            changed: watch::Sender::new(0),
+        }
     }
 }
 
@@ -128,7 +136,10 @@ impl Inventory {
         for (_, session) in std::mem::take(&mut inner.sessions) {
             session.ended.cancel();
         }
-        inner.fleet = Fleet { leader_since: now, ..Fleet::default() };
+        inner.fleet = Fleet {
+            leader_since: now,
+            ..Fleet::default()
+        };
         inner.known = Interners::default();
         drop(inner);
         self.bump();
@@ -144,7 +155,13 @@ impl Inventory {
     ///
     /// # Errors
     /// `NODE_ID_IN_USE`; the node then counts as cloned for a while.
-    pub fn check_clone(&self, node: &NodeId, boot: u64, instance: u64, now: Timestamp) -> Result<(), Fault> {
+    pub fn check_clone(
+        &self,
+        node: &NodeId,
+        boot: u64,
+        instance: u64,
+        now: Timestamp,
+    ) -> Result<(), Fault> {
         let is_other = |present: &SessionEntry| {
             present.boot > boot || (present.boot == boot && present.instance != instance)
         };
@@ -171,9 +188,15 @@ impl Inventory {
 
     /// Drops what is known about nodes that have left the cluster.
     pub fn prune(&self, state: &ClusterState, now: Timestamp) {
-        let Inner { fleet, certified, collected, .. } = &mut *self.lock();
+        let Inner {
+            fleet,
+            certified,
+            collected,
+            ..
+        } = &mut *self.lock();
         fleet.prune(state, now);
-        certified.retain(|node, _| fleet.reports.contains_key(node) || state.nodes.contains_key(node));
+        certified
+            .retain(|node, _| fleet.reports.contains_key(node) || state.nodes.contains_key(node));
         collected.retain(|(node, _)| state.nodes.contains_key(node));
     }
 
@@ -203,10 +226,20 @@ impl Inventory {
         inner.next += 1;
         let id = inner.next;
         let (replaced, (asks, asked)) = (CancellationToken::new(), mpsc::channel(ASKS));
-        inner
-            .sessions
-            .insert(node.clone(), SessionEntry { id, boot, instance, ended: replaced.clone(), asks });
-        let build = AgentBuild { version: inner.known.version(&build.version), ..build };
+        inner.sessions.insert(
+            node.clone(),
+            SessionEntry {
+                id,
+                boot,
+                instance,
+                ended: replaced.clone(),
+                asks,
+            },
+        );
+        let build = AgentBuild {
+            version: inner.known.version(&build.version),
+            ..build
+        };
         let report = inner.fleet.reports.entry(node.clone()).or_default();
         (report.last_seen, report.build, report.closed_at) = (now, build, None);
         inner.fleet.refused.remove(&node);
@@ -224,10 +257,19 @@ impl Inventory {
     }
 
     /// Records what the node's agent says about its certificate.
-    pub fn report_certificate(&self, handle: &SessionHandle, certificate: Option<CertificateReport>) {
+    pub fn report_certificate(
+        &self,
+        handle: &SessionHandle,
+        certificate: Option<CertificateReport>,
+    ) {
         let mut inner = self.lock();
         if inner.present(handle).is_some() {
-            inner.fleet.reports.entry(handle.node.clone()).or_default().certificate = certificate;
+            inner
+                .fleet
+                .reports
+                .entry(handle.node.clone())
+                .or_default()
+                .certificate = certificate;
         }
     }
 
@@ -237,7 +279,12 @@ impl Inventory {
         let mut inner = self.lock();
         if inner.present(handle).is_some() {
             let shipped = is_plausible.then(|| inner.known.shipped.share(shipped.into()));
-            inner.fleet.reports.entry(handle.node.clone()).or_default().shipped = shipped;
+            inner
+                .fleet
+                .reports
+                .entry(handle.node.clone())
+                .or_default()
+                .shipped = shipped;
         }
     }
 
@@ -259,13 +306,18 @@ impl Inventory {
         if let AgentRequest::Collect { digest, .. } = &ask {
             inner.collected.insert((node.clone(), *digest));
         }
-        let sent =
-            inner.sessions.get(node).is_some_and(|session| session.asks.try_send(Box::new(ask)).is_ok());
+        let sent = inner
+            .sessions
+            .get(node)
+            .is_some_and(|session| session.asks.try_send(Box::new(ask)).is_ok());
         if sent {
             return Ok(());
         }
-        Err(Fault::new(Code::AGENT_UNREACHABLE, format!("the agent of node {node} is not connected"))
-            .hint(format!("kctl node get {node}")))
+        Err(Fault::new(
+            Code::AGENT_UNREACHABLE,
+            format!("the agent of node {node} is not connected"),
+        )
+        .hint(format!("kctl node get {node}")))
     }
 
     /// Whether the node's agent was asked to upload this.
@@ -280,7 +332,10 @@ impl Inventory {
 
     /// The newest generation that the node reported; 0 if it never reported.
     pub fn followed(&self, node: &NodeId) -> u64 {
-        self.lock().fleet.status(node).map_or(0, |status| status.observed_generation)
+        self.lock()
+            .fleet
+            .status(node)
+            .map_or(0, |status| status.observed_generation)
     }
 
     /// A person approved the rejected node. Its agent connects again by itself.
@@ -314,7 +369,11 @@ impl Inventory {
         let mut inner = self.lock();
         if inner.present(handle).is_some() {
             inner.sessions.remove(&handle.node);
-            inner.fleet.reports.entry(handle.node.clone()).and_modify(|report| report.closed_at = Some(now));
+            inner
+                .fleet
+                .reports
+                .entry(handle.node.clone())
+                .and_modify(|report| report.closed_at = Some(now));
         }
     }
 
@@ -341,7 +400,9 @@ impl Inventory {
         let inner = &mut *guard;
         status.plugins = inner.known.plugins.share(status.plugins);
         // A replaced stream may deliver reports that are older than those of its successor.
-        let Some(boot) = inner.present(handle).map(|session| session.boot) else { return };
+        let Some(boot) = inner.present(handle).map(|session| session.boot) else {
+            return;
+        };
         if status.kong.state == KongState::Running {
             inner.fleet.failed_starts.clear(&handle.node);
         }
@@ -351,7 +412,8 @@ impl Inventory {
             (before, Some(task)) => {
                 let same = before.as_ref().is_some_and(|b| b.is_of_same(task));
                 let empty = task.entities.is_empty() && task.empty_in_a_row >= 2;
-                report.empty_since = empty.then(|| report.empty_since.filter(|_| same).unwrap_or(now));
+                report.empty_since =
+                    empty.then(|| report.empty_since.filter(|_| same).unwrap_or(now));
             }
             (_, None) => report.empty_since = None,
         }
@@ -371,9 +433,16 @@ mod tests {
     #[test]
     fn reports_on_a_replaced_stream_are_ignored() {
         let (inventory, node) = (Inventory::default(), NodeId::parse("n1").unwrap());
-        let status = |generation| NodeStatus { observed_generation: generation, ..NodeStatus::default() };
-        let open =
-            |boot| inventory.open(node.clone(), boot, 0, AgentBuild::default(), Timestamp(1)).unwrap().0;
+        let status = |generation| NodeStatus {
+            observed_generation: generation,
+            ..NodeStatus::default()
+        };
+        let open = |boot| {
+            inventory
+                .open(node.clone(), boot, 0, AgentBuild::default(), Timestamp(1))
+                .unwrap()
+                .0
+        };
         let (old, new) = (open(1), open(2));
         inventory.ingest(&new, status(7), Timestamp(2));
         inventory.ingest(&old, status(6), Timestamp(3));
@@ -388,10 +457,17 @@ mod tests {
     #[test]
     fn the_version_of_kong_is_kept_until_a_report_has_another() {
         let (inventory, node) = (Inventory::default(), NodeId::parse("n1").unwrap());
-        let session = inventory.open(node.clone(), 1, 0, AgentBuild::default(), Timestamp(1)).unwrap().0;
-        for (reported, known) in
-            [("", ""), ("3.4.2", "3.4.2"), ("", "3.4.2"), ("", "3.4.2"), ("3.9.1", "3.9.1")]
-        {
+        let session = inventory
+            .open(node.clone(), 1, 0, AgentBuild::default(), Timestamp(1))
+            .unwrap()
+            .0;
+        for (reported, known) in [
+            ("", ""),
+            ("3.4.2", "3.4.2"),
+            ("", "3.4.2"),
+            ("", "3.4.2"),
+            ("3.9.1", "3.9.1"),
+        ] {
             let mut status = NodeStatus::default();
             status.kong.version = reported.into();
             inventory.ingest(&session, status, Timestamp(2));

@@ -71,17 +71,27 @@ pub fn next(view: MembershipView<'_>) -> Option<MembershipChange> {
     if leaving(&view.me) && view.actual.contains_key(&view.me) {
         return successor(view).map(MembershipChange::HandOver);
     }
-    let joining = || view.wanted.iter().filter(|(_, m)| m.standing == MemberState::Joining);
+    let joining = || {
+        view.wanted
+            .iter()
+            .filter(|(_, m)| m.standing == MemberState::Joining)
+    };
     if let Some((id, member)) = joining().find(|(id, _)| !view.actual.contains_key(id)) {
         return Some(MembershipChange::AddLearner(*id, member.address.clone()));
     }
-    joining().find(|(id, _)| is_ready(view, **id)).map(|(id, _)| MembershipChange::Promote(*id))
+    joining()
+        .find(|(id, _)| is_ready(view, **id))
+        .map(|(id, _)| MembershipChange::Promote(*id))
 }
 
 /// Whether a learner has the log and every artifact in the catalogue, and can follow the log from here on.
 fn is_ready(view: MembershipView<'_>, id: u64) -> bool {
     let near = |index: u64| index + CAUGHT_UP >= view.applied_index;
-    let log = view.actual.get(&id).and_then(|m| m.matched).is_some_and(near);
+    let log = view
+        .actual
+        .get(&id)
+        .and_then(|m| m.matched)
+        .is_some_and(near);
     let is_complete =
         |h: &Holdings| near(h.applied_index) && h.artifacts_missing == 0 && h.level >= view.level;
     log && view.holdings.get(&id).is_some_and(is_complete)
@@ -97,19 +107,24 @@ pub fn supports(
     holdings: &BTreeMap<u64, Holdings>,
     needed: Level,
 ) -> Result<(), Fault> {
-    let members = state.members.iter().filter(|(_, member)| member.standing != MemberState::Removed);
+    let members = state
+        .members
+        .iter()
+        .filter(|(_, member)| member.standing != MemberState::Removed);
     for (id, _) in members {
         let (why, hint) = match holdings.get(id) {
-            Some(Holdings { version, level, .. }) if *level < needed => {
-                (format!("runs kctl {version} with level {level}"), format!("upgrade member {id}"))
-            }
+            Some(Holdings { version, level, .. }) if *level < needed => (
+                format!("runs kctl {version} with level {level}"),
+                format!("upgrade member {id}"),
+            ),
             None if !state.is_new() => (
                 "does not answer, so its version is unknown".to_owned(),
                 format!("upgrade and start member {id}, or remove it: kctl cluster remove {id}"),
             ),
             _ => continue,
         };
-        let message = format!("this needs feature level {needed} on all members, but member {id} {why}");
+        let message =
+            format!("this needs feature level {needed} on all members, but member {id} {why}");
         return Err(Fault::new(Code::FEATURE_LEVEL, message).hint(hint));
     }
     Ok(())
@@ -129,7 +144,8 @@ pub fn successor(view: MembershipView<'_>) -> Option<u64> {
         .actual
         .iter()
         .filter(|(id, m)| **id != view.me && m.voter && m.reachable == Some(true) && stays(id));
-    fit.max_by_key(|(id, m)| (m.matched, std::cmp::Reverse(**id))).map(|(id, _)| *id)
+    fit.max_by_key(|(id, m)| (m.matched, std::cmp::Reverse(**id)))
+        .map(|(id, _)| *id)
 }
 
 /// Checks that a majority remains reachable without this member. The replicated state cannot check that, because it
@@ -139,8 +155,15 @@ pub fn successor(view: MembershipView<'_>) -> Option<u64> {
 /// `MEMBER_QUORUM` if too few of the remaining voters are reachable.
 pub fn keeps_quorum(view: MembershipView<'_>, without: u64) -> Result<(), Fault> {
     let stays = |id: &u64| *id != without && view.wanted.get(id).is_none_or(Member::is_wanted);
-    let left: Vec<_> = view.actual.iter().filter(|(id, m)| m.voter && stays(id)).collect();
-    let reached = left.iter().filter(|(id, m)| **id == view.me || m.reachable == Some(true)).count();
+    let left: Vec<_> = view
+        .actual
+        .iter()
+        .filter(|(id, m)| m.voter && stays(id))
+        .collect();
+    let reached = left
+        .iter()
+        .filter(|(id, m)| **id == view.me || m.reachable == Some(true))
+        .count();
     if reached > left.len() / 2 || left.is_empty() {
         return Ok(());
     }

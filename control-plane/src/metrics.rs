@@ -32,7 +32,10 @@ pub struct Counters {
 
 impl Counters {
     pub fn of(consensus: &Consensus) -> Self {
-        Self { catch_ups: consensus.catch_ups(), ..Self::default() }
+        Self {
+            catch_ups: consensus.catch_ups(),
+            ..Self::default()
+        }
     }
 
     pub fn register(&self, registry: &mut Registry) {

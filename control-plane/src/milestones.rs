@@ -66,7 +66,12 @@ fn advance(
             continue;
         }
 
-        for step in operation.steps.iter().take(operation.cursor).skip(before.steps) {
+        for step in operation
+            .steps
+            .iter()
+            .take(operation.cursor)
+            .skip(before.steps)
+        {
             reached(operation, Milestone::StepOver(step), step.finished_at);
         }
         let rollback = rollback_began(operation);
@@ -77,7 +82,14 @@ fn advance(
         if end {
             reached(operation, Milestone::Ended, operation.finished_at);
         }
-        seen.insert(id.clone(), Seen { steps: operation.cursor, rollback: rollback.is_some(), end });
+        seen.insert(
+            id.clone(),
+            Seen {
+                steps: operation.cursor,
+                rollback: rollback.is_some(),
+                end,
+            },
+        );
     }
 
     if seen.len() > state.operations.len() {
@@ -93,6 +105,9 @@ pub fn rollback_began(operation: &Operation) -> Option<Timestamp> {
         Phase::Aborted => operation.kind != OperationKind::Remove,
         Phase::Pending | Phase::Progressing | Phase::Paused | Phase::Succeeded => false,
     };
-    let interrupted = operation.steps.iter().rfind(|step| step.phase == StepPhase::Failed);
+    let interrupted = operation
+        .steps
+        .iter()
+        .rfind(|step| step.phase == StepPhase::Failed);
     interrupted.filter(|_| rolls_back)?.finished_at
 }

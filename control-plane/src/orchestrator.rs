@@ -25,7 +25,11 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped; idle while this member does not lead.
-pub async fn run(consensus: Consensus, inventory: Arc<Inventory>, report: watch::Sender<Arc<WaitingReport>>) {
+pub async fn run(
+    consensus: Consensus,
+    inventory: Arc<Inventory>,
+    report: watch::Sender<Arc<WaitingReport>>,
+) {
     let mut leadership = consensus.watch_leadership();
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
         // Apply everything that earlier leaders acknowledged before deciding anything.
@@ -34,8 +38,13 @@ pub async fn run(consensus: Consensus, inventory: Arc<Inventory>, report: watch:
             continue;
         }
         inventory.reset(Timestamp::now());
-        tracing::info!(member = consensus.id(), term = consensus.term(), "this member is the leader");
-        let plan = || consensus.with_state(|s| inventory.with(|f| rollout::plan(s, f, Timestamp::now())));
+        tracing::info!(
+            member = consensus.id(),
+            term = consensus.term(),
+            "this member is the leader"
+        );
+        let plan =
+            || consensus.with_state(|s| inventory.with(|f| rollout::plan(s, f, Timestamp::now())));
         tokio::select! {
             () = lead(&consensus, &inventory, &report, plan) => {}
             () = consensus.deposed() => tracing::info!("this member is no longer the leader"),
@@ -74,14 +83,21 @@ async fn lead(
         });
 
         let thought = begun.elapsed();
-        let answers = plan.commands.iter().any(|c| matches!(c, Command::Settle { .. }));
+        let answers = plan
+            .commands
+            .iter()
+            .any(|c| matches!(c, Command::Settle { .. }));
         if plan.commands.is_empty() {
             rejected_rounds = 0;
         } else {
             match consensus.propose(plan.commands).await {
                 Ok(outcomes) => {
                     let has_progress = outcomes.iter().any(Result::is_ok);
-                    rejected_rounds = if has_progress { 0 } else { rejected_rounds.saturating_add(1) };
+                    rejected_rounds = if has_progress {
+                        0
+                    } else {
+                        rejected_rounds.saturating_add(1)
+                    };
                     let pause = backoff(rejected_rounds);
                     for outcome in outcomes {
                         match outcome {
@@ -123,7 +139,11 @@ async fn lead(
 /// another proposal. More mean that `plan` and `apply` disagree, and would fill the log.
 fn backoff(rejected_rounds: u32) -> Option<Duration> {
     let doublings = rejected_rounds.checked_sub(2)?;
-    Some(FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(doublings)).min(MAX_BACKOFF))
+    Some(
+        FIRST_BACKOFF
+            .saturating_mul(2_u32.saturating_pow(doublings))
+            .min(MAX_BACKOFF),
+    )
 }
 
 #[cfg(test)]
@@ -138,27 +158,54 @@ mod tests {
     fn one_lost_race_costs_no_time_and_the_pause_has_a_limit() {
         let pauses = [0, 1, 2, 3, 40, u32::MAX].map(backoff);
         let limit = Some(MAX_BACKOFF);
-        assert_eq!(pauses, [None, None, Some(FIRST_BACKOFF), Some(FIRST_BACKOFF * 2), limit, limit]);
+        assert_eq!(
+            pauses,
+            [
+                None,
+                None,
+                Some(FIRST_BACKOFF),
+                Some(FIRST_BACKOFF * 2),
+                limit,
+                limit
+            ]
+        );
     }
 
     #[tokio::test]
     async fn the_leader_slows_down_while_all_its_commands_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let config = ConsensusConfig::new(1, dir.path().to_owned(), [(1, MemberAddress::default())].into());
-        let (consensus, _service) =
-            Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await.unwrap();
-        drop(consensus.watch_leadership().wait_for(|l| l.is_leader).await.unwrap());
+        let config = ConsensusConfig::new(
+            1,
+            dir.path().to_owned(),
+            [(1, MemberAddress::default())].into(),
+        );
+        let (consensus, _service) = Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
+            .await
+            .unwrap();
+        drop(
+            consensus
+                .watch_leadership()
+                .wait_for(|l| l.is_leader)
+                .await
+                .unwrap(),
+        );
 
         let (planned, mut rounds) = tokio::sync::mpsc::unbounded_channel();
         let rejected_plan = || {
             planned.send(Instant::now()).unwrap();
-            Plan { commands: vec![Command::RaiseFeatureLevel { level: Level::ONE }], ..Plan::default() }
+            Plan {
+                commands: vec![Command::RaiseFeatureLevel { level: Level::ONE }],
+                ..Plan::default()
+            }
         };
         let watched = async {
             let mut before = rounds.recv().await.unwrap();
             for rejected_rounds in 1..=7 {
                 let now = rounds.recv().await.unwrap();
-                assert!(now - before >= backoff(rejected_rounds).unwrap_or_default(), "{rejected_rounds}");
+                assert!(
+                    now - before >= backoff(rejected_rounds).unwrap_or_default(),
+                    "{rejected_rounds}"
+                );
                 before = now;
             }
         };

@@ -8,7 +8,12 @@ use serde_json::{Map, Value};
 
 pub fn message(entry: &Entry) -> PluginConfig {
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    let Scope { service, route, consumer, consumer_group } = &entry.scope;
+    let Scope {
+        service,
+        route,
+        consumer,
+        consumer_group,
+    } = &entry.scope;
     PluginConfig {
         id: text(&entry.id),
         plugin: entry.name.clone(),
@@ -21,7 +26,11 @@ pub fn message(entry: &Entry) -> PluginConfig {
         enabled: Some(entry.enabled),
         protocols: entry.protocols.iter().flatten().cloned().collect(),
         tags: entry.tags.iter().cloned().collect(),
-        ordering: entry.ordering.as_ref().map(ToString::to_string).unwrap_or_default(),
+        ordering: entry
+            .ordering
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
     }
 }
 
@@ -55,7 +64,8 @@ pub fn entry(config: &PluginConfig) -> Result<Entry, Fault> {
             _ => return Err(invalid("config", &"not an object")),
         },
         enabled: config.enabled.unwrap_or(true),
-        protocols: (!config.protocols.is_empty()).then(|| config.protocols.iter().cloned().collect()),
+        protocols: (!config.protocols.is_empty())
+            .then(|| config.protocols.iter().cloned().collect()),
         tags: config.tags.iter().cloned().collect(),
         ordering: Some(json("ordering", &config.ordering)?).filter(|value| !value.is_null()),
     })
@@ -75,7 +85,13 @@ mod tests {
         }))
         .unwrap();
         assert_eq!(super::entry(&message(&entry)).unwrap(), entry);
-        let broken = PluginConfig { config: "[1]".into(), ..PluginConfig::default() };
-        assert_eq!(super::entry(&broken).unwrap_err().code, Code::INVALID_REQUEST);
+        let broken = PluginConfig {
+            config: "[1]".into(),
+            ..PluginConfig::default()
+        };
+        assert_eq!(
+            super::entry(&broken).unwrap_err().code,
+            Code::INVALID_REQUEST
+        );
     }
 }

@@ -16,6 +16,9 @@ pub struct Ports {
 /// The real network and disks.
 impl Default for Ports {
     fn default() -> Self {
-        Self { network: Arc::new(Tcp), disks: Arc::new(Sled) }
+        Self {
+            network: Arc::new(Tcp),
+            disks: Arc::new(Sled),
+        }
     }
 }

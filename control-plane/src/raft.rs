@@ -129,7 +129,9 @@ pub struct Consensus {
 
 impl std::fmt::Debug for Consensus {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Consensus").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("Consensus")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -155,8 +157,9 @@ impl Consensus {
         let log = LogStore::open(&log_dir, log_disk)?;
         let stored_index = log.last_index();
 
-        let internal =
-            |what: &str, e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("{what}: {e}"));
+        let internal = |what: &str, e: &dyn std::fmt::Display| {
+            Fault::new(Code::INTERNAL, format!("{what}: {e}"))
+        };
         let raft_config = Config {
             cluster_name: "kctl".into(),
             heartbeat_interval: HEARTBEAT_MS,
@@ -171,34 +174,82 @@ impl Consensus {
             enable_leader_restore: Some(false),
             ..Config::default()
         };
-        let raft_config = raft_config.validate().map_err(|e| internal("raft configuration", &e))?;
+        let raft_config = raft_config
+            .validate()
+            .map_err(|e| internal("raft configuration", &e))?;
 
         machine.is_member()?;
-        let roster = Arc::new(Roster::open(&state_dir, &state_disk, config.id, log.is_empty())?);
-        let network =
-            network::Network { dialer: dialer.clone(), machine: machine.clone(), roster: roster.clone() };
-        let raft = Raft::new(config.id, Arc::new(raft_config), network.clone(), log.clone(), machine.clone())
+        let roster = Arc::new(Roster::open(
+            &state_dir,
+            &state_disk,
+            config.id,
+            log.is_empty(),
+        )?);
+        let network = network::Network {
+            dialer: dialer.clone(),
+            machine: machine.clone(),
+            roster: roster.clone(),
+        };
+        let raft = Raft::new(
+            config.id,
+            Arc::new(raft_config),
+            network.clone(),
+            log.clone(),
+            machine.clone(),
+        )
+        .await
+        .map_err(|e| internal("raft", &e))?;
+
+        let pristine = !raft
+            .is_initialized()
             .await
             .map_err(|e| internal("raft", &e))?;
-
-        let pristine = !raft.is_initialized().await.map_err(|e| internal("raft", &e))?;
-        let founders = if pristine { config.members } else { BTreeMap::new() };
-        let introduction = Introduction { raft: raft.clone(), network: network.clone() };
+        let founders = if pristine {
+            config.members
+        } else {
+            BTreeMap::new()
+        };
+        let introduction = Introduction {
+            raft: raft.clone(),
+            network: network.clone(),
+        };
         // One of several founders has to ask the others first, and they have to reach it for that.
         if founders.len() <= 1 {
             introduction.take_part(&founders).await?;
         }
 
         let (leadership, led) = watch::channel(Leadership::default());
-        tokio::spawn(watch_leadership(raft.clone(), leadership, Duration::from_millis(config.election_ms.1)));
-        let (proposals, reads) =
-            (propose::start(raft.clone()), ReadBarrier::of_leader(raft.clone(), &machine));
+        tokio::spawn(watch_leadership(
+            raft.clone(),
+            leadership,
+            Duration::from_millis(config.election_ms.1),
+        ));
+        let (proposals, reads) = (
+            propose::start(raft.clone()),
+            ReadBarrier::of_leader(raft.clone(), &machine),
+        );
         let catch_up = CatchUp::start(raft.clone(), network, reads.clone());
         let (ended, lost) = (CancellationToken::new(), Arc::new(Notify::new()));
-        let succession = Failover { raft: raft.clone(), dialer, lost: lost.clone() };
-        tokio::spawn(ended.clone().run_until_cancelled_owned(succession.replace_lost()));
-        tokio::spawn(ended.clone().run_until_cancelled_owned(introduction.run(founders)));
-        tokio::spawn(ended.clone().run_until_cancelled_owned(log.keep_committed(machine.watch_applied())));
+        let succession = Failover {
+            raft: raft.clone(),
+            dialer,
+            lost: lost.clone(),
+        };
+        tokio::spawn(
+            ended
+                .clone()
+                .run_until_cancelled_owned(succession.replace_lost()),
+        );
+        tokio::spawn(
+            ended
+                .clone()
+                .run_until_cancelled_owned(introduction.run(founders)),
+        );
+        tokio::spawn(
+            ended
+                .clone()
+                .run_until_cancelled_owned(log.keep_committed(machine.watch_applied())),
+        );
 
         let service = RaftServiceServer::new(RaftRpc {
             raft: raft.clone(),
@@ -243,7 +294,13 @@ impl Consensus {
     /// confirmed them, or drops them if the leader has others.
     pub fn is_replaying(&self) -> bool {
         let applied = self.applied_index();
-        let kept = || self.raft.metrics().borrow_watched().last_log_index.unwrap_or(u64::MAX);
+        let kept = || {
+            self.raft
+                .metrics()
+                .borrow_watched()
+                .last_log_index
+                .unwrap_or(u64::MAX)
+        };
         applied < self.stored_index && applied < kept()
     }
 
@@ -294,13 +351,26 @@ impl Consensus {
         let replication = metrics.replication.as_ref();
         let heard = metrics.heartbeat.as_ref();
         let nodes = membership.nodes().map(|(id, address)| {
-            let matched = replication.and_then(|r| r.get(id)).and_then(|l| l.as_ref()).map(|l| l.index);
+            let matched = replication
+                .and_then(|r| r.get(id))
+                .and_then(|l| l.as_ref())
+                .map(|l| l.index);
             let reachable = heard.and_then(|h| h.get(id)).map(|at| {
-                at.as_ref()
-                    .is_some_and(|at| TokioInstant::now() - **at < Duration::from_millis(3 * ELECTION_MAX_MS))
+                at.as_ref().is_some_and(|at| {
+                    TokioInstant::now() - **at < Duration::from_millis(3 * ELECTION_MAX_MS)
+                })
             });
-            let address = if is_encrypted { address.clone().encrypted() } else { address.clone() };
-            let info = MemberInfo { address, voter: voters.contains(id), matched, reachable };
+            let address = if is_encrypted {
+                address.clone().encrypted()
+            } else {
+                address.clone()
+            };
+            let info = MemberInfo {
+                address,
+                voter: voters.contains(id),
+                matched,
+                reachable,
+            };
             (*id, info)
         });
         nodes.collect()
@@ -311,12 +381,23 @@ impl Consensus {
     /// # Errors
     /// `INTERNAL` if the member is shutting down.
     pub async fn snapshot(&self) -> Result<(), Fault> {
-        let internal =
-            |e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("cannot write a snapshot: {e}"));
+        let internal = |e: &dyn std::fmt::Display| {
+            Fault::new(Code::INTERNAL, format!("cannot write a snapshot: {e}"))
+        };
         let applied = self.applied_index();
-        self.raft.trigger().snapshot().await.map_err(|e| internal(&e))?;
-        let covers = |m: &openraft::RaftMetrics<TypeConfig>| m.snapshot.is_some_and(|id| id.index >= applied);
-        self.raft.wait(None).metrics(covers, "a snapshot").await.map_err(|e| internal(&e))?;
+        self.raft
+            .trigger()
+            .snapshot()
+            .await
+            .map_err(|e| internal(&e))?;
+        let covers = |m: &openraft::RaftMetrics<TypeConfig>| {
+            m.snapshot.is_some_and(|id| id.index >= applied)
+        };
+        self.raft
+            .wait(None)
+            .metrics(covers, "a snapshot")
+            .await
+            .map_err(|e| internal(&e))?;
         Ok(())
     }
 
@@ -356,13 +437,19 @@ async fn watch_leadership(
         let now = {
             let m = metrics.borrow_and_update();
             let alone = m.membership_config.membership().voter_ids().count() == 1;
-            let confirmed =
-                m.last_quorum_acked.as_ref().is_some_and(|at| TokioInstant::now() - **at < election_timeout);
+            let confirmed = m
+                .last_quorum_acked
+                .as_ref()
+                .is_some_and(|at| TokioInstant::now() - **at < election_timeout);
             let leading = m.state == ServerState::Leader;
             let is_leader = leading && m.running_state.is_ok() && (alone || confirmed);
             // A leader without confirmation may already have a successor, but does not know which member it is.
             let leader = m.current_leader.filter(|_| is_leader || !leading);
-            Leadership { term: m.current_term, leader, is_leader }
+            Leadership {
+                term: m.current_term,
+                leader,
+                is_leader,
+            }
         };
         let leads = now.is_leader;
         out.send_if_modified(|old| {
@@ -370,7 +457,11 @@ async fn watch_leadership(
             *old = now;
             changed
         });
-        let pause = if leads { election_timeout / 4 } else { election_timeout * 4 };
+        let pause = if leads {
+            election_timeout / 4
+        } else {
+            election_timeout * 4
+        };
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { break },
             () = out.closed() => break,

@@ -63,14 +63,25 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         ready = identity::begin(&config, &keys, ports.network.clone()) => ready?,
     }
     let dialer = dialer(ports.network, config.insecure).with_keys(keys.clone());
-    let founders = if config.join.is_some() { BTreeMap::new() } else { config.members()? };
+    let founders = if config.join.is_some() {
+        BTreeMap::new()
+    } else {
+        config.members()?
+    };
     let consensus_config = ConsensusConfig::new(config.id, config.data_dir.clone(), founders);
-    let (consensus, raft_service) = Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
-    let own = MemberKeys { keys: keys.clone(), sealing_keys: vault::ids(&sealing_keys) };
+    let (consensus, raft_service) =
+        Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
+    let own = MemberKeys {
+        keys: keys.clone(),
+        sealing_keys: vault::ids(&sealing_keys),
+    };
     let artifacts = Artifacts::open(&config.data_dir, consensus.clone(), dialer.clone(), own)?;
     let vault = Vault::new(sealing_keys, artifacts.clone(), consensus.clone());
     vault.check().await?;
-    let levels = Levels { consensus: consensus.clone(), artifacts: artifacts.clone() };
+    let levels = Levels {
+        consensus: consensus.clone(),
+        artifacts: artifacts.clone(),
+    };
     let identity = MemberIdentity {
         levels: levels.clone(),
         config: config.clone(),
@@ -87,7 +98,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     }
     let open = authorizer.clone();
     let takes_plain: Arc<dyn Fn() -> bool + Send + Sync> = Arc::new(move || !open.is_closed());
-    let acceptor = |listener, alpn| Acceptor::new(listener, keys.clone(), alpn, takes_plain.clone());
+    let acceptor =
+        |listener, alpn| Acceptor::new(listener, keys.clone(), alpn, takes_plain.clone());
 
     let inventory = Arc::new(Inventory::default());
     let (report, reported) = watch::channel(Arc::default());
@@ -123,31 +135,66 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     tasks.spawn(async move { sealer.keep_stored(&token).await });
     let counters = Counters::of(&consensus);
     if let Some(webhook) = webhook {
-        let reporting =
-            webhook.run(publisher.clone(), api.views.clone(), counters.webhook.clone(), shutdown.clone());
+        let reporting = webhook.run(
+            publisher.clone(),
+            api.views.clone(),
+            counters.webhook.clone(),
+            shutdown.clone(),
+        );
         tasks.spawn(reporting.map(Ok));
     }
 
     // These can be dropped at any point.
     let mut spawn = |task: BoxFuture<'static, Result<(), Fault>>| {
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(task).map(|ended| ended.unwrap_or(Ok(()))));
+        tasks.spawn(
+            shutdown
+                .clone()
+                .run_until_cancelled_owned(task)
+                .map(|ended| ended.unwrap_or(Ok(()))),
+        );
     };
-    let (dir, marked, member) = (config.data_dir.clone(), consensus.clone(), consensus.clone());
+    let (dir, marked, member) = (
+        config.data_dir.clone(),
+        consensus.clone(),
+        consensus.clone(),
+    );
     spawn(async move { data_dir::keep_marked(&dir, &marked).await }.boxed());
     spawn(async move { Err(member.rejected().await) }.boxed());
-    spawn(controller::run(consensus.clone(), artifacts.clone(), vault.clone(), holdings).map(Ok).boxed());
+    spawn(
+        controller::run(
+            consensus.clone(),
+            artifacts.clone(),
+            vault.clone(),
+            holdings,
+        )
+        .map(Ok)
+        .boxed(),
+    );
     spawn(departure::watch(consensus.clone(), artifacts.clone()).boxed());
     if let Some(members) = config.join.clone() {
         spawn(join::run(consensus.clone(), config.address()?.grpc, members, dialer).boxed());
     }
-    spawn(orchestrator::run(consensus.clone(), inventory, report).map(Ok).boxed());
+    spawn(
+        orchestrator::run(consensus.clone(), inventory, report)
+            .map(Ok)
+            .boxed(),
+    );
     spawn(publisher.clone().run(views).map(Ok).boxed());
     spawn(api.clone().undo_harmful_revisions().map(Ok).boxed());
-    spawn(counters.clone().run(consensus.clone(), api.views.clone()).map(Ok).boxed());
+    spawn(
+        counters
+            .clone()
+            .run(consensus.clone(), api.views.clone())
+            .map(Ok)
+            .boxed(),
+    );
     let (health, health_service) = tonic_health::server::health_reporter();
     spawn(report_health(health, consensus.watch_leadership()).boxed());
 
-    let forwarder = Forwarder { publisher: publisher.clone(), shutdown: shutdown.clone() };
+    let forwarder = Forwarder {
+        publisher: publisher.clone(),
+        shutdown: shutdown.clone(),
+    };
     let guarded = AuthLayer(Arc::new(authorizer.clone()), Arc::new(forwarder));
     let peers = server()
         .add_service(guarded.of(raft_service))
@@ -160,38 +207,64 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     };
     let unreflected = |e| Fault::new(Code::INTERNAL, format!("reflection: {e}"));
     let public = Routes::default()
-        .add_service(guarded.of(v1::plugin_service_server::PluginServiceServer::new(api.clone())))
-        .add_service(guarded.of(v1::operation_service_server::OperationServiceServer::new(api.clone())))
+        .add_service(
+            guarded.of(v1::plugin_service_server::PluginServiceServer::new(
+                api.clone(),
+            )),
+        )
+        .add_service(
+            guarded.of(v1::operation_service_server::OperationServiceServer::new(
+                api.clone(),
+            )),
+        )
         .add_service(guarded.of(v1::node_service_server::NodeServiceServer::new(api.clone())))
-        .add_service(guarded.of(v1::group_service_server::GroupServiceServer::new(api.clone())))
         .add_service(
-            guarded.of(v1::cluster_service_server::ClusterServiceServer::new(api.clone())
-                .max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)),
+            guarded.of(v1::group_service_server::GroupServiceServer::new(
+                api.clone(),
+            )),
         )
         .add_service(
-            guarded.of(v1::config_service_server::ConfigServiceServer::new(api.clone())
-                .max_decoding_message_size(MAX_MESSAGE)),
+            guarded.of(
+                v1::cluster_service_server::ClusterServiceServer::new(api.clone())
+                    .max_decoding_message_size(MAX_ANONYMOUS_MESSAGE),
+            ),
         )
         .add_service(
-            guarded.of(v1::artifact_service_server::ArtifactServiceServer::new(api.clone())
-                .max_decoding_message_size(MAX_IMPORT_MESSAGE)),
+            guarded.of(
+                v1::config_service_server::ConfigServiceServer::new(api.clone())
+                    .max_decoding_message_size(MAX_MESSAGE),
+            ),
+        )
+        .add_service(
+            guarded.of(
+                v1::artifact_service_server::ArtifactServiceServer::new(api.clone())
+                    .max_decoding_message_size(MAX_IMPORT_MESSAGE),
+            ),
         )
         .add_service(
             guarded.of(v1::auth_service_server::AuthServiceServer::new(api.clone())
                 .max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)),
         )
         .add_service(
-            guarded.of(agent::agent_service_server::AgentServiceServer::new(AgentApi(api.clone().into()))
-                .max_decoding_message_size(MAX_MESSAGE)),
+            guarded.of(
+                agent::agent_service_server::AgentServiceServer::new(AgentApi(api.clone().into()))
+                    .max_decoding_message_size(MAX_MESSAGE),
+            ),
         )
         .add_service(guarded.of(health_service.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)))
         .add_service(guarded.of(reflection().build_v1().map_err(unreflected)?))
         // Most tools still use this version.
         .add_service(guarded.of(reflection().build_v1alpha().map_err(unreflected)?))
         .prepare();
-    tasks.spawn(serve(server().add_routes(public.clone()), acceptor(grpc, Alpn::Grpc), shutdown.clone()));
+    tasks.spawn(serve(
+        server().add_routes(public.clone()),
+        acceptor(grpc, Alpn::Grpc),
+        shutdown.clone(),
+    ));
 
-    let own_names = CertificateNames::of(&config).into_iter().flat_map(|names| names.configured);
+    let own_names = CertificateNames::of(&config)
+        .into_iter()
+        .flat_map(|names| names.configured);
     let router = http::router(HttpState {
         views: api.views.clone(),
         grpc: public,
@@ -213,9 +286,10 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     };
     shutdown.cancel();
     // Open streams end with the token. Tasks that are still running after that are dropped with the runtime.
-    let _late =
-        tokio::time::timeout(Duration::from_secs(3), async { while tasks.join_next().await.is_some() {} })
-            .await;
+    let _late = tokio::time::timeout(Duration::from_secs(3), async {
+        while tasks.join_next().await.is_some() {}
+    })
+    .await;
     publisher.consensus.shutdown().await;
     outcome
 }
@@ -250,7 +324,11 @@ struct AuthLayer(Arc<Authorizer>, Arc<Forwarder>);
 
 impl AuthLayer {
     fn of<S>(&self, service: S) -> AuthorizedService<S> {
-        AuthorizedService { service, authorizer: self.0.clone(), forwarder: self.1.clone() }
+        AuthorizedService {
+            service,
+            authorizer: self.0.clone(),
+            forwarder: self.1.clone(),
+        }
     }
 }
 
@@ -271,7 +349,10 @@ async fn serve(
 
 async fn bind(network: &dyn Network, address: SocketAddr) -> Result<Box<dyn Listener>, Fault> {
     network.listen(address).await.map_err(|e| {
-        Fault::new(Code::ADDRESS_IN_USE, format!("cannot listen on {address}: {e}"))
-            .hint("choose another port in [listen]")
+        Fault::new(
+            Code::ADDRESS_IN_USE,
+            format!("cannot listen on {address}: {e}"),
+        )
+        .hint("choose another port in [listen]")
     })
 }

@@ -46,13 +46,22 @@ impl StatusPublisher {
     pub fn status(&self) -> StatusView {
         let report = self.report.borrow().clone();
         let leads = self.leads();
-        let none = Fleet { leader_since: Timestamp::now(), ..Fleet::default() };
+        let none = Fleet {
+            leader_since: Timestamp::now(),
+            ..Fleet::default()
+        };
         // Read this first: locking the state twice on one thread deadlocks once a writer waits.
         let cluster = self.cluster();
         self.consensus.with_state(|state| {
             self.inventory.with(|fleet| {
                 let fleet = if leads { fleet } else { &none };
-                ViewSources { state, fleet, report: &report, now: Timestamp::now() }.status(cluster)
+                ViewSources {
+                    state,
+                    fleet,
+                    report: &report,
+                    now: Timestamp::now(),
+                }
+                .status(cluster)
             })
         })
     }
@@ -65,8 +74,14 @@ impl StatusPublisher {
     pub fn view<R>(&self, read: impl FnOnce(ViewSources<'_>) -> R) -> R {
         let report = self.report.borrow().clone();
         self.consensus.with_state(|state| {
-            self.inventory
-                .with(|fleet| read(ViewSources { state, fleet, report: &report, now: Timestamp::now() }))
+            self.inventory.with(|fleet| {
+                read(ViewSources {
+                    state,
+                    fleet,
+                    report: &report,
+                    now: Timestamp::now(),
+                })
+            })
         })
     }
 
@@ -77,7 +92,9 @@ impl StatusPublisher {
         let decided = self.consensus.with_state(|s| s.members.clone());
         let holdings = self.holdings.borrow().clone();
         let actual = self.consensus.members();
-        let coming = decided.iter().filter(|(id, m)| m.is_wanted() && !actual.contains_key(id));
+        let coming = decided
+            .iter()
+            .filter(|(id, m)| m.is_wanted() && !actual.contains_key(id));
         let coming: Vec<_> = coming.map(|(id, m)| joining(*id, &m.address)).collect();
         let members = actual.into_iter().map(|(id, m)| {
             let state = match (Some(id) == leadership.leader, m.reachable) {
@@ -97,11 +114,18 @@ impl StatusPublisher {
                 }
                 .into(),
                 state: state.into(),
-                applied_index: if id == me { applied } else { m.matched.unwrap_or(0) },
+                applied_index: if id == me {
+                    applied
+                } else {
+                    m.matched.unwrap_or(0)
+                },
                 http: m.address.http,
                 raft: m.address.raft,
                 artifacts_missing: holdings.get(&id).map(|h| h.artifacts_missing),
-                version: holdings.get(&id).map(|h| h.version.clone()).unwrap_or_default(),
+                version: holdings
+                    .get(&id)
+                    .map(|h| h.version.clone())
+                    .unwrap_or_default(),
                 feature_level: holdings.get(&id).map_or(0, |h| h.level.0),
             }
         });
@@ -116,8 +140,12 @@ impl StatusPublisher {
 
         if leadership.is_leader {
             let (authority, now) = (self.keys.authority_validity(), Timestamp::now());
-            self.consensus.with_state(|s| expiry::describe(&mut view, &s.access, authority, &holdings, now));
-            view.conditions.extend(self.consensus.with_state(|s| vault::keys::conditions(s, &holdings)));
+            self.consensus
+                .with_state(|s| expiry::describe(&mut view, &s.access, authority, &holdings, now));
+            view.conditions.extend(
+                self.consensus
+                    .with_state(|s| vault::keys::conditions(s, &holdings)),
+            );
         }
         view
     }
@@ -125,7 +153,10 @@ impl StatusPublisher {
     /// gRPC URL of the leader, if one is known.
     pub fn leader_url(&self) -> Option<String> {
         let leader = self.consensus.watch_leadership().borrow().leader?;
-        self.consensus.members().get(&leader).map(|m| m.address.grpc.clone())
+        self.consensus
+            .members()
+            .get(&leader)
+            .map(|m| m.address.grpc.clone())
     }
 
     /// Keeps `views` up to date.
@@ -170,7 +201,8 @@ impl StatusPublisher {
         loop {
             if let Some(url) = self.leader_url()
                 && let Ok(channel) = self.dialer.connect(&url, PEER_TIMEOUTS).await
-                && let mut leader = ClusterServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE)
+                && let mut leader =
+                    ClusterServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE)
                 && let Ok(stream) = leader.watch_status(StatusRequest {}).await
             {
                 let mut stream = stream.into_inner();

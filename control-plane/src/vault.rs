@@ -35,7 +35,11 @@ pub fn ids(keys: &[SealingKey]) -> Vec<String> {
 
 impl Vault {
     pub fn new(own: Vec<SealingKey>, artifacts: Artifacts, consensus: Consensus) -> Self {
-        Self { own, artifacts, consensus }
+        Self {
+            own,
+            artifacts,
+            consensus,
+        }
     }
 
     /// The ids of the keys in this member's file.
@@ -55,8 +59,12 @@ impl Vault {
         // Only the stored data tells which key the members had.
         let mut lacking = Ok(());
         for digest in self.consensus.with_state(ClusterState::sealed_artifacts) {
-            let Some(id) =
-                self.artifacts.get_sealed(&digest).await.ok().and_then(|bytes| sealed_with(&bytes))
+            let Some(id) = self
+                .artifacts
+                .get_sealed(&digest)
+                .await
+                .ok()
+                .and_then(|bytes| sealed_with(&bytes))
             else {
                 continue;
             };
@@ -85,18 +93,32 @@ impl Vault {
     /// # Errors
     /// `SEALING_KEY_WRONG`, `NO_QUORUM`.
     pub async fn follow(&self, members: &HoldingsByMember) -> Result<(), Fault> {
-        let Some(new) = self.own.first() else { return Ok(()) };
+        let Some(new) = self.own.first() else {
+            return Ok(());
+        };
         let key = id_of(new);
         let change = |s: &ClusterState| -> Result<Command, Fault> {
             let ring = self.ring(s);
             keys::check(keys::in_use(s).as_deref(), "this member", &ids(&ring))?;
-            let former = ring.iter().filter(|old| *old != new).map(|old| sealed::seal(new, FORMER, &old.0));
-            let sealing = Sealing { key: key.clone(), former: former.collect::<Result<_, _>>()? };
+            let former = ring
+                .iter()
+                .filter(|old| *old != new)
+                .map(|old| sealed::seal(new, FORMER, &old.0));
+            let sealing = Sealing {
+                key: key.clone(),
+                former: former.collect::<Result<_, _>>()?,
+            };
             let replaces = s.sealing.as_ref().map(|sealing| sealing.key.clone());
-            Ok(Command::ChangeSealingKey { sealing, replaces, minted: s.sealing_key.is_some() })
+            Ok(Command::ChangeSealingKey {
+                sealing,
+                replaces,
+                minted: s.sealing_key.is_some(),
+            })
         };
 
-        let Some(command) = self.consensus.with_state(|s| keys::is_due(s, members, &key).then(|| change(s)))
+        let Some(command) = self
+            .consensus
+            .with_state(|s| keys::is_due(s, members, &key).then(|| change(s)))
         else {
             return Ok(());
         };
@@ -109,8 +131,10 @@ impl Vault {
     /// # Errors
     /// `INTERNAL`.
     pub async fn keep_stored(&self, shutdown: &CancellationToken) -> Result<(), Fault> {
-        let recorded =
-            || self.consensus.with_state(|s| s.sealing.as_ref().map(|sealing| sealing.key.clone()));
+        let recorded = || {
+            self.consensus
+                .with_state(|s| s.sealing.as_ref().map(|sealing| sealing.key.clone()))
+        };
         let (mut applied, mut stored) = (self.consensus.watch_applied(), recorded());
         while let Some(Ok(())) = shutdown.run_until_cancelled(applied.changed()).await {
             let key = recorded();
@@ -156,7 +180,11 @@ impl Vault {
     /// # Errors
     /// `SEALING_KEY_WRONG`.
     pub fn unseal(&self, about: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
-        sealed::open(&self.find(&sealed_with(bytes).unwrap_or_default())?, about, bytes)
+        sealed::open(
+            &self.find(&sealed_with(bytes).unwrap_or_default())?,
+            about,
+            bytes,
+        )
     }
 
     /// Lets the cluster create its key if it has none, because only the leader can.
@@ -171,35 +199,59 @@ impl Vault {
     fn ring(&self, state: &ClusterState) -> Vec<SealingKey> {
         let wrapped = state.sealing.iter().flat_map(|sealing| &sealing.former);
         let former = wrapped.filter_map(|bytes| {
-            let opened = self.own.iter().find_map(|key| sealed::open(key, FORMER, bytes).ok())?;
+            let opened = self
+                .own
+                .iter()
+                .find_map(|key| sealed::open(key, FORMER, bytes).ok())?;
             opened.try_into().ok().map(SealingKey)
         });
 
-        let mut ring: Vec<_> = self.own.iter().chain(&state.sealing_key).cloned().chain(former).collect();
+        let mut ring: Vec<_> = self
+            .own
+            .iter()
+            .chain(&state.sealing_key)
+            .cloned()
+            .chain(former)
+            .collect();
         ring.sort_by_key(|key| key.0);
         ring.dedup();
         ring
     }
 
     fn find(&self, id: &str) -> Result<SealingKey, Fault> {
-        let found = self.consensus.with_state(|s| self.ring(s)).into_iter().find(|key| id_of(key) == id);
+        let found = self
+            .consensus
+            .with_state(|s| self.ring(s))
+            .into_iter()
+            .find(|key| id_of(key) == id);
         found.ok_or_else(|| lacks_key("this member", id))
     }
 
     /// The key that seals.
     async fn key(&self) -> Result<SealingKey, Fault> {
-        let in_use = || self.consensus.with_state(keys::in_use).or_else(|| self.own.first().map(id_of));
+        let in_use = || {
+            self.consensus
+                .with_state(keys::in_use)
+                .or_else(|| self.own.first().map(id_of))
+        };
         if in_use().is_none() {
-            self.propose(Command::MintSealingKey { key: SealingKey(rand::random()) }).await?;
+            self.propose(Command::MintSealingKey {
+                key: SealingKey(rand::random()),
+            })
+            .await?;
         }
-        let none =
-            || Fault::new(Code::NO_QUORUM, "the cluster has no sealing key yet").hint("kctl cluster status");
+        let none = || {
+            Fault::new(Code::NO_QUORUM, "the cluster has no sealing key yet")
+                .hint("kctl cluster status")
+        };
         self.find(&in_use().ok_or_else(none)?)
     }
 
     /// A rejection means that another command about the key was committed first.
     async fn propose(&self, command: Command) -> Result<(), Fault> {
         let proposed = self.consensus.propose(vec![command]).await;
-        proposed.map(drop).map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()).hint("kctl cluster status"))
+        proposed
+            .map(drop)
+            .map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()).hint("kctl cluster status"))
     }
 }

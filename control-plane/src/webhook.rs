@@ -121,8 +121,12 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
     let reporting = async {
         while let Some(id) = ids.recv().await {
             if is_elected(&publisher.consensus)
-                && let Some(view) =
-                    publisher.view(|s| s.state.operations.get(&id).map(|o| s.operation_outline(o, None)))
+                && let Some(view) = publisher.view(|s| {
+                    s.state
+                        .operations
+                        .get(&id)
+                        .map(|o| s.operation_outline(o, None))
+                })
             {
                 enqueue(Event::ended(&view));
             }

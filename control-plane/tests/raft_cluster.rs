@@ -56,11 +56,26 @@ impl Cluster {
         for id in 1..=size {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let raft = format!("http://{}", listener.local_addr().unwrap());
-            members.insert(id, MemberAddress { raft, ..MemberAddress::default() });
+            members.insert(
+                id,
+                MemberAddress {
+                    raft,
+                    ..MemberAddress::default()
+                },
+            );
             listeners.push((id, listener));
         }
         let (dir, running) = (TempDir::new().unwrap(), BTreeMap::new());
-        (Self { dir, members, running, snapshot_every, election_ms: None }, listeners)
+        (
+            Self {
+                dir,
+                members,
+                running,
+                snapshot_every,
+                election_ms: None,
+            },
+            listeners,
+        )
     }
 
     fn path(&self, id: u64) -> PathBuf {
@@ -72,7 +87,12 @@ impl Cluster {
     }
 
     /// Runs a member of a cluster with these founders. Without any, it waits to join a cluster.
-    async fn run_as(&mut self, id: u64, listener: TcpListener, founders: BTreeMap<u64, MemberAddress>) {
+    async fn run_as(
+        &mut self,
+        id: u64,
+        listener: TcpListener,
+        founders: BTreeMap<u64, MemberAddress>,
+    ) {
         let mut config = ConsensusConfig::new(id, self.path(id), founders);
         config.snapshot_every = self.snapshot_every;
         config.election_ms = self.election_ms.unwrap_or(config.election_ms);
@@ -94,7 +114,14 @@ impl Cluster {
                 .await
                 .unwrap();
         });
-        self.running.insert(id, Member { consensus, stop, served });
+        self.running.insert(
+            id,
+            Member {
+                consensus,
+                stop,
+                served,
+            },
+        );
     }
 
     async fn restart(&mut self, id: u64) {
@@ -103,7 +130,11 @@ impl Cluster {
     }
 
     async fn listen(&self, id: u64) -> TcpListener {
-        let address = self.members[&id].raft.strip_prefix("http://").unwrap().to_owned();
+        let address = self.members[&id]
+            .raft
+            .strip_prefix("http://")
+            .unwrap()
+            .to_owned();
         until("the port to be free", || {
             let address = address.clone();
             async move { TcpListener::bind(address).await.ok() }
@@ -133,7 +164,10 @@ impl Cluster {
     async fn write(&self, n: u64) {
         until("a write to be acknowledged", || async {
             let leader = self.leader().await;
-            let outcome = self.running[&leader].consensus.propose(vec![register(n)]).await;
+            let outcome = self.running[&leader]
+                .consensus
+                .propose(vec![register(n)])
+                .await;
             matches!(outcome.as_deref(), Ok([Ok(_)])).then_some(())
         })
         .await;
@@ -146,7 +180,13 @@ fn node(n: u64) -> NodeId {
 
 fn register(n: u64) -> Command {
     let group = GroupName::parse("default").unwrap();
-    Command::RegisterNode { node: node(n), group, nonce: "x".into(), boot: 1, facts: NodeFacts::default() }
+    Command::RegisterNode {
+        node: node(n),
+        group,
+        nonce: "x".into(),
+        boot: 1,
+        facts: NodeFacts::default(),
+    }
 }
 
 fn count(consensus: &Consensus) -> usize {
@@ -159,13 +199,21 @@ async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
     let leader = cluster.leader().await;
     // With these timeouts, followers would wait for the leader's heartbeats longer than the test runs.
     cluster.election_ms = Some((60_000, 120_000));
-    let followers: Vec<u64> = cluster.running.keys().copied().filter(|id| *id != leader).collect();
+    let followers: Vec<u64> = cluster
+        .running
+        .keys()
+        .copied()
+        .filter(|id| *id != leader)
+        .collect();
     for (written, id) in (1..).zip(followers) {
         cluster.stop(id).await;
         cluster.restart(id).await;
         cluster.write(id).await;
         let member = cluster.running[&id].consensus.clone();
-        until("the follower to follow", || async { (count(&member) == written).then_some(()) }).await;
+        until("the follower to follow", || async {
+            (count(&member) == written).then_some(())
+        })
+        .await;
     }
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
@@ -198,7 +246,10 @@ async fn acknowledged_writes_survive_the_loss_of_the_leader_and_a_full_restart()
     .await;
     assert_eq!(count(&consensus), 30);
     for member in cluster.running.values() {
-        until("every member to catch up", || async { (count(&member.consensus) == 30).then_some(()) }).await;
+        until("every member to catch up", || async {
+            (count(&member.consensus) == 30).then_some(())
+        })
+        .await;
     }
 }
 
@@ -216,8 +267,14 @@ async fn a_member_behind_the_purged_log_gets_a_snapshot() {
     }
     cluster.restart(away).await;
     let behind = cluster.running[&away].consensus.clone();
-    until("the member to catch up", || async { (count(&behind) == 7).then_some(()) }).await;
-    until("the log's end to be applied", || async { (behind.applied_index() > batches).then_some(()) }).await;
+    until("the member to catch up", || async {
+        (count(&behind) == 7).then_some(())
+    })
+    .await;
+    until("the log's end to be applied", || async {
+        (behind.applied_index() > batches).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -245,12 +302,22 @@ async fn concurrent_callers_get_their_own_outcomes() {
     let consensus = cluster.running[&leader].consensus.clone();
     let calls = (0..200).map(|n| {
         let consensus = consensus.clone();
-        async move { (n, consensus.propose(vec![register(n), register(n)]).await.unwrap()) }
+        async move {
+            (
+                n,
+                consensus
+                    .propose(vec![register(n), register(n)])
+                    .await
+                    .unwrap(),
+            )
+        }
     });
     for (n, outcomes) in futures_util::future::join_all(calls).await {
         let text = format!("{outcomes:?}");
         assert!(
-            outcomes.len() == 2 && outcomes.iter().all(Result::is_ok) && text.contains(&format!("\"n{n}\"")),
+            outcomes.len() == 2
+                && outcomes.iter().all(Result::is_ok)
+                && text.contains(&format!("\"n{n}\"")),
             "{text}"
         );
     }
@@ -267,7 +334,10 @@ async fn a_damaged_store_is_never_opened() {
         cluster.stop(1).await;
         for store in ["raft-log", "state"] {
             let path = cluster.path(1).join(store).join("db");
-            let bytes = until("the store to be released", || async { std::fs::read(&path).ok() }).await;
+            let bytes = until("the store to be released", || async {
+                std::fs::read(&path).ok()
+            })
+            .await;
             let used = bytes.iter().rposition(|b| *b != 0).unwrap();
             let damaged = if damage {
                 bytes[..used / 2].to_vec()
@@ -279,16 +349,22 @@ async fn a_damaged_store_is_never_opened() {
             let copy = TempDir::new().unwrap();
             for part in ["raft-log", "state"] {
                 std::fs::create_dir(copy.path().join(part)).unwrap();
-                for file in std::fs::read_dir(cluster.path(1).join(part)).unwrap().flatten() {
+                for file in std::fs::read_dir(cluster.path(1).join(part))
+                    .unwrap()
+                    .flatten()
+                {
                     if file.file_type().unwrap().is_file() {
-                        std::fs::copy(file.path(), copy.path().join(part).join(file.file_name())).unwrap();
+                        std::fs::copy(file.path(), copy.path().join(part).join(file.file_name()))
+                            .unwrap();
                     }
                 }
             }
             std::fs::write(copy.path().join(store).join("db"), damaged).unwrap();
             let config = ConsensusConfig::new(1, copy.path().to_owned(), cluster.members.clone());
             match Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await {
-                Err(fault) => assert_eq!(fault.code, Code::STORE_CORRUPT, "{what} {store}: {fault}"),
+                Err(fault) => {
+                    assert_eq!(fault.code, Code::STORE_CORRUPT, "{what} {store}: {fault}")
+                }
                 // sled may have dropped a damaged tail without live data. The rest must be intact.
                 Ok((consensus, _)) => {
                     assert!(count(&consensus) <= 60, "{what} {store}");
@@ -305,7 +381,10 @@ async fn a_store_belongs_to_one_member_and_one_process() {
     cluster.write(0).await;
     let config = ConsensusConfig::new(1, cluster.path(1), cluster.members.clone());
     assert_eq!(
-        Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await.unwrap_err().code,
+        Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
+            .await
+            .unwrap_err()
+            .code,
         Code::STORE_IN_USE
     );
     cluster.stop(1).await;

@@ -64,7 +64,14 @@ pub struct Cli {
 #[derive(Clone, Debug, Args)]
 pub struct Global {
     /// Format of the results on standard output.
-    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", help_heading = "Output")]
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_enum,
+        value_name = "FORMAT",
+        help_heading = "Output"
+    )]
     pub output: Option<Format>,
     /// Print lists without their header row.
     #[arg(long, global = true, help_heading = "Output")]
@@ -83,7 +90,12 @@ pub struct Global {
     #[arg(long, global = true, env = "KCTL_CONTEXT", value_name = "NAME", help_heading = "Connection", add = complete::contexts())]
     pub context: Option<String>,
     /// Allow unencrypted connections to other machines.
-    #[arg(long, global = true, env = "KCTL_INSECURE", help_heading = "Connection")]
+    #[arg(
+        long,
+        global = true,
+        env = "KCTL_INSECURE",
+        help_heading = "Connection"
+    )]
     pub insecure: bool,
     /// Work on the Kong of this machine, without a cluster or an agent.
     #[arg(long, global = true, help_heading = "One Kong")]

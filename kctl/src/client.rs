@@ -26,7 +26,10 @@ use crate::local;
 /// How long to look for a leader before giving up; an election takes a few seconds.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(200);
-const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
+const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(2),
+    keepalive: Duration::from_secs(5),
+};
 
 /// A connection that names the caller in every request.
 pub type Connection = InterceptedService<Channel, CallerHeaders>;
@@ -37,11 +40,15 @@ pub struct CallerHeaders(AsciiMetadataValue, Option<Bearer>);
 
 impl CallerHeaders {
     fn new(token: Option<&str>) -> Result<Self, Fault> {
-        let user = ["USER", "LOGNAME"].iter().find_map(|key| std::env::var(key).ok());
+        let user = ["USER", "LOGNAME"]
+            .iter()
+            .find_map(|key| std::env::var(key).ok());
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let user = user.unwrap_or_else(|| rustix::process::getuid().as_raw().to_string());
         let name = format!("{user}@{}", host.trim());
-        let name = name.parse().unwrap_or_else(|_| AsciiMetadataValue::from_static("unknown"));
+        let name = name
+            .parse()
+            .unwrap_or_else(|_| AsciiMetadataValue::from_static("unknown"));
         Ok(Self(name, token.map(Bearer::new).transpose()?))
     }
 }
@@ -102,7 +109,12 @@ impl Client {
         // A token never travels in the clear, e.g. to another cluster that --server names.
         let claim = CallerHeaders::new(context.token.as_deref().filter(|_| keys.always()))?;
         let dialer = dialer(Arc::new(Tcp), context.insecure).with_keys(keys);
-        Ok(Self { claim, context, dialer, is_local: false })
+        Ok(Self {
+            claim,
+            context,
+            dialer,
+            is_local: false,
+        })
     }
 
     /// A client that shows the certificate of this machine's member or node, in place of a token.
@@ -111,8 +123,16 @@ impl Client {
     /// `CERTIFICATE_INVALID`.
     pub fn of_machine(endpoints: Vec<String>, certificates: Material) -> Result<Self, Fault> {
         let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(certificates)?);
-        let context = Context { endpoints, ..Context::default() };
-        Ok(Self { claim: CallerHeaders::new(None)?, context, dialer, is_local: false })
+        let context = Context {
+            endpoints,
+            ..Context::default()
+        };
+        Ok(Self {
+            claim: CallerHeaders::new(None)?,
+            context,
+            dialer,
+            is_local: false,
+        })
     }
 
     /// A client of the member that runs inside this process.
@@ -120,13 +140,25 @@ impl Client {
     /// # Errors
     /// None in practice.
     pub fn local(url: String, network: Arc<dyn Network>) -> Result<Self, Fault> {
-        let context = Context { endpoints: vec![url], ..Context::default() };
-        Ok(Self { claim: CallerHeaders::new(None)?, context, dialer: dialer(network, false), is_local: true })
+        let context = Context {
+            endpoints: vec![url],
+            ..Context::default()
+        };
+        Ok(Self {
+            claim: CallerHeaders::new(None)?,
+            context,
+            dialer: dialer(network, false),
+            is_local: true,
+        })
     }
 
     /// `text` with commands that reach this control plane. Only for kctl's own sentences, not for values of the user.
     pub fn advice(&self, text: impl Into<String>) -> String {
-        if self.is_local { local::advice(&text.into()) } else { text.into() }
+        if self.is_local {
+            local::advice(&text.into())
+        } else {
+            text.into()
+        }
     }
 
     /// The headers that name the caller in an HTTP request.
@@ -134,8 +166,11 @@ impl Client {
     /// # Errors
     /// Those of the interceptor.
     pub fn headers(&self) -> Result<HeaderMap, Fault> {
-        let request =
-            self.claim.clone().call(Request::new(())).map_err(|status| Fault::from_status(&status).0)?;
+        let request = self
+            .claim
+            .clone()
+            .call(Request::new(()))
+            .map_err(|status| Fault::from_status(&status).0)?;
         Ok(request.into_parts().0.into_headers())
     }
 
@@ -152,9 +187,16 @@ impl Client {
             if fault.code != Code::UNREACHABLE {
                 return fault;
             }
-            let cause = fault.message.strip_prefix(&format!("{url}: ")).unwrap_or(&fault.message).to_owned();
-            Fault::new(Code::UNREACHABLE, format!("no member answers at {url}: {cause}"))
-                .hint("check --server, and that the member runs; without a cluster, add --local")
+            let cause = fault
+                .message
+                .strip_prefix(&format!("{url}: "))
+                .unwrap_or(&fault.message)
+                .to_owned();
+            Fault::new(
+                Code::UNREACHABLE,
+                format!("no member answers at {url}: {cause}"),
+            )
+            .hint("check --server, and that the member runs; without a cluster, add --local")
         })
     }
 
@@ -163,7 +205,11 @@ impl Client {
     /// # Errors
     /// That of the last member to fail.
     pub async fn connect_any(&self) -> Result<Connection, Fault> {
-        let attempts = self.context.endpoints.iter().map(|url| Box::pin(self.connect(url)));
+        let attempts = self
+            .context
+            .endpoints
+            .iter()
+            .map(|url| Box::pin(self.connect(url)));
         let (channel, _) = futures_util::future::select_ok(attempts).await?;
         Ok(InterceptedService::new(channel, self.claim.clone()))
     }
@@ -179,9 +225,15 @@ impl Client {
         }
 
         // An older leader reports no member's level, so it is the one to name.
-        let mut old =
-            view.members.iter().filter(|member| member.feature_level < needed.0).map(|member| member.id);
-        let old = view.leader.filter(|_| view.feature_level == 0).or_else(|| old.next());
+        let mut old = view
+            .members
+            .iter()
+            .filter(|member| member.feature_level < needed.0)
+            .map(|member| member.id);
+        let old = view
+            .leader
+            .filter(|_| view.feature_level == 0)
+            .or_else(|| old.next());
         let why = old.map_or_else(
             || "the cluster is only now raising it".to_owned(),
             |id| format!("member {id} runs an older kctl or does not answer"),
@@ -210,7 +262,8 @@ impl Client {
         request: R,
     ) -> Result<T, Fault> {
         let (method, request) = (&method, &request);
-        let call = |connection| async move { method(&mut A::over(connection), request.clone()).await };
+        let call =
+            |connection| async move { method(&mut A::over(connection), request.clone()).await };
         Ok(self.call(call).await?.into_inner())
     }
 
@@ -264,7 +317,9 @@ impl LeaderSearch<'_> {
                 endpoints[(self.turn - 1) % endpoints.len()].clone()
             });
             match self.client.connect(&self.url).await {
-                Ok(channel) => return Ok(InterceptedService::new(channel, self.client.claim.clone())),
+                Ok(channel) => {
+                    return Ok(InterceptedService::new(channel, self.client.claim.clone()));
+                }
                 Err(fault) => self.go_on(fault).await?,
             }
         }
@@ -294,7 +349,11 @@ impl LeaderSearch<'_> {
         let only = self.client.context.endpoints == [self.url.as_str()];
         let hopeless = fault.code == Code::UNREACHABLE && only && self.turn > 3;
         if !again || hopeless || Instant::now() > self.deadline {
-            return Err(self.said.take().filter(|_| fault.code == Code::UNREACHABLE).unwrap_or(fault));
+            return Err(self
+                .said
+                .take()
+                .filter(|_| fault.code == Code::UNREACHABLE)
+                .unwrap_or(fault));
         }
         if self.leader.is_none() {
             tokio::time::sleep(PAUSE).await;

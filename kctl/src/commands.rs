@@ -68,21 +68,25 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
     }
 
     let parsed = Cli::command().try_get_matches_from(args);
-    let (cli, matches) = match parsed.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
-        Ok(parsed) => parsed,
-        Err(e) => {
-            let _closed = e.print();
-            return ExitCode::from(if e.use_stderr() { 64 } else { 0 });
-        }
-    };
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let (cli, matches) =
+        match parsed.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
+            Ok(parsed) => parsed,
+            Err(e) => {
+                let _closed = e.print();
+                return ExitCode::from(if e.use_stderr() { 64 } else { 0 });
+            }
+        };
+    let runtime = match tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+    {
         Ok(runtime) => runtime,
         Err(e) => return CliError::from(e).report(),
     };
     let outcome = match local::Request::of(&cli, &matches) {
-        Ok(Some(request)) => {
-            runtime.block_on(local::run(request, cli, async |cli, client| dispatch(cli, Some(client)).await))
-        }
+        Ok(Some(request)) => runtime.block_on(local::run(request, cli, async |cli, client| {
+            dispatch(cli, Some(client)).await
+        })),
         Ok(None) => runtime.block_on(dispatch(cli, None)),
         Err(fail) => Err(fail),
     };
@@ -95,7 +99,9 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
 /// `local`: the client of the embedded member, with `--local`.
 async fn dispatch(cli: Cli, local: Option<Client>) -> Outcome {
     let printer = Printer::new(&cli.global);
-    if printer.format == Format::Sarif && !matches!(cli.command, Command::Plugin(PluginCommand::Lint(_))) {
+    if printer.format == Format::Sarif
+        && !matches!(cli.command, Command::Plugin(PluginCommand::Lint(_)))
+    {
         return Err(CliError::usage(
             Code::FORMAT_UNKNOWN,
             "only `kctl plugin lint` can write SARIF",
@@ -104,14 +110,22 @@ async fn dispatch(cli: Cli, local: Option<Client>) -> Outcome {
     }
 
     let ctx = || -> Outcome<CommandContext> {
-        let client = local.clone().map_or_else(|| Client::new(context::resolve(&cli.global)?), Ok)?;
+        let client = local
+            .clone()
+            .map_or_else(|| Client::new(context::resolve(&cli.global)?), Ok)?;
         Ok(CommandContext { client, printer })
     };
 
     match cli.command {
         Command::Completion { shell } => completion::run(shell),
-        Command::Manual { dir, markdown: false } => manual::run(&dir),
-        Command::Manual { dir, markdown: true } => manual::markdown(&dir),
+        Command::Manual {
+            dir,
+            markdown: false,
+        } => manual::run(&dir),
+        Command::Manual {
+            dir,
+            markdown: true,
+        } => manual::markdown(&dir),
         Command::Conf(command) => conf::run(&printer, &command),
         Command::Config(command) => config::run(&ctx()?, command).await,
         Command::Diff(args) => config::diff(&ctx()?, args).await,
@@ -133,14 +147,28 @@ async fn dispatch(cli: Cli, local: Option<Client>) -> Outcome {
         Command::Node(NodeCommand::Adopt(args)) => adopt::run(&ctx()?, args).await,
         Command::Node(NodeCommand::Approve(args)) => approve::run(&ctx()?, args).await,
         Command::Node(NodeCommand::Hold(args)) => {
-            maintenance::hold(&ctx()?, args, HoldChange::Hold, "held: kctl changes nothing on it").await
+            maintenance::hold(
+                &ctx()?,
+                args,
+                HoldChange::Hold,
+                "held: kctl changes nothing on it",
+            )
+            .await
         }
         Command::Node(NodeCommand::Drain(args)) => maintenance::drain(&ctx()?, args).await,
         Command::Node(NodeCommand::Unhold(args)) => {
-            maintenance::hold(&ctx()?, args, HoldChange::Unhold, "released: kctl may change it again").await
+            maintenance::hold(
+                &ctx()?,
+                args,
+                HoldChange::Unhold,
+                "released: kctl may change it again",
+            )
+            .await
         }
         Command::Node(NodeCommand::Reconcile(args)) => maintenance::reconcile(&ctx()?, args).await,
-        Command::Node(NodeCommand::Decommission(args)) => maintenance::decommission(&ctx()?, args).await,
+        Command::Node(NodeCommand::Decommission(args)) => {
+            maintenance::decommission(&ctx()?, args).await
+        }
         Command::Group(command) => group::run(&ctx()?, command).await,
         Command::Node(NodeCommand::List) => read::nodes(&ctx()?).await,
         Command::Node(NodeCommand::Get { id }) => read::node(&ctx()?, id).await,
@@ -148,24 +176,42 @@ async fn dispatch(cli: Cli, local: Option<Client>) -> Outcome {
         Command::Cluster(command) => cluster::run(&cli.global, &printer, ctx, command).await,
         Command::Plugin(command) => match command {
             PluginCommand::New(args) => new::run(&printer, &args),
-            PluginCommand::Lint(args) if args.cluster.installed => lint::installed::run(&ctx()?, &args).await,
+            PluginCommand::Lint(args) if args.cluster.installed => {
+                lint::installed::run(&ctx()?, &args).await
+            }
             PluginCommand::Lint(args) => {
                 let lint = async |source: &_| {
-                    let client = if args.against_cluster { Some(ctx()?.client) } else { None };
+                    let client = if args.against_cluster {
+                        Some(ctx()?.client)
+                    } else {
+                        None
+                    };
                     lint::run(&printer, client.as_ref(), &args, source).await
                 };
-                source::locally(&args.source, Some(args.judge.kong.unwrap_or_default()), lint).await
+                source::locally(
+                    &args.source,
+                    Some(args.judge.kong.unwrap_or_default()),
+                    lint,
+                )
+                .await
             }
             PluginCommand::Pack(args) => {
                 let kong = Some(args.judge.kong.unwrap_or_default());
-                source::locally(&args.source, kong, async |source| pack::run(&printer, &args, source)).await
+                source::locally(&args.source, kong, async |source| {
+                    pack::run(&printer, &args, source)
+                })
+                .await
             }
-            PluginCommand::Export(args) if args.installed => export::installed(&ctx()?, &args).await,
+            PluginCommand::Export(args) if args.installed => {
+                export::installed(&ctx()?, &args).await
+            }
             PluginCommand::Export(args) => export::sources(&printer, &args).await,
             PluginCommand::Keygen(args) => sign::keygen(&printer, &args),
             PluginCommand::Sign(args) => {
-                source::locally(&args.source, args.kong, async |source| sign::sign(&printer, &args, source))
-                    .await
+                source::locally(&args.source, args.kong, async |source| {
+                    sign::sign(&printer, &args, source)
+                })
+                .await
             }
             PluginCommand::Search(args) => rocks::search(&printer, &args).await,
             PluginCommand::Versions(args) => rocks::versions(&printer, &args).await,

@@ -25,22 +25,37 @@ pub fn contexts() -> ArgValueCandidates {
 
 pub fn plugins() -> ArgValueCandidates {
     live(async |connection| {
-        let list = PluginApi::over(connection).list(ListPluginsRequest::default()).await?;
-        Ok(sorted(list.into_inner().plugins.into_iter().map(|plugin| plugin.name)))
+        let list = PluginApi::over(connection)
+            .list(ListPluginsRequest::default())
+            .await?;
+        Ok(sorted(
+            list.into_inner()
+                .plugins
+                .into_iter()
+                .map(|plugin| plugin.name),
+        ))
     })
 }
 
 pub fn nodes() -> ArgValueCandidates {
     live(async |connection| {
-        let list = NodeApi::over(connection).list(ListNodesRequest::default()).await?;
-        Ok(sorted(list.into_inner().nodes.into_iter().map(|node| node.id)))
+        let list = NodeApi::over(connection)
+            .list(ListNodesRequest::default())
+            .await?;
+        Ok(sorted(
+            list.into_inner().nodes.into_iter().map(|node| node.id),
+        ))
     })
 }
 
 pub fn groups() -> ArgValueCandidates {
     live(async |connection| {
-        let list = GroupApi::over(connection).list(ListGroupsRequest::default()).await?;
-        Ok(sorted(list.into_inner().groups.into_iter().map(|group| group.name)))
+        let list = GroupApi::over(connection)
+            .list(ListGroupsRequest::default())
+            .await?;
+        Ok(sorted(
+            list.into_inner().groups.into_iter().map(|group| group.name),
+        ))
     })
 }
 
@@ -58,12 +73,29 @@ pub enum Operations {
 pub fn operations(which: Operations) -> ArgValueCandidates {
     live(move |connection| async move {
         let running = which == Operations::Running;
-        let request = ListOperationsRequest { limit: OPERATIONS, running, batch: String::new() };
-        let list = OperationApi::over(connection).list(request).await?.into_inner().operations;
+        let request = ListOperationsRequest {
+            limit: OPERATIONS,
+            running,
+            batch: String::new(),
+        };
+        let list = OperationApi::over(connection)
+            .list(request)
+            .await?
+            .into_inner()
+            .operations;
 
-        let plugins = list.iter().flat_map(|o| o.plugins.clone()).filter(|_| which != Operations::RecentIds);
+        let plugins = list
+            .iter()
+            .flat_map(|o| o.plugins.clone())
+            .filter(|_| which != Operations::RecentIds);
         let ids = list.iter().map(|o| {
-            let help = format!("{} {} {}, {}", o.kind, o.plugins.join(","), o.version, o.phase);
+            let help = format!(
+                "{} {} {}, {}",
+                o.kind,
+                o.plugins.join(","),
+                o.version,
+                o.phase
+            );
             CompletionCandidate::new(&o.id).help(Some(help.into()))
         });
         Ok(sorted(plugins).into_iter().chain(ids).collect())
@@ -85,7 +117,10 @@ where
         let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
         let client = Client::new(context::resolve(&connection_flags(words)?).ok()?).ok()?;
 
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .ok()?;
         let names = async { fetch(client.connect_any().await.ok()?).await.ok() };
         let names = runtime.block_on(async { tokio::time::timeout(TIMEOUT, names).await });
         // A plain drop would wait for a DNS lookup that hangs.
@@ -101,7 +136,9 @@ fn connection_flags(line: impl Iterator<Item = String>) -> Option<Global> {
     let mut words: Vec<String> = Vec::new();
     for word in line {
         match words.last_mut() {
-            Some(last) if word == "=" || word == ":" || last.ends_with(['=', ':']) => last.push_str(&word),
+            Some(last) if word == "=" || word == ":" || last.ends_with(['=', ':']) => {
+                last.push_str(&word)
+            }
             _ => words.push(word),
         }
     }
@@ -111,7 +148,10 @@ fn connection_flags(line: impl Iterator<Item = String>) -> Option<Global> {
     while let Some(word) = words.next() {
         if word == "--context" || word == "--server" {
             flags.extend([word, words.next()?]);
-        } else if word == "--insecure" || word.starts_with("--context=") || word.starts_with("--server=") {
+        } else if word == "--insecure"
+            || word.starts_with("--context=")
+            || word.starts_with("--server=")
+        {
             flags.push(word);
         }
     }

@@ -55,14 +55,26 @@ impl Context {
             None => String::new(),
             Some(pem) if pem.trim_start().starts_with("-----BEGIN") => pem.to_owned(),
             Some(path) => std::fs::read_to_string(path).map_err(|e| {
-                Fault::new(Code::CERTIFICATE_INVALID, format!("cannot read {path}: {e}")).hint("correct `ca`")
+                Fault::new(
+                    Code::CERTIFICATE_INVALID,
+                    format!("cannot read {path}: {e}"),
+                )
+                .hint("correct `ca`")
             })?,
         };
-        let token = self.token.as_deref().and_then(|token| token.parse::<Token>().ok());
+        let token = self
+            .token
+            .as_deref()
+            .and_then(|token| token.parse::<Token>().ok());
         let pins = token.and_then(|token| token.pin()).into_iter().collect();
         // A leader may be named with http:// if its cluster was encrypted after it was created.
         let always = self.endpoints.iter().any(|url| endpoint::is_encrypted(url));
-        Keys::new(Material { trusted, pins, always, ..Material::default() })
+        Keys::new(Material {
+            trusted,
+            pins,
+            always,
+            ..Material::default()
+        })
     }
 }
 
@@ -82,7 +94,14 @@ pub fn rocks() -> Result<kctl_source::Config, Fault> {
     let path = path().unwrap_or_default();
     let text = text(&path);
     let has_rocks = text.as_ref().is_ok_and(|text| text.contains("rocks"));
-    let RocksConfig { servers, credentials } = if has_rocks { file()?.rocks } else { RocksConfig::default() };
+    let RocksConfig {
+        servers,
+        credentials,
+    } = if has_rocks {
+        file()?.rocks
+    } else {
+        RocksConfig::default()
+    };
     let directory = path.parent().map(Path::to_owned).unwrap_or_default();
     Ok(kctl_source::Config {
         servers,
@@ -108,7 +127,9 @@ fn text(path: &Path) -> Result<String, Fault> {
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn file() -> Result<File, Fault> {
-    let Some(path) = path() else { return Ok(File::default()) };
+    let Some(path) = path() else {
+        return Ok(File::default());
+    };
     toml::from_str(&text(&path)?).map_err(|e| invalid(&path, e.message()))
 }
 
@@ -117,9 +138,17 @@ pub fn file() -> Result<File, Fault> {
 pub fn resolve(global: &Global) -> Result<Context, Fault> {
     let mut context = match stored(global) {
         // The credentials of the context also count for other members of its cluster.
-        Ok(context) if !global.server.is_empty() => Context { endpoints: global.server.clone(), ..context },
-        Err(fault) if global.server.is_empty() || fault.code == Code::CONTEXT_NOT_FOUND => return Err(fault),
-        Err(_) => Context { endpoints: global.server.clone(), ..Context::default() },
+        Ok(context) if !global.server.is_empty() => Context {
+            endpoints: global.server.clone(),
+            ..context
+        },
+        Err(fault) if global.server.is_empty() || fault.code == Code::CONTEXT_NOT_FOUND => {
+            return Err(fault);
+        }
+        Err(_) => Context {
+            endpoints: global.server.clone(),
+            ..Context::default()
+        },
         Ok(context) => context,
     };
     if let Some(token) = from_environment()? {
@@ -137,30 +166,51 @@ pub fn resolve(global: &Global) -> Result<Context, Fault> {
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn from_environment() -> Result<Option<String>, Fault> {
-    if let Some(token) = std::env::var("KCTL_TOKEN").ok().filter(|token| !token.trim().is_empty()) {
+    if let Some(token) = std::env::var("KCTL_TOKEN")
+        .ok()
+        .filter(|token| !token.trim().is_empty())
+    {
         return Ok(Some(token.trim().to_owned()));
     }
     let Some(path) = std::env::var_os("KCTL_TOKEN_FILE").filter(|path| !path.is_empty()) else {
         return Ok(None);
     };
     let token = std::fs::read_to_string(&path).map_err(|e| {
-        Fault::new(Code::CONFIG_INVALID, format!("cannot read {}: {e}", Path::new(&path).display()))
-            .hint("check KCTL_TOKEN_FILE")
+        Fault::new(
+            Code::CONFIG_INVALID,
+            format!("cannot read {}: {e}", Path::new(&path).display()),
+        )
+        .hint("check KCTL_TOKEN_FILE")
     });
     Ok(Some(token?.trim().to_owned()))
 }
 
 fn stored(global: &Global) -> Result<Context, Fault> {
-    let default = Context { endpoints: vec![DEFAULT.into()], ..Context::default() };
-    if let Some(path) = std::env::var_os("KCTL_CONFIG").map(PathBuf::from).filter(|path| !path.exists()) {
+    let default = Context {
+        endpoints: vec![DEFAULT.into()],
+        ..Context::default()
+    };
+    if let Some(path) = std::env::var_os("KCTL_CONFIG")
+        .map(PathBuf::from)
+        .filter(|path| !path.exists())
+    {
         return Err(invalid(&path, "there is no such file"));
     }
     let file = file()?;
-    let Some(name) = global.context.clone().or(file.current) else { return Ok(default) };
-    file.contexts.get(&name).filter(|c| !c.endpoints.is_empty()).cloned().ok_or_else(|| {
-        Fault::new(Code::CONTEXT_NOT_FOUND, format!("there is no context {name:?} with endpoints"))
+    let Some(name) = global.context.clone().or(file.current) else {
+        return Ok(default);
+    };
+    file.contexts
+        .get(&name)
+        .filter(|c| !c.endpoints.is_empty())
+        .cloned()
+        .ok_or_else(|| {
+            Fault::new(
+                Code::CONTEXT_NOT_FOUND,
+                format!("there is no context {name:?} with endpoints"),
+            )
             .hint("kctl context list, or name another one with --context")
-    })
+        })
 }
 
 /// The context that a command changes: the named one, the current one, or a new one.
@@ -168,7 +218,11 @@ fn stored(global: &Global) -> Result<Context, Fault> {
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn name(global: &Global) -> Result<String, Fault> {
-    Ok(global.context.clone().or(file()?.current).unwrap_or_else(|| UNNAMED.into()))
+    Ok(global
+        .context
+        .clone()
+        .or(file()?.current)
+        .unwrap_or_else(|| UNNAMED.into()))
 }
 
 /// The context in which a login at `url` stores `token`. It never replaces the token of another cluster, unless the user
@@ -180,7 +234,10 @@ pub fn name_for_login(global: &Global, url: &str, token: &Token) -> Result<Strin
     let (current, contexts) = (name(global)?, file()?.contexts);
     // A forwarded port may lead to another cluster each time, so the authority has to be the same too.
     let is_same = |known: &Context| {
-        let stored = known.token.as_deref().and_then(|stored| stored.parse::<Token>().ok());
+        let stored = known
+            .token
+            .as_deref()
+            .and_then(|stored| stored.parse::<Token>().ok());
         known.endpoints.iter().any(|endpoint| endpoint == url)
             && stored.is_none_or(|stored| stored.pin() == token.pin())
     };
@@ -192,9 +249,11 @@ pub fn name_for_login(global: &Global, url: &str, token: &Token) -> Result<Strin
     }
 
     let address = url.split('/').nth(2).unwrap_or(url);
-    let mut names =
-        std::iter::once(address.to_owned()).chain((2..).map(|number| format!("{address}-{number}")));
-    Ok(names.find(|name| !contexts.contains_key(name)).unwrap_or(current))
+    let mut names = std::iter::once(address.to_owned())
+        .chain((2..).map(|number| format!("{address}-{number}")));
+    Ok(names
+        .find(|name| !contexts.contains_key(name))
+        .unwrap_or(current))
 }
 
 /// Changes the configuration file, and keeps everything else in it, comments included. Only its owner can read it afterwards.
@@ -203,11 +262,15 @@ pub fn name_for_login(global: &Global, url: &str, token: &Token) -> Result<Strin
 /// `CONFIG_INVALID`.
 pub fn edit(change: impl FnOnce(&mut DocumentMut)) -> Result<PathBuf, Fault> {
     let path = path().ok_or_else(|| {
-        Fault::new(Code::CONFIG_INVALID, "there is no home directory for the configuration file")
-            .hint("set KCTL_CONFIG")
+        Fault::new(
+            Code::CONFIG_INVALID,
+            "there is no home directory for the configuration file",
+        )
+        .hint("set KCTL_CONFIG")
     })?;
-    let mut document: DocumentMut =
-        text(&path)?.parse().map_err(|e: toml_edit::TomlError| invalid(&path, e.message()))?;
+    let mut document: DocumentMut = text(&path)?
+        .parse()
+        .map_err(|e: toml_edit::TomlError| invalid(&path, e.message()))?;
     change(&mut document);
     write_private(&path, document.to_string().as_bytes()).map_err(|e| invalid(&path, e))?;
     Ok(path)
@@ -239,7 +302,11 @@ pub fn store(name: &str, context: &Context) -> Result<PathBuf, Fault> {
         for (key, text) in [("ca", &context.ca), ("token", &context.token)] {
             match text {
                 Some(text) => table[key] = value(text),
-                None => drop(table.as_table_like_mut().and_then(|table| table.remove(key))),
+                None => drop(
+                    table
+                        .as_table_like_mut()
+                        .and_then(|table| table.remove(key)),
+                ),
             }
         }
         if context.insecure {

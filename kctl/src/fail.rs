@@ -44,13 +44,34 @@ pub const EXIT_CODES: [(u8, &str); 12] = [
         3,
         "The operation ended, but not as requested: it failed, was aborted, or succeeded without some node or configuration.",
     ),
-    (4, "Credentials are missing, are no longer valid, or do not permit the request."),
-    (5, "Not found: no such plugin, node, group, operation, member, revision or code."),
-    (6, "The current state of the cluster forbids the request, e.g. `PLUGIN_BUSY` or `DOWNGRADE`."),
-    (7, "No member answers, or the cluster has no leader or no quorum."),
-    (8, "Still in progress after `--timeout`; the operation continues."),
-    (64, "Wrong usage: an unknown option, no target, or no consent without a terminal."),
-    (130, "Interrupted with Ctrl-C; a running operation continues."),
+    (
+        4,
+        "Credentials are missing, are no longer valid, or do not permit the request.",
+    ),
+    (
+        5,
+        "Not found: no such plugin, node, group, operation, member, revision or code.",
+    ),
+    (
+        6,
+        "The current state of the cluster forbids the request, e.g. `PLUGIN_BUSY` or `DOWNGRADE`.",
+    ),
+    (
+        7,
+        "No member answers, or the cluster has no leader or no quorum.",
+    ),
+    (
+        8,
+        "Still in progress after `--timeout`; the operation continues.",
+    ),
+    (
+        64,
+        "Wrong usage: an unknown option, no target, or no consent without a terminal.",
+    ),
+    (
+        130,
+        "Interrupted with Ctrl-C; a running operation continues.",
+    ),
     (141, "The reader of standard output closed it, e.g. `head`."),
 ];
 
@@ -137,8 +158,16 @@ mod tests {
 
     #[test]
     fn only_a_silent_control_plane_ends_with_7() {
-        let codes = [Code::UNREACHABLE, Code::NO_QUORUM, Code::AGENT_UNREACHABLE, Code::MEMBER_UNREACHABLE];
-        assert_eq!(codes.map(|code| exit_code(&Fault::new(code, ""))), [7, 7, 1, 1]);
+        let codes = [
+            Code::UNREACHABLE,
+            Code::NO_QUORUM,
+            Code::AGENT_UNREACHABLE,
+            Code::MEMBER_UNREACHABLE,
+        ];
+        assert_eq!(
+            codes.map(|code| exit_code(&Fault::new(code, ""))),
+            [7, 7, 1, 1]
+        );
     }
 
     #[test]
@@ -156,7 +185,10 @@ mod tests {
         let faults = codes::all().map(|entry| CliError::Fault(Fault::new(entry.code.clone(), "")));
         for fail in fails.into_iter().chain(faults) {
             let code = fail.exit_code();
-            assert!(EXIT_CODES.iter().any(|(known, _)| *known == code), "{fail:?} ends with {code}");
+            assert!(
+                EXIT_CODES.iter().any(|(known, _)| *known == code),
+                "{fail:?} ends with {code}"
+            );
         }
     }
 }

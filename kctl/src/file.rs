@@ -13,14 +13,21 @@ use crate::fail::Outcome;
 /// Writes the file atomically. An error suggests another path for the flag `option`.
 pub fn write(path: &Path, bytes: &[u8], option: &str) -> Outcome {
     let mut part = beside(path, option)?;
-    part.write_all(bytes).map_err(|e| not_written(path, option, &e))?;
-    part.persist(path).map_err(|e| not_written(path, option, &e.error))?;
+    part.write_all(bytes)
+        .map_err(|e| not_written(path, option, &e))?;
+    part.persist(path)
+        .map_err(|e| not_written(path, option, &e.error))?;
     Ok(())
 }
 
 /// Creates a file that does not exist yet.
 pub fn create(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
-    File::options().write(true).create_new(true).mode(mode).open(path)?.write_all(bytes)
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)?
+        .write_all(bytes)
 }
 
 /// A temporary file in the directory of `path`.

@@ -41,15 +41,21 @@ pub struct Changes {
 
 impl Changes {
     pub fn of(package: &Package) -> Self {
-        module(package, "handler").map(|(_, source)| wrap::handler_parts(source).1).unwrap_or_default()
+        module(package, "handler")
+            .map(|(_, source)| wrap::handler_parts(source).1)
+            .unwrap_or_default()
     }
 }
 
 impl fmt::Display for Changes {
     /// One line for each change.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.original.iter().try_for_each(|original| writeln!(f, "  instance   of {original}"))?;
-        self.priority.iter().try_for_each(|priority| writeln!(f, "  priority   {priority}"))
+        self.original
+            .iter()
+            .try_for_each(|original| writeln!(f, "  instance   of {original}"))?;
+        self.priority
+            .iter()
+            .try_for_each(|priority| writeln!(f, "  priority   {priority}"))
     }
 }
 
@@ -64,7 +70,9 @@ pub fn make(
 ) -> Result<LoadedPackage, Fault> {
     let old = loaded.package.plugin.clone();
     let name = name.map(plugin_name).transpose();
-    let name = name.map_err(|e| e.hint("choose another name for --as"))?.filter(|name| *name != old);
+    let name = name
+        .map_err(|e| e.hint("choose another name for --as"))?
+        .filter(|name| *name != old);
     if name.is_none() && priority.is_none() {
         return Ok(loaded);
     }
@@ -73,14 +81,21 @@ pub fn make(
         None => format!("cannot change the priority of {old}"),
     };
     if !loaded.package.runtime().is_lua() {
-        return Err(Fault::new(Code::INSTANCE_UNSUPPORTED, format!("{what}: it is an executable"))
-            .hint("--name gives it another name; its priority is an argument of server.StartServer"));
+        return Err(Fault::new(
+            Code::INSTANCE_UNSUPPORTED,
+            format!("{what}: it is an executable"),
+        )
+        .hint("--name gives it another name; its priority is an argument of server.StartServer"));
     }
     let refuse = |fault: Fault| match fault.code {
-        Code::INSTANCE_UNSUPPORTED => Fault { message: format!("{what}: {}", fault.message), ..fault },
+        Code::INSTANCE_UNSUPPORTED => Fault {
+            message: format!("{what}: {}", fault.message),
+            ..fault
+        },
         _ => fault,
     };
-    let load = |loaded: &LoadedPackage| inspect(loaded).map_err(|e| refused(Code::IO, e.to_string()));
+    let load =
+        |loaded: &LoadedPackage| inspect(loaded).map_err(|e| refused(Code::IO, e.to_string()));
 
     if let Some(name) = &name {
         has_no_singleton(&loaded.package).map_err(refuse)?;
@@ -92,9 +107,18 @@ pub fn make(
 
     // Many schemas derive their name, or had it as a constant. The others get it set.
     let mut inspection = load(&loaded)?;
-    let schema_name = inspection.schema.as_ref().ok().and_then(|schema| schema.name.as_deref());
-    if let Some(name) = name.as_ref().filter(|name| schema_name.is_some_and(|own| own != name.as_str())) {
-        loaded.package = edit(&loaded.package, "schema", |source| wrap::schema(source, name))?;
+    let schema_name = inspection
+        .schema
+        .as_ref()
+        .ok()
+        .and_then(|schema| schema.name.as_deref());
+    if let Some(name) = name
+        .as_ref()
+        .filter(|name| schema_name.is_some_and(|own| own != name.as_str()))
+    {
+        loaded.package = edit(&loaded.package, "schema", |source| {
+            wrap::schema(source, name)
+        })?;
         inspection = load(&loaded)?;
     }
 
@@ -106,7 +130,13 @@ pub fn make(
 pub fn with_priority(package: &Package, priority: i32) -> Result<Package, Fault> {
     edit(package, "handler", |source| {
         let (source, changes) = wrap::handler_parts(source);
-        wrap::handler(&source, &Changes { priority: Some(priority), ..changes })
+        wrap::handler(
+            &source,
+            &Changes {
+                priority: Some(priority),
+                ..changes
+            },
+        )
     })
 }
 
@@ -116,12 +146,15 @@ fn unsupported(why: String, hint: &str) -> Fault {
 }
 
 fn has_no_singleton(package: &Package) -> Result<(), Fault> {
-    let is_empty =
-        |source: &[u8]| tokens(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')];
+    let is_empty = |source: &[u8]| {
+        tokens(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')]
+    };
     for (name, what) in SINGLETONS {
         if let Some((path, _)) = module(package, name).filter(|(_, source)| !is_empty(source)) {
             return Err(unsupported(
-                format!("it has {what} of its own ({path}), and two instances would claim the same ones"),
+                format!(
+                    "it has {what} of its own ({path}), and two instances would claim the same ones"
+                ),
                 "install it once; --priority without --as changes its place among the plugins",
             ));
         }
@@ -162,8 +195,14 @@ fn verify(
     if let Some(other) = schema.name.as_ref().filter(|own| *own != name.as_str()) {
         return wrong(format!("its schema keeps the name {other:?}"));
     }
-    match inspection.foreign.iter().find(|module| module.starts_with(&format!("kong.plugins.{old}."))) {
-        Some(module) => wrong(format!("it still requires {module}, by a name that kctl cannot follow")),
+    match inspection
+        .foreign
+        .iter()
+        .find(|module| module.starts_with(&format!("kong.plugins.{old}.")))
+    {
+        Some(module) => wrong(format!(
+            "it still requires {module}, by a name that kctl cannot follow"
+        )),
         None => Ok(()),
     }
 }
@@ -171,21 +210,36 @@ fn verify(
 /// The path and the source of one of the plugin's own modules.
 fn module<'p>(package: &'p Package, name: &str) -> Option<(String, &'p [u8])> {
     let paths = [format!("{name}.lua"), format!("{name}/init.lua")];
-    paths.into_iter().find_map(|path| package.file(&path).map(|source| (path, source)))
+    paths
+        .into_iter()
+        .find_map(|path| package.file(&path).map(|source| (path, source)))
 }
 
 /// Changes the source of one of the plugin's own modules, if it has that module.
-fn edit(package: &Package, name: &str, change: impl Fn(&[u8]) -> Vec<u8>) -> Result<Package, Fault> {
-    let target = module(package, name).map(|(path, _)| format!("kong/plugins/{}/{path}", package.plugin));
+fn edit(
+    package: &Package,
+    name: &str,
+    change: impl Fn(&[u8]) -> Vec<u8>,
+) -> Result<Package, Fault> {
+    let target =
+        module(package, name).map(|(path, _)| format!("kong/plugins/{}/{path}", package.plugin));
     let files = package.placed().map(|(path, source)| {
-        let source = if Some(&path) == target.as_ref() { change(source) } else { source.to_vec() };
+        let source = if Some(&path) == target.as_ref() {
+            change(source)
+        } else {
+            source.to_vec()
+        };
         (path, source)
     });
     rebuild(package, &package.plugin, files.collect())
 }
 
 /// A package like `old` with other files; their paths are relative to a Lua root.
-fn rebuild(old: &Package, name: &PluginName, placed: Vec<(String, Vec<u8>)>) -> Result<Package, Fault> {
+fn rebuild(
+    old: &Package,
+    name: &PluginName,
+    placed: Vec<(String, Vec<u8>)>,
+) -> Result<Package, Fault> {
     let own = format!("kong/plugins/{name}/");
     let (mut files, mut extras) = (Vec::new(), Vec::new());
     for (path, bytes) in placed {
@@ -197,8 +251,17 @@ fn rebuild(old: &Package, name: &PluginName, placed: Vec<(String, Vec<u8>)>) -> 
 
     let new = Package::new(name.clone(), files)?.with_extras(extras)?;
     // A version that was made of the digest follows the digest.
-    let version =
-        if old.version == old.generated_version() { new.generated_version() } else { old.version.clone() };
+    let version = if old.version == old.generated_version() {
+        new.generated_version()
+    } else {
+        old.version.clone()
+    };
     let (origin, libraries) = (old.origin.clone(), old.libraries.clone());
-    Ok(Package { version, left_out: old.left_out.clone(), origin, libraries, ..new })
+    Ok(Package {
+        version,
+        left_out: old.left_out.clone(),
+        origin,
+        libraries,
+        ..new
+    })
 }

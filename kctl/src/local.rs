@@ -34,9 +34,11 @@ pub async fn run(
     command: impl AsyncFnOnce(Cli, Client) -> Outcome,
 ) -> Outcome {
     let directory = Directory::open()?;
-    let config = kong::find(&directory, &request).await.inspect_err(|_| directory.remove_if_empty())?;
-    let daemons =
-        Daemons::start(&directory, config, &request).inspect_err(|_| directory.remove_if_empty())?;
+    let config = kong::find(&directory, &request)
+        .await
+        .inspect_err(|_| directory.remove_if_empty())?;
+    let daemons = Daemons::start(&directory, config, &request)
+        .inspect_err(|_| directory.remove_if_empty())?;
     let (client, gateway) = (daemons.client.clone(), daemons.gateway.clone());
 
     let work = async {
@@ -48,14 +50,18 @@ pub async fn run(
             warn_of_other_nodes(&kong);
         }
         if request.is_watched && !gateway.knows_past() {
-            eprintln!("… measuring the traffic for {BASELINE:?}, because Kong has no access log with times");
+            eprintln!(
+                "… measuring the traffic for {BASELINE:?}, because Kong has no access log with times"
+            );
             tokio::time::sleep(BASELINE).await;
         }
 
         directory.begin(&mut cli.command)?;
         let outcome = command(cli, client.clone()).await;
         if matches!(outcome, Err(CliError::Unfinished)) {
-            eprintln!("nothing continues or watches the change until the next command with --local");
+            eprintln!(
+                "nothing continues or watches the change until the next command with --local"
+            );
             return outcome;
         }
 

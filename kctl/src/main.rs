@@ -26,7 +26,10 @@ fn main() -> ExitCode {
         return kctl_sandbox::kong::main(args);
     }
     // Packages install the daemons as links to this executable.
-    match args.first().and_then(|program| Path::new(program).file_name()?.to_str()) {
+    match args
+        .first()
+        .and_then(|program| Path::new(program).file_name()?.to_str())
+    {
         Some("kctl-control-plane") => return member(args),
         Some("kctl-node-agent") => return agent(args),
         Some(keeper::PROGRAM) => {

@@ -28,15 +28,25 @@ pub fn titled(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Table
 }
 
 /// A table whose last columns, titled `more`, show only in the wide format.
-pub fn widened(titles: &[&str], more: &[&str], wide: bool, rows: impl Iterator<Item = Vec<String>>) -> Table {
+pub fn widened(
+    titles: &[&str],
+    more: &[&str],
+    wide: bool,
+    rows: impl Iterator<Item = Vec<String>>,
+) -> Table {
     let titles = [titles, if wide { more } else { &[] }].concat();
     let head = titles.iter().map(|title| (*title).to_owned()).collect();
-    std::iter::once(head).chain(rows.map(|row| row.into_iter().take(titles.len()).collect())).collect()
+    std::iter::once(head)
+        .chain(rows.map(|row| row.into_iter().take(titles.len()).collect()))
+        .collect()
 }
 
 impl Printer {
     pub fn new(global: &Global) -> Self {
-        Self { format: global.output.unwrap_or(Format::Table), headers: !global.no_headers }
+        Self {
+            format: global.output.unwrap_or(Format::Table),
+            headers: !global.no_headers,
+        }
     }
 
     pub fn is_table(&self) -> bool {
@@ -45,7 +55,11 @@ impl Printer {
 
     /// The length above which a description summarises a list. The wide format summarises nothing.
     pub fn limit(&self) -> usize {
-        if self.format == Format::Wide { usize::MAX } else { LIST_LIMIT }
+        if self.format == Format::Wide {
+            usize::MAX
+        } else {
+            LIST_LIMIT
+        }
     }
 
     /// Renders a table, without its header row under `--no-headers`.
@@ -54,7 +68,12 @@ impl Printer {
     }
 
     /// Prints one value: as `text` in a table format, else serialized.
-    pub fn one<T: Serialize>(&self, value: &T, name: &str, text: impl FnOnce() -> String) -> Outcome {
+    pub fn one<T: Serialize>(
+        &self,
+        value: &T,
+        name: &str,
+        text: impl FnOnce() -> String,
+    ) -> Outcome {
         self.text(&match self.format {
             Format::Table | Format::Wide => text(),
             Format::Json | Format::Sarif => pretty(value) + "\n",
@@ -109,7 +128,10 @@ fn pretty<T: Serialize>(value: &T) -> String {
 
 /// A line for each item, after `prefix`.
 pub fn lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> String {
-    items.into_iter().map(|item| format!("{prefix}{item}\n")).collect()
+    items
+        .into_iter()
+        .map(|item| format!("{prefix}{item}\n"))
+        .collect()
 }
 
 /// `FILE:LINE: ` before a message, as far as they are known.
@@ -124,12 +146,21 @@ pub fn place(file: &str, line: usize) -> String {
 /// Aligns the columns; each is as wide as its widest cell.
 pub fn render(table: &[Vec<String>]) -> String {
     let columns = table.iter().map(Vec::len).max().unwrap_or(0);
-    let width =
-        |c: usize| table.iter().filter_map(|r| r.get(c)).map(|t| t.chars().count()).max().unwrap_or(0);
+    let width = |c: usize| {
+        table
+            .iter()
+            .filter_map(|r| r.get(c))
+            .map(|t| t.chars().count())
+            .max()
+            .unwrap_or(0)
+    };
     let widths: Vec<_> = (0..columns).map(width).collect();
     let mut out = String::new();
     for row in table {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}"));
         out.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
         out.push('\n');
     }
@@ -174,5 +205,6 @@ pub fn or_dash(text: &str) -> String {
 }
 
 pub fn time(t: Option<&prost_types::Timestamp>) -> String {
-    t.and_then(|t| jiff::Timestamp::new(t.seconds, t.nanos).ok()).map_or("-".into(), |t| format!("{t:.0}"))
+    t.and_then(|t| jiff::Timestamp::new(t.seconds, t.nanos).ok())
+        .map_or("-".into(), |t| format!("{t:.0}"))
 }

@@ -68,19 +68,41 @@ pub async fn follow_all(
     until: fn(&OperationView) -> bool,
 ) -> Outcome<Vec<OperationView>> {
     let bars = MultiProgress::new();
-    let width = operations.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
-    let label = |label: &str| if width == 0 { String::new() } else { format!("{label:width$}  ") };
+    let width = operations
+        .iter()
+        .map(|(label, _)| label.len())
+        .max()
+        .unwrap_or(0);
+    let label = |label: &str| {
+        if width == 0 {
+            String::new()
+        } else {
+            format!("{label:width$}  ")
+        }
+    };
     let watches = operations.iter().map(|(plugin, id)| {
-        watch(client, id, label(plugin), ProgressMode::new(style, &bars, timeout), until)
+        watch(
+            client,
+            id,
+            label(plugin),
+            ProgressMode::new(style, &bars, timeout),
+            until,
+        )
     });
 
     let expired = tokio::time::sleep(timeout.unwrap_or(Duration::MAX));
 
     let again = || {
-        let each = operations.iter().map(|(_, id)| format!("kctl operation status {id} -w"));
+        let each = operations
+            .iter()
+            .map(|(_, id)| format!("kctl operation status {id} -w"));
         client.advice(each.collect::<Vec<_>>().join("\n  "))
     };
-    let goes = if operations.len() == 1 { "the operation continues" } else { "the operations continue" };
+    let goes = if operations.len() == 1 {
+        "the operation continues"
+    } else {
+        "the operations continue"
+    };
 
     // A watch has no state, so dropping it midway loses nothing.
     tokio::select! {
@@ -112,13 +134,20 @@ async fn watch(
     until: fn(&OperationView) -> bool,
 ) -> Outcome<OperationView> {
     loop {
-        let mut stream = client.unary(OperationApi::watch, GetOperationRequest { id: id.to_owned() }).await?;
+        let mut stream = client
+            .unary(
+                OperationApi::watch,
+                GetOperationRequest { id: id.to_owned() },
+            )
+            .await?;
         // After a broken stream, watch again at the next leader.
         let mut last = None;
         loop {
             match tokio::time::timeout(TICK, stream.message()).await {
                 Ok(Ok(Some(mut view))) => {
-                    view.waiting_on.iter_mut().for_each(|wait| wait.message = client.advice(&wait.message));
+                    view.waiting_on
+                        .iter_mut()
+                        .for_each(|wait| wait.message = client.advice(&wait.message));
                     shown.update(&view, &label);
                     if until(&view) {
                         shown.finish();
@@ -129,7 +158,8 @@ async fn watch(
                         shown.finish();
                         eprintln!(
                             "{}",
-                            client.advice(format!("paused; to see why: kctl operation status {id}"))
+                            client
+                                .advice(format!("paused; to see why: kctl operation status {id}"))
                         );
                         return Err(CliError::Unfinished);
                     }
@@ -147,7 +177,11 @@ async fn watch(
 }
 
 enum ProgressMode {
-    Bars { all: MultiProgress, bars: BTreeMap<usize, ProgressBar>, waiting: Option<ProgressBar> },
+    Bars {
+        all: MultiProgress,
+        bars: BTreeMap<usize, ProgressBar>,
+        waiting: Option<ProgressBar>,
+    },
     Lines(Lines),
     Json,
     Nothing,
@@ -156,9 +190,11 @@ enum ProgressMode {
 impl ProgressMode {
     fn new(style: ProgressStyle, bars: &MultiProgress, timeout: Option<Duration>) -> Self {
         match style {
-            ProgressStyle::Auto if io::stderr().is_terminal() => {
-                Self::Bars { all: bars.clone(), bars: BTreeMap::new(), waiting: None }
-            }
+            ProgressStyle::Auto if io::stderr().is_terminal() => Self::Bars {
+                all: bars.clone(),
+                bars: BTreeMap::new(),
+                waiting: None,
+            },
             ProgressStyle::Auto | ProgressStyle::Plain => Self::Lines(Lines::new(timeout)),
             ProgressStyle::Json => Self::Json,
             ProgressStyle::None => Self::Nothing,
@@ -169,8 +205,11 @@ impl ProgressMode {
     fn update(&mut self, view: &OperationView, label: &str) {
         match self {
             Self::Bars { all, bars, waiting } => {
-                for (index, step) in
-                    view.steps.iter().enumerate().filter(|(_, s)| s.phase != StepPhase::Pending)
+                for (index, step) in view
+                    .steps
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, s)| s.phase != StepPhase::Pending)
                 {
                     let bar = bars.entry(index).or_insert_with(|| {
                         let bar = new_bar(BAR, "{prefix:12} {bar:18} {pos}/{len}  {msg}");
@@ -185,12 +224,23 @@ impl ProgressMode {
                 }
 
                 let line = waiting.get_or_insert_with(|| all.add(new_bar(1, "{msg}")));
-                let lines = waits(view)
-                    .into_iter()
-                    .chain(evidence(view).lines().map(str::to_owned).collect::<Vec<_>>());
-                line.set_message(lines.map(|line| format!("{label}{line}")).collect::<Vec<_>>().join("\n"));
+                let lines = waits(view).into_iter().chain(
+                    evidence(view)
+                        .lines()
+                        .map(str::to_owned)
+                        .collect::<Vec<_>>(),
+                );
+                line.set_message(
+                    lines
+                        .map(|line| format!("{label}{line}"))
+                        .collect::<Vec<_>>()
+                        .join("\n"),
+                );
             }
-            Self::Lines(lines) => lines.next(view).iter().for_each(|line| eprintln!("{label}{line}")),
+            Self::Lines(lines) => lines
+                .next(view)
+                .iter()
+                .for_each(|line| eprintln!("{label}{line}")),
             Self::Json => eprintln!("{}", serde_json::to_string(view).unwrap_or_default()),
             Self::Nothing => {}
         }
@@ -219,19 +269,39 @@ fn detail(step: &StepView) -> String {
     if !step.summary.is_empty() {
         return step.summary.clone();
     }
-    let busy =
-        step.nodes.iter().filter(|n| n.status != NodeResult::Verified && n.status != StepWord::Pending);
-    let words: Vec<_> = busy.take(4).map(|n| format!("{} {}", n.node, n.status)).collect();
+    let busy = step
+        .nodes
+        .iter()
+        .filter(|n| n.status != NodeResult::Verified && n.status != StepWord::Pending);
+    let words: Vec<_> = busy
+        .take(4)
+        .map(|n| format!("{} {}", n.node, n.status))
+        .collect();
     words.join(", ")
 }
 
 /// Why the operation waits. `IN_PROGRESS` is left out, because the steps show it.
 fn waits(view: &OperationView) -> Vec<String> {
-    view.waiting_on.iter().filter(|w| w.reason != Code::IN_PROGRESS).map(waiting_line).collect()
+    view.waiting_on
+        .iter()
+        .filter(|w| w.reason != Code::IN_PROGRESS)
+        .map(waiting_line)
+        .collect()
 }
 
-fn waiting_line(WaitingOn { node, reason, message, .. }: &WaitingOn) -> String {
-    let on = if node.is_empty() { String::new() } else { format!("{node} ") };
+fn waiting_line(
+    WaitingOn {
+        node,
+        reason,
+        message,
+        ..
+    }: &WaitingOn,
+) -> String {
+    let on = if node.is_empty() {
+        String::new()
+    } else {
+        format!("{node} ")
+    };
     format!("waiting on {on}{reason} {message}")
 }
 
@@ -245,13 +315,21 @@ pub fn evidence(view: &OperationView) -> String {
         .map(|title| title.to_uppercase().replace("XX", "xx"))
         .collect();
     let table: Vec<Vec<String>> = std::iter::once(head).chain(sides).collect();
-    if table.len() > 1 { render(&table) } else { String::new() }
+    if table.len() > 1 {
+        render(&table)
+    } else {
+        String::new()
+    }
 }
 
 /// Prints the [`verdict`] of every operation; fails if one of them failed.
 pub fn verdicts(client: &Client, views: &[OperationView]) -> Outcome {
     let each: Vec<Outcome> = views.iter().map(|view| verdict(client, view)).collect();
-    if each.iter().all(Result::is_ok) { Ok(()) } else { Err(CliError::Operation) }
+    if each.iter().all(Result::is_ok) {
+        Ok(())
+    } else {
+        Err(CliError::Operation)
+    }
 }
 
 /// Fails if the operation did, after printing the details to standard error.
@@ -265,7 +343,11 @@ pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
     }
 
     // The last step of a node counts.
-    let nodes = view.steps.iter().filter(|step| step.name != StepKind::Unstage).flat_map(|step| &step.nodes);
+    let nodes = view
+        .steps
+        .iter()
+        .filter(|step| step.name != StepKind::Unstage)
+        .flat_map(|step| &step.nodes);
     let mut deferred: BTreeMap<_, _> = nodes.map(|n| (&n.node, n)).collect();
     deferred.retain(|_, n| n.code == Code::AWAITS_START);
     for (node, step) in &deferred {
@@ -295,11 +377,18 @@ pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
 
     for refused in &view.refused {
         match (refused.what.as_str(), refused.id.as_str()) {
-            (_, "") => eprintln!("✖ clients may not get the configurations of {}", view.plugins.join(" ")),
+            (_, "") => eprintln!(
+                "✖ clients may not get the configurations of {}",
+                view.plugins.join(" ")
+            ),
             ("", id) => eprintln!("✖ configuration {id} could not be restored"),
             (what, id) => eprintln!("✖ {what} {id} could not be restored"),
         }
-        let said = if refused.code == Code::ENTITY_REFUSED { "Kong said: " } else { "" };
+        let said = if refused.code == Code::ENTITY_REFUSED {
+            "Kong said: "
+        } else {
+            ""
+        };
         eprintln!("    {said}{}", refused.message);
     }
 
@@ -317,9 +406,15 @@ pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
             "▲ partial: the excused nodes catch up when they can; until then they differ from the others."
         );
     } else if view.phase == Phase::Compensated {
-        let attached = view.steps_of(StepKind::Attach).next().map(|s| s.summary.as_str());
-        let nodes =
-            if restored == 0 { "no node had dropped the plugin" } else { "all nodes have the plugin again" };
+        let attached = view
+            .steps_of(StepKind::Attach)
+            .next()
+            .map(|s| s.summary.as_str());
+        let nodes = if restored == 0 {
+            "no node had dropped the plugin"
+        } else {
+            "all nodes have the plugin again"
+        };
         let others = if view.refused.is_empty() {
             "no configuration was lost"
         } else {
@@ -329,11 +424,25 @@ pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
     }
 
     let unstaged = view.steps_of(StepKind::Unstage).flat_map(|s| &s.nodes);
-    let late: Vec<_> = unstaged.filter(|n| n.status == NodeResult::Excused).map(|n| &n.node).collect();
+    let late: Vec<_> = unstaged
+        .filter(|n| n.status == NodeResult::Excused)
+        .map(|n| &n.node)
+        .collect();
     if !late.is_empty() {
-        let who = if client.is_local { "a later command" } else { "the agent" };
-        eprintln!("  staged files may remain on {}; {who} deletes them as soon as it can", names(&late));
+        let who = if client.is_local {
+            "a later command"
+        } else {
+            "the agent"
+        };
+        eprintln!(
+            "  staged files may remain on {}; {who} deletes them as soon as it can",
+            names(&late)
+        );
     }
-    eprintln!("  details: {} {}", client.advice("kctl operation status"), view.id);
+    eprintln!(
+        "  details: {} {}",
+        client.advice("kctl operation status"),
+        view.id
+    );
     Err(CliError::Operation)
 }

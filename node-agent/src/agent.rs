@@ -78,7 +78,11 @@ pub struct Agent {
 impl Agent {
     /// Runs until `shutdown`. May be dropped at any await: every durable step can be repeated.
     pub async fn run(self, shutdown: CancellationToken) {
-        let (monitor, gateway, status) = (self.monitor.clone(), self.gateway.clone(), self.status.clone());
+        let (monitor, gateway, status) = (
+            self.monitor.clone(),
+            self.gateway.clone(),
+            self.status.clone(),
+        );
         tokio::select! {
             biased;
             () = self.follow(shutdown) => {}
@@ -87,7 +91,8 @@ impl Agent {
     }
 
     async fn follow(mut self, shutdown: CancellationToken) {
-        self.accepted.send_replace(self.ledger.record().spec.clone());
+        self.accepted
+            .send_replace(self.ledger.record().spec.clone());
         let mut verified = ProofCache::default();
         let mut repairs = Repairs::default();
         let mut acted = Instant::now();
@@ -113,15 +118,23 @@ impl Agent {
 
             // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
-            self.monitor.turn(&*self.gateway, spec.as_ref(), &observed).await;
+            self.monitor
+                .turn(&*self.gateway, spec.as_ref(), &observed)
+                .await;
             self.publish(spec.as_ref(), &observed, None);
 
             // Take only the first action. It may change the node, so the next turn decides again.
             let record = self.ledger.record();
-            let action_at =
-                |time| reconcile(spec.as_ref()?, &observed, &record.attempts, time).into_iter().next();
+            let action_at = |time| {
+                reconcile(spec.as_ref()?, &observed, &record.attempts, time)
+                    .into_iter()
+                    .next()
+            };
             let action = action_at(Timestamp::now());
-            let prepares = matches!(action, Some(Action::Fetch { .. } | Action::Preflight { .. }));
+            let prepares = matches!(
+                action,
+                Some(Action::Fetch { .. } | Action::Preflight { .. })
+            );
             // An enactment observes Kong again before it changes anything. All other actions need a fresh observation.
             if reused && !prepares && !matches!(action, Some(Action::Enact { .. })) {
                 continue;
@@ -145,7 +158,11 @@ impl Agent {
             // An observation costs Kong some milliseconds, so the agent hurries only if time alone may change something.
             let is_at_rest =
                 observed.kong.facts.ready && action_at(Timestamp::now().plus_ms(IDLE_MS)).is_none();
-            let pause = if is_at_rest { IDLE } else { acted.elapsed().clamp(SOON, IDLE) };
+            let pause = if is_at_rest {
+                IDLE
+            } else {
+                acted.elapsed().clamp(SOON, IDLE)
+            };
 
             // All arms only wait, so dropping them loses nothing.
             tokio::select! {
@@ -164,7 +181,10 @@ impl Agent {
 
     fn accept(&mut self, spec: NodeSpec) {
         match self.ledger.accept(spec) {
-            Ok(true) => drop(self.accepted.send_replace(self.ledger.record().spec.clone())),
+            Ok(true) => drop(
+                self.accepted
+                    .send_replace(self.ledger.record().spec.clone()),
+            ),
             Ok(false) => {}
             Err(fault) => tracing::warn!(%fault, "rejected the spec"),
         }
@@ -177,7 +197,10 @@ impl Agent {
         kong: KongObservation,
     ) -> NodeObservation {
         let record = self.ledger.record();
-        let unproven = verified.check(&*self.gateway, &record.proven, &kong).await.err();
+        let unproven = verified
+            .check(&*self.gateway, &record.proven, &kong)
+            .await
+            .err();
         let stored = self.packages.stored();
         let mut observed = NodeObservation {
             conflicts: self.packages.conflicts(&stored, &record.proven),
@@ -189,7 +212,12 @@ impl Agent {
             managed: record.managed.clone(),
             takeovers: record.takeovers.clone(),
             idle_generations: false,
-            notices: self.packages.notices().into_iter().chain(fallback::notice(record)).collect(),
+            notices: self
+                .packages
+                .notices()
+                .into_iter()
+                .chain(fallback::notice(record))
+                .collect(),
             found: self.packages.found(&kong, record),
             held: record.held.clone(),
             kong,
@@ -218,30 +246,53 @@ impl Agent {
         status.task = self.entities.borrow().clone();
         status.configures = true;
         status.configs = self.comparisons.borrow().clone();
-        if let (Some(report), Some(task)) = (&status.configs, spec.and_then(|s| s.configs.as_ref())) {
+        if let (Some(report), Some(task)) = (&status.configs, spec.and_then(|s| s.configs.as_ref()))
+        {
             status.conditions.extend(report.conditions(task));
         }
         self.monitor.add_to(&mut status);
         send(&self.status, status);
     }
 
-    async fn execute(&mut self, action: Action, spec: Option<&NodeSpec>, observed: &NodeObservation) {
+    async fn execute(
+        &mut self,
+        action: Action,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) {
         match action {
-            Action::Fetch { plugin, grant, release } => {
-                self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Fetching)));
+            Action::Fetch {
+                plugin,
+                grant,
+                release,
+            } => {
+                self.publish(
+                    spec,
+                    observed,
+                    Some((std::slice::from_ref(&plugin), StepWord::Fetching)),
+                );
                 if let Err(fault) = self.check_signature(spec, &plugin, &release.digest) {
                     return self.fail(&plugin, grant, fault.into());
                 }
 
-                let placed = match self.artifacts.fetch(&release.digest, &self.packages.staging_dir()).await {
+                let placed = match self
+                    .artifacts
+                    .fetch(&release.digest, &self.packages.staging_dir())
+                    .await
+                {
                     Ok(bytes) => {
                         let lua_path = observed.kong.lua_path.as_deref();
-                        self.packages.stage(&plugin, &release, bytes, lua_path).await
+                        self.packages
+                            .stage(&plugin, &release, bytes, lua_path)
+                            .await
                     }
                     Err(fault) => Err(Failure::new(Code::FETCH_FAILED, fault.to_string())),
                 };
 
-                let damaged = observed.damaged.get(&plugin).is_some_and(|d| d.contains(&release.placement()));
+                let damaged = observed
+                    .damaged
+                    .get(&plugin)
+                    .is_some_and(|d| d.contains(&release.placement()));
                 match placed {
                     Ok(()) => self.ledger.update("ledger.worked", |r| {
                         r.attempts.succeed(&plugin, grant);
@@ -254,7 +305,11 @@ impl Agent {
                     Err(f) => self.fail(&plugin, grant, f),
                 }
             }
-            Action::Preflight { plugins, wanted, how } => {
+            Action::Preflight {
+                plugins,
+                wanted,
+                how,
+            } => {
                 let names: Vec<PluginName> = plugins.keys().cloned().collect();
                 self.publish(spec, observed, Some((&names, StepWord::Preflight)));
                 self.preflight(&plugins, wanted, how, spec, observed).await;
@@ -264,11 +319,21 @@ impl Agent {
                 self.publish(spec, observed, Some((&names, StepWord::Linking)));
                 self.enact(&plugins, wanted, spec, observed).await;
             }
-            Action::Arrange { plugin, grant, wanted } => {
-                self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Configuring)));
+            Action::Arrange {
+                plugin,
+                grant,
+                wanted,
+            } => {
+                self.publish(
+                    spec,
+                    observed,
+                    Some((std::slice::from_ref(&plugin), StepWord::Configuring)),
+                );
                 self.arrange(&plugin, grant, wanted, spec, observed).await;
             }
-            Action::Confirm => self.ledger.update("ledger.confirmed", |r| r.next_start.confirm()),
+            Action::Confirm => self
+                .ledger
+                .update("ledger.confirmed", |r| r.next_start.confirm()),
             Action::Drain { plugins } => {
                 let names: Vec<PluginName> = plugins.keys().cloned().collect();
                 self.publish(spec, observed, Some((&names, StepWord::Draining)));
@@ -277,9 +342,15 @@ impl Agent {
             Action::Undrain => self.undrain().await,
             Action::RollBack => self.roll_back(spec, observed).await,
             Action::Delete { plugin, placement } => {
-                self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Purging)));
+                self.publish(
+                    spec,
+                    observed,
+                    Some((std::slice::from_ref(&plugin), StepWord::Purging)),
+                );
                 let wanted = spec.and_then(|s| s.plugins.get(&plugin));
-                let (grant, stays) = wanted.map(|p| (p.grant, p.enabled.is_some())).unwrap_or_default();
+                let (grant, stays) = wanted
+                    .map(|p| (p.grant, p.enabled.is_some()))
+                    .unwrap_or_default();
                 if let Err(failure) = self.delete(&plugin, &placement, stays, observed).await {
                     self.wait(&plugin, grant, failure);
                 }
@@ -299,11 +370,14 @@ impl Agent {
         plugin: &PluginName,
         digest: &Digest,
     ) -> Result<(), Fault> {
-        spec.map_or(Ok(()), |spec| spec.signed.check(&self.signers, plugin, digest))
+        spec.map_or(Ok(()), |spec| {
+            spec.signed.check(&self.signers, plugin, digest)
+        })
     }
 
     fn link(&mut self, wanted: &WantedPlugins, links: Links) -> Result<Option<PathBuf>, Failure> {
-        self.packages.link(self.ledger.next_generation(), wanted, links)
+        self.packages
+            .link(self.ledger.next_generation(), wanted, links)
     }
 
     /// Deletes the generations that nothing uses, and ends the plugin servers that only they needed.
@@ -330,12 +404,15 @@ impl Agent {
 
     fn fail(&mut self, plugin: &PluginName, grant: Grant, failure: Failure) {
         tracing::warn!(%plugin, %grant, %failure, "failed");
-        self.ledger.update("ledger.failed", |r| r.attempts.fail(plugin, grant, failure));
+        self.ledger
+            .update("ledger.failed", |r| r.attempts.fail(plugin, grant, failure));
     }
 
     fn wait(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
         tracing::info!(%plugin, %grant, %why, "waiting");
-        self.ledger.update("ledger.waits", |r| r.attempts.wait(plugin, grant, why, Timestamp::now()));
+        self.ledger.update("ledger.waits", |r| {
+            r.attempts.wait(plugin, grant, why, Timestamp::now())
+        });
     }
 }
 
@@ -363,8 +440,17 @@ fn may_pass(failure: &Failure) -> bool {
 /// Generation directories that may still be in use.
 fn used(observed: &NodeObservation) -> BTreeSet<PathBuf> {
     let kong = &observed.kong;
-    let named = [&kong.conf_generation, &kong.armed_generation, &observed.proven.generation];
-    named.into_iter().flatten().chain(&kong.old_generations).cloned().collect()
+    let named = [
+        &kong.conf_generation,
+        &kong.armed_generation,
+        &observed.proven.generation,
+    ];
+    named
+        .into_iter()
+        .flatten()
+        .chain(&kong.old_generations)
+        .cloned()
+        .collect()
 }
 
 fn send(status: &watch::Sender<NodeStatus>, new: NodeStatus) {

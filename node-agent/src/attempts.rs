@@ -66,14 +66,25 @@ struct SharedPass {
 
 impl Attempt {
     fn passed_alone(&self, release: Option<&ReleaseRef>, how: Preflight) -> bool {
-        let passed = if how == Preflight::Boot { &self.booted } else { &self.passed };
+        let passed = if how == Preflight::Boot {
+            &self.booted
+        } else {
+            &self.passed
+        };
         passed.iter().any(|p| p.as_ref() == release)
     }
 
-    fn shared_pass(&self, plugin: &PluginName, release: Option<&ReleaseRef>) -> Option<&SharedPass> {
-        self.shared
-            .as_ref()
-            .filter(|shared| shared.releases.get(plugin).is_some_and(|r| r.as_ref() == release))
+    fn shared_pass(
+        &self,
+        plugin: &PluginName,
+        release: Option<&ReleaseRef>,
+    ) -> Option<&SharedPass> {
+        self.shared.as_ref().filter(|shared| {
+            shared
+                .releases
+                .get(plugin)
+                .is_some_and(|r| r.as_ref() == release)
+        })
     }
 }
 
@@ -86,8 +97,19 @@ impl Attempts {
     fn edit(&mut self, plugin: &PluginName, grant: Grant) -> &mut Attempt {
         let attempt = self.plugins.entry(plugin.clone()).or_default();
         if attempt.grant != grant {
-            let Attempt { passed, booted, shared, .. } = std::mem::take(attempt);
-            *attempt = Attempt { grant, passed, booted, shared, ..Attempt::default() };
+            let Attempt {
+                passed,
+                booted,
+                shared,
+                ..
+            } = std::mem::take(attempt);
+            *attempt = Attempt {
+                grant,
+                passed,
+                booted,
+                shared,
+                ..Attempt::default()
+            };
         }
         attempt
     }
@@ -102,7 +124,10 @@ impl Attempts {
 
     /// The reason to wait, if more than one try has ended with a wait.
     pub fn repeated_wait(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
-        self.of(plugin, grant).filter(|a| a.pauses > 1)?.waiting.as_ref()
+        self.of(plugin, grant)
+            .filter(|a| a.pauses > 1)?
+            .waiting
+            .as_ref()
     }
 
     /// Whether the last try waited because Kong's configuration uses a plugin that it would have dropped.
@@ -112,20 +137,33 @@ impl Attempts {
 
     /// Whether the list with this release, or without the plugin, passed the preflight recently. The grant does not
     /// matter, because the files of a release do not change.
-    pub fn has_passed(&self, plugin: &PluginName, release: Option<&ReleaseRef>, how: Preflight) -> bool {
+    pub fn has_passed(
+        &self,
+        plugin: &PluginName,
+        release: Option<&ReleaseRef>,
+        how: Preflight,
+    ) -> bool {
         self.plugins.get(plugin).is_some_and(|a| {
             a.passed_alone(release, how)
-                || a.shared_pass(plugin, release).is_some_and(|shared| shared.how >= how)
+                || a.shared_pass(plugin, release)
+                    .is_some_and(|shared| shared.how >= how)
         })
     }
 
     /// The preflight to repeat, if the plugin passed it only together with changes that `wanted` lacks.
-    pub fn passed_only_with_others(&self, plugin: &PluginName, wanted: &WantedPlugins) -> Option<Preflight> {
+    pub fn passed_only_with_others(
+        &self,
+        plugin: &PluginName,
+        wanted: &WantedPlugins,
+    ) -> Option<Preflight> {
         let (attempt, release) = (self.plugins.get(plugin)?, wanted.listed.get(plugin));
-        let shared =
-            attempt.shared_pass(plugin, release).filter(|s| !attempt.passed_alone(release, s.how))?;
-        let lacks_one =
-            shared.releases.iter().any(|(other, tried)| wanted.listed.get(other) != tried.as_ref());
+        let shared = attempt
+            .shared_pass(plugin, release)
+            .filter(|s| !attempt.passed_alone(release, s.how))?;
+        let lacks_one = shared
+            .releases
+            .iter()
+            .any(|(other, tried)| wanted.listed.get(other) != tried.as_ref());
         lacks_one.then_some(shared.how)
     }
 
@@ -138,12 +176,14 @@ impl Attempts {
         release: &ReleaseRef,
         how: Preflight,
     ) -> bool {
-        self.of(plugin, grant).is_some_and(|a| a.is_tried) && self.has_passed(plugin, Some(release), how)
+        self.of(plugin, grant).is_some_and(|a| a.is_tried)
+            && self.has_passed(plugin, Some(release), how)
     }
 
     /// Whether the plugin may be worked on under this grant now.
     pub fn may_try(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> bool {
-        self.of(plugin, grant).is_none_or(|a| a.failure.is_none() && now >= a.not_before)
+        self.of(plugin, grant)
+            .is_none_or(|a| a.failure.is_none() && now >= a.not_before)
     }
 
     /// Whether the plugin waits for its next retry.
@@ -159,7 +199,9 @@ impl Attempts {
     /// plugins fail together, any of them may be the cause, so each is tried alone next, unless that has happened
     /// already.
     pub fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
-        let parted = plugins.iter().all(|(plugin, grant)| self.must_go_alone(plugin, *grant));
+        let parted = plugins
+            .iter()
+            .all(|(plugin, grant)| self.must_go_alone(plugin, *grant));
         let failed = parted || plugins.len() == 1;
         for (plugin, grant) in plugins {
             if failed {
@@ -180,7 +222,9 @@ impl Attempts {
         if plugins.len() == 1 || suspects.is_empty() {
             return self.give_up(plugins, failure);
         }
-        suspects.iter().for_each(|(plugin, grant)| self.edit(plugin, *grant).alone = true);
+        suspects
+            .iter()
+            .for_each(|(plugin, grant)| self.edit(plugin, *grant).alone = true);
         false
     }
 
@@ -197,7 +241,11 @@ impl Attempts {
 
     pub fn wait(&mut self, plugin: &PluginName, grant: Grant, why: Failure, now: Timestamp) {
         let attempt = self.edit(plugin, grant);
-        let longest = if why.code == Code::DATABASE_UNREACHABLE { DATABASE_PAUSE_MS } else { PAUSE_MS.1 };
+        let longest = if why.code == Code::DATABASE_UNREACHABLE {
+            DATABASE_PAUSE_MS
+        } else {
+            PAUSE_MS.1
+        };
         attempt.in_use = why.code == Code::IN_USE_NOT_ENABLED;
         attempt.waiting = Some(why);
         let pause = (PAUSE_MS.0 << attempt.pauses.min(10)).min(longest);
@@ -224,7 +272,10 @@ impl Attempts {
             return self.pass(plugin, *grant, release(plugin), how);
         }
 
-        let shared = SharedPass { how, releases: plugins.keys().map(|p| (p.clone(), release(p))).collect() };
+        let shared = SharedPass {
+            how,
+            releases: plugins.keys().map(|p| (p.clone(), release(p))).collect(),
+        };
         for (plugin, grant) in plugins {
             self.succeed(plugin, *grant);
             let attempt = self.edit(plugin, *grant);
@@ -232,7 +283,13 @@ impl Attempts {
         }
     }
 
-    pub fn pass(&mut self, plugin: &PluginName, grant: Grant, release: Option<ReleaseRef>, how: Preflight) {
+    pub fn pass(
+        &mut self,
+        plugin: &PluginName,
+        grant: Grant,
+        release: Option<ReleaseRef>,
+        how: Preflight,
+    ) {
         self.succeed(plugin, grant);
         let attempt = self.edit(plugin, grant);
         attempt.is_tried = true;
@@ -251,7 +308,13 @@ impl Attempts {
 
     /// Records a success after which every release needs a new preflight.
     pub fn forget_passes(&mut self, plugin: &PluginName, grant: Grant) {
-        self.plugins.insert(plugin.clone(), Attempt { grant, ..Attempt::default() });
+        self.plugins.insert(
+            plugin.clone(),
+            Attempt {
+                grant,
+                ..Attempt::default()
+            },
+        );
     }
 
     /// Drops plugins that the spec no longer names.

@@ -46,7 +46,10 @@ const RELEASED: &str = "this node was decommissioned with its plugins; nothing w
 /// The boot gate's command line.
 pub fn command(daemon: Daemon) -> Command {
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
-    let wait = Arg::new("wait").long("wait").default_value("30s").value_parser(duration);
+    let wait = Arg::new("wait")
+        .long("wait")
+        .default_value("30s")
+        .value_parser(duration);
     daemon
         .command()
         .about("Prepares plugin files and kong.conf before Kong starts, then exits")
@@ -123,7 +126,10 @@ pub enum NextStep {
 impl BootGateOptions {
     fn of(args: &ArgMatches) -> Self {
         Self {
-            wait: args.get_one("wait").copied().unwrap_or(Duration::from_secs(30)),
+            wait: args
+                .get_one("wait")
+                .copied()
+                .unwrap_or(Duration::from_secs(30)),
             best_effort: args.get_flag("best-effort"),
             fallback: None,
             registers: true,
@@ -165,7 +171,10 @@ pub struct Prepared {
 impl Prepared {
     /// What Kong starts with after a failed gate.
     pub fn nothing() -> Self {
-        Self { is_incomplete: true, ..Self::unchanged("no plugins from kctl") }
+        Self {
+            is_incomplete: true,
+            ..Self::unchanged("no plugins from kctl")
+        }
     }
 
     /// Whether Kong starts from the fallback, or with an incomplete result that `--best-effort` accepts.
@@ -203,23 +212,41 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     let kong = Kong::with_limits(located, Limits::default());
     let seen = kong.observe().await;
     if seen.facts.master_pid != 0 {
-        return Ok(Prepared::unchanged("Kong is already running; nothing was changed"));
+        return Ok(Prepared::unchanged(
+            "Kong is already running; nothing was changed",
+        ));
     }
     // A decommissioned node gets no answer, so it only looks whether the decommission was cancelled. After a start from the
     // fallback, an earlier container of the pod has waited already.
     let has_waited = options.fallback.is_some() && ledger.record().fallback.is_some();
-    let wait =
-        if is_released(ledger.record()) || has_waited { options.wait.min(GLANCE) } else { options.wait };
-    let status = NodeStatus { kong: seen.facts.clone(), ..NodeStatus::default() };
-    let Learned { missed, mut sources } = learn(config, wait, options.registers, &mut ledger, status).await;
+    let wait = if is_released(ledger.record()) || has_waited {
+        options.wait.min(GLANCE)
+    } else {
+        options.wait
+    };
+    let status = NodeStatus {
+        kong: seen.facts.clone(),
+        ..NodeStatus::default()
+    };
+    let Learned {
+        missed,
+        mut sources,
+    } = learn(config, wait, options.registers, &mut ledger, status).await;
     let record = ledger.record();
     // A container's kong.conf is new, so it needs the plugins that the node keeps.
     if is_released(record) && options.then == NextStep::Exits {
         return Ok(Prepared::unchanged(RELEASED));
     }
-    let spec = spec_to_follow(config, options, record, missed.as_ref()).map_err(Obstacle::Plugin)?;
+    let spec =
+        spec_to_follow(config, options, record, missed.as_ref()).map_err(Obstacle::Plugin)?;
     let fallback = options.fallback.as_ref().filter(|_| spec.is_none());
-    sources.splice(..0, options.fallback.clone().map(|fallback| Box::new(fallback) as _));
+    sources.splice(
+        ..0,
+        options
+            .fallback
+            .clone()
+            .map(|fallback| Box::new(fallback) as _),
+    );
 
     let names = match (&seen.conf_plugins, &seen.trouble) {
         (Some(names), _) => names.clone(),
@@ -237,15 +264,36 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
 
     let packages = Packages::of(config)?;
     let lua_path = seen.lua_path.as_deref();
-    let signed = spec.as_ref().map(|spec| &spec.signed).or(fallback.map(|fallback| &fallback.signed));
-    let files = Files { config, options, sources: &sources, packages: &packages, signed, lua_path };
-    let lacking = files.provide(&mut wanted, &record.proven).await.map_err(Obstacle::of_files)?;
-    packages.deploy(&wanted).await.map_err(fault).map_err(Obstacle::of_files)?;
+    let signed = spec
+        .as_ref()
+        .map(|spec| &spec.signed)
+        .or(fallback.map(|fallback| &fallback.signed));
+    let files = Files {
+        config,
+        options,
+        sources: &sources,
+        packages: &packages,
+        signed,
+        lua_path,
+    };
+    let lacking = files
+        .provide(&mut wanted, &record.proven)
+        .await
+        .map_err(Obstacle::of_files)?;
+    packages
+        .deploy(&wanted)
+        .await
+        .map_err(fault)
+        .map_err(Obstacle::of_files)?;
     let own = start_environment::own();
     if options.then == NextStep::Exits {
-        start_environment::check(&own, &wanted).map_err(fault).map_err(Obstacle::Plugin)?;
+        start_environment::check(&own, &wanted)
+            .map_err(fault)
+            .map_err(Obstacle::Plugin)?;
     }
-    let reused = seen.conf_generation.filter(|g| packages.links_exactly(g, &wanted));
+    let reused = seen
+        .conf_generation
+        .filter(|g| packages.links_exactly(g, &wanted));
     let made = reused.is_none();
     wanted.generation = match reused {
         Some(generation) => Some(generation),
@@ -261,7 +309,11 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     };
     let untested = tested.map_err(|failure| {
         // Delete the new generation: nothing refers to it, and the agent would delete it too.
-        wanted.generation.as_ref().filter(|_| made).map(std::fs::remove_dir_all);
+        wanted
+            .generation
+            .as_ref()
+            .filter(|_| made)
+            .map(std::fs::remove_dir_all);
         Obstacle::of_test(failure, &kong.identity())
     })?;
     // Record the names before writing kong.conf. The agent leaves names alone that it has not recorded as its own.
@@ -284,13 +336,19 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
                 plugins: wanted,
             })
         }
-        Err(failure) if failure.code == Code::KONG_RUNNING => Ok(Prepared::unchanged(failure.message)),
+        Err(failure) if failure.code == Code::KONG_RUNNING => {
+            Ok(Prepared::unchanged(failure.message))
+        }
         Err(failure) => Err(failure.into()),
     }
 }
 
 /// Starts the plugin servers, and tests the list. Returns why it could not be tested.
-async fn test(kong: &Kong, wanted: &WantedPlugins, own: &Variables) -> Result<Option<Failure>, Failure> {
+async fn test(
+    kong: &Kong,
+    wanted: &WantedPlugins,
+    own: &Variables,
+) -> Result<Option<Failure>, Failure> {
     kong.restart_servers(wanted).await?;
     let untested = match kong.test_load(wanted, own).await {
         LoadVerdict::Loads => None,
@@ -317,8 +375,13 @@ fn spec_to_follow(
         return Ok(Some(spec.clone()));
     }
 
-    let missed = missed.cloned().unwrap_or(NoSpecReason::Silence(options.wait));
-    let fault = Fault::new(Code::NO_SPEC, format!("{missed}, and node {} has no earlier spec", config.node));
+    let missed = missed
+        .cloned()
+        .unwrap_or(NoSpecReason::Silence(options.wait));
+    let fault = Fault::new(
+        Code::NO_SPEC,
+        format!("{missed}, and node {} has no earlier spec", config.node),
+    );
     let falls_back = options.fallback.is_some() && missed.is_outage();
     if !options.uses_what_is_there() && !falls_back {
         return Err(fault.hint(format!("{}; {}", missed.hint(), options.way_out())));
@@ -366,16 +429,22 @@ fn beside_agent(config: &Config) -> Result<String, Obstacle> {
             return running(format!("kong.conf does not list {plugin}"));
         }
         if !packages.verify(plugin, &release.placement()) {
-            return running(format!("the files of {plugin} {} differ from the release", release.version));
+            return running(format!(
+                "the files of {plugin} {} differ from the release",
+                release.version
+            ));
         }
     }
 
-    let linked =
-        generation.as_ref().is_some_and(|generation| packages.links_exactly(generation, &plan.wanted));
+    let linked = generation
+        .as_ref()
+        .is_some_and(|generation| packages.links_exactly(generation, &plan.wanted));
     let in_former_directory = generation
         .as_ref()
         .zip(config.former_lua_dir.as_ref())
-        .is_some_and(|(generation, former)| Packages::beside(former).links_exactly(generation, &plan.wanted));
+        .is_some_and(|(generation, former)| {
+            Packages::beside(former).links_exactly(generation, &plan.wanted)
+        });
     if !plan.wanted.listed.is_empty() && !linked && !in_former_directory {
         return running("kong.conf refers to another generation directory".into());
     }
@@ -392,18 +461,34 @@ fn sentence(
     let names = listed(&wanted.listed);
     let source = match (spec.map(|spec| spec.generation), missed) {
         (None, _) => "without a spec".to_owned(),
-        (Some(generation), None) => format!("as the control plane requires (generation {generation})"),
+        (Some(generation), None) => {
+            format!("as the control plane requires (generation {generation})")
+        }
         (Some(generation), Some(missed)) => {
             format!("from the last known spec (generation {generation}), because {missed}")
         }
     };
-    let except =
-        if lacking.is_empty() { String::new() } else { format!("; it lacks {}", lacking.join(", ")) };
-    let done = if changed { "kong.conf was updated" } else { "kong.conf was up to date" };
+    let except = if lacking.is_empty() {
+        String::new()
+    } else {
+        format!("; it lacks {}", lacking.join(", "))
+    };
+    let done = if changed {
+        "kong.conf was updated"
+    } else {
+        "kong.conf was up to date"
+    };
     format!("{names}, {source}{except}; {done}")
 }
 
 fn listed(releases: &BTreeMap<PluginName, ReleaseRef>) -> String {
-    let names: Vec<String> = releases.iter().map(|(name, r)| format!("{name} {}", r.version)).collect();
-    if names.is_empty() { "no plugins from kctl".to_owned() } else { names.join(", ") }
+    let names: Vec<String> = releases
+        .iter()
+        .map(|(name, r)| format!("{name} {}", r.version))
+        .collect();
+    if names.is_empty() {
+        "no plugins from kctl".to_owned()
+    } else {
+        names.join(", ")
+    }
 }

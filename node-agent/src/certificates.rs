@@ -54,8 +54,18 @@ enum Source {
     Fixed,
 }
 
-fn read(TlsFiles { ca_file, cert_file, key_file }: &TlsFiles) -> Result<Material, Fault> {
-    Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())
+fn read(
+    TlsFiles {
+        ca_file,
+        cert_file,
+        key_file,
+    }: &TlsFiles,
+) -> Result<Material, Fault> {
+    Material::from_files(
+        cert_file.as_deref(),
+        key_file.as_deref(),
+        ca_file.as_deref(),
+    )
 }
 
 /// The node's join token, with the members to ask.
@@ -63,10 +73,17 @@ fn read(TlsFiles { ca_file, cert_file, key_file }: &TlsFiles) -> Result<Material
 /// # Errors
 /// `TOKEN_MISTYPED`.
 pub fn token(config: &Config) -> Result<Option<Token>, Fault> {
-    let Some(mut token) = join_token(config.join_token.as_deref())? else { return Ok(None) };
+    let Some(mut token) = join_token(config.join_token.as_deref())? else {
+        return Ok(None);
+    };
     // The configured addresses may be the only ones in reach. The token must not travel in the clear.
-    let configured = config.control_plane.iter().map(|url| url.replacen("http://", "https://", 1));
-    let others: Vec<_> = configured.filter(|url| !token.members.contains(url)).collect();
+    let configured = config
+        .control_plane
+        .iter()
+        .map(|url| url.replacen("http://", "https://", 1));
+    let others: Vec<_> = configured
+        .filter(|url| !token.members.contains(url))
+        .collect();
     token.members.splice(0..0, others);
     Ok(Some(token))
 }
@@ -79,7 +96,13 @@ pub fn has_to_join(config: &Config) -> bool {
 
 impl Certificates {
     fn new(node: NodeId, material: Material, source: Source) -> Result<Self, Fault> {
-        Ok(Self { node, keys: Keys::new(material)?, source, renewed: Arc::default(), spare: Arc::default() })
+        Ok(Self {
+            node,
+            keys: Keys::new(material)?,
+            source,
+            renewed: Arc::default(),
+            spare: Arc::default(),
+        })
     }
 
     /// Gets the node's certificate: from its configuration, from an earlier start, or for a token. A cluster without encryption
@@ -87,14 +110,23 @@ impl Certificates {
     ///
     /// # Errors
     /// `JOIN_TOKEN_REQUIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
-    pub async fn open(config: &Config, nonce: &str, network: Arc<dyn Network>) -> Result<Self, Fault> {
+    pub async fn open(
+        config: &Config,
+        nonce: &str,
+        network: Arc<dyn Network>,
+    ) -> Result<Self, Fault> {
         let own = Self::stored(config)?;
         if matches!(own.source, Source::Operator(_)) {
             return Ok(own);
         }
 
-        let joining = |token| JoinCredentials { token, nonce: nonce.to_owned(), network };
-        let is_plain = !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
+        let joining = |token| JoinCredentials {
+            token,
+            nonce: nonce.to_owned(),
+            network,
+        };
+        let is_plain =
+            !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
         match (own.check(config, nonce), token(config)) {
             (Ok(()), token) => *own.spare.lock() = token.ok().flatten().map(joining),
             (Err(fault), token) => match token? {
@@ -116,22 +148,56 @@ impl Certificates {
     pub fn stored(config: &Config) -> Result<Self, Fault> {
         let node = config.node.clone();
         if config.tls.cert_file.is_some() {
-            return Self::new(node, read(&config.tls)?, Source::Operator(config.tls.clone()));
+            return Self::new(
+                node,
+                read(&config.tls)?,
+                Source::Operator(config.tls.clone()),
+            );
         }
         let file = config.state_dir.join(FILE);
-        Self::new(node, Material::load(&file)?.unwrap_or_default(), Source::Cluster(file))
+        Self::new(
+            node,
+            Material::load(&file)?.unwrap_or_default(),
+            Source::Cluster(file),
+        )
     }
 
-    async fn join(&self, JoinCredentials { token, nonce, network }: JoinCredentials) -> Result<(), Fault> {
-        self.adopt(certify(network, &token, &Subject::Node(self.node.clone()), Vec::new(), nonce).await?)
+    async fn join(
+        &self,
+        JoinCredentials {
+            token,
+            nonce,
+            network,
+        }: JoinCredentials,
+    ) -> Result<(), Fault> {
+        self.adopt(
+            certify(
+                network,
+                &token,
+                &Subject::Node(self.node.clone()),
+                Vec::new(),
+                nonce,
+            )
+            .await?,
+        )
     }
 
     /// Replaces a certificate that the cluster rejects, if the agent has a join token. Tries once for each start, so that a token
     /// for many nodes is not used up by one.
     pub async fn rejoin(&self) {
-        let Some(joining) = self.spare.lock().take() else { return };
-        let late = |_| Err(Fault::new(Code::UNREACHABLE, "no member that the token names answers"));
-        if let Err(fault) = tokio::time::timeout(TRIAL, self.join(joining)).await.unwrap_or_else(late) {
+        let Some(joining) = self.spare.lock().take() else {
+            return;
+        };
+        let late = |_| {
+            Err(Fault::new(
+                Code::UNREACHABLE,
+                "no member that the token names answers",
+            ))
+        };
+        if let Err(fault) = tokio::time::timeout(TRIAL, self.join(joining))
+            .await
+            .unwrap_or_else(late)
+        {
             tracing::error!(%fault, hint = fault.hint, "cannot join again with the token");
         }
     }
@@ -140,7 +206,9 @@ impl Certificates {
     fn check(&self, config: &Config, nonce: &str) -> Result<(), Fault> {
         let why = match self.keys.holder() {
             None => "it has no certificate",
-            Some(holder) if !holder.fits(nonce) => "its certificate belongs to a former installation",
+            Some(holder) if !holder.fits(nonce) => {
+                "its certificate belongs to a former installation"
+            }
             Some(_) => return Ok(()),
         };
         Err(Fault::new(
@@ -171,7 +239,11 @@ impl Certificates {
     /// `CONFIG_INVALID` if there are none.
     pub fn members(&self, config: &Config) -> Result<Vec<String>, Fault> {
         let named = self.keys.material().members;
-        let members = if config.control_plane.is_empty() { &named } else { &config.control_plane };
+        let members = if config.control_plane.is_empty() {
+            &named
+        } else {
+            &config.control_plane
+        };
         if members.is_empty() {
             return Err(Fault::new(
                 Code::CONFIG_INVALID,
@@ -188,7 +260,10 @@ impl Certificates {
     /// As [`Self::members`].
     pub fn reach(&self, config: &Config) -> Result<(Dialer, Members), Fault> {
         let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(self.keys());
-        Ok((dialer.clone(), Members::open(self.members(config)?, &config.state_dir, dialer)))
+        Ok((
+            dialer.clone(),
+            Members::open(self.members(config)?, &config.state_dir, dialer),
+        ))
     }
 
     fn adopt(&self, material: Material) -> Result<(), Fault> {
@@ -200,7 +275,9 @@ impl Certificates {
 
     /// Reads the operator's files again. While they do not fit together, the former certificate stays in use.
     pub fn reread(&self) {
-        let Source::Operator(files) = &self.source else { return };
+        let Source::Operator(files) = &self.source else {
+            return;
+        };
         let replaced = read(files).and_then(|now| self.keys.replace(now));
         self.keys.record_renewal(&replaced);
         if let Err(fault) = replaced {
@@ -227,11 +304,18 @@ impl Certificates {
         // First, because the member may show a certificate of the new authority already.
         let former = self.keys.material();
         if former.trusted != trusted {
-            self.adopt(Material { trusted: trusted.to_owned(), ..former })?;
+            self.adopt(Material {
+                trusted: trusted.to_owned(),
+                ..former
+            })?;
         }
 
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
-        let is_old = self.keys.are_old() && self.renewed.lock().is_none_or(|at| at.elapsed() > RENEW_EVERY);
+        let is_old = self.keys.are_old()
+            && self
+                .renewed
+                .lock()
+                .is_none_or(|at| at.elapsed() > RENEW_EVERY);
         if changes_authority || is_old {
             self.request(dialer, member).await?;
         }
@@ -253,10 +337,21 @@ impl Certificates {
         let former = self.keys.material();
         let (key, request) = new_key()?;
         let mut client = AuthServiceClient::new(dialer.connect(member, TIMEOUTS).await?);
-        let asked = client.renew(RenewRequest { request, node: self.node.to_string() }).await;
+        let asked = client
+            .renew(RenewRequest {
+                request,
+                node: self.node.to_string(),
+            })
+            .await;
         let answer = asked.map_err(leader::fault)?.into_inner();
         // The members of a cluster that was encrypted later still have addresses with http://.
-        self.adopt(Material { chain: answer.chain, key, trusted: answer.trusted, always: true, ..former })?;
+        self.adopt(Material {
+            chain: answer.chain,
+            key,
+            trusted: answer.trusted,
+            always: true,
+            ..former
+        })?;
         *self.renewed.lock() = Some(Instant::now());
         tracing::info!("renewed this node's certificate");
         Ok(())

@@ -63,7 +63,10 @@ pub struct Config {
     #[serde(default)]
     pub ephemeral: bool,
     /// How long an ephemeral node may be silent until the cluster forgets it.
-    #[serde(default = "default_forget_after", deserialize_with = "deserialize_duration")]
+    #[serde(
+        default = "default_forget_after",
+        deserialize_with = "deserialize_duration"
+    )]
     pub forget_after: Duration,
     /// Set by `run` for its own boot gate.
     #[serde(skip)]
@@ -122,7 +125,11 @@ pub struct KongSection {
 }
 
 fn host_name() -> NodeId {
-    node_id(std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim())
+    node_id(
+        std::fs::read_to_string("/proc/sys/kernel/hostname")
+            .unwrap_or_default()
+            .trim(),
+    )
 }
 
 /// The host's name if it is a valid node id, else an id made from its hash.
@@ -144,7 +151,10 @@ fn deserialize_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, 
 /// # Errors
 /// A sentence for people.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let parsed = text.parse::<jiff::SignedDuration>().ok().and_then(|signed| signed.try_into().ok());
+    let parsed = text
+        .parse::<jiff::SignedDuration>()
+        .ok()
+        .and_then(|signed| signed.try_into().ok());
     parsed.ok_or_else(|| format!("{text:?} is not a duration such as 30s"))
 }
 
@@ -186,7 +196,9 @@ impl Config {
             toml::from_str(text).map_err(|e| invalid(format!("{}: {e}", origin.display())))?;
 
         if config.tls.cert_file.is_some() != config.tls.key_file.is_some() {
-            return Err(invalid("[tls] needs both cert_file and key_file, or none of them".into()));
+            return Err(invalid(
+                "[tls] needs both cert_file and key_file, or none of them".into(),
+            ));
         }
         for url in &config.control_plane {
             endpoint::check_dial(url, config.insecure)?;
@@ -199,17 +211,36 @@ impl Config {
             ));
         }
 
-        let places = [&kong.conf, &kong.prefix, &kong.nginx_conf, &kong.luarocks, &config.former_lua_dir];
-        let credentials = [&kong.admin_token_file, &kong.admin_cert_file, &kong.admin_key_file];
+        let places = [
+            &kong.conf,
+            &kong.prefix,
+            &kong.nginx_conf,
+            &kong.luarocks,
+            &config.former_lua_dir,
+        ];
+        let credentials = [
+            &kong.admin_token_file,
+            &kong.admin_cert_file,
+            &kong.admin_key_file,
+        ];
         let given = places.into_iter().chain(credentials).flatten();
-        for dir in [&config.state_dir, &config.lua_dir].into_iter().chain(given) {
+        for dir in [&config.state_dir, &config.lua_dir]
+            .into_iter()
+            .chain(given)
+        {
             if !dir.is_absolute() {
-                return Err(invalid(format!("{} is not an absolute path", dir.display())));
+                return Err(invalid(format!(
+                    "{} is not an absolute path",
+                    dir.display()
+                )));
             }
         }
 
-        config.signed_by =
-            config.signed_by.iter().map(|key| signature::public_key(key)).collect::<Result<_, _>>()?;
+        config.signed_by = config
+            .signed_by
+            .iter()
+            .map(|key| signature::public_key(key))
+            .collect::<Result<_, _>>()?;
         if let Some(complaint) = config.hooks.as_ref().and_then(Hooks::complaint) {
             return Err(invalid(complaint));
         }
@@ -222,7 +253,10 @@ impl Config {
             heal: self.drift == Drift::Heal,
             drains: self.hooks.is_some(),
             is_passive: self.is_passive,
-            max_old_sets: self.kong.max_old_generations.unwrap_or(AgentPolicy::default().max_old_sets),
+            max_old_sets: self
+                .kong
+                .max_old_generations
+                .unwrap_or(AgentPolicy::default().max_old_sets),
         }
     }
 
@@ -243,7 +277,11 @@ impl Config {
             starts_kong: self.is_supervised,
             preflight: told.preflight,
             apply: told.apply,
-            credentials: Credentials::new(told.admin_token_file, told.admin_cert_file, told.admin_key_file),
+            credentials: Credentials::new(
+                told.admin_token_file,
+                told.admin_cert_file,
+                told.admin_key_file,
+            ),
             server_env: told.server_env,
         })
     }

@@ -60,9 +60,17 @@ KCTL_DIR, KCTL_FORGET_AFTER, KCTL_FALLBACK_DIR, KCTL_BEST_EFFORT and KCTL_WAIT."
 
 /// The command line of `run`.
 pub fn command(daemon: Daemon) -> clap::Command {
-    let words = Arg::new("command").required(true).num_args(1..).trailing_var_arg(true);
-    let best_effort = Arg::new("best-effort").long("best-effort").action(ArgAction::SetTrue);
-    let wait = Arg::new("wait").long("wait").value_name("DURATION").value_parser(duration);
+    let words = Arg::new("command")
+        .required(true)
+        .num_args(1..)
+        .trailing_var_arg(true);
+    let best_effort = Arg::new("best-effort")
+        .long("best-effort")
+        .action(ArgAction::SetTrue);
+    let wait = Arg::new("wait")
+        .long("wait")
+        .value_name("DURATION")
+        .value_parser(duration);
     daemon
         .command()
         .bin_name("kctl node-agent run")
@@ -84,7 +92,12 @@ pub fn command(daemon: Daemon) -> clap::Command {
 /// Runs `run`. The process ends with the exit code of the command, or with 1 if the command was not started.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.main_of(command(daemon), args, |args, file, _| {
-        let words: Vec<OsString> = args.get_many("command").into_iter().flatten().cloned().collect();
+        let words: Vec<OsString> = args
+            .get_many("command")
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect();
         let options = Options {
             file: Some(file).filter(|file| !file.as_os_str().is_empty()),
             join_token: args.get_one::<String>("join-token").cloned(),
@@ -105,14 +118,28 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     let variables: Variables = process::in_text(std::env::vars_os()).collect();
     let invocation = Invocation::of(words);
     let mut settings = Settings::read(options, &variables)?;
-    let kong = KongSettings::read(invocation.conf.clone().or_else(|| settings.conf()), &variables)?;
-    let (best_effort, fallback, wait) = (settings.best_effort, settings.fallback.take(), settings.wait);
+    let kong = KongSettings::read(
+        invocation.conf.clone().or_else(|| settings.conf()),
+        &variables,
+    )?;
+    let (best_effort, fallback, wait) = (
+        settings.best_effort,
+        settings.fallback.take(),
+        settings.wait,
+    );
 
     let directory = Directory::choose(&variables)?;
-    let (text, config) = settings.agent_config(&directory, &invocation, &invocation.prefix(&kong))?;
+    let (text, config) =
+        settings.agent_config(&directory, &invocation, &invocation.prefix(&kong))?;
     let prefix = config.kong()?.prefix;
     let is_node = invocation.is_node(&kong);
-    let launch = || Ok::<_, Fault>(child(words, &variables, kong.to_start_with(&directory.kong_conf())?));
+    let launch = || {
+        Ok::<_, Fault>(child(
+            words,
+            &variables,
+            kong.to_start_with(&directory.kong_conf())?,
+        ))
+    };
 
     let is_running = ProcessTree::of(&prefix).is_some();
     let _ours = match directory.lock() {
@@ -122,8 +149,13 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     };
     Directory::write(&directory.kong_conf(), kong.conf_text())?;
 
-    let gate =
-        BootGateOptions { wait, best_effort, fallback, registers: is_node, then: NextStep::StartsKong };
+    let gate = BootGateOptions {
+        wait,
+        best_effort,
+        fallback,
+        registers: is_node,
+        then: NextStep::StartsKong,
+    };
     let passed = tokio::select! {
         signal = signals.stop() => Ok(Err(signal)),
         prepared = boot_gate::gate(&config, &gate) => announce(prepared.map_err(boot_gate::Obstacle::into_fault), &gate).map(Ok),
@@ -137,7 +169,12 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         Err(signal) => return Ok(killed_by(signal.as_raw())),
     };
     let explain = async || {
-        failed_start::explain(&config, &prepared, &Stderr::read(&directory.copy_of(Stream::Error))).await;
+        failed_start::explain(
+            &config,
+            &prepared,
+            &Stderr::read(&directory.copy_of(Stream::Error)),
+        )
+        .await;
     };
 
     if !is_node {
@@ -182,7 +219,10 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
 pub fn running() -> Option<(KongConfig, PathBuf)> {
     let directory = Directory::in_use(&process::in_text(std::env::vars_os()).collect())?;
     let text = std::fs::read_to_string(directory.agent_config()).ok()?;
-    let kong = Config::parse(&text, &directory.agent_config()).ok()?.kong().ok()?;
+    let kong = Config::parse(&text, &directory.agent_config())
+        .ok()?
+        .kong()
+        .ok()?;
     Some((kong, directory.copy_of(Stream::Error)))
 }
 
@@ -216,9 +256,16 @@ fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result
 }
 
 /// The user's command, with Kong's `settings` and without the join token.
-fn child(words: &[OsString], variables: &Variables, settings: Vec<(String, Option<String>)>) -> Command {
+fn child(
+    words: &[OsString],
+    variables: &Variables,
+    settings: Vec<(String, Option<String>)>,
+) -> Command {
     let mut command = Command::new(words.first().cloned().unwrap_or_default());
-    command.args(words.iter().skip(1)).env_remove(JOIN_TOKEN).env_remove(settings::JOIN_TOKEN_FILE);
+    command
+        .args(words.iter().skip(1))
+        .env_remove(JOIN_TOKEN)
+        .env_remove(settings::JOIN_TOKEN_FILE);
     if install::is_hooked(variables) {
         command.env_remove(install::BASH_ENV);
     }

@@ -79,17 +79,27 @@ impl LockFile {
     /// # Errors
     /// As [`Self::take`].
     pub fn try_take(directory: &Path) -> Result<Self, TryLockError> {
-        let place = Place::inside(directory).map_err(TryLockError::Error)?.beside(LOCK_FILE);
+        let place = Place::inside(directory)
+            .map_err(TryLockError::Error)?
+            .beside(LOCK_FILE);
         let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
         if is_taken(&directory) && is_locked_by_writer(&directory) {
             return Err(TryLockError::WouldBlock);
         }
-        let Ok(file) = open_or_create(&place, &directory) else { return Ok(Self { file: None, directory }) };
+        let Ok(file) = open_or_create(&place, &directory) else {
+            return Ok(Self {
+                file: None,
+                directory,
+            });
+        };
         // The previous holder may have deleted the file since it was opened.
         if is_taken(&file) || !is_at(&file, &place) {
             return Err(TryLockError::WouldBlock);
         }
-        Ok(Self { file: Some((place, file)), directory })
+        Ok(Self {
+            file: Some((place, file)),
+            directory,
+        })
     }
 
     /// Lets child processes inherit the lock, so that it lasts while they outlive this process.
@@ -104,7 +114,11 @@ impl LockFile {
 
 impl Drop for LockFile {
     fn drop(&mut self) {
-        if let Some((place, _)) = self.file.as_ref().filter(|(place, file)| is_at(file, place)) {
+        if let Some((place, _)) = self
+            .file
+            .as_ref()
+            .filter(|(place, file)| is_at(file, place))
+        {
             let _a_leftover_is_reused = place.remove();
         }
     }
@@ -116,7 +130,11 @@ fn is_taken(file: &File) -> bool {
 }
 
 fn is_at(file: &File, place: &Place) -> bool {
-    file.metadata().is_ok_and(|file| place.metadata().is_ok_and(|there| is_same_file(&file, &there)))
+    file.metadata().is_ok_and(|file| {
+        place
+            .metadata()
+            .is_ok_and(|there| is_same_file(&file, &there))
+    })
 }
 
 fn open_or_create(place: &Place, directory: &File) -> io::Result<File> {
@@ -139,9 +157,16 @@ fn open_or_create(place: &Place, directory: &File) -> io::Result<File> {
 
 /// Whether a user who may change the directory has locked the directory itself.
 fn is_locked_by_writer(directory: &File) -> bool {
-    let Ok(directory) = directory.metadata() else { return false };
-    let locks = procfs::locks().unwrap_or_default().into_iter().filter(|lock| lock.inode == directory.ino());
-    locks.filter_map(|lock| Rights::of_process(lock.pid?)).any(|holder| holder.may_change(&directory))
+    let Ok(directory) = directory.metadata() else {
+        return false;
+    };
+    let locks = procfs::locks()
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|lock| lock.inode == directory.ino());
+    locks
+        .filter_map(|lock| Rights::of_process(lock.pid?))
+        .any(|holder| holder.may_change(&directory))
 }
 
 /// Takes the lock on `file`, unless another process keeps it for [`WAIT`].
@@ -166,7 +191,10 @@ mod tests {
         let (one, other) = (dir.path().join("a"), dir.path().join("b"));
         std::fs::create_dir(&one).unwrap();
         let first = DirectoryLock::on(&[&one, &other]).unwrap();
-        assert_eq!(DirectoryLock::on(&[&other, &one]).unwrap_err().code, Code::AGENT_RUNNING);
+        assert_eq!(
+            DirectoryLock::on(&[&other, &one]).unwrap_err().code,
+            Code::AGENT_RUNNING
+        );
         drop(first);
         let _second = DirectoryLock::on(&[&one]).unwrap();
     }

@@ -7,7 +7,9 @@ pub mod faults;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, symlink};
+use std::os::unix::fs::{
+    MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, symlink,
+};
 use std::path::{Path, PathBuf};
 
 pub use faults::pass;
@@ -109,8 +111,12 @@ pub fn make_directories(path: &Path) -> io::Result<()> {
 
 /// The entries of a directory, by name; none if it cannot be read.
 pub fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
-    let mut entries: Vec<_> =
-        fs::read_dir(directory).into_iter().flatten().flatten().map(|e| e.path()).collect();
+    let mut entries: Vec<_> = fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|e| e.path())
+        .collect();
     entries.sort();
     entries
 }
@@ -127,7 +133,12 @@ pub fn write_new(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io
 ///
 /// # Errors
 /// Also those of `chown`.
-pub fn write_like(step: &'static str, path: &Path, bytes: &[u8], model: &fs::Metadata) -> io::Result<()> {
+pub fn write_like(
+    step: &'static str,
+    path: &Path,
+    bytes: &[u8],
+    model: &fs::Metadata,
+) -> io::Result<()> {
     let file = written(step, path, bytes, 0o600)?;
     copy_access(model, &file)?;
     sync(&file);
@@ -144,7 +155,11 @@ pub(crate) fn copy_access(model: &fs::Metadata, file: &File) -> io::Result<()> {
 /// Writes a new file without syncing it.
 fn written(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Result<File> {
     pass(step, "before")?;
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
     faults::created(path);
     file.write_all(bytes)?;
     file.set_permissions(fs::Permissions::from_mode(mode))?;
@@ -159,7 +174,9 @@ fn written(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Resu
 /// # Errors
 /// As [`write_new`].
 pub fn write_all_new(step: &'static str, files: &[(PathBuf, &[u8])], mode: u32) -> io::Result<()> {
-    let open = files.iter().map(|(path, bytes)| written(step, path, bytes, mode));
+    let open = files
+        .iter()
+        .map(|(path, bytes)| written(step, path, bytes, mode));
     sync_together(&open.collect::<io::Result<Vec<_>>>()?);
     files.iter().try_for_each(|(path, _)| {
         faults::synced(path);
@@ -172,9 +189,14 @@ pub fn write_all_new(step: &'static str, files: &[(PathBuf, &[u8])], mode: u32) 
 /// # Errors
 /// When one of them cannot be opened.
 pub fn sync_directories(directories: &[PathBuf]) -> io::Result<()> {
-    let open = directories.iter().map(File::open).collect::<io::Result<Vec<_>>>()?;
+    let open = directories
+        .iter()
+        .map(File::open)
+        .collect::<io::Result<Vec<_>>>()?;
     sync_together(&open);
-    directories.iter().for_each(|directory| faults::synced_directory(directory));
+    directories
+        .iter()
+        .for_each(|directory| faults::synced_directory(directory));
     Ok(())
 }
 
@@ -284,7 +306,9 @@ pub fn ensure_room(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
 pub fn ensure_free(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
     for directory in directories {
         // If the free space is unknown, assume that there is enough. The write fails otherwise.
-        let Ok(stat) = rustix::fs::statvfs(*directory) else { continue };
+        let Ok(stat) = rustix::fs::statvfs(*directory) else {
+            continue;
+        };
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
         if free < bytes {
             let message = format!(

@@ -31,23 +31,38 @@ use crate::{DAEMON, boot_gate, container};
 const SPECS: usize = 16;
 
 /// A command beside the daemon: its name, its command line, and the function that runs it.
-type Verb = (&'static str, fn(Daemon) -> Command, fn(Daemon, Vec<OsString>) -> ExitCode);
+type Verb = (
+    &'static str,
+    fn(Daemon) -> Command,
+    fn(Daemon, Vec<OsString>) -> ExitCode,
+);
 
 const VERBS: [Verb; 3] = [
     ("sync", boot_gate::command, boot_gate::main),
     ("run", container::command, container::main),
-    ("copy-to", container::install::command, container::install::main),
+    (
+        "copy-to",
+        container::install::command,
+        container::install::main,
+    ),
 ];
 
 /// The daemon's command line, with the other commands for its help.
 pub fn command() -> Command {
     let verbs = VERBS.map(|(verb, command, _)| command(DAEMON).name(verb));
-    DAEMON.command().subcommands(verbs).args_conflicts_with_subcommands(true).disable_help_subcommand(true)
+    DAEMON
+        .command()
+        .subcommands(verbs)
+        .args_conflicts_with_subcommands(true)
+        .disable_help_subcommand(true)
 }
 
 /// Runs the daemon; exit codes as [`Daemon::main`].
 pub fn main(mut args: Vec<OsString>) -> ExitCode {
-    if let Some((_, _, main)) = VERBS.iter().find(|(verb, ..)| args.get(1).is_some_and(|word| word == verb)) {
+    if let Some((_, _, main)) = VERBS
+        .iter()
+        .find(|(verb, ..)| args.get(1).is_some_and(|word| word == verb))
+    {
         args.remove(1);
         return main(DAEMON, args);
     }
@@ -86,7 +101,11 @@ pub struct Ports {
 /// # Errors
 /// If it cannot start: `AGENT_RUNNING`, `LEDGER_CORRUPT`, `STATE_DIR`, `LUA_DIR`.
 pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
-    let Ports { gateway, network, rejection } = ports;
+    let Ports {
+        gateway,
+        network,
+        rejection,
+    } = ports;
     let mut ledger = Ledger::lock(&config)?;
     let certificates = tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
@@ -99,8 +118,17 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let _ours = DirectoryLock::on(&[&config.lua_dir])?;
     let identity = Identity::new(&config, ledger.record());
     // Observe Kong before the first message to the control plane, so that its first status is correct.
-    let KongObservation { facts: kong, shipped, .. } = gateway.observe().await;
-    let first = NodeStatus { kong, shipped, configures: true, ..NodeStatus::default() };
+    let KongObservation {
+        facts: kong,
+        shipped,
+        ..
+    } = gateway.observe().await;
+    let first = NodeStatus {
+        kong,
+        shipped,
+        configures: true,
+        ..NodeStatus::default()
+    };
     let (specs, incoming) = mpsc::channel(SPECS);
     let (status, reported) = watch::channel(first);
     let (lease, leased) = watch::channel(None);
@@ -109,7 +137,11 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let (compared, comparisons) = watch::channel(None);
     let (current, source) = watch::channel(CurrentMember::configured(&control_plane[0]));
 
-    let leader = LeaderClient { node: config.node.clone(), current: source.clone(), dialer: dialer.clone() };
+    let leader = LeaderClient {
+        node: config.node.clone(),
+        current: source.clone(),
+        dialer: dialer.clone(),
+    };
     let leader = Arc::new(leader);
     let session = Session {
         identity,
@@ -128,11 +160,28 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     };
     let session = tokio::spawn(session.run(shutdown.clone()));
     let (spec, lease) = (current_spec.clone(), leased.clone());
-    let comparing = configs::run(gateway.clone(), leader.clone(), spec, lease, compared, shutdown.clone());
+    let comparing = configs::run(
+        gateway.clone(),
+        leader.clone(),
+        spec,
+        lease,
+        compared,
+        shutdown.clone(),
+    );
     let comparing = tokio::spawn(comparing);
-    let worker = applier::run(gateway.clone(), leader, current_spec, leased, report, shutdown.clone());
+    let worker = applier::run(
+        gateway.clone(),
+        leader,
+        current_spec,
+        leased,
+        report,
+        shutdown.clone(),
+    );
     let worker = tokio::spawn(worker);
-    let artifacts = Arc::new(Downloads { current: source, dialer });
+    let artifacts = Arc::new(Downloads {
+        current: source,
+        dialer,
+    });
     let agent = Agent {
         gateway,
         artifacts,

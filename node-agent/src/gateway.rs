@@ -40,7 +40,9 @@ use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, Purpose, ReleaseRef, Shipped, StepWord};
+use kctl_shared::spec::{
+    Entity, Failure, KongFacts, LatePlane, Purpose, ReleaseRef, Shipped, StepWord,
+};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
@@ -81,12 +83,18 @@ impl WantedPlugins {
 
     /// The listed releases that a plugin server runs.
     pub fn in_go(&self) -> impl Iterator<Item = (&PluginName, &ReleaseRef)> {
-        self.listed.iter().filter(|(_, release)| !release.runtime.is_lua())
+        self.listed
+            .iter()
+            .filter(|(_, release)| !release.runtime.is_lua())
     }
 
     /// The nginx settings that the listed plugins need in kong.conf.
     pub fn nginx(&self) -> BTreeSet<NginxSetting> {
-        self.listed.values().flat_map(ReleaseRef::sets).cloned().collect()
+        self.listed
+            .values()
+            .flat_map(ReleaseRef::sets)
+            .cloned()
+            .collect()
     }
 }
 
@@ -166,7 +174,16 @@ pub enum EnactError {
 
 /// How thoroughly a list of plugins is tested before the running Kong changes; ordered by thoroughness.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    serde::Serialize,
+    serde::Deserialize,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Preflight {
@@ -300,7 +317,11 @@ pub trait Changes: Send + Sync {
     ///
     /// # Errors
     /// `KONG_RUNNING`, and those of the preflight and of migrations. kong.conf is unchanged after each.
-    async fn arrange_start(&self, wanted: &WantedPlugins, plugin: &PluginName) -> Result<(), Failure>;
+    async fn arrange_start(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+    ) -> Result<(), Failure>;
 
     /// Makes the running Kong match `wanted` and proves it: edit conf, prepare, reload, prove. Steps that are already
     /// done are skipped, so a retry after a crash sends at most one more HUP. If the proof fails, it rolls back to
@@ -322,7 +343,11 @@ pub trait Changes: Send + Sync {
 
     /// Rolls back to `before` (see [`EnactError::RollbackPending`]): adds and removes names in the current file, then
     /// prepares, reloads and proves.
-    async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure>;
+    async fn roll_back(
+        &self,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure>;
 
     /// Finishes the migrations that this node began. Call it once no node of the database runs a former release.
     ///
@@ -342,14 +367,23 @@ pub trait Entities: Send + Sync {
 
     /// The name of a service, route, consumer or consumer group (`kind`, in the singular); `None` when it has none. For
     /// display only.
-    async fn name_of(&self, workspace: &str, kind: &str, id: &str) -> Result<Option<String>, Failure>;
+    async fn name_of(
+        &self,
+        workspace: &str,
+        kind: &str,
+        id: &str,
+    ) -> Result<Option<String>, Failure>;
 
     /// Checks that a removal may go on after a scan that found `entities`. It may not while a declarative configuration
     /// has them. Returns the data planes that may still run a configuration with the plugin.
     ///
     /// # Errors
     /// `DECLARED_IN_FILE`, `DATA_PLANE_BEHIND`; both may be temporary, so retry.
-    async fn may_detach(&self, plugin: &PluginName, entities: &[Entity]) -> Result<Vec<LatePlane>, Failure>;
+    async fn may_detach(
+        &self,
+        plugin: &PluginName,
+        entities: &[Entity],
+    ) -> Result<Vec<LatePlane>, Failure>;
 
     /// Deletes one entity by id. A missing entity counts as success.
     async fn delete_entity(&self, id: &str) -> Result<(), Failure>;
@@ -383,7 +417,8 @@ pub trait Configurations: Entities {
     async fn configuration_digest(&self) -> Result<u64, Failure>;
 
     /// What Kong's validator has against the body of a plugin entity: messages by the path of the field.
-    async fn validate(&self, body: &serde_json::Value) -> Result<BTreeMap<String, String>, Failure>;
+    async fn validate(&self, body: &serde_json::Value)
+    -> Result<BTreeMap<String, String>, Failure>;
 
     /// Checks that [`Self::declare`] would change nothing but what the edit names.
     ///
@@ -393,7 +428,11 @@ pub trait Configurations: Entities {
 
     /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks a part of the edit, so
     /// the file is loaded even if it stays the same. Returns the entries that Kong rejects, by id.
-    async fn declare(&self, edit: &Edit, differs: bool) -> Result<BTreeMap<String, Failure>, Failure>;
+    async fn declare(
+        &self,
+        edit: &Edit,
+        differs: bool,
+    ) -> Result<BTreeMap<String, Failure>, Failure>;
 }
 
 /// Measures what Kong's clients get.

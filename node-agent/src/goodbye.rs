@@ -43,8 +43,13 @@ pub async fn is_due(gateway: &dyn Runtime) -> bool {
 /// At a shutdown, systemd stops the agent before Kong.
 async fn is_shutting_down() -> bool {
     let mut systemctl = tokio::process::Command::new("systemctl");
-    let asked =
-        tokio::time::timeout(TOGETHER, systemctl.arg("is-system-running").kill_on_drop(true).output());
+    let asked = tokio::time::timeout(
+        TOGETHER,
+        systemctl
+            .arg("is-system-running")
+            .kill_on_drop(true)
+            .output(),
+    );
     matches!(asked.await, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
 }
 
@@ -55,7 +60,10 @@ pub async fn say(config: &Config, ending: Ending) {
     }
 
     let late = |_| Err(Fault::new(Code::UNREACHABLE, "no leader answered in time"));
-    match tokio::time::timeout(LIMIT, tell(config, ending)).await.unwrap_or_else(late) {
+    match tokio::time::timeout(LIMIT, tell(config, ending))
+        .await
+        .unwrap_or_else(late)
+    {
         Ok(()) => tracing::info!("this node has left the cluster"),
         Err(fault) => {
             tracing::warn!(%fault, "cannot say goodbye; the cluster will forget this node by itself")
@@ -79,7 +87,11 @@ async fn tell(config: &Config, ending: Ending) -> Result<(), Fault> {
         Box::pin(async move {
             let answer = connect(dialer, &url).await?.goodbye(request.clone()).await;
             match answer.map_err(leader::fault) {
-                Ok(_) | Err(Fault { code: Code::SUPERSEDED, .. }) => Ok(()),
+                Ok(_)
+                | Err(Fault {
+                    code: Code::SUPERSEDED,
+                    ..
+                }) => Ok(()),
                 Err(fault) => Err(fault),
             }
         })
@@ -87,7 +99,10 @@ async fn tell(config: &Config, ending: Ending) -> Result<(), Fault> {
     loop {
         match select_ok(members.all().into_iter().map(ask)).await {
             Ok(_) => return Ok(()),
-            Err(Fault { code: Code::NO_QUORUM | Code::NOT_LEADER, .. }) => tokio::time::sleep(PAUSE).await,
+            Err(Fault {
+                code: Code::NO_QUORUM | Code::NOT_LEADER,
+                ..
+            }) => tokio::time::sleep(PAUSE).await,
             Err(fault) => return Err(fault),
         }
     }

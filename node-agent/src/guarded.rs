@@ -62,12 +62,18 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 /// The first directory on the way to `path`, or `path` itself, that other users can change. It need not exist yet. Always `None`
 /// unless this process is root.
 pub fn find_exposure(path: &Path) -> Option<Exposure> {
-    path.ancestors().find_map(|directory| Place::inside(directory).ok())?.exposure().cloned()
+    path.ancestors()
+        .find_map(|directory| Place::inside(directory).ok())?
+        .exposure()
+        .cloned()
 }
 
 /// A user other than root who owns the file or directory `path`, or a directory on the way to it.
 pub fn find_other_owner(path: &Path) -> Option<Rights> {
-    path.ancestors().find_map(|path| Place::of(path).ok())?.other_owner().map(Rights::of_owner)
+    path.ancestors()
+        .find_map(|path| Place::of(path).ok())?
+        .other_owner()
+        .map(Rights::of_owner)
 }
 
 pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
@@ -81,11 +87,18 @@ pub(crate) fn read_all(mut file: &File) -> io::Result<Vec<u8>> {
 }
 
 pub(crate) fn open_regular(path: &Path, flags: OFlags) -> io::Result<File> {
-    let handle = File::from(rustix::fs::open(path, flags | OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
+    let handle = File::from(rustix::fs::open(
+        path,
+        flags | OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?);
     match handle.metadata()? {
         found if found.is_file() => File::open(path_of(&handle)),
         found if found.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")),
+        _ => Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "not a regular file",
+        )),
     }
 }
 

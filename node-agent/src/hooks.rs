@@ -42,15 +42,15 @@ word_enum! {
 impl Hooks {
     /// Why the hooks are invalid; `None` if they are valid.
     pub fn complaint(&self) -> Option<String> {
-        [("drain", &self.drain), ("undrain", &self.undrain)].into_iter().find_map(|(name, argv)| {
-            match argv.first() {
+        [("drain", &self.drain), ("undrain", &self.undrain)]
+            .into_iter()
+            .find_map(|(name, argv)| match argv.first() {
                 None => Some(format!("hooks.{name} is empty")),
                 Some(program) if !program.starts_with('/') => {
                     Some(format!("hooks.{name}: {program} is not an absolute path"))
                 }
                 Some(_) => None,
-            }
-        })
+            })
     }
 
     /// Runs a command and waits for it.
@@ -71,30 +71,47 @@ impl Hooks {
         command
             .args(args)
             .env("KCTL_HOOK", hook.as_str())
-            .env("KCTL_NODE", node.map(ToString::to_string).unwrap_or_default())
+            .env(
+                "KCTL_NODE",
+                node.map(ToString::to_string).unwrap_or_default(),
+            )
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
 
-        let child = command.spawn().map_err(|e| failed(format!("cannot run {program}: {e}")))?;
-        let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw);
-        let ended = tokio::time::timeout(Duration::from_secs(self.timeout), child.wait_with_output()).await;
+        let child = command
+            .spawn()
+            .map_err(|e| failed(format!("cannot run {program}: {e}")))?;
+        let group = child
+            .id()
+            .and_then(|id| i32::try_from(id).ok())
+            .and_then(rustix::process::Pid::from_raw);
+        let ended =
+            tokio::time::timeout(Duration::from_secs(self.timeout), child.wait_with_output()).await;
 
         match ended {
             Ok(Ok(output)) if output.status.success() => Ok(()),
             Ok(Ok(output)) => {
                 let said = [output.stdout, output.stderr].concat();
-                Err(failed(format!("{program} failed with {}{}", output.status, last_words(&said))))
+                Err(failed(format!(
+                    "{program} failed with {}{}",
+                    output.status,
+                    last_words(&said)
+                )))
             }
             Ok(Err(e)) => Err(failed(format!("{program}: {e}"))),
             Err(_) => {
                 if let Some(group) = group {
                     // Kill its child processes too. It does not matter if the group has ended already.
-                    let _gone = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
+                    let _gone =
+                        rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
                 }
-                Err(failed(format!("{program} was still running after {} s and was killed", self.timeout)))
+                Err(failed(format!(
+                    "{program} was still running after {} s and was killed",
+                    self.timeout
+                )))
             }
         }
     }
@@ -114,13 +131,19 @@ mod tests {
 
     fn hooks(drain: &str) -> Hooks {
         let shell = |script: &str| vec!["/bin/sh".to_owned(), "-c".into(), script.into()];
-        Hooks { drain: shell(drain), undrain: shell("true"), timeout: 1 }
+        Hooks {
+            drain: shell(drain),
+            undrain: shell("true"),
+            timeout: 1,
+        }
     }
 
     #[tokio::test]
     async fn commands_get_the_node_and_report_why_they_failed() {
         let node = NodeId::parse("n1").unwrap();
-        let said = hooks("echo \"$KCTL_HOOK of $KCTL_NODE\"; exit 3").run(Hook::Drain, Some(&node)).await;
+        let said = hooks("echo \"$KCTL_HOOK of $KCTL_NODE\"; exit 3")
+            .run(Hook::Drain, Some(&node))
+            .await;
         let failure = said.unwrap_err();
         assert_eq!(failure.code, Code::DRAIN_FAILED);
         assert!(failure.message.ends_with(": drain of n1"), "{failure}");
@@ -130,6 +153,9 @@ mod tests {
     #[tokio::test]
     async fn hanging_commands_are_killed() {
         let failure = hooks("sleep 60").run(Hook::Drain, None).await.unwrap_err();
-        assert!(failure.message.contains("still running after 1 s"), "{failure}");
+        assert!(
+            failure.message.contains("still running after 1 s"),
+            "{failure}"
+        );
     }
 }

@@ -10,8 +10,10 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 
-pub(crate) const TIMEOUTS: Timeouts =
-    Timeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
+pub(crate) const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(2),
+    keepalive: Duration::from_secs(5),
+};
 
 /// The member of the present session, or the first one to try.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +26,10 @@ pub struct CurrentMember {
 impl CurrentMember {
     /// A member that is known only from the configuration.
     pub fn configured(grpc: &str) -> Self {
-        Self { grpc: grpc.to_owned(), channel: None }
+        Self {
+            grpc: grpc.to_owned(),
+            channel: None,
+        }
     }
 }
 
@@ -43,8 +48,14 @@ impl LeaderClient {
     }
 }
 
-pub(crate) async fn connect(dialer: &Dialer, url: &str) -> Result<AgentServiceClient<Channel>, Fault> {
-    Ok(AgentServiceClient::new(dialer.connect(url, TIMEOUTS).await?).max_decoding_message_size(MAX_MESSAGE))
+pub(crate) async fn connect(
+    dialer: &Dialer,
+    url: &str,
+) -> Result<AgentServiceClient<Channel>, Fault> {
+    Ok(
+        AgentServiceClient::new(dialer.connect(url, TIMEOUTS).await?)
+            .max_decoding_message_size(MAX_MESSAGE),
+    )
 }
 
 /// The error of a call, without the leader that it may point to.

@@ -83,7 +83,13 @@ impl LedgerState {
 
     /// Becomes a new installation that follows no cluster yet. It still knows which plugins on the node are kctl's.
     pub fn start_over(&mut self, nonce: String) {
-        let former = std::mem::replace(self, Self { nonce, ..Self::default() });
+        let former = std::mem::replace(
+            self,
+            Self {
+                nonce,
+                ..Self::default()
+            },
+        );
         self.inherit(former);
     }
 
@@ -91,10 +97,18 @@ impl LedgerState {
     /// cluster stays loaded during its adoption or install.
     pub fn take_over(&mut self, former: Self) {
         self.inherit(former);
-        let is_unknown =
-            |plugin: &&PluginName| self.spec.iter().all(|spec| !spec.plugins.contains_key(*plugin));
-        self.held =
-            self.proven.listed.keys().filter(is_unknown).map(|plugin| (plugin.clone(), None)).collect();
+        let is_unknown = |plugin: &&PluginName| {
+            self.spec
+                .iter()
+                .all(|spec| !spec.plugins.contains_key(*plugin))
+        };
+        self.held = self
+            .proven
+            .listed
+            .keys()
+            .filter(is_unknown)
+            .map(|plugin| (plugin.clone(), None))
+            .collect();
     }
 
     fn inherit(&mut self, former: Self) {
@@ -113,7 +127,9 @@ impl LedgerState {
     /// `STALE_SPEC` for an older spec, `SPEC_CONFLICT` for the same generation with other content, `EPOCH_CHANGED` for
     /// a cluster that this node is not approved to move to.
     pub fn admits(&self, spec: &NodeSpec) -> Result<bool, Fault> {
-        let Some(present) = &self.spec else { return Ok(true) };
+        let Some(present) = &self.spec else {
+            return Ok(true);
+        };
         if spec.epoch != present.epoch {
             if spec.supersedes == Some(present.epoch) {
                 return Ok(true);
@@ -127,10 +143,16 @@ impl LedgerState {
             )
             .hint(format!("kctl node approve {}", spec.node)));
         }
-        let (new, old) = ((spec.epoch, spec.generation), (present.epoch, present.generation));
+        let (new, old) = (
+            (spec.epoch, spec.generation),
+            (present.epoch, present.generation),
+        );
         let slack = u64::from(Mutant::FenceOffByOne.is_planted());
         if (new.0, new.1 + slack) < old {
-            return Err(Fault::new(Code::STALE_SPEC, format!("generation {new:?} is older than {old:?}")));
+            return Err(Fault::new(
+                Code::STALE_SPEC,
+                format!("generation {new:?} is older than {old:?}"),
+            ));
         }
         // Before its upgrade, this agent may have got the same spec without the newer parts.
         let completes = || spec.clone().at_level(Level::ONE).hash() == present.hash();
@@ -144,17 +166,32 @@ impl LedgerState {
     }
 
     pub fn follow(&mut self, spec: NodeSpec) {
-        if self.spec.as_ref().is_some_and(|present| present.epoch != spec.epoch) {
+        if self
+            .spec
+            .as_ref()
+            .is_some_and(|present| present.epoch != spec.epoch)
+        {
             // Log positions of the two clusters are not comparable.
             self.attempts = Attempts::default();
-            self.held = self.proven.listed.keys().map(|plugin| (plugin.clone(), None)).collect();
-            self.held.extend(spec.plugins.iter().map(|(plugin, p)| (plugin.clone(), p.enabled.clone())));
+            self.held = self
+                .proven
+                .listed
+                .keys()
+                .map(|plugin| (plugin.clone(), None))
+                .collect();
+            self.held.extend(
+                spec.plugins
+                    .iter()
+                    .map(|(plugin, p)| (plugin.clone(), p.enabled.clone())),
+            );
         }
-        self.held.retain(|plugin, held| spec.plugins.get(plugin).is_none_or(|p| p.enabled == *held));
+        self.held
+            .retain(|plugin, held| spec.plugins.get(plugin).is_none_or(|p| p.enabled == *held));
         self.attempts.retain(|p| spec.plugins.contains_key(p));
         if std::mem::take(&mut self.takes_over) {
             let enabled = spec.plugins.iter().filter(|(_, p)| p.enabled.is_some());
-            self.managed.extend(enabled.map(|(plugin, _)| plugin.clone()));
+            self.managed
+                .extend(enabled.map(|(plugin, _)| plugin.clone()));
         }
         self.spec = Some(spec);
     }
@@ -172,12 +209,16 @@ pub struct Ledger {
 }
 
 fn unusable(path: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::STATE_DIR, format!("{}: {error}", path.display())).hint("check the agent's state_dir")
+    Fault::new(Code::STATE_DIR, format!("{}: {error}", path.display()))
+        .hint("check the agent's state_dir")
 }
 
 fn corrupt(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::LEDGER_CORRUPT, format!("{} is damaged: {why}", path.display()))
-        .hint("move the agent's state directory away and register the node under a new id")
+    Fault::new(
+        Code::LEDGER_CORRUPT,
+        format!("{} is damaged: {why}", path.display()),
+    )
+    .hint("move the agent's state directory away and register the node under a new id")
 }
 
 /// Puts the digest of `body` before it.
@@ -202,11 +243,21 @@ impl Ledger {
     /// # Errors
     /// As [`Self::open`].
     pub fn lock(config: &Config) -> Result<Self, Fault> {
-        let Config { state_dir, node, group, ephemeral, .. } = config;
+        let Config {
+            state_dir,
+            node,
+            group,
+            ephemeral,
+            ..
+        } = config;
         let mut ledger = Self::read(state_dir)?;
 
         let wanted = ephemeral.then(|| group.as_str());
-        let is_others = ledger.record.node.as_ref().is_some_and(|known| known != node);
+        let is_others = ledger
+            .record
+            .node
+            .as_ref()
+            .is_some_and(|known| known != node);
         if nonce::group(&ledger.record.nonce) != wanted || is_others && *ephemeral {
             let random = uuid::Uuid::new_v4();
             ledger.record.start_over(if *ephemeral {
@@ -224,25 +275,40 @@ impl Ledger {
         fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(failed)?;
         let lock = File::create(dir.join("lock")).map_err(failed)?;
         if lock.try_lock().is_err() {
-            return Err(Fault::new(Code::AGENT_RUNNING, format!("another agent uses {}", dir.display()))
-                .hint("stop the other agent, or give this one its own state_dir"));
+            return Err(Fault::new(
+                Code::AGENT_RUNNING,
+                format!("another agent uses {}", dir.display()),
+            )
+            .hint("stop the other agent, or give this one its own state_dir"));
         }
         let path = dir.join("ledger");
         let record = match fs::read(&path) {
             Ok(bytes) => parse(&bytes).map_err(|why| corrupt(&path, why))?,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                LedgerState { nonce: uuid::Uuid::new_v4().to_string(), ..LedgerState::default() }
-            }
+            Err(e) if e.kind() == io::ErrorKind::NotFound => LedgerState {
+                nonce: uuid::Uuid::new_v4().to_string(),
+                ..LedgerState::default()
+            },
             Err(e) => return Err(failed(e)),
         };
         let generation = record.generation;
-        Ok(Self { path, record, generation, written: Vec::new(), _lock: lock })
+        Ok(Self {
+            path,
+            record,
+            generation,
+            written: Vec::new(),
+            _lock: lock,
+        })
     }
 
     fn check_node(self, dir: &Path, node: &NodeId) -> Result<Self, Fault> {
         if self.record.node.as_ref().is_some_and(|known| known != node) {
-            return Err(Fault::new(Code::STATE_DIR, format!("{} belongs to another node", dir.display()))
-                .hint("give each node its own state_dir; for machines from one image: ephemeral = true"));
+            return Err(Fault::new(
+                Code::STATE_DIR,
+                format!("{} belongs to another node", dir.display()),
+            )
+            .hint(
+                "give each node its own state_dir; for machines from one image: ephemeral = true",
+            ));
         }
         Ok(self)
     }
@@ -330,7 +396,10 @@ impl Ledger {
 }
 
 fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
-    let end = bytes.iter().position(|b| *b == b'\n').ok_or("the file has no checksum")?;
+    let end = bytes
+        .iter()
+        .position(|b| *b == b'\n')
+        .ok_or("the file has no checksum")?;
     let (sum, body) = (&bytes[..end], &bytes[end + 1..]);
     if sum != Digest::of(body).to_string().as_bytes() {
         return Err("the checksum does not match".into());
@@ -350,8 +419,14 @@ mod tests {
 
     #[test]
     fn an_upgraded_agent_accepts_the_whole_form_of_its_spec() {
-        let whole = NodeSpec { secrets: [("a".into(), ["config.key".into()].into())].into(), ..spec(7) };
-        let record = LedgerState { spec: Some(whole.clone().at_level(Level::ONE)), ..LedgerState::default() };
+        let whole = NodeSpec {
+            secrets: [("a".into(), ["config.key".into()].into())].into(),
+            ..spec(7)
+        };
+        let record = LedgerState {
+            spec: Some(whole.clone().at_level(Level::ONE)),
+            ..LedgerState::default()
+        };
         assert_eq!(record.admits(&whole), Ok(true));
     }
 
@@ -363,11 +438,19 @@ mod tests {
     fn fences_survive_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
-        assert_eq!(Ledger::open(dir.path(), &node()).unwrap_err().code, Code::AGENT_RUNNING);
+        assert_eq!(
+            Ledger::open(dir.path(), &node()).unwrap_err().code,
+            Code::AGENT_RUNNING
+        );
         assert!(ledger.accept(spec(5)).unwrap());
         let (nonce, boot) = (ledger.record().nonce.clone(), ledger.record().boot);
         drop(ledger);
-        assert_eq!(Ledger::lock(&config(dir.path(), "node = 'n1'")).unwrap().durable_nonce(), nonce);
+        assert_eq!(
+            Ledger::lock(&config(dir.path(), "node = 'n1'"))
+                .unwrap()
+                .durable_nonce(),
+            nonce
+        );
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
         assert_eq!(ledger.record().nonce, nonce);
         assert_eq!(ledger.record().boot, boot + 1);
@@ -388,7 +471,10 @@ mod tests {
     }
 
     fn config(state_dir: &Path, keys: &str) -> Config {
-        Config { state_dir: state_dir.into(), ..Config::parse(keys, Path::new("")).unwrap() }
+        Config {
+            state_dir: state_dir.into(),
+            ..Config::parse(keys, Path::new("")).unwrap()
+        }
     }
 
     #[test]
@@ -400,15 +486,32 @@ mod tests {
         };
         let mut image = start("node = 'n1'").unwrap();
         image.accept(spec(5)).unwrap();
-        image.update("ledger.managed", |r| r.managed.extend(["p".parse().unwrap()]));
+        image.update("ledger.managed", |r| {
+            r.managed.extend(["p".parse().unwrap()])
+        });
         let former = image.record().clone();
         drop(image);
 
         assert_eq!(start("node = 'n2'").unwrap_err().code, Code::STATE_DIR);
-        let new = start("node = 'n2'\nephemeral = true").unwrap().record().clone();
+        let new = start("node = 'n2'\nephemeral = true")
+            .unwrap()
+            .record()
+            .clone();
         assert_eq!((new.boot, new.spec, new.managed), (1, None, former.managed));
-        assert_eq!(start("node = 'n2'\nephemeral = true").unwrap().record().nonce, new.nonce);
-        assert_ne!(start("node = 'n3'\nephemeral = true").unwrap().record().nonce, new.nonce);
+        assert_eq!(
+            start("node = 'n2'\nephemeral = true")
+                .unwrap()
+                .record()
+                .nonce,
+            new.nonce
+        );
+        assert_ne!(
+            start("node = 'n3'\nephemeral = true")
+                .unwrap()
+                .record()
+                .nonce,
+            new.nonce
+        );
     }
 
     #[test]
@@ -416,25 +519,51 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
         assert!(ledger.accept(spec(5)).unwrap());
-        let release = |version: &str| Some(ReleaseRef::new(version, Digest::of(version.as_bytes())));
-        let asked = kctl_shared::spec::PluginSpec { enabled: release("1"), ..Default::default() };
+        let release =
+            |version: &str| Some(ReleaseRef::new(version, Digest::of(version.as_bytes())));
+        let asked = kctl_shared::spec::PluginSpec {
+            enabled: release("1"),
+            ..Default::default()
+        };
         let plugins = BTreeMap::from([("p".parse().unwrap(), asked)]);
         for (epoch, generation) in [(2, 9), (2, 1), (0, 9)] {
-            let other = NodeSpec { epoch, ..spec(generation) };
+            let other = NodeSpec {
+                epoch,
+                ..spec(generation)
+            };
             assert_eq!(ledger.accept(other).unwrap_err().code, Code::EPOCH_CHANGED);
-            let other = NodeSpec { epoch, supersedes: Some(7), ..spec(generation) };
+            let other = NodeSpec {
+                epoch,
+                supersedes: Some(7),
+                ..spec(generation)
+            };
             assert_eq!(ledger.accept(other).unwrap_err().code, Code::EPOCH_CHANGED);
         }
-        let other = NodeSpec { epoch: 2, supersedes: Some(1), plugins, ..spec(1) };
+        let other = NodeSpec {
+            epoch: 2,
+            supersedes: Some(1),
+            plugins,
+            ..spec(1)
+        };
         assert!(ledger.accept(other.clone()).unwrap());
         assert_eq!(ledger.record().held.len(), 1);
-        assert_eq!(ledger.accept(spec(6)).unwrap_err().code, Code::EPOCH_CHANGED, "no way back");
-        let mut later = NodeSpec { generation: 8, ..other };
+        assert_eq!(
+            ledger.accept(spec(6)).unwrap_err().code,
+            Code::EPOCH_CHANGED,
+            "no way back"
+        );
+        let mut later = NodeSpec {
+            generation: 8,
+            ..other
+        };
         later.plugins.values_mut().for_each(|p| p.grant.index = 8);
         assert!(ledger.accept(later.clone()).unwrap());
         assert_eq!(ledger.record().held.len(), 1, "it wants the same");
         later.generation = 9;
-        later.plugins.values_mut().for_each(|p| p.enabled = release("2"));
+        later
+            .plugins
+            .values_mut()
+            .for_each(|p| p.enabled = release("2"));
         assert!(ledger.accept(later).unwrap());
         assert!(ledger.record().held.is_empty(), "decided in this epoch");
     }
@@ -448,6 +577,9 @@ mod tests {
         let last = bytes.len() - 2;
         bytes[last] ^= 1;
         fs::write(&path, bytes).unwrap();
-        assert_eq!(Ledger::open(dir.path(), &node()).unwrap_err().code, Code::LEDGER_CORRUPT);
+        assert_eq!(
+            Ledger::open(dir.path(), &node()).unwrap_err().code,
+            Code::LEDGER_CORRUPT
+        );
     }
 }

@@ -24,8 +24,15 @@ impl Members {
     /// `configured` must not be empty. If the stored list is unreadable, the agent learns it again.
     pub fn open(configured: Vec<String>, state_dir: &Path, dialer: Dialer) -> Self {
         let path = state_dir.join(FILE);
-        let learned = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        Self { configured, path, dialer, learned: Mutex::new(learned.unwrap_or_default()) }
+        let learned = std::fs::read(&path)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        Self {
+            configured,
+            path,
+            dialer,
+            learned: Mutex::new(learned.unwrap_or_default()),
+        }
     }
 
     /// The member to try at this turn.

@@ -67,12 +67,20 @@ pub struct Packages {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    spawn_blocking(work).await.unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))
+    spawn_blocking(work)
+        .await
+        .unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))
 }
 
 /// The plugin's own directory of a release with the method `store`.
 pub(crate) fn stored_dir(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> PathBuf {
-    Packages::beside(lua_dir).kept_dir(plugin, &Placement { digest, method: Method::Store })
+    Packages::beside(lua_dir).kept_dir(
+        plugin,
+        &Placement {
+            digest,
+            method: Method::Store,
+        },
+    )
 }
 
 impl Packages {
@@ -94,7 +102,13 @@ impl Packages {
             Ok(())
         };
         make().map_err(|error| unusable(root, &error))?;
-        Ok(Self { luarocks: Luarocks { bin: luarocks, agent: None }, ..Self::beside(root) })
+        Ok(Self {
+            luarocks: Luarocks {
+                bin: luarocks,
+                agent: None,
+            },
+            ..Self::beside(root)
+        })
     }
 
     /// Opens the Lua directory of an agent.
@@ -135,7 +149,13 @@ impl Packages {
     }
 
     fn tree<'a>(&'a self, plugin: &'a PluginName, tree: &'a Path) -> RockTree<'a> {
-        RockTree { luarocks: &self.luarocks, owner: &self.root, tree, plugin, extras: Vec::new() }
+        RockTree {
+            luarocks: &self.luarocks,
+            owner: &self.root,
+            tree,
+            plugin,
+            extras: Vec::new(),
+        }
     }
 
     /// Placements on this node, by name alone; see [`Self::verify`].
@@ -163,18 +183,24 @@ impl Packages {
         {
             return found;
         }
-        slot.join(modules(&placement.method)).join("kong/plugins").join(plugin.as_str())
+        slot.join(modules(&placement.method))
+            .join("kong/plugins")
+            .join(plugin.as_str())
     }
 
     /// The Lua root above [`Self::kept_dir`], with the modules beside the plugin's own directory.
     fn kept_root(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
         let dir = self.kept_dir(plugin, placement);
-        path_method::lua_root(&dir, plugin).unwrap_or(&dir).to_path_buf()
+        path_method::lua_root(&dir, plugin)
+            .unwrap_or(&dir)
+            .to_path_buf()
     }
 
     /// Modules beside the plugin's own directory.
     fn extras(&self, plugin: &PluginName, placement: &Placement) -> Vec<String> {
-        Note::read(&self.slot(plugin, placement)).map(|n| n.extras).unwrap_or_default()
+        Note::read(&self.slot(plugin, placement))
+            .map(|n| n.extras)
+            .unwrap_or_default()
     }
 
     /// The Lua root that Kong loads from.
@@ -208,7 +234,10 @@ impl Packages {
     }
 
     fn has_digest(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        let (dir, root) = (self.kept_dir(plugin, placement), self.kept_root(plugin, placement));
+        let (dir, root) = (
+            self.kept_dir(plugin, placement),
+            self.kept_root(plugin, placement),
+        );
         let found = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
         found.is_ok_and(|(found, ..)| found == placement.digest)
     }
@@ -225,5 +254,6 @@ impl Packages {
 }
 
 fn unusable(lua_dir: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::LUA_DIR, format!("{}: {error}", lua_dir.display())).hint("check the agent's lua_dir")
+    Fault::new(Code::LUA_DIR, format!("{}: {error}", lua_dir.display()))
+        .hint("check the agent's lua_dir")
 }

@@ -14,9 +14,14 @@ pub struct ProcessGroup(Option<Pid>);
 impl ProcessGroup {
     /// Starts the command without input, and with pipes for its output.
     pub fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let child = command.process_group(0).kill_on_drop(true).spawn()?;
-        let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        let group = child
+            .id()
+            .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         Ok((child, Self(group)))
     }
 
@@ -24,7 +29,9 @@ impl ProcessGroup {
     pub fn give_way(&self) {
         let own = rustix::process::getpriority_process(None).unwrap_or(0);
         // If this fails, the command runs at the agent's priority.
-        let _lowered = self.0.map(|group| rustix::process::setpriority_pgrp(Some(group), own + NICENESS));
+        let _lowered = self
+            .0
+            .map(|group| rustix::process::setpriority_pgrp(Some(group), own + NICENESS));
     }
 
     /// Lets the processes that the command has left live on.

@@ -76,7 +76,9 @@ pub struct NodeObservation {
 
 impl NodeObservation {
     fn has_stored(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
-        self.stored.get(plugin).is_some_and(|stored| stored.contains(&release.placement()))
+        self.stored
+            .get(plugin)
+            .is_some_and(|stored| stored.contains(&release.placement()))
     }
 }
 
@@ -107,7 +109,13 @@ pub struct AgentPolicy {
 
 impl Default for AgentPolicy {
     fn default() -> Self {
-        Self { reload_interval_ms: 0, heal: true, drains: false, is_passive: false, max_old_sets: 4 }
+        Self {
+            reload_interval_ms: 0,
+            heal: true,
+            drains: false,
+            is_passive: false,
+            max_old_sets: 4,
+        }
     }
 }
 
@@ -120,10 +128,18 @@ pub fn reconcile(
     if observed.rollback_due {
         // The files are restored, but Kong may need a fix before it can start and end the rollback.
         let helps = |a: &Action| {
-            matches!(a, Action::Fetch { .. } | Action::Preflight { .. } | Action::Arrange { .. })
+            matches!(
+                a,
+                Action::Fetch { .. } | Action::Preflight { .. } | Action::Arrange { .. }
+            )
         };
         let fixes = is_ready_to_start(observed).then(|| follow(spec, observed, attempts, now));
-        return fixes.into_iter().flatten().filter(helps).chain([Action::RollBack]).collect();
+        return fixes
+            .into_iter()
+            .flatten()
+            .filter(helps)
+            .chain([Action::RollBack])
+            .collect();
     }
     follow(spec, observed, attempts, now)
 }
@@ -134,9 +150,16 @@ fn is_ready_to_start(observed: &NodeObservation) -> bool {
         && observed.kong.conf_generation == observed.proven.generation
 }
 
-fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now: Timestamp) -> Vec<Action> {
+fn follow(
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+    attempts: &Attempts,
+    now: Timestamp,
+) -> Vec<Action> {
     if let Some(hold) = &spec.hold {
-        return drain(observed, hold.drain, BTreeMap::new()).into_iter().collect();
+        return drain(observed, hold.drain, BTreeMap::new())
+            .into_iter()
+            .collect();
     }
 
     if observed.next_start.is_awaited()
@@ -148,8 +171,15 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
 
     // Decide for each plugin. Those that need a reload are collected, so that they can share one.
     let rounds = spec.plugins.iter();
-    let rounds: Vec<_> =
-        rounds.map(|(plugin, spec)| PluginRound { plugin, spec, observed, attempts, now }).collect();
+    let rounds: Vec<_> = rounds
+        .map(|(plugin, spec)| PluginRound {
+            plugin,
+            spec,
+            observed,
+            attempts,
+            now,
+        })
+        .collect();
     let mut actions = Vec::new();
     let mut turns = Vec::new();
     for round in &rounds {
@@ -162,7 +192,10 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
     let mut actions = preflights::shared(actions, observed, attempts);
     turns.retain(|turn| old_workers::obstacle(turn.plugin, spec, observed).is_none());
     let ready: BTreeSet<_> = turns.iter().map(|turn| turn.plugin.clone()).collect();
-    turns.retain(|turn| turn.companions(spec).is_some_and(|all| all.is_subset(&ready)));
+    turns.retain(|turn| {
+        turn.companions(spec)
+            .is_some_and(|all| all.is_subset(&ready))
+    });
     // A rescue shares its reload with no other change, which could fail it.
     let is_rescue = |turn: &&PluginRound<'_>| spec.purpose(turn.plugin) == Purpose::Rescue;
     let rescues = turns.iter().any(is_rescue);
@@ -189,8 +222,14 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
         actions.push(Action::CollectGenerations);
     }
 
-    if observed.policy.is_passive && spec.plugins.values().all(|plugin| plugin.operation.is_empty()) {
-        actions.retain(|action| matches!(action, Action::Delete { .. } | Action::CollectGenerations));
+    if observed.policy.is_passive
+        && spec
+            .plugins
+            .values()
+            .all(|plugin| plugin.operation.is_empty())
+    {
+        actions
+            .retain(|action| matches!(action, Action::Delete { .. } | Action::CollectGenerations));
     }
 
     // Cheap and harmless actions first, so that a reload delays as little as possible. Only a rescue comes before them.
@@ -208,11 +247,21 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
 }
 
 /// `None` while the files of a companion are not there.
-fn with_companions(mut action: Action, spec: &NodeSpec, observed: &NodeObservation) -> Option<Action> {
+fn with_companions(
+    mut action: Action,
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+) -> Option<Action> {
     match &mut action {
-        Action::Preflight { plugins, wanted, .. } => {
-            companions::add(wanted, plugins.keys().next()?, Choice::Staged, spec, observed)?
-        }
+        Action::Preflight {
+            plugins, wanted, ..
+        } => companions::add(
+            wanted,
+            plugins.keys().next()?,
+            Choice::Staged,
+            spec,
+            observed,
+        )?,
         Action::Arrange { plugin, wanted, .. } => {
             companions::add(wanted, plugin, Choice::Enabled, spec, observed)?
         }
@@ -222,7 +271,11 @@ fn with_companions(mut action: Action, spec: &NodeSpec, observed: &NodeObservati
 }
 
 /// Takes the node out of the load balancer, or brings it back once Kong serves. Does nothing without hooks.
-fn drain(observed: &NodeObservation, out: bool, plugins: BTreeMap<PluginName, Grant>) -> Option<Action> {
+fn drain(
+    observed: &NodeObservation,
+    out: bool,
+    plugins: BTreeMap<PluginName, Grant>,
+) -> Option<Action> {
     let wanted = if out { DrainState::Out } else { DrainState::In };
     if !observed.policy.drains || observed.traffic == wanted || observed.hook_failure.is_some() {
         return None;
@@ -243,19 +296,32 @@ fn enact(
     observed: &NodeObservation,
     now: Timestamp,
 ) -> Option<Action> {
-    let too_soon = observed.last_reload.is_some_and(|at| now.since(at) < observed.policy.reload_interval_ms);
-    let goes_back = turns.iter().any(|turn| spec.purpose(turn.plugin).goes_back());
+    let too_soon = observed
+        .last_reload
+        .is_some_and(|at| now.since(at) < observed.policy.reload_interval_ms);
+    let goes_back = turns
+        .iter()
+        .any(|turn| spec.purpose(turn.plugin).goes_back());
     if (too_soon && !goes_back) || turns.is_empty() {
         return None;
     }
     let missing = || rounds.iter().filter(|r| r.is_missed());
-    let alone = || turns.iter().filter(|t| t.attempts.must_go_alone(t.plugin, t.spec.grant));
-    let together: Vec<&PluginRound<'_>> = match alone().find(|t| t.is_missed()).or_else(|| alone().next()) {
-        Some(one) if one.is_missed() => missing().collect(),
-        Some(one) => vec![one],
-        None => turns.iter().copied().chain(missing()).collect(),
+    let alone = || {
+        turns
+            .iter()
+            .filter(|t| t.attempts.must_go_alone(t.plugin, t.spec.grant))
     };
-    let all: BTreeSet<_> = together.iter().filter_map(|turn| turn.companions(spec)).flatten().collect();
+    let together: Vec<&PluginRound<'_>> =
+        match alone().find(|t| t.is_missed()).or_else(|| alone().next()) {
+            Some(one) if one.is_missed() => missing().collect(),
+            Some(one) => vec![one],
+            None => turns.iter().copied().chain(missing()).collect(),
+        };
+    let all: BTreeSet<_> = together
+        .iter()
+        .filter_map(|turn| turn.companions(spec))
+        .flatten()
+        .collect();
     let together = || rounds.iter().filter(|round| all.contains(round.plugin));
 
     let mut wanted = observed.proven.clone();
@@ -264,23 +330,37 @@ fn enact(
     for turn in together().filter(|turn| turn.gives_back()) {
         wanted.unlisted.remove(turn.plugin);
     }
-    let plugins = together().map(|t| (t.plugin.clone(), t.spec.grant)).collect();
+    let plugins = together()
+        .map(|t| (t.plugin.clone(), t.spec.grant))
+        .collect();
 
     // A plugin may load only beside the others of its preflight.
-    match together().filter_map(|t| t.attempts.passed_only_with_others(t.plugin, &wanted)).max() {
-        Some(how) => Some(Action::Preflight { plugins, wanted, how }),
+    match together()
+        .filter_map(|t| t.attempts.passed_only_with_others(t.plugin, &wanted))
+        .max()
+    {
+        Some(how) => Some(Action::Preflight {
+            plugins,
+            wanted,
+            how,
+        }),
         None => Some(Action::Enact { plugins, wanted }),
     }
 }
 
 /// The purpose of an action for these plugins: that of the least urgent one.
 pub fn purpose(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Purpose {
-    spec.and_then(|spec| plugins.keys().map(|plugin| spec.purpose(plugin)).min()).unwrap_or_default()
+    spec.and_then(|spec| plugins.keys().map(|plugin| spec.purpose(plugin)).min())
+        .unwrap_or_default()
 }
 
 /// How thorough a preflight the spec asks for.
 pub fn how(spec: &PluginSpec) -> Preflight {
-    if spec.boot { Preflight::Boot } else { Preflight::Parse }
+    if spec.boot {
+        Preflight::Boot
+    } else {
+        Preflight::Parse
+    }
 }
 
 /// Proven plugins that the next reload would drop, because others removed them, or the settings that they need,
@@ -289,10 +369,14 @@ pub fn undone(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
     let kong = &observed.kong;
     let moved = kong.conf_generation != observed.proven.generation;
     let listed = |plugin: &PluginName| {
-        kong.conf_plugins.as_ref().is_none_or(|names| names.iter().any(|n| n == plugin.as_str()))
+        kong.conf_plugins
+            .as_ref()
+            .is_none_or(|names| names.iter().any(|n| n == plugin.as_str()))
     };
     let given = |release: &ReleaseRef| {
-        kong.conf_nginx.as_ref().is_none_or(|nginx| release.sets().all(|s| nginx.contains(s)))
+        kong.conf_nginx
+            .as_ref()
+            .is_none_or(|nginx| release.sets().all(|s| nginx.contains(s)))
             && (release.runtime.is_lua() || kong.conf_servers.contains(&release.digest))
     };
     let readable = kong.conf_plugins.is_some();
@@ -305,21 +389,48 @@ pub fn undone(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
 /// Whether the plugin is neither listed nor about to be loaded through something that the agent did.
 pub fn is_gone(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
     let attempts = Attempts::default();
-    let round = PluginRound { plugin, spec, observed, attempts: &attempts, now: Timestamp(0) };
+    let round = PluginRound {
+        plugin,
+        spec,
+        observed,
+        attempts: &attempts,
+        now: Timestamp(0),
+    };
     round.is_foreign() || round.is_gone()
 }
 
 /// Whether the plugin is in the directive although this agent never added it.
 pub fn is_foreign(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    PluginRound { plugin, spec, observed, attempts: &Attempts::default(), now: Timestamp(0) }.is_foreign()
+    PluginRound {
+        plugin,
+        spec,
+        observed,
+        attempts: &Attempts::default(),
+        now: Timestamp(0),
+    }
+    .is_foreign()
 }
 
 /// Whether the agent does not change the plugin, because its spec is older than the move of this node to this cluster.
 pub fn is_held(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    PluginRound { plugin, spec, observed, attempts: &Attempts::default(), now: Timestamp(0) }.is_held()
+    PluginRound {
+        plugin,
+        spec,
+        observed,
+        attempts: &Attempts::default(),
+        now: Timestamp(0),
+    }
+    .is_held()
 }
 
 /// Whether the spec asks for no change of the plugin, but the node differs from what was proven.
 pub fn needs_repair(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    PluginRound { plugin, spec, observed, attempts: &Attempts::default(), now: Timestamp(0) }.needs_repair()
+    PluginRound {
+        plugin,
+        spec,
+        observed,
+        attempts: &Attempts::default(),
+        now: Timestamp(0),
+    }
+    .needs_repair()
 }

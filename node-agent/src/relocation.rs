@@ -21,17 +21,20 @@ const COPIED_FROM: &str = "copied-from";
 /// The directory to use in place of `lua_dir`; `None` if that is safe, or if no other is.
 pub fn choose(lua_dir: &Path, state_dir: &Path) -> Option<PathBuf> {
     let usual = (state_dir == default_state_dir()).then(default_lua_dir);
-    let beside_state = state_dir.with_file_name(format!("{}-lua", state_dir.file_name()?.display()));
+    let beside_state =
+        state_dir.with_file_name(format!("{}-lua", state_dir.file_name()?.display()));
     let mut safe: Vec<PathBuf> = usual.into_iter().chain([beside_state]).collect();
     safe.retain(|directory| is_usable_lua_dir(directory) && find_exposure(directory).is_none());
 
     // kong.conf may name the copy by now, so it stays in use even if `lua_dir` has become safe.
     let copy = safe.iter().find(|directory| is_copy(directory, lua_dir));
-    copy.or_else(|| find_exposure(lua_dir).and(safe.first())).cloned()
+    copy.or_else(|| find_exposure(lua_dir).and(safe.first()))
+        .cloned()
 }
 
 fn is_copy(directory: &Path, former: &Path) -> bool {
-    fs::read(directory.join(COPIED_FROM)).is_ok_and(|path| path == former.as_os_str().as_encoded_bytes())
+    fs::read(directory.join(COPIED_FROM))
+        .is_ok_and(|path| path == former.as_os_str().as_encoded_bytes())
 }
 
 /// Copies the releases of the former Lua directory, unless that is done. The agent checks their digests as usual.
@@ -39,14 +42,22 @@ fn is_copy(directory: &Path, former: &Path) -> bool {
 /// # Errors
 /// Those of the file system.
 pub fn bring_releases(config: &Config, staging: &Path) -> io::Result<()> {
-    let Config { lua_dir, former_lua_dir, state_dir, .. } = config;
+    let Config {
+        lua_dir,
+        former_lua_dir,
+        state_dir,
+        ..
+    } = config;
     let exposure = find_exposure(state_dir).or_else(|| find_exposure(lua_dir));
     if let Some(exposure) = exposure.filter(|_| !config.ephemeral) {
         tracing::warn!(
             "{exposure}, so others can replace the agent's files; choose a state_dir that only root can change"
         );
     }
-    let Some(former) = former_lua_dir.as_ref().filter(|former| !is_copy(lua_dir, former)) else {
+    let Some(former) = former_lua_dir
+        .as_ref()
+        .filter(|former| !is_copy(lua_dir, former))
+    else {
         return Ok(());
     };
 
@@ -65,7 +76,10 @@ pub fn bring_releases(config: &Config, staging: &Path) -> io::Result<()> {
         former.display(),
         lua_dir.display()
     );
-    write_private(&lua_dir.join(COPIED_FROM), former.as_os_str().as_encoded_bytes())
+    write_private(
+        &lua_dir.join(COPIED_FROM),
+        former.as_os_str().as_encoded_bytes(),
+    )
 }
 
 fn copy_slot(slot: &Place, slots: &Path, staging: &Path) -> io::Result<()> {

@@ -49,10 +49,16 @@ impl Repairs {
         now: Timestamp,
     ) -> Option<Failure> {
         let facts = &observed.kong.facts;
-        let reloads = self.begun_at.take().map_or(0, |before| facts.reloads.saturating_sub(before));
+        let reloads = self
+            .begun_at
+            .take()
+            .map_or(0, |before| facts.reloads.saturating_sub(before));
         // A reload during which the database went away has not had its chance.
-        let lacks_database =
-            observed.kong.trouble.as_ref().is_some_and(|why| why.code == Code::DATABASE_UNREACHABLE);
+        let lacks_database = observed
+            .kong
+            .trouble
+            .as_ref()
+            .is_some_and(|why| why.code == Code::DATABASE_UNREACHABLE);
         if !lacks_database || self.lacked_database {
             self.reloads += reloads;
         }
@@ -63,11 +69,14 @@ impl Repairs {
         if fault.is_some() {
             self.faulty_at = now;
         }
-        if std::mem::replace(&mut self.grant, grant) != grant || now.since(self.faulty_at) > CURED_AFTER_MS {
+        if std::mem::replace(&mut self.grant, grant) != grant
+            || now.since(self.faulty_at) > CURED_AFTER_MS
+        {
             self.reloads = 0;
         }
 
-        let fault = fault.filter(|_| self.reloads >= MOST_RELOADS && facts.state == KongState::Running)?;
+        let fault =
+            fault.filter(|_| self.reloads >= MOST_RELOADS && facts.state == KongState::Running)?;
         let message = format!(
             "the agent stopped reloading Kong, because {MOST_RELOADS} reloads did not cure this: {fault}"
         );
@@ -77,7 +86,10 @@ impl Repairs {
 
 /// What a repair would have to cure.
 fn fault(spec: &NodeSpec, observed: &NodeObservation, unproven: Option<Failure>) -> Option<String> {
-    let plugin = spec.plugins.iter().find(|(plugin, spec)| reconcile::needs_repair(plugin, spec, observed));
+    let plugin = spec
+        .plugins
+        .iter()
+        .find(|(plugin, spec)| reconcile::needs_repair(plugin, spec, observed));
     let plugin = plugin.map(|(plugin, _)| plugin);
     if plugin.is_none() && !observed.rollback_due {
         return None;
@@ -87,7 +99,9 @@ fn fault(spec: &NodeSpec, observed: &NodeObservation, unproven: Option<Failure>)
         (None, Some(plugin)) if observed.tainted.contains(plugin) => {
             format!("something keeps changing the files of {plugin}")
         }
-        (None, Some(plugin)) => format!("Kong's configuration does not stay as it should be for {plugin}"),
+        (None, Some(plugin)) => {
+            format!("Kong's configuration does not stay as it should be for {plugin}")
+        }
         (None, None) => "the previous configuration is not restored".into(),
     })
 }
@@ -113,24 +127,41 @@ mod tests {
     impl Node {
         /// A node that runs one plugin.
         fn new() -> Self {
-            let (plugin, release): (PluginName, _) =
-                ("hello".parse().unwrap(), ReleaseRef::new("1.0.0", Digest::of(b"")));
+            let (plugin, release): (PluginName, _) = (
+                "hello".parse().unwrap(),
+                ReleaseRef::new("1.0.0", Digest::of(b"")),
+            );
             let mut attempts = Attempts::default();
-            attempts.pass(&plugin, Grant::default(), Some(release.clone()), Preflight::Parse);
+            attempts.pass(
+                &plugin,
+                Grant::default(),
+                Some(release.clone()),
+                Preflight::Parse,
+            );
 
             let mut observed = NodeObservation::default();
             observed.kong.facts.state = KongState::Running;
             observed.managed.insert(plugin.clone());
-            observed.proven.listed.insert(plugin.clone(), release.clone());
+            observed
+                .proven
+                .listed
+                .insert(plugin.clone(), release.clone());
             let spec = crate::test_spec::enabling(&plugin, &release);
-            Self { repairs: Repairs::default(), spec, observed, attempts, now: Timestamp(0) }
+            Self {
+                repairs: Repairs::default(),
+                spec,
+                observed,
+                attempts,
+                now: Timestamp(0),
+            }
         }
 
         fn see(&mut self, proof_holds: bool) {
             self.observed.proof_holds = proof_holds;
             let unproven = (!proof_holds).then(|| Failure::new(Code::ADMIN_API_BROKEN, "500"));
             self.observed.repairs_stopped =
-                self.repairs.observe(Some(&self.spec), &self.observed, unproven, self.now);
+                self.repairs
+                    .observe(Some(&self.spec), &self.observed, unproven, self.now);
         }
 
         /// Loses its proof `times` times, `pause_ms` apart. Each repair takes `reloads`. Returns all reloads so far.
@@ -139,7 +170,9 @@ mod tests {
                 self.now = self.now.plus_ms(pause_ms);
                 self.see(true);
                 self.see(false);
-                for action in reconcile::reconcile(&self.spec, &self.observed, &self.attempts, self.now) {
+                for action in
+                    reconcile::reconcile(&self.spec, &self.observed, &self.attempts, self.now)
+                {
                     self.repairs.begin(&action, &self.observed);
                     self.observed.kong.facts.reloads += reloads;
                 }
@@ -152,9 +185,19 @@ mod tests {
     fn a_fault_that_returns_gets_three_reloads_for_each_grant() {
         let mut node = Node::new();
         assert_eq!(node.relapse(100, 60_000, 1), 3);
-        assert!(node.observed.repairs_stopped.as_ref().unwrap().message.ends_with("cure this: 500"));
+        assert!(
+            node.observed
+                .repairs_stopped
+                .as_ref()
+                .unwrap()
+                .message
+                .ends_with("cure this: 500")
+        );
 
-        node.spec.plugins.values_mut().for_each(|plugin| plugin.grant.index += 1);
+        node.spec
+            .plugins
+            .values_mut()
+            .for_each(|plugin| plugin.grant.index += 1);
         assert_eq!(node.relapse(100, 60_000, 1), 6);
     }
 

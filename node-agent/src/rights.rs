@@ -34,7 +34,12 @@ pub struct Rights {
 
 impl Rights {
     pub fn new(user: u32, group: u32) -> Self {
-        Self { user, group, groups: BTreeSet::new(), capabilities: 0 }
+        Self {
+            user,
+            group,
+            groups: BTreeSet::new(),
+            capabilities: 0,
+        }
     }
 
     pub fn own() -> Self {
@@ -46,7 +51,8 @@ impl Rights {
     pub fn of_process(pid: i32) -> Option<Self> {
         let status = Process::new(pid).ok()?.status().ok()?;
         let program = fs::metadata(format!("/proc/{pid}/exe"));
-        let sets_id = program.is_ok_and(|program| program.mode() & (libc::S_ISUID | libc::S_ISGID) != 0);
+        let sets_id =
+            program.is_ok_and(|program| program.mode() & (libc::S_ISUID | libc::S_ISGID) != 0);
         if sets_id || status.ruid != status.euid || status.rgid != status.egid {
             return None;
         }
@@ -58,7 +64,10 @@ impl Rights {
             user: status.euid,
             group: status.egid,
             groups: status.groups.into_iter().collect(),
-            capabilities: status.capamb.filter(|bits| *bits != 0 && shares_users()).unwrap_or(0),
+            capabilities: status
+                .capamb
+                .filter(|bits| *bits != 0 && shares_users())
+                .unwrap_or(0),
         })
     }
 
@@ -70,8 +79,13 @@ impl Rights {
     /// Whether the owner and the mode of a directory let this user replace all of its entries.
     pub fn may_change(&self, directory: &Metadata) -> bool {
         let is_member = self.group == directory.gid() || self.groups.contains(&directory.gid());
-        let write = if is_member { libc::S_IWGRP } else { libc::S_IWOTH };
-        [0, directory.uid()].contains(&self.user) || directory.mode() & (write | libc::S_ISVTX) == write
+        let write = if is_member {
+            libc::S_IWGRP
+        } else {
+            libc::S_IWOTH
+        };
+        [0, directory.uid()].contains(&self.user)
+            || directory.mode() & (write | libc::S_ISVTX) == write
     }
 
     /// Does `work` with these rights, so the kernel checks each of its calls.
@@ -92,7 +106,9 @@ impl Rights {
         };
         std::thread::scope(|scope| {
             let worker = std::thread::Builder::new().spawn_scoped(scope, switch_and_work)?;
-            worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            worker
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
@@ -113,11 +129,16 @@ impl Rights {
     /// Whether the file exists, or may exist, but this user may not read it.
     pub fn is_denied(&self, path: &Path) -> bool {
         self.drops_root()
-            && self.open(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+            && self
+                .open(path)
+                .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     }
 
     /// A command with these rights and without variables. It runs in `directory`, or in `/` if the user may not enter that.
-    #[expect(unsafe_code, reason = "the standard library sets neither groups nor capabilities")]
+    #[expect(
+        unsafe_code,
+        reason = "the standard library sets neither groups nor capabilities"
+    )]
     pub fn command(&self, program: &Path, directory: &Path) -> Command {
         let mut command = Command::new(program);
         command.env_clear();
@@ -127,7 +148,12 @@ impl Rights {
             return command;
         }
 
-        let Self { user, group, capabilities, .. } = *self;
+        let Self {
+            user,
+            group,
+            capabilities,
+            ..
+        } = *self;
         let groups = self.group_ids();
         let directory = CString::new(directory.as_os_str().as_encoded_bytes()).unwrap_or_default();
         let switch = move || {
@@ -153,15 +179,27 @@ impl Rights {
 
 /// Leaves this thread those of `capabilities` that it has, and returns them.
 fn keep_only(capabilities: u64) -> io::Result<CapabilitySet> {
-    let kept = CapabilitySet::from_bits_retain(capabilities) & thread::capabilities(None)?.permitted;
-    thread::set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable: kept })?;
+    let kept =
+        CapabilitySet::from_bits_retain(capabilities) & thread::capabilities(None)?.permitted;
+    thread::set_capabilities(
+        None,
+        CapabilitySets {
+            effective: kept,
+            permitted: kept,
+            inheritable: kept,
+        },
+    )?;
     Ok(kept)
 }
 
 /// A program that shares root's terminal could type commands into root's shell.
 #[expect(unsafe_code, reason = "rustix has no call for this")]
 fn leave_terminal() {
-    if let Ok(terminal) = rustix::fs::open(c"/dev/tty", OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty()) {
+    if let Ok(terminal) = rustix::fs::open(
+        c"/dev/tty",
+        OFlags::CLOEXEC | OFlags::NONBLOCK,
+        Mode::empty(),
+    ) {
         // SAFETY: The descriptor is open, and the request has no argument.
         unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCNOTTY) };
     }

@@ -66,7 +66,11 @@ pub struct User {
 
 impl User {
     pub fn new(id: u32, group: u32, groups: impl IntoIterator<Item = u32>) -> Self {
-        Self { id, group, groups: groups.into_iter().chain([group]).collect() }
+        Self {
+            id,
+            group,
+            groups: groups.into_iter().chain([group]).collect(),
+        }
     }
 
     /// Whether it may connect to the socket of a server that runs as `other`.
@@ -117,7 +121,11 @@ impl Server {
     #[must_use]
     pub fn successor(&self) -> Self {
         loop {
-            let id = format!("{}{:04x}", &self.digest.hex()[..RELEASE_IN_ID], rand::random::<u16>());
+            let id = format!(
+                "{}{:04x}",
+                &self.digest.hex()[..RELEASE_IN_ID],
+                rand::random::<u16>()
+            );
             let successor = Self { id, ..self.clone() };
             if !successor.home().exists() {
                 return successor;
@@ -127,7 +135,10 @@ impl Server {
 
     /// The server of the same release in `home`, if that is one of its homes. Others may have deleted it.
     pub fn sibling_at(&self, home: &Path) -> Option<Self> {
-        let sibling = Self { id: home.file_name()?.to_str()?.to_owned(), ..self.clone() };
+        let sibling = Self {
+            id: home.file_name()?.to_str()?.to_owned(),
+            ..self.clone()
+        };
         let is_of_release = match Self::at(home) {
             Some(found) => found == sibling,
             None => sibling.id.starts_with(&self.digest.hex()[..RELEASE_IN_ID]),
@@ -139,7 +150,12 @@ impl Server {
     pub fn at(home: &Path) -> Option<Self> {
         let Record { plugin, digest, .. } = read_json(&home.join(RECORD))?;
         let lua_dir = home.parent()?.parent()?.to_owned();
-        Some(Self { plugin, digest, lua_dir, id: home.file_name()?.to_str()?.to_owned() })
+        Some(Self {
+            plugin,
+            digest,
+            lua_dir,
+            id: home.file_name()?.to_str()?.to_owned(),
+        })
     }
 
     /// The server whose query command this is, if it is one of kctl's and is set up.
@@ -149,13 +165,25 @@ impl Server {
 
     /// The home that a query command of kctl's names.
     pub fn home_in_query(command: &str) -> Option<PathBuf> {
-        let program = shlex::split(command)?.into_iter().next().map(PathBuf::from)?;
-        if program.ends_with(keeper::PROGRAM) { program.parent().map(Path::to_owned) } else { None }
+        let program = shlex::split(command)?
+            .into_iter()
+            .next()
+            .map(PathBuf::from)?;
+        if program.ends_with(keeper::PROGRAM) {
+            program.parent().map(Path::to_owned)
+        } else {
+            None
+        }
     }
 
     /// The homes in a Lua directory, including unfinished ones.
     pub fn homes(lua_dir: &Path) -> Vec<PathBuf> {
-        fs::read_dir(lua_dir.join(HOMES)).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+        fs::read_dir(lua_dir.join(HOMES))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+            .collect()
     }
 
     pub fn home(&self) -> PathBuf {
@@ -178,7 +206,10 @@ impl Server {
 
     /// The one for this machine, which the release may lack.
     pub fn executable(&self) -> PathBuf {
-        self.files().join(Architecture::executable_for(Architecture::own_name(), &self.plugin))
+        self.files().join(Architecture::executable_for(
+            Architecture::own_name(),
+            &self.plugin,
+        ))
     }
 
     fn socket(&self) -> PathBuf {
@@ -193,7 +224,9 @@ impl Server {
     /// `None` until it is set up, and on a control plane.
     pub fn user(&self) -> Option<User> {
         let file = guarded::open(&self.home().join(RECORD)).ok()?;
-        let named = serde_json::from_reader::<_, Record>(io::BufReader::new(&file)).ok()?.user?;
+        let named = serde_json::from_reader::<_, Record>(io::BufReader::new(&file))
+            .ok()?
+            .user?;
         // Only root can ask root for any user and groups.
         let author = file.metadata().ok()?;
         if Rights::new(author.uid(), author.gid()).drops_root() {
@@ -212,7 +245,9 @@ impl Server {
 
     /// Tells other processes that a successor is being set up, until the file is dropped. Other users cannot open that file.
     pub fn lock_for_renewal(&self) -> Option<File> {
-        guarded::open(&self.home().join(VARIABLES)).ok().filter(|file| !stays_locked(file))
+        guarded::open(&self.home().join(VARIABLES))
+            .ok()
+            .filter(|file| !stays_locked(file))
     }
 
     pub fn is_being_renewed(&self) -> bool {
@@ -220,7 +255,9 @@ impl Server {
     }
 
     pub fn is_set_up(&self) -> bool {
-        self.keeper().is_file() && self.work().is_dir() && Self::at(&self.home()).as_ref() == Some(self)
+        self.keeper().is_file()
+            && self.work().is_dir()
+            && Self::at(&self.home()).as_ref() == Some(self)
     }
 
     /// Its settings in the kong.conf of this version.
@@ -235,7 +272,12 @@ impl Server {
     /// Whether Kong reaches it with `found`. A start command that an older Kong needed does no harm.
     pub fn fits(&self, found: &ServerSettings, kong: KongVersion) -> bool {
         let needed = self.settings(kong);
-        *found == needed || *found == ServerSettings { start: Some(IDLE_START.into()), ..needed }
+        *found == needed
+            || *found
+                == ServerSettings {
+                    start: Some(IDLE_START.into()),
+                    ..needed
+                }
     }
 
     /// A query command that starts no server.
@@ -247,11 +289,19 @@ impl Server {
     ///
     /// # Errors
     /// `ARCHITECTURE_MISSING`, `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.
-    pub fn set_up(&self, user: Option<&User>, variables: &Variables, prefix: &Path) -> Result<(), Failure> {
+    pub fn set_up(
+        &self,
+        user: Option<&User>,
+        variables: &Variables,
+        prefix: &Path,
+    ) -> Result<(), Failure> {
         let (home, socket) = (self.home(), self.socket());
         if user.is_some() && !self.executable().is_file() && self.files().join(DUMP).is_file() {
-            let message =
-                format!("this release of {} has no executable for {}", self.plugin, Architecture::own_name());
+            let message = format!(
+                "this release of {} has no executable for {}",
+                self.plugin,
+                Architecture::own_name()
+            );
             return Err(Failure::new(Code::ARCHITECTURE_MISSING, message));
         }
         if user.is_some() && socket.as_os_str().len() > MAX_SOCKET {
@@ -280,7 +330,11 @@ impl Server {
             }
             make_directories(&self.work())?;
             fs::set_permissions(self.work(), Permissions::from_mode(0o700))?;
-            chown(self.work(), owner.map(|user| user.id), owner.map(|user| user.group))?;
+            chown(
+                self.work(),
+                owner.map(|user| user.id),
+                owner.map(|user| user.group),
+            )?;
 
             if !self.keeper().is_file() {
                 self.place_keeper()?;
@@ -289,8 +343,13 @@ impl Server {
                 fchown(&*file, owner.map(|user| user.id), None)?;
                 file.write_all(&serde_json::to_vec(variables)?)
             })?;
-            replace(&home.join(RECORD), 0o644, |file| file.write_all(&serde_json::to_vec(&record)?))?;
-            home.ancestors().skip(1).take(2).try_for_each(sync_directory)
+            replace(&home.join(RECORD), 0o644, |file| {
+                file.write_all(&serde_json::to_vec(&record)?)
+            })?;
+            home.ancestors()
+                .skip(1)
+                .take(2)
+                .try_for_each(sync_directory)
         };
         write().map_err(|error| packages::failed("cannot set up", &home, &error))
     }
@@ -312,11 +371,16 @@ pub fn remove(home: &Path) -> Result<(), Failure> {
 }
 
 fn is_locked(path: &Path) -> bool {
-    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    File::open(path)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// The umask does not apply.
-fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+fn replace(
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     kctl_net::file::replace(path, mode, |file| {
         file.set_permissions(Permissions::from_mode(mode))?;
         fill(file)
@@ -324,5 +388,7 @@ fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()
 }
 
 fn quoted(path: &Path) -> String {
-    shlex::try_quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
+    shlex::try_quote(&path.to_string_lossy())
+        .unwrap_or_default()
+        .into_owned()
 }

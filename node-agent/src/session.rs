@@ -78,16 +78,23 @@ impl Identity {
             nonce: record.nonce.clone(),
             boot: record.boot,
             forget_after: config.ephemeral.then_some(config.forget_after),
-            is_supervised: config.is_supervised || crate::gateway::process::supervised::is_supervised(),
+            is_supervised: config.is_supervised
+                || crate::gateway::process::supervised::is_supervised(),
         }
     }
 
     /// What an ephemeral node adds to its introduction. Until a new spec comes, it goes on fetching what `spec` names.
     pub fn ephemeral(&self, packages: &Packages, spec: Option<&NodeSpec>) -> Option<pb::Ephemeral> {
-        let staged =
-            spec.iter().flat_map(|spec| &spec.plugins).filter(|(_, plugin)| !plugin.staged.is_empty());
+        let staged = spec
+            .iter()
+            .flat_map(|spec| &spec.plugins)
+            .filter(|(_, plugin)| !plugin.staged.is_empty());
         Some(pb::Ephemeral {
-            forget_after_ms: self.forget_after?.as_millis().try_into().unwrap_or(u64::MAX),
+            forget_after_ms: self
+                .forget_after?
+                .as_millis()
+                .try_into()
+                .unwrap_or(u64::MAX),
             plugins: packages
                 .stored()
                 .keys()
@@ -136,7 +143,8 @@ impl Session {
                 ended = self.connect(&url, instance, search.unreachable.as_deref()) => Some(ended),
             };
             // The connection closes once nothing refers to it.
-            self.current.send_if_modified(|current| current.channel.take().is_some());
+            self.current
+                .send_if_modified(|current| current.channel.take().is_some());
             let Some(ended) = ended else { return };
             if let SessionEnd::Rejected(fault) | SessionEnd::Refused(fault) = &ended {
                 self.rejection.send_replace(Some(fault.clone()));
@@ -155,7 +163,9 @@ impl Session {
                         tracing::error!(%url, %fault, hint = fault.hint, "no session with these credentials; retrying");
                         said = fault.code.into();
                     }
-                    shutdown.run_until_cancelled(Box::pin(self.certificates.rejoin())).await;
+                    shutdown
+                        .run_until_cancelled(Box::pin(self.certificates.rejoin()))
+                        .await;
                 }
                 SessionEnd::Refused(fault) => {
                     if said != fault.code {
@@ -188,7 +198,9 @@ impl Session {
 
     fn hello(&self, instance: u64) -> Up {
         let accepted = self.accepted.borrow().clone();
-        let (epoch, generation) = accepted.as_ref().map_or((0, 0), |s| (s.epoch, s.generation));
+        let (epoch, generation) = accepted
+            .as_ref()
+            .map_or((0, 0), |s| (s.epoch, s.generation));
         let status = self.status.borrow().clone();
         Up::Hello(pb::Hello {
             node: self.identity.node.clone(),
@@ -222,10 +234,17 @@ impl Session {
         let (out, messages) = mpsc::channel(16);
         let mut status = self.status.clone();
         status.mark_unchanged();
-        if out.send(pb::AgentMessage { body: Some(self.hello(instance)) }).await.is_err() {
+        if out
+            .send(pb::AgentMessage {
+                body: Some(self.hello(instance)),
+            })
+            .await
+            .is_err()
+        {
             return SessionEnd::Failed("closed".into());
         }
-        let mut member = AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
+        let mut member =
+            AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
         if let Ok(unreachable) = unreachable.unwrap_or("-").parse() {
             request.metadata_mut().insert(REDIRECT_UNLESS, unreachable);
@@ -233,7 +252,9 @@ impl Session {
         let mut incoming = match member.session(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => match leader::fault(status) {
-                fault if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() => {
+                fault
+                    if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() =>
+                {
                     return SessionEnd::Failed(format!("{}: {HUNG_UP}", Code::UNREACHABLE));
                 }
                 fault => return fault.into(),
@@ -254,7 +275,10 @@ impl Session {
             Err(_) => return SessionEnd::Failed("no answer in time".into()),
         };
         tracing::info!(%url, member = welcome.member, "connected");
-        self.current.send_replace(CurrentMember { grpc: url.to_owned(), channel: Some(channel) });
+        self.current.send_replace(CurrentMember {
+            grpc: url.to_owned(),
+            channel: Some(channel),
+        });
         self.serve(&welcome, &out, &mut incoming, status).await
     }
 
@@ -273,7 +297,8 @@ impl Session {
         let mut trusted = String::new();
         let (mut reported, mut reported_shipped) = (None, None);
         // When the heartbeats that are not acknowledged yet were sent, oldest first.
-        let mut sent: std::collections::VecDeque<(u64, Instant)> = std::collections::VecDeque::new();
+        let mut sent: std::collections::VecDeque<(u64, Instant)> =
+            std::collections::VecDeque::new();
         let send = |body: Up| out.send(pb::AgentMessage { body: Some(body) });
 
         loop {
@@ -367,15 +392,27 @@ impl Session {
     /// Renews the node's certificate if it is due. Returns whether to connect again.
     async fn renew(&self, trusted: &str) -> bool {
         let member = self.current.borrow().grpc.clone();
-        let renewed = self.certificates.renew(trusted, &self.dialer, &member).await;
+        let renewed = self
+            .certificates
+            .renew(trusted, &self.dialer, &member)
+            .await;
         renewed
-            .inspect_err(|fault| tracing::warn!(%fault, "cannot renew this node's certificate; retrying"))
+            .inspect_err(
+                |fault| tracing::warn!(%fault, "cannot renew this node's certificate; retrying"),
+            )
             .unwrap_or(false)
     }
 
     /// The state of the node's certificate, if it differs from the `reported` one.
-    fn certificate_news(&self, reported: &mut Option<CertificateReport>) -> Option<pb::CertificateReport> {
-        let now = self.certificates.keys().report().filter(|now| Some(now) != reported.as_ref())?;
+    fn certificate_news(
+        &self,
+        reported: &mut Option<CertificateReport>,
+    ) -> Option<pb::CertificateReport> {
+        let now = self
+            .certificates
+            .keys()
+            .report()
+            .filter(|now| Some(now) != reported.as_ref())?;
         let CertificateReport { validity, failure } = reported.insert(now).clone();
         Some(pb::CertificateReport {
             valid_from_ms: validity.from.0,
@@ -389,22 +426,34 @@ impl Session {
         let now = self.status.borrow().shipped.clone();
         let is_news = reported.replace(now.clone()).as_ref() != Some(&now);
         let Shipped { rocks, modules } = is_news.then(|| Shipped::clone(&now))?;
-        Some(pb::KongRocks { versions: rocks.into_iter().collect(), modules: modules.into_iter().collect() })
+        Some(pb::KongRocks {
+            versions: rocks.into_iter().collect(),
+            modules: modules.into_iter().collect(),
+        })
     }
 
     /// Uploads a plugin that was found on the node, in a task of its own, so that the stream continues. There is no
     /// reply: the control plane sees whether the upload arrives.
     fn collect(&self, request: pb::Collect) {
-        let found = self.status.borrow().found.iter().find(|f| f.plugin.as_str() == request.plugin).cloned();
+        let found = self
+            .status
+            .borrow()
+            .found
+            .iter()
+            .find(|f| f.plugin.as_str() == request.plugin)
+            .cloned();
         let (packages, url) = (self.packages.clone(), self.current.borrow().grpc.clone());
         let dialer = self.dialer.clone();
         tokio::spawn(async move {
-            let Some(found) = found.filter(|f| f.digest.is_some_and(|d| d.to_string() == request.digest))
+            let Some(found) =
+                found.filter(|f| f.digest.is_some_and(|d| d.to_string() == request.digest))
             else {
                 return tracing::warn!(plugin = %request.plugin, digest = %request.digest, "the plugin to upload is gone or has changed");
             };
             match upload(packages, found, &url, &dialer).await {
-                Ok(()) => tracing::info!(plugin = %request.plugin, "uploaded a plugin found on this node"),
+                Ok(()) => {
+                    tracing::info!(plugin = %request.plugin, "uploaded a plugin found on this node")
+                }
                 Err(fault) => {
                     tracing::warn!(plugin = %request.plugin, %fault, "could not upload a plugin found on this node")
                 }
@@ -426,16 +475,30 @@ async fn send(
     sent.await.map(drop).map_err(leader::fault)
 }
 
-async fn upload(packages: Packages, found: FoundPlugin, url: &str, dialer: &Dialer) -> Result<(), Fault> {
-    let (package, artifact) =
-        blocking(move || packages.artifact(&found)).await.map_err(|f| Fault::new(f.code, f.message))?;
+async fn upload(
+    packages: Packages,
+    found: FoundPlugin,
+    url: &str,
+    dialer: &Dialer,
+) -> Result<(), Fault> {
+    let (package, artifact) = blocking(move || packages.artifact(&found))
+        .await
+        .map_err(|f| Fault::new(f.code, f.message))?;
     let channel = dialer.connect(url, TIMEOUTS).await?;
     let member = &mut ArtifactServiceClient::new(channel);
 
     match send(member, &package, &artifact).await {
         // The catalogue has other files with this version, such as those of an install that the node's copy kept out.
         Err(fault) if fault.code == Code::VERSION_CONFLICT => {
-            send(member, &Package { version: package.generated_version(), ..package }, &artifact).await
+            send(
+                member,
+                &Package {
+                    version: package.generated_version(),
+                    ..package
+                },
+                &artifact,
+            )
+            .await
         }
         sent => sent,
     }
@@ -446,7 +509,10 @@ fn period(welcome: &pb::Welcome) -> Duration {
 }
 
 fn is_at_rest(status: &NodeStatus) -> bool {
-    status.plugins.values().all(|plugin| mark(plugin.word.as_str()).0 != Tone::Busy)
+    status
+        .plugins
+        .values()
+        .all(|plugin| mark(plugin.word.as_str()).0 != Tone::Busy)
 }
 
 /// Ticks at the heartbeat interval that the member requests.

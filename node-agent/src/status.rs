@@ -22,7 +22,10 @@ pub fn compose(
     attempts: &Attempts,
     doing: Option<(&[PluginName], StepWord)>,
 ) -> NodeStatus {
-    let mut status = NodeStatus { kong: observed.kong.facts.clone(), ..NodeStatus::default() };
+    let mut status = NodeStatus {
+        kong: observed.kong.facts.clone(),
+        ..NodeStatus::default()
+    };
     status.shipped.clone_from(&observed.kong.shipped);
     status.conditions.extend(observed.kong.trouble.clone());
     status.conditions.extend(observed.notices.iter().cloned());
@@ -34,14 +37,24 @@ pub fn compose(
             }
         }
     }
-    status.conditions.extend(observed.kong.limits.iter().cloned());
+    status
+        .conditions
+        .extend(observed.kong.limits.iter().cloned());
     status.conditions.extend(drift(observed));
     status.found.clone_from(&observed.found);
 
     if observed.rollback_due {
-        let why = attempts.rollback_obstacle.as_ref().map(|why| format!(", but waits: {}", why.message));
-        let message = format!("the agent is restoring the previous configuration{}", why.unwrap_or_default());
-        status.conditions.push(Failure::new(Code::PUT_BACK_DUE, message));
+        let why = attempts
+            .rollback_obstacle
+            .as_ref()
+            .map(|why| format!(", but waits: {}", why.message));
+        let message = format!(
+            "the agent is restoring the previous configuration{}",
+            why.unwrap_or_default()
+        );
+        status
+            .conditions
+            .push(Failure::new(Code::PUT_BACK_DUE, message));
     }
     status.conditions.extend(observed.repairs_stopped.clone());
     status.drained = observed.traffic != DrainState::In;
@@ -49,8 +62,11 @@ pub fn compose(
 
     let Some(spec) = spec else { return status };
     if spec.hold.is_some_and(|h| h.drain) && !observed.policy.drains {
-        let message = "this node has no commands for draining: add [hooks] to its agent's configuration";
-        status.conditions.push(Failure::new(Code::NO_DRAIN_HOOK, message));
+        let message =
+            "this node has no commands for draining: add [hooks] to its agent's configuration";
+        status
+            .conditions
+            .push(Failure::new(Code::NO_DRAIN_HOOK, message));
     }
     status.conditions.extend(missing(spec, observed));
     status.observed_generation = spec.generation;
@@ -62,7 +78,10 @@ pub fn compose(
             answer.word = word;
             // Tries take longer than the pauses between them, and would hide why they repeat.
             let is_past_it = word == StepWord::Proving;
-            answer.waiting = attempts.repeated_wait(plugin, wanted.grant).filter(|_| !is_past_it).cloned();
+            answer.waiting = attempts
+                .repeated_wait(plugin, wanted.grant)
+                .filter(|_| !is_past_it)
+                .cloned();
         } else if reconcile::is_foreign(plugin, wanted, observed) {
             let message = format!("{plugin} is in this node's `plugins`, but kctl did not add it");
             // The preflight of a takeover has its own reasons to fail.
@@ -76,7 +95,8 @@ pub fn compose(
             answer.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
             answer.word = StepWord::Held;
         } else if answer.failure.is_none() {
-            answer.waiting = reconcile::old_workers::obstacle(plugin, spec, observed).or(answer.waiting);
+            answer.waiting =
+                reconcile::old_workers::obstacle(plugin, spec, observed).or(answer.waiting);
         }
         Arc::make_mut(&mut status.plugins).insert(plugin.clone(), answer);
     }
@@ -88,11 +108,25 @@ pub fn compose(
 fn missing(spec: &NodeSpec, observed: &NodeObservation) -> impl Iterator<Item = Failure> {
     // The environment that starts Kong may set them too.
     let kong = &observed.kong;
-    let nginx = kong.conf_nginx.as_ref().map(|conf| conf | &kong.armed_nginx);
+    let nginx = kong
+        .conf_nginx
+        .as_ref()
+        .map(|conf| conf | &kong.armed_nginx);
     spec.plugins.iter().filter_map(move |(plugin, spec)| {
-        let release = spec.preflight.as_ref().or(spec.enabled.as_ref()).filter(|r| !r.set_nginx)?;
-        let lacks: Vec<String> = release.nginx.difference(nginx.as_ref()?).map(ToString::to_string).collect();
-        let message = format!("{plugin} needs nginx settings that are missing: {}", lacks.join(", "));
+        let release = spec
+            .preflight
+            .as_ref()
+            .or(spec.enabled.as_ref())
+            .filter(|r| !r.set_nginx)?;
+        let lacks: Vec<String> = release
+            .nginx
+            .difference(nginx.as_ref()?)
+            .map(ToString::to_string)
+            .collect();
+        let message = format!(
+            "{plugin} needs nginx settings that are missing: {}",
+            lacks.join(", ")
+        );
         (!lacks.is_empty()).then(|| Failure::new(Code::NGINX_MISSING, message))
     })
 }
@@ -101,17 +135,26 @@ fn missing(spec: &NodeSpec, observed: &NodeObservation) -> impl Iterator<Item = 
 fn drift(observed: &NodeObservation) -> impl Iterator<Item = Failure> {
     let then = match observed.policy {
         AgentPolicy { heal: false, .. } => "the agent does not repair this (drift = \"report\")",
-        AgentPolicy { is_passive: true, .. } => "the next change repairs this",
+        AgentPolicy {
+            is_passive: true, ..
+        } => "the next change repairs this",
         AgentPolicy { .. } => "the agent is repairing this",
     };
     let undone = reconcile::undone(observed).map(move |plugin| {
-        let message = format!("kong.conf was edited, and the next reload would drop {plugin}; {then}");
+        let message =
+            format!("kong.conf was edited, and the next reload would drop {plugin}; {then}");
         Failure::new(Code::DRIFT_CONF, message)
     });
-    let damaged = observed.damaged.iter().flat_map(|(p, all)| all.iter().map(move |d| (p, d)));
+    let damaged = observed
+        .damaged
+        .iter()
+        .flat_map(|(p, all)| all.iter().map(move |d| (p, d)));
     let damaged = damaged.map(move |(plugin, placement)| {
-        let then =
-            if let Method::Path { .. } = placement.method { "kctl does not change them" } else { then };
+        let then = if let Method::Path { .. } = placement.method {
+            "kctl does not change them"
+        } else {
+            then
+        };
         let digest = placement.digest.short();
         Failure::new(
             Code::DRIFT_FILES,
@@ -119,8 +162,9 @@ fn drift(observed: &NodeObservation) -> impl Iterator<Item = Failure> {
         )
     });
     let tainted = observed.tainted.iter().map(|plugin| {
-        let message =
-            format!("files of {plugin} were changed on this node and restored; Kong needs a reload");
+        let message = format!(
+            "files of {plugin} were changed on this node and restored; Kong needs a reload"
+        );
         Failure::new(Code::DRIFT_FILES, message)
     });
     undone.chain(damaged).chain(tainted)
@@ -135,17 +179,31 @@ fn plugin_status(
     let kong = &observed.kong;
     let running = kong.facts.state == KongState::Running;
     // Treat a listed plugin as loaded: the next reload loads it, and one may be in progress.
-    let coming =
-        wanted.enabled.is_none() && (observed.rollback_due || !reconcile::is_gone(plugin, wanted, observed));
-    let seen = coming || kong.loaded.as_ref().is_some_and(|l| l.contains_key(plugin.as_str()));
+    let coming = wanted.enabled.is_none()
+        && (observed.rollback_due || !reconcile::is_gone(plugin, wanted, observed));
+    let seen = coming
+        || kong
+            .loaded
+            .as_ref()
+            .is_some_and(|l| l.contains_key(plugin.as_str()));
     // The last proven configuration counts as loaded until Kong itself reports something else.
-    let proven = observed.proven.listed.get(plugin).filter(|_| !running || seen || kong.loaded.is_none());
+    let proven = observed
+        .proven
+        .listed
+        .get(plugin)
+        .filter(|_| !running || seen || kong.loaded.is_none());
     let proven = proven.filter(|_| wanted.enabled.is_none() || !observed.next_start.awaits(plugin));
 
     let stored = observed.stored.get(plugin);
-    let known = wanted.staged.iter().chain(&wanted.enabled).chain(observed.proven.listed.get(plugin));
-    let mut staged: BTreeSet<ReleaseRef> =
-        known.filter(|r| stored.is_some_and(|s| s.contains(&r.placement()))).cloned().collect();
+    let known = wanted
+        .staged
+        .iter()
+        .chain(&wanted.enabled)
+        .chain(observed.proven.listed.get(plugin));
+    let mut staged: BTreeSet<ReleaseRef> = known
+        .filter(|r| stored.is_some_and(|s| s.contains(&r.placement())))
+        .cloned()
+        .collect();
     for placement in stored.into_iter().flatten() {
         if staged.iter().all(|r| r.placement() != *placement) {
             staged.insert(ReleaseRef::new("", placement.digest).by(placement.method.clone()));
@@ -172,7 +230,10 @@ fn plugin_status(
     if as_wanted
         && !observed.rollback_due
         && !repair_waits
-        && staged.iter().map(ReleaseRef::placement).eq(wanted.staged.iter().map(ReleaseRef::placement))
+        && staged
+            .iter()
+            .map(ReleaseRef::placement)
+            .eq(wanted.staged.iter().map(ReleaseRef::placement))
     {
         // Nothing is left to do, so nothing is waiting.
         waiting = None;
@@ -181,10 +242,14 @@ fn plugin_status(
     if !as_wanted && failure.is_none() {
         match kong.facts.state {
             KongState::Down => {
-                waiting = waiting.or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running")))
+                waiting =
+                    waiting.or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running")))
             }
             KongState::Stopped => {
-                waiting = Some(Failure::new(Code::KONG_STOPPED, "Kong's master process is stopped"))
+                waiting = Some(Failure::new(
+                    Code::KONG_STOPPED,
+                    "Kong's master process is stopped",
+                ))
             }
             KongState::Running | KongState::Unknown => {}
         }
@@ -198,15 +263,22 @@ fn plugin_status(
         (None, Stage::Installed) if as_wanted => StepWord::Staged,
         _ => StepWord::Pending,
     };
-    let drifted = observed.damaged.contains_key(plugin) || reconcile::undone(observed).any(|p| p == plugin);
-    let word = if word == StepWord::Healthy && drifted { StepWord::Drifted } else { word };
+    let drifted =
+        observed.damaged.contains_key(plugin) || reconcile::undone(observed).any(|p| p == plugin);
+    let word = if word == StepWord::Healthy && drifted {
+        StepWord::Drifted
+    } else {
+        word
+    };
 
     PluginStatus {
         grant: wanted.grant,
         stage,
         // A plugin that Kong runs without a proof must not count as removed either.
         loaded: proven.cloned().or_else(|| {
-            (running && seen && wanted.enabled.is_none()).then(|| wanted.staged.first().cloned()).flatten()
+            (running && seen && wanted.enabled.is_none())
+                .then(|| wanted.staged.first().cloned())
+                .flatten()
         }),
         staged,
         preflighted: wanted
@@ -232,7 +304,12 @@ fn waiting_for_start(
     let (next, version) = (&observed.next_start, &release.version);
     if !release.is(enabled) {
         let is_kept = failed && next.last_arranged(plugin) == Some(release.digest);
-        let message = || format!("the node keeps {version}, because {} does not load there", enabled.version);
+        let message = || {
+            format!(
+                "the node keeps {version}, because {} does not load there",
+                enabled.version
+            )
+        };
         return is_kept.then(|| Failure::new(Code::FIX_KEPT, message()));
     }
 
@@ -257,14 +334,18 @@ mod tests {
 
     #[test]
     fn a_wait_that_repeats_shows_during_a_try_and_during_a_repair() {
-        let (plugin, release): (PluginName, _) =
-            ("hello".parse().unwrap(), ReleaseRef::new("1.0.0", Digest::of(b"")));
+        let (plugin, release): (PluginName, _) = (
+            "hello".parse().unwrap(),
+            ReleaseRef::new("1.0.0", Digest::of(b"")),
+        );
         let spec = crate::test_spec::enabling(&plugin, &release);
         let why = Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database");
         let mut attempts = Attempts::default();
         (0..2).for_each(|_| attempts.wait(&plugin, Grant::default(), why.clone(), Timestamp(0)));
         let waiting = |observed: &NodeObservation, doing| {
-            compose(Some(&spec), observed, &attempts, doing).plugins[&plugin].waiting.clone()
+            compose(Some(&spec), observed, &attempts, doing).plugins[&plugin]
+                .waiting
+                .clone()
         };
 
         let mut observed = NodeObservation::default();

@@ -9,6 +9,12 @@ pub fn empty() -> NodeSpec {
 }
 
 pub fn enabling(plugin: &PluginName, release: &ReleaseRef) -> NodeSpec {
-    let enabled = PluginSpec { enabled: Some(release.clone()), ..PluginSpec::default() };
-    NodeSpec { plugins: [(plugin.clone(), enabled)].into(), ..empty() }
+    let enabled = PluginSpec {
+        enabled: Some(release.clone()),
+        ..PluginSpec::default()
+    };
+    NodeSpec {
+        plugins: [(plugin.clone(), enabled)].into(),
+        ..empty()
+    }
 }

@@ -79,12 +79,24 @@ impl Monitor {
     }
 
     /// Call it after each observation, before the status is published: a new proof is reported with its watch.
-    pub async fn turn(&self, gateway: &dyn Traffic, spec: Option<&NodeSpec>, observed: &NodeObservation) {
+    pub async fn turn(
+        &self,
+        gateway: &dyn Traffic,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) {
         let in_order = self.sampling.lock().await;
         let needs_sample = self.recorder.lock().needs_sample();
-        let sample = if needs_sample { self.take_sample(gateway).await } else { None };
+        let sample = if needs_sample {
+            self.take_sample(gateway).await
+        } else {
+            None
+        };
         self.note_outage(gateway);
-        let begun = self.recorder.lock().turn(spec, observed, sample, Timestamp::now());
+        let begun = self
+            .recorder
+            .lock()
+            .turn(spec, observed, sample, Timestamp::now());
         drop(in_order);
 
         if !begun.is_empty() {
@@ -98,7 +110,9 @@ impl Monitor {
 
     /// Kong is about to load these releases.
     pub fn reloading(&self, releases: &BTreeMap<PluginName, ReleaseRef>, spec: Option<&NodeSpec>) {
-        self.recorder.lock().reloading(releases, spec, Timestamp::now());
+        self.recorder
+            .lock()
+            .reloading(releases, spec, Timestamp::now());
         self.changed.notify_waiters();
     }
 
@@ -106,8 +120,12 @@ impl Monitor {
     pub fn add_to(&self, status: &mut NodeStatus) {
         let recorder = self.recorder.lock();
         status.traffic = recorder.report().cloned();
-        status.conditions.retain(|condition| condition.code != Code::DATABASE_UNREACHABLE);
-        status.conditions.extend(recorder.reported_outage().cloned());
+        status
+            .conditions
+            .retain(|condition| condition.code != Code::DATABASE_UNREACHABLE);
+        status
+            .conditions
+            .extend(recorder.reported_outage().cloned());
     }
 
     /// Returns whether the report changed.
@@ -118,7 +136,9 @@ impl Monitor {
 
         let mut recorder = self.recorder.lock();
         let now = Timestamp::now();
-        sample.into_iter().for_each(|sample| recorder.record(sample, now));
+        sample
+            .into_iter()
+            .for_each(|sample| recorder.record(sample, now));
         recorder.update_report(now)
     }
 
@@ -127,14 +147,18 @@ impl Monitor {
         let sample = gateway.traffic()?;
         let is_watched = self.recorder.lock().pace(Timestamp::now()) >= Pace::Compared;
         let has_own_5xx = sample.counts.server_errors > sample.counts.upstream_errors;
-        if (!sample.errors.is_empty() || (is_watched && has_own_5xx)) && gateway.database_outage().is_none() {
+        if (!sample.errors.is_empty() || (is_watched && has_own_5xx))
+            && gateway.database_outage().is_none()
+        {
             gateway.check_database().await;
         }
         Some(sample)
     }
 
     fn note_outage(&self, gateway: &dyn Traffic) {
-        self.recorder.lock().note_outage(gateway.database_outage(), Timestamp::now());
+        self.recorder
+            .lock()
+            .note_outage(gateway.database_outage(), Timestamp::now());
     }
 
     async fn probe(&self, gateway: &dyn Traffic, plugin: &PluginName, probes: &[Probe]) {
@@ -143,14 +167,20 @@ impl Monitor {
         let answers: Vec<_> = answers.into_iter().flatten().collect();
 
         // Kong runs the log phase between its answer and the line in its access log. A failed probe is reported at once.
-        let (deadline, has_failed) = (Instant::now() + PROBE_COUNT_LIMIT, answers.iter().any(Result::is_err));
+        let (deadline, has_failed) = (
+            Instant::now() + PROBE_COUNT_LIMIT,
+            answers.iter().any(Result::is_err),
+        );
         if has_failed {
             gateway.check_database().await;
         }
         while !answers.is_empty() {
             sleep(pauses(Pace::Changed).0).await;
             self.sample(gateway).await;
-            if self.recorder.lock().uncounted_probes == 0 || has_failed || Instant::now() >= deadline {
+            if self.recorder.lock().uncounted_probes == 0
+                || has_failed
+                || Instant::now() >= deadline
+            {
                 break;
             }
         }

@@ -36,7 +36,9 @@ fn package(plugin: &str, version: &str) -> Package {
         ("lib/init.lua", "return 1"),
         ("data/names.txt", "a\nb\n"),
     ];
-    let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec())).to_vec();
+    let files = files
+        .map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()))
+        .to_vec();
     let mut package = Package::new(name(plugin), files).unwrap();
     package.version = version.to_owned();
     package
@@ -47,19 +49,33 @@ fn release(package: &Package, method: &Method) -> ReleaseRef {
 }
 
 fn tree(dir: &Path, make: bool) -> Method {
-    Method::Luarocks { tree: Some(dir.to_str().unwrap().to_owned()), make }
+    Method::Luarocks {
+        tree: Some(dir.to_str().unwrap().to_owned()),
+        make,
+    }
 }
 
 fn luarocks(tree: &Path, args: &[&str]) -> String {
     let mut command = Command::new("luarocks");
-    command.args(["--lua-version=5.1", "--tree"]).arg(tree).args(args);
-    let ran = command.output().expect("luarocks is installed (tests/run does it)");
+    command
+        .args(["--lua-version=5.1", "--tree"])
+        .arg(tree)
+        .args(args);
+    let ran = command
+        .output()
+        .expect("luarocks is installed (tests/run does it)");
     String::from_utf8_lossy(&ran.stdout).into_owned()
 }
 
 fn wanted(list: &[(&Package, &Method)]) -> WantedPlugins {
-    let listed = list.iter().map(|(p, m)| (p.plugin.clone(), release(p, m))).collect();
-    WantedPlugins { listed, ..WantedPlugins::default() }
+    let listed = list
+        .iter()
+        .map(|(p, m)| (p.plugin.clone(), release(p, m)))
+        .collect();
+    WantedPlugins {
+        listed,
+        ..WantedPlugins::default()
+    }
 }
 
 /// Plain files below `dir`, relative to it.
@@ -70,7 +86,17 @@ fn files(dir: &Path) -> BTreeSet<String> {
         for entry in fs::read_dir(&next).into_iter().flatten().flatten() {
             match entry.file_type().unwrap().is_dir() {
                 true => todo.push(entry.path()),
-                false => drop(found.insert(entry.path().strip_prefix(dir).unwrap().to_str().unwrap().into())),
+                false => drop(
+                    found.insert(
+                        entry
+                            .path()
+                            .strip_prefix(dir)
+                            .unwrap()
+                            .to_str()
+                            .unwrap()
+                            .into(),
+                    ),
+                ),
             }
         }
     }
@@ -90,28 +116,49 @@ impl Node {
 
     async fn stage(&self, package: &Package, method: &Method) -> Result<(), String> {
         let artifact = Bytes::from(package.to_artifact());
-        let staged = self.packages.stage(&package.plugin, &release(package, method), artifact, None).await;
+        let staged = self
+            .packages
+            .stage(&package.plugin, &release(package, method), artifact, None)
+            .await;
         staged.map_err(|f| f.code.to_string())
     }
 
     async fn deploy(&self, list: &[(&Package, &Method)]) -> Result<(), String> {
-        self.packages.deploy(&wanted(list)).await.map_err(|f| f.code.to_string())
+        self.packages
+            .deploy(&wanted(list))
+            .await
+            .map_err(|f| f.code.to_string())
     }
 
     async fn remove(&self, package: &Package, method: &Method) -> Result<(), String> {
         let placement = release(package, method).placement();
-        self.packages.remove(&package.plugin, &placement).await.map_err(|f| f.code.to_string())
+        self.packages
+            .remove(&package.plugin, &placement)
+            .await
+            .map_err(|f| f.code.to_string())
     }
 
     fn stored(&self, package: &Package) -> usize {
-        self.packages.stored().get(&package.plugin).map_or(0, BTreeSet::len)
+        self.packages
+            .stored()
+            .get(&package.plugin)
+            .map_or(0, BTreeSet::len)
     }
 
     /// The link to the first plugin in a new generation.
     fn linked(&self, number: u64, list: &[(&Package, &Method)], links: Links) -> PathBuf {
-        let generation = self.packages.link(number, &wanted(list), links).unwrap().unwrap();
-        assert_eq!(self.packages.links_exactly(&generation, &wanted(list)), links == Links::Placed);
-        generation.join("kong/plugins").join(list[0].0.plugin.as_str())
+        let generation = self
+            .packages
+            .link(number, &wanted(list), links)
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            self.packages.links_exactly(&generation, &wanted(list)),
+            links == Links::Placed
+        );
+        generation
+            .join("kong/plugins")
+            .join(list[0].0.plugin.as_str())
     }
 }
 
@@ -120,10 +167,19 @@ impl Node {
 fn assert_readable(top: &Path, dir: &Path) {
     let top = fs::canonicalize(top).unwrap();
     for step in dir.ancestors().take_while(|d| d.starts_with(&top)) {
-        assert_eq!(fs::metadata(step).unwrap().permissions().mode() & 0o777, 0o755, "{}", step.display());
+        assert_eq!(
+            fs::metadata(step).unwrap().permissions().mode() & 0o777,
+            0o755,
+            "{}",
+            step.display()
+        );
     }
     for file in files(dir) {
-        assert_eq!(fs::metadata(dir.join(&file)).unwrap().permissions().mode() & 0o777, 0o644, "{file}");
+        assert_eq!(
+            fs::metadata(dir.join(&file)).unwrap().permissions().mode() & 0o777,
+            0o644,
+            "{file}"
+        );
     }
 }
 
@@ -132,8 +188,14 @@ async fn methods_in_the_agents_own_directory_place_and_remove() {
     let node = Node::new();
     let methods = [
         Method::Store,
-        Method::Luarocks { tree: None, make: false },
-        Method::Luarocks { tree: None, make: true },
+        Method::Luarocks {
+            tree: None,
+            make: false,
+        },
+        Method::Luarocks {
+            tree: None,
+            make: true,
+        },
     ];
     let package = package("hello_World", "1.2.3-rc1");
     for (number, method) in methods.iter().enumerate() {
@@ -141,7 +203,10 @@ async fn methods_in_the_agents_own_directory_place_and_remove() {
         // Staging again changes nothing.
         node.stage(&package, method).await.unwrap();
         assert_eq!(node.stored(&package), 1);
-        assert!(node.packages.verify(&package.plugin, &release(&package, method).placement()));
+        assert!(
+            node.packages
+                .verify(&package.plugin, &release(&package, method).placement())
+        );
         let link = node.linked(number as u64, &[(&package, method)], Links::Placed);
         let real = fs::canonicalize(&link).unwrap();
         assert_eq!(files(&real).len(), 4, "{method}");
@@ -149,7 +214,8 @@ async fn methods_in_the_agents_own_directory_place_and_remove() {
         if let Method::Luarocks { .. } = method {
             let root = real.ancestors().nth(6).unwrap();
             assert!(
-                luarocks(root, &["list", "--porcelain"]).contains("kong-plugin-hello_world\t1.2.3.rc1-1\t")
+                luarocks(root, &["list", "--porcelain"])
+                    .contains("kong-plugin-hello_world\t1.2.3.rc1-1\t")
             );
         }
         node.remove(&package, method).await.unwrap();
@@ -157,7 +223,11 @@ async fn methods_in_the_agents_own_directory_place_and_remove() {
         assert_eq!(node.stored(&package), 0);
         assert!(!real.exists());
     }
-    assert_eq!(files(&node.path("lua")).len(), methods.len(), "only the links of the generations are left");
+    assert_eq!(
+        files(&node.path("lua")).len(),
+        methods.len(),
+        "only the links of the generations are left"
+    );
 }
 
 #[tokio::test]
@@ -190,13 +260,23 @@ async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
         );
 
         node.stage(&new, &method).await.unwrap();
-        assert!(node.packages.replaces(&wanted(&[(&new, &method)]), &wanted(&[(&old, &method)])));
+        assert!(
+            node.packages
+                .replaces(&wanted(&[(&new, &method)]), &wanted(&[(&old, &method)]))
+        );
         node.deploy(&[(&new, &method)]).await.unwrap();
         let listed = luarocks(&root, &["list", "--porcelain"]);
-        assert!(listed.contains("\t1.1.0-1\t") && !listed.contains("\t1.0.0-1\t"), "{listed}");
+        assert!(
+            listed.contains("\t1.1.0-1\t") && !listed.contains("\t1.0.0-1\t"),
+            "{listed}"
+        );
         // Back to the former release. Removing the other one does not touch the files of the installed one.
         node.deploy(&[(&old, &method)]).await.unwrap();
-        assert!(fs::read_to_string(place.join("handler.lua")).unwrap().contains("1.0.0"));
+        assert!(
+            fs::read_to_string(place.join("handler.lua"))
+                .unwrap()
+                .contains("1.0.0")
+        );
         node.remove(&new, &method).await.unwrap();
         assert_eq!(files(&place).len(), 4);
 
@@ -220,7 +300,10 @@ async fn foreign_modules_in_a_tree_are_found_before_anything_changes() {
     fs::create_dir_all(&place).unwrap();
     fs::write(place.join("handler.lua"), "return 2").unwrap();
     let before = files(&root);
-    assert_eq!(node.stage(&package, &method).await.unwrap_err(), "MODULE_OWNED_BY");
+    assert_eq!(
+        node.stage(&package, &method).await.unwrap_err(),
+        "MODULE_OWNED_BY"
+    );
     assert_eq!((files(&root), node.stored(&package)), (before, 0));
     fs::remove_dir_all(&place).unwrap();
 
@@ -241,8 +324,11 @@ async fn foreign_modules_in_a_tree_are_found_before_anything_changes() {
     assert!(made.status.success(), "{made:?}");
     let before = files(&root);
     let artifact = Bytes::from(package.to_artifact());
-    let refused =
-        node.packages.stage(&package.plugin, &release(&package, &method), artifact, None).await.unwrap_err();
+    let refused = node
+        .packages
+        .stage(&package.plugin, &release(&package, &method), artifact, None)
+        .await
+        .unwrap_err();
     assert_eq!(refused.code, Code::MODULE_OWNED_BY);
     assert!(refused.message.contains("extras 1.0-1"), "{refused}");
     assert_eq!(files(&root), before);
@@ -333,12 +419,15 @@ impl CrashingLuarocks {
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join("mortal.lua"), MORTAL).unwrap();
         for bin in ["luarocks", "luarocks-admin"] {
-            let at =
-                std::env::split_paths(&std::env::var_os("PATH").unwrap()).find(|d| d.join(bin).is_file());
-            let at = at.expect("LuaRocks is installed (tests/run does it)").join(bin);
+            let at = std::env::split_paths(&std::env::var_os("PATH").unwrap())
+                .find(|d| d.join(bin).is_file());
+            let at = at
+                .expect("LuaRocks is installed (tests/run does it)")
+                .join(bin);
             let (dir, at) = (dir.display(), at.display());
-            let script =
-                format!("#!/bin/sh\nMORTAL={dir} exec lua -e 'dofile(\"{dir}/mortal.lua\")' {at} \"$@\"\n");
+            let script = format!(
+                "#!/bin/sh\nMORTAL={dir} exec lua -e 'dofile(\"{dir}/mortal.lua\")' {at} \"$@\"\n"
+            );
             let path = node.path("bin").join(bin);
             fs::write(&path, script).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -351,11 +440,17 @@ impl CrashingLuarocks {
                     build = { type = \"builtin\", modules = { [\"kong.plugins.other.handler\"] = \"other.lua\" } }\n";
         fs::write(sources.join("other-1.0-1.rockspec"), spec).unwrap();
         let mut make = Command::new("luarocks");
-        make.args(["--lua-version=5.1", "--tree"]).arg(&tree).args(["make", "--deps-mode=none"]);
+        make.args(["--lua-version=5.1", "--tree"])
+            .arg(&tree)
+            .args(["make", "--deps-mode=none"]);
         let made = make.current_dir(&sources).output().unwrap();
         assert!(made.status.success(), "{made:?}");
         let foreign = files(&tree);
-        Self { node, tree, foreign }
+        Self {
+            node,
+            tree,
+            foreign,
+        }
     }
 
     fn die_at(&self, deed: Option<u32>) {
@@ -369,7 +464,9 @@ impl CrashingLuarocks {
 
     /// What LuaRocks was about to do when it died.
     fn last_deed(&self) -> String {
-        fs::read_to_string(self.node.path("bin/done")).unwrap_or_default().replace('\n', " ")
+        fs::read_to_string(self.node.path("bin/done"))
+            .unwrap_or_default()
+            .replace('\n', " ")
     }
 
     async fn place(&self, package: &Package) -> Result<(), String> {
@@ -381,7 +478,10 @@ impl CrashingLuarocks {
     /// Checks that the tree has the unchanged foreign rock and, of our plugin, only this release.
     fn assert_holds(&self, package: Option<&Package>, what: &str) {
         let listed = luarocks(&self.tree, &["list", "--porcelain"]);
-        let mine: Vec<&str> = listed.lines().filter(|l| !l.starts_with("other\t1.0-1\t")).collect();
+        let mine: Vec<&str> = listed
+            .lines()
+            .filter(|l| !l.starts_with("other\t1.0-1\t"))
+            .collect();
         assert_eq!(listed.lines().count(), mine.len() + 1, "{what}: {listed}");
         match package {
             None => {
@@ -390,13 +490,22 @@ impl CrashingLuarocks {
             }
             Some(package) => {
                 let line = format!("kong-plugin-hello\t{}-1\t", package.version);
-                assert!(mine.len() == 1 && mine[0].starts_with(&line), "{what}: {listed}");
+                assert!(
+                    mine.len() == 1 && mine[0].starts_with(&line),
+                    "{what}: {listed}"
+                );
                 let method = tree(&self.tree, false);
                 assert!(
-                    self.node.packages.verify(&package.plugin, &release(package, &method).placement()),
+                    self.node
+                        .packages
+                        .verify(&package.plugin, &release(package, &method).placement()),
                     "{what}"
                 );
-                assert_eq!(files(&self.tree.join("share/lua/5.1/kong/plugins/hello")).len(), 4, "{what}");
+                assert_eq!(
+                    files(&self.tree.join("share/lua/5.1/kong/plugins/hello")).len(),
+                    4,
+                    "{what}"
+                );
             }
         }
     }
@@ -495,10 +604,17 @@ async fn the_same_release_can_change_its_method() {
     }
     assert_eq!(node.stored(&package), 3);
     node.remove(&package, &rock).await.unwrap();
-    assert_eq!(files(&place).len(), 4, "it is still there by the other method");
+    assert_eq!(
+        files(&place).len(),
+        4,
+        "it is still there by the other method"
+    );
     node.remove(&package, &made).await.unwrap();
     assert!(!place.exists());
-    assert!(node.packages.verify(&package.plugin, &release(&package, &Method::Store).placement()));
+    assert!(node.packages.verify(
+        &package.plugin,
+        &release(&package, &Method::Store).placement()
+    ));
 }
 
 #[tokio::test]
@@ -507,14 +623,24 @@ async fn an_unwritable_tree_and_a_missing_luarocks_are_errors() {
     let package = package("hello", "1.0.0");
     fs::write(node.path("file"), "").unwrap();
     assert_eq!(
-        node.stage(&package, &tree(&node.path("file/tree"), false)).await.unwrap_err(),
+        node.stage(&package, &tree(&node.path("file/tree"), false))
+            .await
+            .unwrap_err(),
         "TREE_NOT_WRITABLE"
     );
     let none = Packages::open(&node.path("lua"), Some("/nowhere/luarocks".into())).unwrap();
-    for method in [Method::Luarocks { tree: None, make: false }, tree(&node.path("tree"), false)] {
+    for method in [
+        Method::Luarocks {
+            tree: None,
+            make: false,
+        },
+        tree(&node.path("tree"), false),
+    ] {
         let artifact = Bytes::from(package.to_artifact());
-        let refused =
-            none.stage(&package.plugin, &release(&package, &method), artifact, None).await.unwrap_err();
+        let refused = none
+            .stage(&package.plugin, &release(&package, &method), artifact, None)
+            .await
+            .unwrap_err();
         assert_eq!(refused.code, Code::LUAROCKS_NOT_FOUND);
     }
     assert_eq!(node.stored(&package), 0);
@@ -531,7 +657,9 @@ async fn files_placed_by_hand_are_compared_linked_and_never_changed() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, &file.bytes).unwrap();
     }
-    let by = |dir: &Path| Method::Path { dir: Some(dir.to_str().unwrap().into()) };
+    let by = |dir: &Path| Method::Path {
+        dir: Some(dir.to_str().unwrap().into()),
+    };
     // The directory itself, one above, or wherever Lua finds it.
     for (number, method) in [by(&root), by(&place)].iter().enumerate() {
         node.stage(&package, method).await.unwrap();
@@ -544,34 +672,64 @@ async fn files_placed_by_hand_are_compared_linked_and_never_changed() {
     let lua_path = format!("/nowhere/?.lua;{}/?.lua", root.display());
     let artifact = Bytes::from(package.to_artifact());
     node.packages
-        .stage(&package.plugin, &release(&package, &found), artifact, Some(&lua_path))
+        .stage(
+            &package.plugin,
+            &release(&package, &found),
+            artifact,
+            Some(&lua_path),
+        )
         .await
         .unwrap();
-    assert!(node.packages.verify(&package.plugin, &release(&package, &found).placement()));
+    assert!(
+        node.packages
+            .verify(&package.plugin, &release(&package, &found).placement())
+    );
 
     fs::write(place.join("schema.lua"), "return 7").unwrap();
     fs::write(place.join("more.lua"), "return 8").unwrap();
-    assert!(!node.packages.verify(&package.plugin, &release(&package, &found).placement()));
+    assert!(
+        !node
+            .packages
+            .verify(&package.plugin, &release(&package, &found).placement())
+    );
     let artifact = Bytes::from(package.to_artifact());
     let refused = node
         .packages
-        .stage(&package.plugin, &release(&package, &by(&root)), artifact, None)
+        .stage(
+            &package.plugin,
+            &release(&package, &by(&root)),
+            artifact,
+            None,
+        )
         .await
         .unwrap_err();
     assert_eq!(refused.code, Code::PATH_DIFFERS);
     assert!(
-        refused.message.contains("more.lua is not part of the release, schema.lua has different content"),
+        refused
+            .message
+            .contains("more.lua is not part of the release, schema.lua has different content"),
         "{refused}"
     );
-    assert_eq!(node.stage(&package, &by(&node.path("nowhere"))).await.unwrap_err(), "PATH_NOT_FOUND");
-    assert_eq!(node.stage(&package, &found).await.unwrap_err(), "PATH_NOT_FOUND");
+    assert_eq!(
+        node.stage(&package, &by(&node.path("nowhere")))
+            .await
+            .unwrap_err(),
+        "PATH_NOT_FOUND"
+    );
+    assert_eq!(
+        node.stage(&package, &found).await.unwrap_err(),
+        "PATH_NOT_FOUND"
+    );
 }
 
 #[tokio::test]
 async fn releases_placed_before_methods_existed_belong_to_the_store() {
     let node = Node::new();
     let package = package("hello", "1.0.0");
-    let slot = node.path("lua/store/hello").join(package.digest().hex()).join("kong/plugins/hello");
+    let slot = node
+        .path("lua/store/hello")
+        .join(package.digest().hex())
+        .join("kong/plugins/hello");
     for file in &package.files {
         let path = slot.join(&file.entry.path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -603,34 +761,63 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
     }
     let methods = [
         Method::Store,
-        Method::Luarocks { tree: None, make: false },
-        Method::Luarocks { tree: None, make: true },
+        Method::Luarocks {
+            tree: None,
+            make: false,
+        },
+        Method::Luarocks {
+            tree: None,
+            make: true,
+        },
         tree(&root, false),
         tree(&root, true),
-        Method::Path { dir: Some(by_hand.to_str().unwrap().into()) },
+        Method::Path {
+            dir: Some(by_hand.to_str().unwrap().into()),
+        },
     ];
     for (number, method) in methods.iter().enumerate() {
         node.stage(&package, method).await.unwrap();
         node.deploy(&[(&package, method)]).await.unwrap();
-        assert!(node.packages.verify(&package.plugin, &release(&package, method).placement()), "{method}");
+        assert!(
+            node.packages
+                .verify(&package.plugin, &release(&package, method).placement()),
+            "{method}"
+        );
         let list = [(&package, method)];
         for (number, links) in [(10 + number, Links::Kept), (20 + number, Links::Placed)] {
-            let generation = node.packages.link(number as u64, &wanted(&list), links).unwrap().unwrap();
-            assert_eq!(fs::read_to_string(generation.join("resty/foo.lua")).unwrap(), "return 1", "{method}");
+            let generation = node
+                .packages
+                .link(number as u64, &wanted(&list), links)
+                .unwrap()
+                .unwrap();
+            assert_eq!(
+                fs::read_to_string(generation.join("resty/foo.lua")).unwrap(),
+                "return 1",
+                "{method}"
+            );
         }
         node.remove(&package, method).await.unwrap();
         assert_eq!(node.stored(&package), 0);
         assert!(!root.join("share/lua/5.1/resty").exists(), "{method}");
     }
-    assert_eq!(fs::read_to_string(by_hand.join("resty/foo.lua")).unwrap(), "return 1");
+    assert_eq!(
+        fs::read_to_string(by_hand.join("resty/foo.lua")).unwrap(),
+        "return 1"
+    );
     // Files placed by hand are compared as a whole.
     fs::write(by_hand.join("resty/foo.lua"), "return 2").unwrap();
-    assert_eq!(node.stage(&package, &methods[5]).await.unwrap_err(), "PATH_DIFFERS");
+    assert_eq!(
+        node.stage(&package, &methods[5]).await.unwrap_err(),
+        "PATH_DIFFERS"
+    );
     // In a tree, a foreign module is not overwritten.
     let other = root.join("share/lua/5.1/resty/foo.lua");
     fs::create_dir_all(other.parent().unwrap()).unwrap();
     fs::write(&other, "return 3").unwrap();
-    assert_eq!(node.stage(&package, &methods[3]).await.unwrap_err(), "MODULE_OWNED_BY");
+    assert_eq!(
+        node.stage(&package, &methods[3]).await.unwrap_err(),
+        "MODULE_OWNED_BY"
+    );
     assert_eq!(fs::read_to_string(other).unwrap(), "return 3");
 }
 
@@ -638,18 +825,32 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
 async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
     let node = Node::new();
     let store = Method::Store;
-    let (one, two) =
-        (with_extra(package("one", "1.0.0"), "return 1"), with_extra(package("two", "1.0.0"), "return 1"));
+    let (one, two) = (
+        with_extra(package("one", "1.0.0"), "return 1"),
+        with_extra(package("two", "1.0.0"), "return 1"),
+    );
     let three = with_extra(package("three", "1.0.0"), "return 3");
     for package in [&one, &two, &three] {
         node.stage(package, &store).await.unwrap();
     }
-    let generation =
-        node.packages.link(1, &wanted(&[(&one, &store), (&two, &store)]), Links::Placed).unwrap().unwrap();
+    let generation = node
+        .packages
+        .link(1, &wanted(&[(&one, &store), (&two, &store)]), Links::Placed)
+        .unwrap()
+        .unwrap();
     assert!(generation.join("resty/foo.lua").exists());
-    assert!(node.packages.links_exactly(&generation, &wanted(&[(&one, &store), (&two, &store)])));
-    let refused =
-        node.packages.link(2, &wanted(&[(&one, &store), (&three, &store)]), Links::Placed).unwrap_err();
+    assert!(
+        node.packages
+            .links_exactly(&generation, &wanted(&[(&one, &store), (&two, &store)]))
+    );
+    let refused = node
+        .packages
+        .link(
+            2,
+            &wanted(&[(&one, &store), (&three, &store)]),
+            Links::Placed,
+        )
+        .unwrap_err();
     assert_eq!(refused.code, Code::MODULE_CONFLICT);
     assert!(!node.path("lua/gen/2").exists());
 }
@@ -664,14 +865,22 @@ async fn a_generation_can_hide_a_plugin() {
     node.deploy(&[(&package, &method)]).await.unwrap();
     let placement = release(&package, &method).placement();
     assert!(node.packages.is_reachable(&package.plugin, &placement));
-    let hidden =
-        node.packages.link_without(1, &WantedPlugins::default(), &package.plugin, &placement).unwrap();
+    let hidden = node
+        .packages
+        .link_without(1, &WantedPlugins::default(), &package.plugin, &placement)
+        .unwrap();
     for (file, module) in [
-        ("kong/plugins/hello/handler.lua", "kong.plugins.hello.handler"),
+        (
+            "kong/plugins/hello/handler.lua",
+            "kong.plugins.hello.handler",
+        ),
         ("kong/plugins/hello/lib/init.lua", "kong.plugins.hello.lib"),
         ("resty/foo.lua", "resty.foo"),
     ] {
         let stub = fs::read_to_string(hidden.join(file)).unwrap();
-        assert!(stub.contains(&format!("module '{module}' not found")), "{stub}");
+        assert!(
+            stub.contains(&format!("module '{module}' not found")),
+            "{stub}"
+        );
     }
 }

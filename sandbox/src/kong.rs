@@ -45,7 +45,9 @@ use std::process::ExitCode;
 /// Whether this process was started as `kong` or `nginx`. Ask before anything else: the master forks, and must be the only
 /// thread of its process.
 pub fn is_invoked() -> bool {
-    std::env::args_os().next().is_some_and(|name| version_of(&name).is_some() || is_nginx(&name))
+    std::env::args_os()
+        .next()
+        .is_some_and(|name| version_of(&name).is_some() || is_nginx(&name))
 }
 
 fn is_nginx(program: &OsString) -> bool {

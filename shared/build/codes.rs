@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// In the order in which `kctl explain` lists them.
-const FAMILIES: [&str; 7] = ["kong", "agent", "package", "lint", "cluster", "config", "cli"];
+const FAMILIES: [&str; 7] = [
+    "kong", "agent", "package", "lint", "cluster", "config", "cli",
+];
 
 /// The word in the catalogue for each variant of `Class`.
 const CLASSES: [(&str, &str); 9] = [
@@ -70,7 +72,10 @@ fn parse(line: &str) -> Result<[&str; 6], String> {
         return Err("expected CODE | class | what it means | why it happens | what to do".into());
     };
 
-    if !code.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_') {
+    if !code
+        .bytes()
+        .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_')
+    {
         return Err(format!("{code} is not in SCREAMING_SNAKE_CASE"));
     }
     if let Some(text) = [means, why, todo].iter().find(|text| !text.ends_with('.')) {
@@ -80,12 +85,23 @@ fn parse(line: &str) -> Result<[&str; 6], String> {
         Some((class, topic)) => (class, variant(&TOPICS, "topic", topic)?),
         None => (class, "None"),
     };
-    Ok([code, variant(&CLASSES, "class", class)?, topic, means, why, todo])
+    Ok([
+        code,
+        variant(&CLASSES, "class", class)?,
+        topic,
+        means,
+        why,
+        todo,
+    ])
 }
 
 fn variant(known: &[(&str, &'static str)], what: &str, word: &str) -> Result<&'static str, String> {
-    known.iter().find(|(known, _)| *known == word).map(|(_, variant)| *variant).ok_or_else(|| {
-        let words: Vec<&str> = known.iter().map(|(word, _)| *word).collect();
-        format!("unknown {what} {word}; use one of: {}", words.join(", "))
-    })
+    known
+        .iter()
+        .find(|(known, _)| *known == word)
+        .map(|(_, variant)| *variant)
+        .ok_or_else(|| {
+            let words: Vec<&str> = known.iter().map(|(word, _)| *word).collect();
+            format!("unknown {what} {word}; use one of: {}", words.join(", "))
+        })
 }

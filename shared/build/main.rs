@@ -34,15 +34,24 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
     let methods = set.file.iter().flat_map(|file| {
         let services = file.service.iter();
-        services
-            .flat_map(|s| s.method.iter().map(|m| format!("{}.{}/{}", file.package(), s.name(), m.name())))
+        services.flat_map(|s| {
+            s.method
+                .iter()
+                .map(|m| format!("{}.{}/{}", file.package(), s.name(), m.name()))
+        })
     });
-    fs::write(out.join("methods.rs"), format!("{:?}", methods.collect::<Vec<_>>()))?;
+    fs::write(
+        out.join("methods.rs"),
+        format!("{:?}", methods.collect::<Vec<_>>()),
+    )?;
     // The public messages are the JSON shape too: snake_case names, numbers as numbers, RFC 3339 times.
     let mut config = tonic_prost_build::configure()
         .build_transport(true)
         .codec_path("crate::codec::SmallBufferCodec")
-        .type_attribute(".kctl.v1", "#[derive(serde::Serialize, serde::Deserialize)]")
+        .type_attribute(
+            ".kctl.v1",
+            "#[derive(serde::Serialize, serde::Deserialize)]",
+        )
         .btree_map(".kctl.v1.NodeView.kong_rocks")
         .field_attribute(
             ".kctl.v1.NodeView.kong_rocks",
@@ -52,12 +61,18 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".kctl.v1.NodeView.kong_modules",
             "#[serde(default, skip_serializing_if = \"Vec::is_empty\")]",
         );
-    for field in [".kctl.v1.NodeView.plugins_setting", ".kctl.v1.NodeView.plugins_origin"] {
-        config =
-            config.field_attribute(field, "#[serde(default, skip_serializing_if = \"String::is_empty\")]");
+    for field in [
+        ".kctl.v1.NodeView.plugins_setting",
+        ".kctl.v1.NodeView.plugins_origin",
+    ] {
+        config = config.field_attribute(
+            field,
+            "#[serde(default, skip_serializing_if = \"String::is_empty\")]",
+        );
     }
     for field in TIMES {
-        config = config.field_attribute(field, "#[serde(with = \"crate::time::rfc3339\", default)]");
+        config =
+            config.field_attribute(field, "#[serde(with = \"crate::time::rfc3339\", default)]");
     }
     config.compile_fds(set)?;
 

@@ -62,7 +62,10 @@ pub struct Remedy {
 impl Remedy {
     pub fn on<'a>(&'a self, nodes: impl IntoIterator<Item = &'a str>) -> String {
         let nodes = nodes.into_iter().filter(|_| self.names_nodes);
-        std::iter::once(self.text.as_str()).chain(nodes).collect::<Vec<_>>().join(" ")
+        std::iter::once(self.text.as_str())
+            .chain(nodes)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
@@ -77,7 +80,8 @@ const FOLLOWS: &[(Code, Code)] = &[
 /// Everything that [`found`] finds, with nodes that have the same problem grouped.
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let all = found(view);
-    let codes: BTreeSet<(Option<&str>, &Code)> = all.iter().map(|t| (t.node.as_deref(), &t.code)).collect();
+    let codes: BTreeSet<(Option<&str>, &Code)> =
+        all.iter().map(|t| (t.node.as_deref(), &t.code)).collect();
     let follows = |t: &AttentionItem| {
         let mut causes = FOLLOWS.iter().filter(|(code, _)| *code == t.code);
         causes.any(|(_, cause)| codes.contains(&(t.node.as_deref(), cause)))
@@ -85,7 +89,12 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let mut groups: Vec<(&AttentionItem, Vec<&str>)> = Vec::new();
     let mut places = BTreeMap::new();
     for trouble in all.iter().filter(|t| !follows(t)) {
-        let same = (&trouble.code, &trouble.subject, &trouble.message, &trouble.remedy);
+        let same = (
+            &trouble.code,
+            &trouble.subject,
+            &trouble.message,
+            &trouble.remedy,
+        );
         let place = *places.entry(same).or_insert_with(|| {
             groups.push((trouble, Vec::new()));
             groups.len() - 1
@@ -95,7 +104,12 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     // The list is already sorted by severity. Within that, problems of more nodes come first.
     groups.sort_by_key(|(trouble, nodes)| (trouble.rank(), std::cmp::Reverse(nodes.len())));
     let view = |(trouble, nodes): (&AttentionItem, Vec<&str>)| AttentionView {
-        severity: if trouble.grave { Severity::Error } else { Severity::Warning }.into(),
+        severity: if trouble.grave {
+            Severity::Error
+        } else {
+            Severity::Warning
+        }
+        .into(),
         code: trouble.code.to_string(),
         subject: trouble.subject.clone().unwrap_or_default(),
         message: trouble.message.clone(),
@@ -110,7 +124,12 @@ const NODES_NAMED: usize = 12;
 
 /// Joins names as `a, b, c`; of a long list only the first ones and the number of others.
 pub fn names<T: AsRef<str>>(nodes: &[T]) -> String {
-    let named = nodes.iter().take(NODES_NAMED).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
+    let named = nodes
+        .iter()
+        .take(NODES_NAMED)
+        .map(AsRef::as_ref)
+        .collect::<Vec<_>>()
+        .join(", ");
     match nodes.len().saturating_sub(NODES_NAMED) {
         0 => named,
         more => format!("{named} and {more} more"),
@@ -119,7 +138,9 @@ pub fn names<T: AsRef<str>>(nodes: &[T]) -> String {
 
 /// Whether the node's Kong would come up again after a restart, as far as its agent knows.
 pub fn would_restart(node: &NodeView) -> bool {
-    node.conditions.iter().all(|c| c.code != Code::IN_USE_NOT_ENABLED && c.code != Code::RESTART_WOULD_FAIL)
+    node.conditions
+        .iter()
+        .all(|c| c.code != Code::IN_USE_NOT_ENABLED && c.code != Code::RESTART_WOULD_FAIL)
 }
 
 /// A plugin that was installed on nodes without kctl.
@@ -139,7 +160,11 @@ impl UnmanagedPlugin<'_> {
 
     /// The command with which kctl adopts it.
     pub fn adopt(&self) -> String {
-        format!("kctl node adopt {} {}", self.nodes.first().unwrap_or(&"NODE"), self.name)
+        format!(
+            "kctl node adopt {} {}",
+            self.nodes.first().unwrap_or(&"NODE"),
+            self.name
+        )
     }
 }
 
@@ -157,9 +182,14 @@ fn unmanaged(view: &StatusView, which: fn(&FoundPluginView) -> bool) -> Vec<Unma
     let mut all: BTreeMap<&str, UnmanagedPlugin<'_>> = BTreeMap::new();
     for node in &view.nodes {
         for found in node.found.iter().filter(|found| which(found)) {
-            let none = UnmanagedPlugin { name: &found.name, ..UnmanagedPlugin::default() };
+            let none = UnmanagedPlugin {
+                name: &found.name,
+                ..UnmanagedPlugin::default()
+            };
             let plugin = all.entry(&found.name).or_insert(none);
-            plugin.versions.extend(Some(found.version.as_str()).filter(|v| !v.is_empty()));
+            plugin
+                .versions
+                .extend(Some(found.version.as_str()).filter(|v| !v.is_empty()));
             plugin.nodes.push(&node.id);
             plugin.loaded += usize::from(found.loaded);
         }

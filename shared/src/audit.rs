@@ -68,7 +68,13 @@ impl Record {
         let s = &self.subject;
         let names = (&s.group, &s.plugin, &s.node, &s.operation, &s.member);
         let place = (self.seq, self.index, self.offset, self.at);
-        let words = (&self.who, &self.verb, &self.reason, &self.request_id, &self.detail);
+        let words = (
+            &self.who,
+            &self.verb,
+            &self.reason,
+            &self.request_id,
+            &self.detail,
+        );
         // No maps and no floats: the encoding is deterministic and cannot fail.
         let mut body = Vec::with_capacity(USUAL);
         let _written = serde_json::to_writer(&mut body, &(place, words, names, self.previous));
@@ -83,13 +89,20 @@ impl Record {
 pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
     let mut before: Option<&Record> = None;
     for record in records {
-        let broken = |why: &str| ChainBreak { seq: record.seq, why: why.into() };
+        let broken = |why: &str| ChainBreak {
+            seq: record.seq,
+            why: why.into(),
+        };
         if record.computed() != record.hash {
-            return Err(broken("it was changed: its content does not match its hash"));
+            return Err(broken(
+                "it was changed: its content does not match its hash",
+            ));
         }
         match before {
             None if record.seq == 1 && record.previous != GENESIS => {
-                return Err(broken("it is the first record but refers to an earlier one"));
+                return Err(broken(
+                    "it is the first record but refers to an earlier one",
+                ));
             }
             Some(b) if record.seq != b.seq + 1 => {
                 return Err(broken(&format!(
@@ -98,7 +111,10 @@ pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
                 )));
             }
             Some(b) if record.previous != b.hash => {
-                return Err(broken(&format!("its link does not match the hash of record {}", b.seq)));
+                return Err(broken(&format!(
+                    "its link does not match the hash of record {}",
+                    b.seq
+                )));
             }
             _ => {}
         }
@@ -136,7 +152,8 @@ impl TryFrom<v1::AuditRecord> for Record {
 
     fn try_from(r: v1::AuditRecord) -> Result<Self, Fault> {
         let bad = |e: crate::digest::DigestError| {
-            Fault::new(Code::AUDIT_BROKEN, format!("record {}: {e}", r.seq)).hint("kctl explain AUDIT_BROKEN")
+            Fault::new(Code::AUDIT_BROKEN, format!("record {}: {e}", r.seq))
+                .hint("kctl explain AUDIT_BROKEN")
         };
         let time = r.created_at.unwrap_or_default();
         let ms = u64::try_from(time.seconds).unwrap_or(0) * 1_000
@@ -178,7 +195,10 @@ mod tests {
                 at: Timestamp(1_700_000_000_000 + seq),
                 who: "ada@desk".into(),
                 verb: "install".into(),
-                subject: Subject { plugin: "golden".into(), ..Subject::default() },
+                subject: Subject {
+                    plugin: "golden".into(),
+                    ..Subject::default()
+                },
                 reason: "CHG-1".into(),
                 request_id: "r".into(),
                 detail: "".into(),
@@ -196,7 +216,10 @@ mod tests {
     fn a_changed_missing_or_moved_record_is_named() {
         let good = chain(5);
         assert_eq!(verify(&good).unwrap(), Some(good[4].hash));
-        assert!(verify(&good[2..]).is_ok(), "older ones may have been archived");
+        assert!(
+            verify(&good[2..]).is_ok(),
+            "older ones may have been archived"
+        );
         let mut changed = good.clone();
         changed[2].who = "eve@desk".into();
         assert_eq!(verify(&changed).unwrap_err().seq, 3);

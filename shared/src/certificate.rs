@@ -32,18 +32,25 @@ pub struct Holder {
 impl Holder {
     /// The agent of `node` whose state directory has this nonce.
     pub fn agent(node: NodeId, nonce: &str) -> Self {
-        Self { subject: Subject::Node(node), installation: Some(Digest::of(nonce.as_bytes())) }
+        Self {
+            subject: Subject::Node(node),
+            installation: Some(Digest::of(nonce.as_bytes())),
+        }
     }
 
     /// Whether the agent with this nonce may use the certificate.
     pub fn fits(&self, nonce: &str) -> bool {
-        self.installation.is_none_or(|own| own == Digest::of(nonce.as_bytes()))
+        self.installation
+            .is_none_or(|own| own == Digest::of(nonce.as_bytes()))
     }
 }
 
 impl From<Subject> for Holder {
     fn from(subject: Subject) -> Self {
-        Self { subject, installation: None }
+        Self {
+            subject,
+            installation: None,
+        }
     }
 }
 
@@ -66,7 +73,8 @@ impl FromStr for Subject {
             _ => None,
         };
         subject.ok_or_else(|| {
-            let message = format!("the certificate's common name {text:?} names neither a member nor a node");
+            let message =
+                format!("the certificate's common name {text:?} names neither a member nor a node");
             Fault::new(Code::CERTIFICATE_SUBJECT, message)
                 .hint("issue it with a common name such as member/1 or node/kong-1")
         })
@@ -105,7 +113,15 @@ impl Validity {
 
     /// "expires at …" or "expired at …".
     pub fn ending(self, now: Timestamp) -> String {
-        format!("{} at {}", if now > self.until { "expired" } else { "expires" }, self.until)
+        format!(
+            "{} at {}",
+            if now > self.until {
+                "expired"
+            } else {
+                "expires"
+            },
+            self.until
+        )
     }
 }
 
@@ -120,7 +136,10 @@ pub struct CertificateReport {
 impl CertificateReport {
     /// The report in the fields of a message; `None` if the sender has no certificate or is of an older version.
     pub fn read(from_ms: u64, until_ms: u64, failure: Option<String>) -> Option<Self> {
-        let validity = Validity { from: Timestamp(from_ms), until: Timestamp(until_ms) };
+        let validity = Validity {
+            from: Timestamp(from_ms),
+            until: Timestamp(until_ms),
+        };
         (until_ms > 0).then_some(Self { validity, failure })
     }
 
@@ -128,10 +147,18 @@ impl CertificateReport {
     pub fn condition(&self, subject: &str, now: Timestamp) -> Option<Condition> {
         let ending = || format!("{subject} {}", self.validity.ending(now));
         let (code, message) = match &self.failure {
-            Some(why) => (Code::RENEWAL_FAILED, format!("{}, and its renewal fails: {why}", ending())),
-            None if self.validity.is_ending(now, 30 * DAY_MS) => (Code::CERTIFICATE_EXPIRING, ending()),
+            Some(why) => (
+                Code::RENEWAL_FAILED,
+                format!("{}, and its renewal fails: {why}", ending()),
+            ),
+            None if self.validity.is_ending(now, 30 * DAY_MS) => {
+                (Code::CERTIFICATE_EXPIRING, ending())
+            }
             None => return None,
         };
-        Some(Condition { code: code.into(), message })
+        Some(Condition {
+            code: code.into(),
+            message,
+        })
     }
 }

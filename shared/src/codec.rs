@@ -44,7 +44,10 @@ where
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ShrinkingDecoder { large: None, message: PhantomData }
+        ShrinkingDecoder {
+            large: None,
+            message: PhantomData,
+        }
     }
 }
 
@@ -64,7 +67,9 @@ impl<U: Message + Default> Decoder for ShrinkingDecoder<U> {
         let held = self.large.take().filter(|held| !held.is_unique());
         self.large = (bytes.len() >= HAND_ON).then(|| bytes.clone()).or(held);
 
-        U::decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
+        U::decode(bytes)
+            .map(Some)
+            .map_err(|error| Status::internal(error.to_string()))
     }
 
     fn buffer_settings(&self) -> BufferSettings {
@@ -81,5 +86,7 @@ pub fn pieces(data: &Bytes) -> impl Iterator<Item = Bytes> + use<> {
 }
 
 pub fn pieces_of(size: usize, data: Bytes) -> impl Iterator<Item = Bytes> {
-    (0..data.len()).step_by(size).map(move |at| data.slice(at..data.len().min(at + size)))
+    (0..data.len())
+        .step_by(size)
+        .map(move |at| data.slice(at..data.len().min(at + size)))
 }

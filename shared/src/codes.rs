@@ -100,12 +100,23 @@ pub fn find(code: &str) -> Option<&'static Entry> {
 pub fn near(code: &str) -> Vec<&'static str> {
     let code = normal(code);
     let part = |entry: &Entry| code.len() > 2 && entry.code.as_str().contains(code.as_str());
-    let score =
-        |entry: &Entry| if part(entry) { 1.0 } else { strsim::jaro_winkler(&code, entry.code.as_str()) };
-    let mut found: Vec<(f64, &'static str)> =
-        all().map(|e| (score(e), e.code.as_str())).filter(|(s, _)| *s >= ALIKE).collect();
+    let score = |entry: &Entry| {
+        if part(entry) {
+            1.0
+        } else {
+            strsim::jaro_winkler(&code, entry.code.as_str())
+        }
+    };
+    let mut found: Vec<(f64, &'static str)> = all()
+        .map(|e| (score(e), e.code.as_str()))
+        .filter(|(s, _)| *s >= ALIKE)
+        .collect();
     found.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(b.1)));
-    found.into_iter().take(MOST_NEAR).map(|(_, code)| code).collect()
+    found
+        .into_iter()
+        .take(MOST_NEAR)
+        .map(|(_, code)| code)
+        .collect()
 }
 
 fn normal(code: &str) -> String {
@@ -118,7 +129,10 @@ mod tests {
 
     #[test]
     fn lookup_ignores_case_and_suggests_similar_codes() {
-        assert_eq!(find("in-use not_enabled").map(|e| &e.code), Some(&Code::IN_USE_NOT_ENABLED));
+        assert_eq!(
+            find("in-use not_enabled").map(|e| &e.code),
+            Some(&Code::IN_USE_NOT_ENABLED)
+        );
         assert_eq!(find("NOT_A_CODE"), None);
         assert_eq!(near("NO_HANDLR").first(), Some(&"NO_HANDLER"));
         assert!(near("shadowed").contains(&"FILES_SHADOWED"));

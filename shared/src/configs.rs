@@ -105,25 +105,39 @@ word_enum! {
 
 /// Whether an error code says that a node's declarative file cannot take a change until a person sees to it.
 pub fn is_about_file(code: &Code) -> bool {
-    matches!(code, Code::DECLARATIVE_CONFIG_DIFFERS | Code::DECLARATIVE_CONFIG_INVALID)
+    matches!(
+        code,
+        Code::DECLARATIVE_CONFIG_DIFFERS | Code::DECLARATIVE_CONFIG_INVALID
+    )
 }
 
 impl ConfigReport {
     /// An empty report for a task that begins.
     pub fn of(task: &ConfigTask) -> Self {
-        Self { grant: task.grant, revision: task.revision, ..Self::default() }
+        Self {
+            grant: task.grant,
+            revision: task.revision,
+            ..Self::default()
+        }
     }
 
     /// What a person should know about `task`: configurations that Kong rejected, and changes that others made.
     pub fn conditions(&self, task: &ConfigTask) -> Vec<Failure> {
         let mut found = Vec::new();
         if let Some((_, why)) = self.refused.first_key_value() {
-            let message =
-                format!("Kong lacks {} of the plugin configurations: {}", self.refused.len(), why.message);
+            let message = format!(
+                "Kong lacks {} of the plugin configurations: {}",
+                self.refused.len(),
+                why.message
+            );
             found.push(Failure::new(why.code.clone(), message));
         }
         // While the revision is being written, its own wait shows this.
-        found.extend(self.waiting.clone().filter(|why| !task.write && is_about_file(&why.code)));
+        found.extend(
+            self.waiting
+                .clone()
+                .filter(|why| !task.write && is_about_file(&why.code)),
+        );
         let drifted = (self.differing as usize).saturating_sub(self.refused.len());
         if self.pending == 0 && !task.heal && drifted > 0 {
             let message = format!(

@@ -18,9 +18,9 @@ use crate::name::PluginName;
 use crate::nginx::NginxSetting;
 use crate::proto::agent as pb;
 use crate::spec::{
-    Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, LatePlane, LostPlane,
-    NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, Purpose, ReleaseRef, Runtime,
-    SignaturePolicy,
+    Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, LatePlane,
+    LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, Purpose, ReleaseRef,
+    Runtime, SignaturePolicy,
 };
 use crate::time::Timestamp;
 
@@ -34,7 +34,11 @@ fn method(name: &str, place: &str, make: bool) -> Result<Method, Fault> {
 }
 
 fn runtime(name: &str) -> Result<Runtime, Fault> {
-    if name.is_empty() { Ok(Runtime::Lua) } else { Runtime::parse(name).ok_or_else(|| bad("runtime", name)) }
+    if name.is_empty() {
+        Ok(Runtime::Lua)
+    } else {
+        Runtime::parse(name).ok_or_else(|| bad("runtime", name))
+    }
 }
 
 impl From<Grant> for pb::Grant {
@@ -69,7 +73,10 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
 
 message!(Grant { index, offset });
 message!(Failure { code, message });
-entry!(RefusedEntity { id: String, why: Failure });
+entry!(RefusedEntity {
+    id: String,
+    why: Failure
+});
 
 message! {
     ReleaseRef { version, digest, nginx, set_nginx }
@@ -84,7 +91,10 @@ message! {
 
 impl Wire<pb::NginxSetting> for NginxSetting {
     fn write(&self) -> pb::NginxSetting {
-        pb::NginxSetting { key: self.key.clone(), value: self.value.clone() }
+        pb::NginxSetting {
+            key: self.key.clone(),
+            value: self.value.clone(),
+        }
     }
 
     fn read(m: pb::NginxSetting) -> Result<Self, Fault> {
@@ -116,25 +126,57 @@ message! {
 
 impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
     fn join(plugin: &PluginName, spec: &PluginSpec) -> Self {
-        Self { plugin: plugin.write(), ..spec.write() }
+        Self {
+            plugin: plugin.write(),
+            ..spec.write()
+        }
     }
 
     fn split(mut self) -> Result<(PluginName, PluginSpec), Fault> {
         let name = std::mem::take(&mut self.plugin);
         let spec = PluginSpec::read(self)?;
-        if spec.enabled.as_ref().is_some_and(|enabled| !spec.staged.contains(enabled)) {
-            return Err(bad("spec", format!("{name} is to be enabled but not staged")));
+        if spec
+            .enabled
+            .as_ref()
+            .is_some_and(|enabled| !spec.staged.contains(enabled))
+        {
+            return Err(bad(
+                "spec",
+                format!("{name} is to be enabled but not staged"),
+            ));
         }
         Ok((PluginName::read(name)?, spec))
     }
 }
 
-entry!(PluginPurpose { plugin: PluginName, purpose: Purpose });
-entry!(FinishingPlugin { plugin: String, former: Digest });
+entry!(PluginPurpose {
+    plugin: PluginName,
+    purpose: Purpose
+});
+entry!(FinishingPlugin {
+    plugin: String,
+    former: Digest
+});
 entry!(SecretFields { plugin: String, paths: BTreeSet<String> });
 entry!(SignedRelease { digest: Digest, signatures: BTreeSet<String> });
-message!(EntityTask { grant, operation, plugin, delete, attach, scan_only });
-message!(ConfigTask { grant, revision, set, write, heal, except, held, refused });
+message!(EntityTask {
+    grant,
+    operation,
+    plugin,
+    delete,
+    attach,
+    scan_only
+});
+message!(ConfigTask {
+    grant,
+    revision,
+    set,
+    write,
+    heal,
+    except,
+    held,
+    refused
+});
 
 // Statuses.
 
@@ -165,10 +207,28 @@ message! {
     read(m) { advice: m.advice.into_iter().collect() }
 }
 
-message!(DroppedValues { plugin, operation, version, first, count });
-entry!(LackingConfig { id: String, plugin: String });
-message!(LostPlane { id, name, recent, incompatible });
-message!(LatePlane { id, name, connected });
+message!(DroppedValues {
+    plugin,
+    operation,
+    version,
+    first,
+    count
+});
+entry!(LackingConfig {
+    id: String,
+    plugin: String
+});
+message!(LostPlane {
+    id,
+    name,
+    recent,
+    incompatible
+});
+message!(LatePlane {
+    id,
+    name,
+    connected
+});
 
 message! {
     PluginStatus { grant, stage, loaded, staged, preflighted, word, failure, waiting, old_workers }
@@ -176,7 +236,10 @@ message! {
     read(m) {}
 }
 
-entry!(PluginStatus { plugin: PluginName, .. });
+entry!(PluginStatus {
+    plugin: PluginName,
+    ..
+});
 
 message! {
     FoundPlugin { plugin, version, digest, dir, loaded, external, set_nginx }

@@ -54,7 +54,8 @@ impl FromStr for Digest {
     fn from_str(s: &str) -> Result<Self, DigestError> {
         let digits = s.strip_prefix(PREFIX).unwrap_or(s);
         let mut bytes = [0; 32];
-        hex::decode_to_slice(digits, &mut bytes).map_err(|_| DigestError(s.chars().take(100).collect()))?;
+        hex::decode_to_slice(digits, &mut bytes)
+            .map_err(|_| DigestError(s.chars().take(100).collect()))?;
         Ok(Self(bytes))
     }
 }
@@ -73,7 +74,9 @@ impl Serialize for Digest {
 
 impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        String::deserialize(d)?.parse().map_err(serde::de::Error::custom)
+        String::deserialize(d)?
+            .parse()
+            .map_err(serde::de::Error::custom)
     }
 }
 

@@ -5,7 +5,9 @@ use crate::operation::{NodeResult, OperationKind, Phase, StepKind};
 use crate::proto::v1::{OperationView, TrafficView};
 
 /// The titles of [`Side::figures`].
-pub const COLUMNS: [&str; 7] = ["Nodes", "Requests", "4xx", "5xx", "Time", "Errors", "Crashes"];
+pub const COLUMNS: [&str; 7] = [
+    "Nodes", "Requests", "4xx", "5xx", "Time", "Errors", "Crashes",
+];
 /// Stands for a figure that is not measured.
 const UNKNOWN: &str = "?";
 
@@ -20,12 +22,17 @@ pub struct Side<'a> {
 
 /// The former release, then the new one. Empty until a node runs the new one.
 pub fn sides(operation: &OperationView) -> Vec<Side<'_>> {
-    let (Some(old), Some(new)) = (&operation.old_traffic, &operation.new_traffic) else { return Vec::new() };
+    let (Some(old), Some(new)) = (&operation.old_traffic, &operation.new_traffic) else {
+        return Vec::new();
+    };
     let former = match operation.previous_version.as_str() {
         "" => "without it".to_owned(),
         version => format!("old {version}"),
     };
-    vec![side(former, old), side(format!("new {}", operation.version), new)]
+    vec![
+        side(former, old),
+        side(format!("new {}", operation.version), new),
+    ]
 }
 
 fn side(title: String, traffic: &TrafficView) -> Side<'_> {
@@ -36,7 +43,11 @@ fn side(title: String, traffic: &TrafficView) -> Side<'_> {
         (count, answers) => format!("{:.1} %", 100.0 * count as f64 / answers as f64),
     };
     let figures = [
-        if traffic.nodes == 0 { "before".to_owned() } else { traffic.nodes.to_string() },
+        if traffic.nodes == 0 {
+            "before".to_owned()
+        } else {
+            traffic.nodes.to_string()
+        },
         traffic.requests.to_string(),
         share(traffic.client_errors),
         share(traffic.server_errors),
@@ -48,7 +59,11 @@ fn side(title: String, traffic: &TrafficView) -> Side<'_> {
         traffic.errors.to_string(),
         traffic.crashes.to_string(),
     ];
-    Side { title, figures, traffic }
+    Side {
+        title,
+        figures,
+        traffic,
+    }
 }
 
 /// An estimated time of a request.
@@ -63,22 +78,34 @@ pub fn duration(ms: u64) -> String {
 /// The first line about an install or upgrade that has rolled back: what runs now, and what clients got meanwhile.
 pub fn rolled_back(operation: &OperationView) -> Option<String> {
     if operation.kind == OperationKind::Remove
-        || !matches!(Phase::parse(&operation.phase), Some(Phase::Failed | Phase::Aborted))
+        || !matches!(
+            Phase::parse(&operation.phase),
+            Some(Phase::Failed | Phase::Aborted)
+        )
     {
         return None;
     }
     let restores = || operation.steps_of(StepKind::Restore);
-    let is_restored = operation.error.as_ref().is_none_or(|error| error.code != Code::RESTORED)
+    let is_restored = operation
+        .error
+        .as_ref()
+        .is_none_or(|error| error.code != Code::RESTORED)
         && operation.refused.is_empty()
-        && restores().flat_map(|step| &step.nodes).all(|node| node.status == NodeResult::Verified);
+        && restores()
+            .flat_map(|step| &step.nodes)
+            .all(|node| node.status == NodeResult::Verified);
 
     let plugin = operation.plugins.join(" ");
     let runs = match operation.previous_version.as_str() {
         "" => format!("kctl runs {plugin} on no node"),
         version => format!("the nodes run {plugin} {version}"),
     };
-    let harm =
-        restores().any(|step| !operation.checked.is_empty() && step.summary.ends_with(&operation.checked));
-    let harm = if harm { format!(" Meanwhile: {}.", operation.checked) } else { String::new() };
+    let harm = restores()
+        .any(|step| !operation.checked.is_empty() && step.summary.ends_with(&operation.checked));
+    let harm = if harm {
+        format!(" Meanwhile: {}.", operation.checked)
+    } else {
+        String::new()
+    };
     is_restored.then(|| format!("Rolled back, everything is as before: {runs}.{harm}"))
 }

@@ -28,6 +28,9 @@ pub struct ExportedRelease {
 
 impl Manifest {
     pub fn files(&self) -> BTreeSet<&String> {
-        self.plugins.values().flat_map(|plugin| &plugin.files).collect()
+        self.plugins
+            .values()
+            .flat_map(|plugin| &plugin.files)
+            .collect()
     }
 }

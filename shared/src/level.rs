@@ -47,9 +47,11 @@ impl Level {
             return Ok(());
         }
         let (version, supported) = (env!("CARGO_PKG_VERSION"), Self::SUPPORTED);
-        let message =
-            format!("{what} has feature level {self}, but kctl {version} supports only {supported}");
-        Err(Fault::new(Code::FEATURE_LEVEL, message).hint("install the newer kctl; the data was not changed"))
+        let message = format!(
+            "{what} has feature level {self}, but kctl {version} supports only {supported}"
+        );
+        Err(Fault::new(Code::FEATURE_LEVEL, message)
+            .hint("install the newer kctl; the data was not changed"))
     }
 }
 

@@ -52,7 +52,9 @@ impl Method {
     pub fn place(&self) -> &str {
         match self {
             Self::Store => "",
-            Self::Luarocks { tree: place, .. } | Self::Path { dir: place } => place.as_deref().unwrap_or(""),
+            Self::Luarocks { tree: place, .. } | Self::Path { dir: place } => {
+                place.as_deref().unwrap_or("")
+            }
         }
     }
 
@@ -91,18 +93,23 @@ impl Method {
             place => Some(checked(place).map_err(invalid)?),
         };
         if make && name != "luarocks" {
-            return Err(invalid("only the method luarocks can build from sources".into()));
+            return Err(invalid(
+                "only the method luarocks can build from sources".into(),
+            ));
         }
         match (name, place) {
             ("" | "store", None) => Ok(Self::Store),
-            ("" | "store", Some(_)) => {
-                Err(invalid("only the methods luarocks and path take a directory".into()))
-            }
+            ("" | "store", Some(_)) => Err(invalid(
+                "only the methods luarocks and path take a directory".into(),
+            )),
             ("luarocks", tree) => Ok(Self::Luarocks { tree, make }),
             ("path", dir) => Ok(Self::Path { dir }),
             (other, _) => Err(Fault::new(
                 Code::METHOD_UNKNOWN,
-                format!("there is no install method {other:?}, only {}", Self::NAMES.join(", ")),
+                format!(
+                    "there is no install method {other:?}, only {}",
+                    Self::NAMES.join(", ")
+                ),
             )
             .hint("see kctl plugin install --help")),
         }
@@ -113,7 +120,9 @@ impl Method {
 fn checked(place: &str) -> Result<String, String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
     let path = Path::new(place);
-    let straight = path.components().all(|c| matches!(c, Component::RootDir | Component::Normal(_)));
+    let straight = path
+        .components()
+        .all(|c| matches!(c, Component::RootDir | Component::Normal(_)));
     if place.len() > MAX_PLACE || !place.chars().all(plain) {
         return Err(format!(
             "{place:?} is not a valid directory: use at most {MAX_PLACE} letters, digits and / . _ - + @"
@@ -121,7 +130,9 @@ fn checked(place: &str) -> Result<String, String> {
     }
     let trimmed = place.trim_end_matches('/');
     if !path.is_absolute() || !straight || trimmed.is_empty() {
-        return Err(format!("{place} must be an absolute path without `..`, and not the root"));
+        return Err(format!(
+            "{place} must be an absolute path without `..`, and not the root"
+        ));
     }
     Ok(trimmed.to_owned())
 }
@@ -142,13 +153,28 @@ mod tests {
 
     #[test]
     fn valid_methods() {
-        let tree = |t: Option<&str>, make| Method::Luarocks { tree: t.map(str::to_owned), make };
+        let tree = |t: Option<&str>, make| Method::Luarocks {
+            tree: t.map(str::to_owned),
+            make,
+        };
         for (name, place, make, method) in [
             ("", "", false, Method::Store),
             ("store", "", false, Method::Store),
             ("luarocks", "", false, tree(None, false)),
-            ("luarocks", "/usr/local/", true, tree(Some("/usr/local"), true)),
-            ("path", "/srv/kong_1.0/lua", false, Method::Path { dir: Some("/srv/kong_1.0/lua".into()) }),
+            (
+                "luarocks",
+                "/usr/local/",
+                true,
+                tree(Some("/usr/local"), true),
+            ),
+            (
+                "path",
+                "/srv/kong_1.0/lua",
+                false,
+                Method::Path {
+                    dir: Some("/srv/kong_1.0/lua".into()),
+                },
+            ),
             ("path", "", false, Method::Path { dir: None }),
         ] {
             let parsed = Method::parse(name, place, make).unwrap();

@@ -114,7 +114,10 @@ mod planted {
             static EVERYWHERE: OnceLock<Option<Mutant>> = OnceLock::new();
             let everywhere = EVERYWHERE.get_or_init(|| {
                 let name = std::env::var("KCTL_MUTANT").ok()?;
-                Self::ALL.iter().copied().find(|mutant| mutant.name() == name)
+                Self::ALL
+                    .iter()
+                    .copied()
+                    .find(|mutant| mutant.name() == name)
             });
             *everywhere == Some(self) || ANY.load(Ordering::Relaxed) && PRESENT.get() == Some(self)
         }

@@ -70,7 +70,9 @@ pub fn is_bundled(name: &str) -> bool {
 
 /// Whether the plugin comes with Kong `version` (major and minor number).
 pub fn comes_with(name: &str, version: (u16, u16)) -> bool {
-    BUNDLED.iter().any(|(bundled, since)| *bundled == name && *since <= version)
+    BUNDLED
+        .iter()
+        .any(|(bundled, since)| *bundled == name && *since <= version)
 }
 
 /// Quoted and cut, so that a hostile name cannot break a terminal or a log line.
@@ -82,7 +84,8 @@ fn check(s: &str, what: &str, max: usize, extra: &[u8]) -> Result<(), Fault> {
     let fits = !s.is_empty()
         && s.len() <= max
         && s.as_bytes()[0].is_ascii_alphanumeric()
-        && s.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_' || extra.contains(&b));
+        && s.bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_' || extra.contains(&b));
     if fits {
         return Ok(());
     }
@@ -230,17 +233,39 @@ mod tests {
             ("off", "NAME_RESERVED"),
             ("key-auth", "PLUGIN_BUNDLED"),
         ] {
-            assert_eq!(PluginName::parse(name).unwrap_err().code, Code::parse(code), "{name:?}");
+            assert_eq!(
+                PluginName::parse(name).unwrap_err().code,
+                Code::parse(code),
+                "{name:?}"
+            );
         }
-        for name in ["orion2GeoJSON", "1claw", "a", "the_middleman", "redirect", &"a".repeat(64)] {
+        for name in [
+            "orion2GeoJSON",
+            "1claw",
+            "a",
+            "the_middleman",
+            "redirect",
+            &"a".repeat(64),
+        ] {
             assert!(PluginName::parse(name).is_ok(), "{name}");
         }
     }
 
     #[test]
     fn what_comes_with_kong_depends_on_its_version() {
-        let known = |version| BUNDLED.iter().filter(|(name, _)| comes_with(name, version)).count();
-        for (version, count) in [((0, 14), 31), ((2, 8), 36), ((3, 4), 37), ((3, 6), 43), ((3, 9), 45)] {
+        let known = |version| {
+            BUNDLED
+                .iter()
+                .filter(|(name, _)| comes_with(name, version))
+                .count()
+        };
+        for (version, count) in [
+            ((0, 14), 31),
+            ((2, 8), 36),
+            ((3, 4), 37),
+            ((3, 6), 43),
+            ((3, 9), 45),
+        ] {
             assert_eq!(known(version), count, "{version:?}");
         }
         assert!(comes_with("redirect", (3, 9)) && !comes_with("redirect", (3, 8)));

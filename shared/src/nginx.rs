@@ -33,7 +33,14 @@ const BLOCKS: [&str; 11] = [
     "supstream",
 ];
 /// Directives that only the node's owner may set, because they decide how and as which user Kong runs.
-const NODES_OWN: [&str; 6] = ["daemon", "pid", "user", "worker_processes", "load_module", "include"];
+const NODES_OWN: [&str; 6] = [
+    "daemon",
+    "pid",
+    "user",
+    "worker_processes",
+    "load_module",
+    "include",
+];
 /// Directives that may occur several times, distinguished by their first word.
 const NAMED: [&str; 9] = [
     "lua_shared_dict",
@@ -64,7 +71,9 @@ impl NginxSetting {
     pub fn parse(text: &str) -> Result<Self, Fault> {
         match text.split_once('=') {
             Some((key, value)) => Self::new(key.trim(), value),
-            None => Err(invalid(format!("{text:?} is not nginx_<block>_<directive>=<value>"))),
+            None => Err(invalid(format!(
+                "{text:?} is not nginx_<block>_<directive>=<value>"
+            ))),
         }
     }
 
@@ -73,9 +82,14 @@ impl NginxSetting {
     /// its line.
     pub fn new(key: &str, value: &str) -> Result<Self, Fault> {
         let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-        let split = key.strip_prefix("nginx_").and_then(|rest| rest.split_once('_'));
+        let split = key
+            .strip_prefix("nginx_")
+            .and_then(|rest| rest.split_once('_'));
         let (block, directive) = split.unwrap_or_default();
-        if !BLOCKS.contains(&block) || directive.is_empty() || !key.chars().all(plain) || key.len() > MAX_TEXT
+        if !BLOCKS.contains(&block)
+            || directive.is_empty()
+            || !key.chars().all(plain)
+            || key.len() > MAX_TEXT
         {
             return Err(invalid(format!(
                 "{key:?} is not nginx_<block>_<directive> with one of Kong's blocks: {}",
@@ -83,23 +97,37 @@ impl NginxSetting {
             )));
         }
         if NODES_OWN.contains(&directive) && matches!(block, "main" | "http" | "stream") {
-            return Err(invalid(format!("only the node's owner can set {key}, not a plugin")));
+            return Err(invalid(format!(
+                "only the node's owner can set {key}, not a plugin"
+            )));
         }
         let value = value.split_whitespace().collect::<Vec<_>>().join(" ");
         if value.is_empty() || value.len() > MAX_TEXT {
-            return Err(invalid(format!("the value of {key} must have 1 to {MAX_TEXT} bytes")));
+            return Err(invalid(format!(
+                "the value of {key} must have 1 to {MAX_TEXT} bytes"
+            )));
         }
-        if !value.chars().all(|c| (c.is_ascii_graphic() || c == ' ') && !";{}#\\".contains(c)) {
+        if !value
+            .chars()
+            .all(|c| (c.is_ascii_graphic() || c == ' ') && !";{}#\\".contains(c))
+        {
             return Err(invalid(format!(
                 "the value of {key} must be one directive in plain ASCII, without ; {{ }} # and \\; give others separately"
             )));
         }
-        Ok(Self { key: key.to_owned(), value })
+        Ok(Self {
+            key: key.to_owned(),
+            value,
+        })
     }
 
     /// The directive as nginx knows it.
     pub fn directive(&self) -> &str {
-        self.key.strip_prefix("nginx_").and_then(|rest| rest.split_once('_')).unwrap_or_default().1
+        self.key
+            .strip_prefix("nginx_")
+            .and_then(|rest| rest.split_once('_'))
+            .unwrap_or_default()
+            .1
     }
 
     /// Whether nginx accepts this directive several times.
@@ -117,7 +145,11 @@ impl NginxSetting {
 
     /// The name of the shared dictionary that it creates.
     pub fn shared_dict(&self) -> Option<&str> {
-        let name = self.value.split(' ').next().filter(|_| self.key == "nginx_http_lua_shared_dict");
+        let name = self
+            .value
+            .split(' ')
+            .next()
+            .filter(|_| self.key == "nginx_http_lua_shared_dict");
         name.filter(|name| !name.is_empty())
     }
 }
@@ -134,21 +166,35 @@ pub fn contradiction<'a>(
 ) -> Option<(&'a NginxSetting, &'a NginxSetting)> {
     let all = settings.clone();
     settings.into_iter().find_map(|one| {
-        let other = all.clone().into_iter().find(|other| one.contradicts(other))?;
+        let other = all
+            .clone()
+            .into_iter()
+            .find(|other| one.contradicts(other))?;
         Some((one, other))
     })
 }
 
 /// Splits a line of kong.conf into one setting for each nginx directive. Empty for keys that are not for nginx.
 pub fn settings_of(key: &str, value: &str) -> BTreeSet<NginxSetting> {
-    let split = key.strip_prefix("nginx_").and_then(|rest| rest.split_once('_'));
-    let Some((block, _)) = split.filter(|(block, _)| BLOCKS.contains(block)) else { return BTreeSet::new() };
+    let split = key
+        .strip_prefix("nginx_")
+        .and_then(|rest| rest.split_once('_'));
+    let Some((block, _)) = split.filter(|(block, _)| BLOCKS.contains(block)) else {
+        return BTreeSet::new();
+    };
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut found = BTreeSet::new();
-    for (at, part) in value.split(';').map(words).enumerate().filter(|(_, part)| !part.is_empty()) {
+    for (at, part) in value
+        .split(';')
+        .map(words)
+        .enumerate()
+        .filter(|(_, part)| !part.is_empty())
+    {
         let (key, value) = match (at, part.split_once(' ')) {
             (0, _) => (key.to_owned(), part),
-            (_, Some((directive, value))) => (format!("nginx_{block}_{directive}"), value.to_owned()),
+            (_, Some((directive, value))) => {
+                (format!("nginx_{block}_{directive}"), value.to_owned())
+            }
             (_, None) => (format!("nginx_{block}_{part}"), String::new()),
         };
         found.insert(NginxSetting { key, value });
@@ -168,8 +214,14 @@ mod tests {
     #[test]
     fn valid_and_invalid_settings() {
         let dict = NginxSetting::parse("nginx_http_lua_shared_dict =  my_cache\t10m ").unwrap();
-        assert_eq!(dict.to_string(), "nginx_http_lua_shared_dict = my_cache 10m");
-        assert_eq!((dict.directive(), dict.shared_dict()), ("lua_shared_dict", Some("my_cache")));
+        assert_eq!(
+            dict.to_string(),
+            "nginx_http_lua_shared_dict = my_cache 10m"
+        );
+        assert_eq!(
+            (dict.directive(), dict.shared_dict()),
+            ("lua_shared_dict", Some("my_cache"))
+        );
         for text in [
             "nginx_http_lua_shared_dict",
             "nginx_http_lua_shared_dict=",
@@ -185,7 +237,11 @@ mod tests {
             "nginx_main_load_module=/tmp/x.so",
             "plugins=bundled",
         ] {
-            assert_eq!(NginxSetting::parse(text).unwrap_err().code, Code::NGINX_INVALID, "{text}");
+            assert_eq!(
+                NginxSetting::parse(text).unwrap_err().code,
+                Code::NGINX_INVALID,
+                "{text}"
+            );
         }
     }
 
@@ -204,7 +260,10 @@ mod tests {
 
     #[test]
     fn one_line_may_hold_several_directives() {
-        let found = settings_of("nginx_http_lua_shared_dict", "a  1m; lua_shared_dict b 2m ; etag off;");
+        let found = settings_of(
+            "nginx_http_lua_shared_dict",
+            "a  1m; lua_shared_dict b 2m ; etag off;",
+        );
         let texts: Vec<String> = found.iter().map(ToString::to_string).collect();
         assert_eq!(
             texts,
@@ -214,6 +273,8 @@ mod tests {
                 "nginx_http_lua_shared_dict = b 2m"
             ]
         );
-        assert!(settings_of("nginx_user", "a b").is_empty() && settings_of("plugins", "a").is_empty());
+        assert!(
+            settings_of("nginx_user", "a b").is_empty() && settings_of("plugins", "a").is_empty()
+        );
     }
 }

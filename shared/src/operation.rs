@@ -31,7 +31,10 @@ word_enum! {
 
 impl Phase {
     pub fn has_ended(self) -> bool {
-        matches!(self, Self::Succeeded | Self::Failed | Self::Aborted | Self::Compensated)
+        matches!(
+            self,
+            Self::Succeeded | Self::Failed | Self::Aborted | Self::Compensated
+        )
     }
 }
 
@@ -75,7 +78,12 @@ impl StepKind {
     pub fn waits_for_ever(self) -> bool {
         matches!(
             self,
-            Self::Detach | Self::Disable | Self::Purge | Self::Restore | Self::Unstage | Self::Attach
+            Self::Detach
+                | Self::Disable
+                | Self::Purge
+                | Self::Restore
+                | Self::Unstage
+                | Self::Attach
         )
     }
 }

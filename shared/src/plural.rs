@@ -11,11 +11,18 @@ pub fn count(number: impl Display, singular: &str) -> String {
 
 /// The noun without its number.
 pub fn noun(number: impl Display, singular: &str) -> String {
-    let consonant_y = singular.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u']));
+    let consonant_y = singular
+        .strip_suffix('y')
+        .filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u']));
     match consonant_y {
         _ if is_one(number) => singular.to_owned(),
         Some(stem) => format!("{stem}ies"),
-        None if ["s", "x", "ch", "sh"].iter().any(|end| singular.ends_with(end)) => format!("{singular}es"),
+        None if ["s", "x", "ch", "sh"]
+            .iter()
+            .any(|end| singular.ends_with(end)) =>
+        {
+            format!("{singular}es")
+        }
         None => format!("{singular}s"),
     }
 }
@@ -44,19 +51,33 @@ mod tests {
 
     #[test]
     fn nouns_agree_with_their_number() {
-        for (one, many) in
-            [("old worker", "old workers"), ("copy", "copies"), ("key", "keys"), ("batch", "batches")]
-        {
+        for (one, many) in [
+            ("old worker", "old workers"),
+            ("copy", "copies"),
+            ("key", "keys"),
+            ("batch", "batches"),
+        ] {
             assert_eq!(count(1, one), format!("1 {one}"));
-            assert_eq!([count(0, one), count(21, one)], [format!("0 {many}"), format!("21 {many}")]);
+            assert_eq!(
+                [count(0, one), count(21, one)],
+                [format!("0 {many}"), format!("21 {many}")]
+            );
         }
     }
 
     #[test]
     fn verbs_agree_with_their_number() {
-        for (one, many) in [("is", "are"), ("has", "have"), ("does", "do"), ("runs", "run"), ("tries", "try")]
-        {
-            assert_eq!([verb(1, many), verb(0, many), verb(2, many)], [one, many, many]);
+        for (one, many) in [
+            ("is", "are"),
+            ("has", "have"),
+            ("does", "do"),
+            ("runs", "run"),
+            ("tries", "try"),
+        ] {
+            assert_eq!(
+                [verb(1, many), verb(0, many), verb(2, many)],
+                [one, many, many]
+            );
         }
     }
 }

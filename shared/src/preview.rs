@@ -12,10 +12,19 @@ const NAMED: usize = 10;
 /// The plan of a removal, which the user sees before confirming it.
 pub fn plan(found: &RemovePreview) -> String {
     let preview = &without_repetitions(found);
-    let RemovePreview { plugin, version, nodes, files, .. } = preview;
+    let RemovePreview {
+        plugin,
+        version,
+        nodes,
+        files,
+        ..
+    } = preview;
     let (nodes, files) = (plural::count(nodes, "node"), plural::count(files, "file"));
     let in_files = preview.entities.iter().any(|e| !e.declared_in.is_empty());
-    let theirs = found.entities.iter().filter(|e| !e.declared_in.is_empty() && !e.managed && !e.from_ingress);
+    let theirs = found
+        .entities
+        .iter()
+        .filter(|e| !e.declared_in.is_empty() && !e.managed && !e.from_ingress);
     let theirs: Vec<String> = theirs.map(declared).collect();
     let objects = kubernetes_objects(&found.entities);
 
@@ -30,12 +39,18 @@ pub fn plan(found: &RemovePreview) -> String {
         ),
         (None, count @ 1..) if in_files => {
             let what = plural::count(count, "plugin configuration");
-            format!("delete {what} from the declarative files: {} it", losers(preview))
+            format!(
+                "delete {what} from the declarative files: {} it",
+                losers(preview)
+            )
         }
         (Some(why), _) if why.code == Code::NO_ADMIN_API.as_str() => {
-            "delete nothing: its configurations must be gone from the control plane already".to_owned()
+            "delete nothing: its configurations must be gone from the control plane already"
+                .to_owned()
         }
-        (Some(_), _) => "delete every plugin configuration of it in Kong (kept for undo)".to_owned(),
+        (Some(_), _) => {
+            "delete every plugin configuration of it in Kong (kept for undo)".to_owned()
+        }
         (None, 0) => "check again that there is nothing to delete".to_owned(),
         (None, count) => {
             format!(
@@ -58,23 +73,36 @@ pub fn plan(found: &RemovePreview) -> String {
 fn without_repetitions(found: &RemovePreview) -> RemovePreview {
     let mut preview = found.clone();
     let mut seen = BTreeSet::new();
-    let is_new =
-        |e: &EntityView| e.declared_in.is_empty() || seen.insert((e.scope.clone(), e.attached_to.clone()));
+    let is_new = |e: &EntityView| {
+        e.declared_in.is_empty() || seen.insert((e.scope.clone(), e.attached_to.clone()))
+    };
     preview.entities.retain(is_new);
     let dropped = found.entities.len() - preview.entities.len();
-    preview.references = preview.references.saturating_sub(u32::try_from(dropped).unwrap_or(u32::MAX));
+    preview.references = preview
+        .references
+        .saturating_sub(u32::try_from(dropped).unwrap_or(u32::MAX));
     preview
 }
 
 /// Lines that say how to delete the objects of the ingress controller. One object can be behind many entities.
 fn kubernetes_objects(entities: &[EntityView]) -> Vec<String> {
-    let mut commands: BTreeSet<&str> =
-        entities.iter().filter(|e| e.from_ingress).map(|e| e.delete_command.as_str()).collect();
+    let mut commands: BTreeSet<&str> = entities
+        .iter()
+        .filter(|e| e.from_ingress)
+        .map(|e| e.delete_command.as_str())
+        .collect();
     let has_unnamed = commands.remove("");
 
-    let mut lines: Vec<String> = commands.iter().take(NAMED).map(ToString::to_string).collect();
+    let mut lines: Vec<String> = commands
+        .iter()
+        .take(NAMED)
+        .map(ToString::to_string)
+        .collect();
     if commands.len() > NAMED {
-        lines.push(format!("and {} more; -o json lists them", commands.len() - NAMED));
+        lines.push(format!(
+            "and {} more; -o json lists them",
+            commands.len() - NAMED
+        ));
     }
     if has_unnamed {
         lines.push(
@@ -86,15 +114,21 @@ fn kubernetes_objects(entities: &[EntityView]) -> Vec<String> {
 
 /// "kong-1: /etc/kong/kong.yml (route r-7)".
 fn declared(entity: &EntityView) -> String {
-    let what =
-        if entity.attached_to.is_empty() { "global".to_owned() } else { entity.attached_to.join(" with ") };
+    let what = if entity.attached_to.is_empty() {
+        "global".to_owned()
+    } else {
+        entity.attached_to.join(" with ")
+    };
     format!("{}: {} ({what})", entity.node, entity.declared_in)
 }
 
 /// "is used by 2 routes and 1 service: route r-7, …."
 fn used(preview: &RemovePreview) -> String {
     if let Some(why) = &preview.unknown {
-        return format!("may be in use; its uses are not known: {} ({})", why.message, why.code);
+        return format!(
+            "may be in use; its uses are not known: {} ({})",
+            why.message, why.code
+        );
     }
     if preview.references == 0 {
         return "is used by nothing.".into();
@@ -123,7 +157,11 @@ fn global(entities: &[EntityView]) -> usize {
 
 /// "2 routes lose".
 fn losers(preview: &RemovePreview) -> String {
-    let lose = if preview.references == 1 && global(&preview.entities) == 0 { "loses" } else { "lose" };
+    let lose = if preview.references == 1 && global(&preview.entities) == 0 {
+        "loses"
+    } else {
+        "lose"
+    };
     format!("{} {lose}", scopes(preview))
 }
 
@@ -136,7 +174,10 @@ fn scopes(preview: &RemovePreview) -> String {
     for entity in &preview.entities {
         *counts.entry(entity.scope.as_str()).or_default() += 1;
     }
-    let words: Vec<String> = counts.into_iter().map(|(scope, count)| words(scope, count)).collect();
+    let words: Vec<String> = counts
+        .into_iter()
+        .map(|(scope, count)| words(scope, count))
+        .collect();
     match words.split_last() {
         Some((last, first)) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
         _ => words.concat(),
@@ -149,7 +190,11 @@ fn words(scope: &str, count: u32) -> String {
         one => match one.replace('_', " ").split_once('+') {
             // "1 route with consumer".
             Some((first, rest)) => {
-                format!("{} with {}", plural::count(count, first), rest.replace('+', " and "))
+                format!(
+                    "{} with {}",
+                    plural::count(count, first),
+                    rest.replace('+', " and ")
+                )
             }
             None => plural::count(count, &one.replace('_', " ")),
         },
@@ -164,7 +209,11 @@ mod tests {
     fn preview(scopes: &[(&str, &str)]) -> RemovePreview {
         let entity = |(scope, names): &(&str, &str)| EntityView {
             scope: (*scope).into(),
-            attached_to: names.split('+').filter(|n| !n.is_empty()).map(str::to_owned).collect(),
+            attached_to: names
+                .split('+')
+                .filter(|n| !n.is_empty())
+                .map(str::to_owned)
+                .collect(),
             ..EntityView::default()
         };
         RemovePreview {
@@ -182,7 +231,11 @@ mod tests {
             (&[][..], "is used by nothing."),
             (&[("route", "route r-7")], "is used by 1 route: route r-7."),
             (
-                &[("route", "route r-7"), ("service", "service s"), ("route", "route r-8")],
+                &[
+                    ("route", "route r-7"),
+                    ("service", "service s"),
+                    ("route", "route r-8"),
+                ],
                 "is used by 2 routes and 1 service: route r-7, service s, route r-8.",
             ),
             (&[("global", "")], "is used by all requests (globally)."),
@@ -198,10 +251,22 @@ mod tests {
     #[test]
     fn uses_beyond_the_list_are_counted() {
         let mut many = preview(&[("route", "route r"); 12]);
-        assert!(used(&many).ends_with("route r and 2 more."), "{}", used(&many));
+        assert!(
+            used(&many).ends_with("route r and 2 more."),
+            "{}",
+            used(&many)
+        );
         many.references = 5_000;
-        assert!(used(&many).starts_with("is used by 5000 configurations: "), "{}", used(&many));
-        assert!(plan(&many).contains("5000 configurations lose it"), "{}", plan(&many));
+        assert!(
+            used(&many).starts_with("is used by 5000 configurations: "),
+            "{}",
+            used(&many)
+        );
+        assert!(
+            plan(&many).contains("5000 configurations lose it"),
+            "{}",
+            plan(&many)
+        );
     }
 
     #[test]
@@ -212,7 +277,10 @@ mod tests {
         }
         let text = plan(&both);
         assert!(text.contains("is used by 1 route: route r."), "{text}");
-        assert!(text.contains("kong-1: /etc") && text.contains("kong-2: /etc"), "{text}");
+        assert!(
+            text.contains("kong-1: /etc") && text.contains("kong-2: /etc"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -226,7 +294,10 @@ mod tests {
         }
         let text = plan(&many);
         assert_eq!(text.matches("kubectl delete").count(), NAMED, "{text}");
-        assert!(text.contains("and 2 more; -o json") && text.contains("kubectl get"), "{text}");
+        assert!(
+            text.contains("and 2 more; -o json") && text.contains("kubectl get"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -237,7 +308,10 @@ mod tests {
             message: "no Admin API of group default answers".into(),
         });
         let text = plan(&unknown);
-        assert!(text.contains("not known: no Admin API of group default answers"), "{text}");
+        assert!(
+            text.contains("not known: no Admin API of group default answers"),
+            "{text}"
+        );
         assert!(!text.contains("lose"), "{text}");
     }
 }

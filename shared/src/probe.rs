@@ -29,20 +29,31 @@ impl Probe {
     ///
     /// # Errors
     /// `INVALID_ROLLOUT`.
-    pub fn parse(request: &str, host: &str, headers: &[String], status: u32) -> Result<Self, Fault> {
+    pub fn parse(
+        request: &str,
+        host: &str,
+        headers: &[String],
+        status: u32,
+    ) -> Result<Self, Fault> {
         let (method, path) = request.trim().split_once(' ').unwrap_or(("GET", request));
         let path = path.trim();
         let is_method = method.bytes().all(|b| b.is_ascii_alphabetic());
         if !is_method || !path.starts_with('/') || path.parse::<PathAndQuery>().is_err() {
-            return Err(invalid("a probe is a method and a path that begins with / and has no spaces"));
+            return Err(invalid(
+                "a probe is a method and a path that begins with / and has no spaces",
+            ));
         }
         if request.len() + host.len() + headers.iter().map(String::len).sum::<usize>() > MAX_BYTES {
             return Err(invalid("a probe has at most 8 KiB"));
         }
 
-        let mut headers: Vec<_> = headers.iter().map(|line| header(line)).collect::<Result<_, _>>()?;
+        let mut headers: Vec<_> = headers
+            .iter()
+            .map(|line| header(line))
+            .collect::<Result<_, _>>()?;
         if !host.is_empty() {
-            host.parse::<Authority>().map_err(|_| invalid("the host of a probe is a name, not a URL"))?;
+            host.parse::<Authority>()
+                .map_err(|_| invalid("the host of a probe is a name, not a URL"))?;
             headers.retain(|(name, _)| name != "host");
             headers.push(("host".into(), host.into()));
         }
@@ -52,7 +63,12 @@ impl Probe {
             Ok(status @ 200..600) => Some(status),
             _ => return Err(invalid("the status of a probe is between 200 and 599")),
         };
-        Ok(Self { method: method.to_ascii_uppercase(), path: path.into(), headers, status })
+        Ok(Self {
+            method: method.to_ascii_uppercase(),
+            path: path.into(),
+            headers,
+            status,
+        })
     }
 
     /// # Errors
@@ -63,7 +79,9 @@ impl Probe {
             None if !(200..400).contains(&status) => "2xx or 3xx".into(),
             _ => return Ok(()),
         };
-        Err(format!("the probe {self} got status {status}, not {expected}"))
+        Err(format!(
+            "the probe {self} got status {status}, not {expected}"
+        ))
     }
 
     /// Drops the query and the headers.
@@ -80,7 +98,10 @@ impl Probe {
 fn header(line: &str) -> Result<(String, String), Fault> {
     let parsed = line.split_once(':').and_then(|(name, value)| {
         HeaderValue::from_str(value.trim()).ok()?;
-        Some((name.trim().parse::<HeaderName>().ok()?.to_string(), value.trim().to_owned()))
+        Some((
+            name.trim().parse::<HeaderName>().ok()?.to_string(),
+            value.trim().to_owned(),
+        ))
     });
     parsed.ok_or_else(|| invalid("a header of a probe is one line like 'Name: value'"))
 }
@@ -129,7 +150,10 @@ mod tests {
     fn messages_have_no_credentials() {
         let probe = Probe::parse("/a?key=sesame", "", &["apikey: sesame".into()], 0).unwrap();
         assert_eq!(probe.check(302), Ok(()));
-        assert_eq!(probe.check(404).unwrap_err(), "the probe GET /a got status 404, not 2xx or 3xx");
+        assert_eq!(
+            probe.check(404).unwrap_err(),
+            "the probe GET /a got status 404, not 2xx or 3xx"
+        );
         assert_eq!(format!("{probe:?}"), "GET /a");
     }
 }

@@ -46,22 +46,44 @@ impl<'a> Reach<'a> {
     /// In the order of `plugins`.
     pub fn all(plugins: &'a [PluginView], nodes: &[NodeView]) -> Vec<Self> {
         let has_gone = |node: &NodeView| node.ephemeral && node.state == NodeState::Lost;
-        let staying = nodes.iter().filter(|node| node.leaving.is_none() && !has_gone(node));
-        let doubtful: Vec<_> = staying.filter(|node| Serving::of(node) != Serving::Yes).collect();
-        plugins.iter().map(|plugin| Self::new(plugin, &doubtful)).collect()
+        let staying = nodes
+            .iter()
+            .filter(|node| node.leaving.is_none() && !has_gone(node));
+        let doubtful: Vec<_> = staying
+            .filter(|node| Serving::of(node) != Serving::Yes)
+            .collect();
+        plugins
+            .iter()
+            .map(|plugin| Self::new(plugin, &doubtful))
+            .collect()
     }
 
     fn new(plugin: &'a PluginView, doubtful: &[&NodeView]) -> Self {
-        let upgraded = plugin.upgrade.iter().filter(|release| release.digest != plugin.digest);
+        let upgraded = plugin
+            .upgrade
+            .iter()
+            .filter(|release| release.digest != plugin.digest);
         let running = plugin.nodes_enabled + upgraded.map(|release| release.nodes).sum::<u32>();
-        let mut reach = Self { plugin, running, down: 0, unknown: 0 };
+        let mut reach = Self {
+            plugin,
+            running,
+            down: 0,
+            unknown: 0,
+        };
         let is_target = |id| plugin.target_nodes.is_empty() || plugin.target_nodes.contains(id);
-        let is_meant =
-            |digest: &String| *digest == plugin.digest || plugin.upgrade.iter().any(|r| r.digest == *digest);
-        let is_counted =
-            |p: &NodePluginView| p.name == plugin.name && p.stage == Stage::Enabled && is_meant(&p.digest);
-        for node in doubtful.iter().filter(|node| node.group == plugin.group && is_target(&node.id)) {
-            reach.running = reach.running.saturating_sub(node.plugins.iter().any(is_counted).into());
+        let is_meant = |digest: &String| {
+            *digest == plugin.digest || plugin.upgrade.iter().any(|r| r.digest == *digest)
+        };
+        let is_counted = |p: &NodePluginView| {
+            p.name == plugin.name && p.stage == Stage::Enabled && is_meant(&p.digest)
+        };
+        for node in doubtful
+            .iter()
+            .filter(|node| node.group == plugin.group && is_target(&node.id))
+        {
+            reach.running = reach
+                .running
+                .saturating_sub(node.plugins.iter().any(is_counted).into());
             match Serving::of(node) {
                 Serving::Down => reach.down += 1,
                 _ => reach.unknown += 1,
@@ -90,9 +112,14 @@ impl<'a> Reach<'a> {
 
     /// `1 on 0.2.0, 2 on 0.1.0` during an upgrade.
     pub fn versions(&self) -> Option<String> {
-        let running = self.plugin.upgrade.iter().filter(|release| release.nodes > 0);
-        let each: Vec<_> =
-            running.map(|release| format!("{} on {}", release.nodes, release.version)).collect();
+        let running = self
+            .plugin
+            .upgrade
+            .iter()
+            .filter(|release| release.nodes > 0);
+        let each: Vec<_> = running
+            .map(|release| format!("{} on {}", release.nodes, release.version))
+            .collect();
         (!each.is_empty()).then(|| each.join(", "))
     }
 
@@ -102,9 +129,14 @@ impl<'a> Reach<'a> {
         if total > 0 && self.unknown >= total {
             return format!("unknown on all {total}");
         }
-        let others =
-            [(self.down, "down"), (self.unknown, "unknown")].into_iter().filter(|(nodes, _)| *nodes > 0);
-        let others: String = others.map(|(nodes, why)| format!(", {nodes} {why}")).collect();
-        self.versions().unwrap_or_else(|| format!("{}/{total} enabled", self.running)) + &others
+        let others = [(self.down, "down"), (self.unknown, "unknown")]
+            .into_iter()
+            .filter(|(nodes, _)| *nodes > 0);
+        let others: String = others
+            .map(|(nodes, why)| format!(", {nodes} {why}"))
+            .collect();
+        self.versions()
+            .unwrap_or_else(|| format!("{}/{total} enabled", self.running))
+            + &others
     }
 }

@@ -28,17 +28,21 @@ pub fn public_key(text: &str) -> Result<String, Fault> {
     let key = text.trim().lines().next_back().unwrap_or_default().trim();
     match PublicKey::from_base64(key) {
         Ok(_) => Ok(key.to_owned()),
-        Err(_) => {
-            Err(Fault::new(Code::SIGNATURE_KEY_INVALID, format!("{key:?} is not a public key of minisign"))
-                .hint("name the .pub file, or the line in it that starts with RW"))
-        }
+        Err(_) => Err(Fault::new(
+            Code::SIGNATURE_KEY_INVALID,
+            format!("{key:?} is not a public key of minisign"),
+        )
+        .hint("name the .pub file, or the line in it that starts with RW")),
     }
 }
 
 fn read(text: &str) -> Result<Signature, Fault> {
     Signature::decode(text).map_err(|_| {
-        Fault::new(Code::SIGNATURE_INVALID, "the text is not a signature of minisign")
-            .hint("sign the plugin again: kctl plugin sign PATH --key FILE")
+        Fault::new(
+            Code::SIGNATURE_INVALID,
+            "the text is not a signature of minisign",
+        )
+        .hint("sign the plugin again: kctl plugin sign PATH --key FILE")
     })
 }
 
@@ -91,13 +95,15 @@ pub fn check<'a>(
             match key.verify(text.as_bytes(), &signature, false) {
                 Ok(()) => return Ok(()),
                 Err(Error::UnexpectedKeyId) if why.code != Code::SIGNATURE_INVALID => {
-                    let message = format!("{plugin} is signed with a key that is not accepted here");
+                    let message =
+                        format!("{plugin} is signed with a key that is not accepted here");
                     why = Fault::new(Code::SIGNATURE_KEY_UNKNOWN, message);
                 }
                 Err(Error::UnexpectedKeyId) => {}
                 Err(_) => {
-                    let message =
-                        format!("the signature of {plugin} was made for other files or another plugin");
+                    let message = format!(
+                        "the signature of {plugin} was made for other files or another plugin"
+                    );
                     why = Fault::new(Code::SIGNATURE_INVALID, message);
                 }
             }

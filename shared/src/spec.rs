@@ -38,7 +38,9 @@ pub use step_word::StepWord;
 
 /// Log position of the entry that authorised an action: unique, ordered, never reused. Several commands may share one
 /// log entry, hence the offset.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Grant {
     pub index: u64,
     pub offset: u32,
@@ -94,7 +96,10 @@ impl ReleaseRef {
     }
 
     pub fn placement(&self) -> Placement {
-        Placement { digest: self.digest, method: self.method.clone() }
+        Placement {
+            digest: self.digest,
+            method: self.method.clone(),
+        }
     }
 
     /// The settings that the agent adds to kong.conf for it.
@@ -177,8 +182,19 @@ impl SignaturePolicy {
     ///
     /// # Errors
     /// As [`crate::signature::check`].
-    pub fn check(&self, own: &BTreeSet<String>, plugin: &PluginName, digest: &Digest) -> Result<(), Fault> {
-        let signatures = || self.signatures.get(digest).into_iter().flatten().map(String::as_str);
+    pub fn check(
+        &self,
+        own: &BTreeSet<String>,
+        plugin: &PluginName,
+        digest: &Digest,
+    ) -> Result<(), Fault> {
+        let signatures = || {
+            self.signatures
+                .get(digest)
+                .into_iter()
+                .flatten()
+                .map(String::as_str)
+        };
         crate::signature::check(own, signatures(), plugin, digest)?;
         crate::signature::check(&self.keys, signatures(), plugin, digest)
     }
@@ -221,15 +237,23 @@ impl NodeSpec {
     pub fn at_level(mut self, level: Level) -> Self {
         if level < Level::TWO {
             (self.configs, self.secrets, self.signed) = Default::default();
-            self.plugins.values_mut().for_each(|plugin| plugin.force_config = false);
+            self.plugins
+                .values_mut()
+                .for_each(|plugin| plugin.force_config = false);
         }
         if level < Level::FOUR {
             // Such an agent then rejects the artifact of a release in Go, and follows the rest of the spec.
             for plugin in self.plugins.values_mut() {
-                let as_lua = |release| ReleaseRef { runtime: Runtime::Lua, ..release };
+                let as_lua = |release| ReleaseRef {
+                    runtime: Runtime::Lua,
+                    ..release
+                };
                 plugin.enabled = plugin.enabled.take().map(as_lua);
                 plugin.preflight = plugin.preflight.take().map(as_lua);
-                plugin.staged = std::mem::take(&mut plugin.staged).into_iter().map(as_lua).collect();
+                plugin.staged = std::mem::take(&mut plugin.staged)
+                    .into_iter()
+                    .map(as_lua)
+                    .collect();
             }
         }
         self
@@ -331,7 +355,9 @@ pub struct NodeStatus {
 impl NodeStatus {
     /// The condition that Kong cannot reach its database.
     pub fn database_outage(&self) -> Option<&Failure> {
-        self.conditions.iter().find(|condition| condition.code == Code::DATABASE_UNREACHABLE)
+        self.conditions
+            .iter()
+            .find(|condition| condition.code == Code::DATABASE_UNREACHABLE)
     }
 }
 
@@ -427,7 +453,8 @@ impl KongFacts {
 
     /// Whether Kong runs and is as ready as it can be. Without an Admin API there may be no way to ask it.
     pub fn is_healthy(&self) -> bool {
-        self.state == KongState::Running && (self.ready || !self.has_admin_api || self.awaits_config())
+        self.state == KongState::Running
+            && (self.ready || !self.has_admin_api || self.awaits_config())
     }
 }
 
@@ -495,7 +522,10 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self {
+            code,
+            message: message.into(),
+        }
     }
 }
 
@@ -540,7 +570,8 @@ impl EntityReport {
     /// Whether both belong to the same task. The grant alone does not tell: one decision may request scans for several
     /// operations.
     pub fn is_of_same(&self, other: &Self) -> bool {
-        (self.grant, &self.operation, &self.plugin) == (other.grant, &other.operation, &other.plugin)
+        (self.grant, &self.operation, &self.plugin)
+            == (other.grant, &other.operation, &other.plugin)
     }
 }
 

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::runtime;
 
 /// Milliseconds since the Unix epoch, UTC. A plain number, so that replay is exact.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct Timestamp(pub u64);
 
@@ -63,17 +65,27 @@ impl fmt::Display for Timestamp {
 pub mod rfc3339 {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub fn serialize<S: Serializer>(t: &Option<prost_types::Timestamp>, s: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(
+        t: &Option<prost_types::Timestamp>,
+        s: S,
+    ) -> Result<S::Ok, S::Error> {
         match t.and_then(|t| jiff::Timestamp::new(t.seconds, t.nanos).ok()) {
             Some(t) => s.collect_str(&format_args!("{t:.3}")),
             None => s.serialize_none(),
         }
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Option<prost_types::Timestamp>, D::Error> {
-        let Some(text) = Option::<String>::deserialize(d)? else { return Ok(None) };
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        d: D,
+    ) -> Result<Option<prost_types::Timestamp>, D::Error> {
+        let Some(text) = Option::<String>::deserialize(d)? else {
+            return Ok(None);
+        };
         let t: jiff::Timestamp = text.parse().map_err(serde::de::Error::custom)?;
-        Ok(Some(prost_types::Timestamp { seconds: t.as_second(), nanos: t.subsec_nanosecond() }))
+        Ok(Some(prost_types::Timestamp {
+            seconds: t.as_second(),
+            nanos: t.subsec_nanosecond(),
+        }))
     }
 }
 

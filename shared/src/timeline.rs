@@ -56,7 +56,9 @@ pub struct Counts {
 impl Counts {
     /// Requests whose status is known.
     pub fn answers(&self) -> u64 {
-        self.successes.saturating_add(self.client_errors).saturating_add(self.server_errors)
+        self.successes
+            .saturating_add(self.client_errors)
+            .saturating_add(self.server_errors)
     }
 
     /// Counts answers by the first digit of their status.
@@ -98,7 +100,9 @@ impl AddAssign for Counts {
 
 impl Sum for Counts {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, more| sum.zip(more, u64::saturating_add))
+        all.fold(Self::default(), |sum, more| {
+            sum.zip(more, u64::saturating_add)
+        })
     }
 }
 
@@ -118,7 +122,11 @@ pub struct Slice {
 impl Slice {
     fn absorb(&mut self, next: Self) {
         self.counts += next.counts;
-        self.least_in_flight = self.least_in_flight.into_iter().chain(next.least_in_flight).min();
+        self.least_in_flight = self
+            .least_in_flight
+            .into_iter()
+            .chain(next.least_in_flight)
+            .min();
         self.is_reload |= next.is_reload;
         (self.memory, self.has_old_workers) = (next.memory, next.has_old_workers);
     }
@@ -138,7 +146,11 @@ impl Timeline {
         if now < self.until {
             self.slices.clear();
         }
-        slice.counts.ms = if self.slices.is_empty() { 0 } else { now.since(self.until) };
+        slice.counts.ms = if self.slices.is_empty() {
+            0
+        } else {
+            now.since(self.until)
+        };
         slice.counts.outage_ms = slice.counts.outage_ms.min(slice.counts.ms);
         self.slices.push(slice);
         self.until = now;
@@ -148,7 +160,11 @@ impl Timeline {
             let newer = self.slices[at];
             reloads += usize::from(newer.is_reload);
             let length = self.slices[at - 1].counts.ms + newer.counts.ms;
-            let longest = if age < sharp_below { SLICE_MS } else { SLICE_MS.max(age / AGE_PER_LENGTH) };
+            let longest = if age < sharp_below {
+                SLICE_MS
+            } else {
+                SLICE_MS.max(age / AGE_PER_LENGTH)
+            };
             if length <= longest && !(newer.is_reload && reloads <= EXACT_RELOADS) {
                 self.slices.remove(at);
                 self.slices[at - 1].absorb(newer);
@@ -159,12 +175,16 @@ impl Timeline {
                 }
             }
         }
-        self.slices.drain(..self.slices.len().saturating_sub(MAX_SLICES));
+        self.slices
+            .drain(..self.slices.len().saturating_sub(MAX_SLICES));
     }
 
     /// The timeline on a clock that showed `until` at its end.
     pub fn ending_at(&self, until: Timestamp) -> History<'_> {
-        History { slices: &self.slices, until }
+        History {
+            slices: &self.slices,
+            until,
+        }
     }
 }
 
@@ -195,9 +215,13 @@ impl<'a> History<'a> {
 
     /// The slices whose middle lies in `times`, newest first.
     pub fn within(self, times: Range<Timestamp>) -> impl Iterator<Item = &'a Slice> {
-        let middles = self.spans().map(|(span, slice)| (span.start.plus_ms(slice.counts.ms / 2), slice));
+        let middles = self
+            .spans()
+            .map(|(span, slice)| (span.start.plus_ms(slice.counts.ms / 2), slice));
         let begun = middles.skip_while(move |(middle, _)| *middle > times.end);
-        begun.take_while(move |(middle, _)| *middle >= times.start).map(|(_, slice)| slice)
+        begun
+            .take_while(move |(middle, _)| *middle >= times.start)
+            .map(|(_, slice)| slice)
     }
 
     pub fn between(self, times: Range<Timestamp>) -> Counts {
@@ -208,11 +232,16 @@ impl<'a> History<'a> {
     pub fn spread(self, times: Range<Timestamp>) -> Counts {
         let part = |(span, slice): (Range<Timestamp>, &Slice)| {
             let inside = span.end.min(times.end).since(span.start.max(times.start));
-            slice
-                .counts
-                .zip(slice.counts, |count, _| count.saturating_mul(inside).div_ceil(slice.counts.ms.max(1)))
+            slice.counts.zip(slice.counts, |count, _| {
+                count
+                    .saturating_mul(inside)
+                    .div_ceil(slice.counts.ms.max(1))
+            })
         };
-        self.spans().take_while(|(span, _)| span.end > times.start).map(part).sum()
+        self.spans()
+            .take_while(|(span, _)| span.end > times.start)
+            .map(part)
+            .sum()
     }
 
     pub fn since(self, from: Timestamp) -> Counts {
@@ -227,20 +256,32 @@ impl<'a> History<'a> {
     #[must_use]
     pub fn up_to(self, end: Timestamp) -> Self {
         let later = self.spans().take_while(|(span, _)| span.end > end);
-        let (count, until) = later.fold((0, self.until), |(count, _), (span, _)| (count + 1, span.start));
-        Self { slices: &self.slices[..self.slices.len() - count], until }
+        let (count, until) = later.fold((0, self.until), |(count, _), (span, _)| {
+            (count + 1, span.start)
+        });
+        Self {
+            slices: &self.slices[..self.slices.len() - count],
+            until,
+        }
     }
 
     /// When new workers took over, newest first.
     pub fn reloads(self) -> impl Iterator<Item = Timestamp> {
-        self.spans().filter(|(_, slice)| slice.is_reload).map(|(span, _)| span.start)
+        self.spans()
+            .filter(|(_, slice)| slice.is_reload)
+            .map(|(span, _)| span.start)
     }
 
     /// How the memory of the serving workers has grown, if it rose in each third of a window and still does.
     pub fn growth(self) -> Option<Growth> {
         let serving = || self.spans().filter(|(_, slice)| slice.memory > 0);
-        let started = self.reloads().next().or(serving().last().map(|(span, _)| span.start))?;
-        let before = serving().find(|(span, _)| span.end <= started).map_or(0, |(_, slice)| slice.memory);
+        let started = self
+            .reloads()
+            .next()
+            .or(serving().last().map(|(span, _)| span.start))?;
+        let before = serving()
+            .find(|(span, _)| span.end <= started)
+            .map_or(0, |(_, slice)| slice.memory);
         // The first sample of the serving workers at or after that time.
         let memory = |at: Timestamp| {
             serving()
@@ -255,15 +296,13 @@ impl<'a> History<'a> {
                 [3, 2, 1, 0].map(|thirds| memory(self.until.minus_ms(ms / 3 * thirds)));
             let (from, first, second, to) = (from?, first?, second?, to?);
             let grown = to.saturating_sub(from);
-            let is_steady =
-                [(from, first), (first, second), (second, to)].iter().all(|(a, b)| *b > a + grown / 8);
+            let is_steady = [(from, first), (first, second), (second, to)]
+                .iter()
+                .all(|(a, b)| *b > a + grown / 8);
             // New workers first grow to the size of the former ones.
             let is_beyond_warm_up = to > before + LEAST_GROWTH / 2 || grown > before;
-            (grown >= LEAST_GROWTH.max(from / 4) && is_steady && is_beyond_warm_up).then_some(Growth {
-                from,
-                to,
-                ms,
-            })
+            (grown >= LEAST_GROWTH.max(from / 4) && is_steady && is_beyond_warm_up)
+                .then_some(Growth { from, to, ms })
         })
     }
 }
@@ -305,19 +344,50 @@ mod tests {
         for (what, before, seconds, mebibytes, grows) in [
             ("a leak", 70, 5, leak, true),
             ("a slow leak", 70, 3_000, |second| 60 + second / 20, true),
-            ("a leak that begins late", 70, 900, |second| 70 + 3 * second.saturating_sub(840), true),
-            ("a cache that has filled", 70, 60, |second| 60 + 20 * second.min(8), false),
+            (
+                "a leak that begins late",
+                70,
+                900,
+                |second| 70 + 3 * second.saturating_sub(840),
+                true,
+            ),
+            (
+                "a cache that has filled",
+                70,
+                60,
+                |second| 60 + 20 * second.min(8),
+                false,
+            ),
             ("a warm-up to the former size", 200, 5, leak, false),
-            ("garbage that is collected", 70, 100, |second| 60 + second % 30 * 2, false),
+            (
+                "garbage that is collected",
+                70,
+                100,
+                |second| 60 + second % 30 * 2,
+                false,
+            ),
         ] {
             let mut timeline = Timeline::default();
-            timeline.push(Slice { memory: before * MIB, ..Slice::default() }, Timestamp(0));
+            timeline.push(
+                Slice {
+                    memory: before * MIB,
+                    ..Slice::default()
+                },
+                Timestamp(0),
+            );
             for half in 1..=2 * seconds {
-                let slice =
-                    Slice { memory: mebibytes(half / 2) * MIB, is_reload: half == 1, ..Slice::default() };
+                let slice = Slice {
+                    memory: mebibytes(half / 2) * MIB,
+                    is_reload: half == 1,
+                    ..Slice::default()
+                };
                 timeline.push(slice, Timestamp(half * 500));
             }
-            assert_eq!(timeline.ending_at(timeline.until).growth().is_some(), grows, "{what}");
+            assert_eq!(
+                timeline.ending_at(timeline.until).growth().is_some(),
+                grows,
+                "{what}"
+            );
         }
     }
 }

@@ -102,7 +102,9 @@ impl LuaError {
             let (first, rest) = self.pattern.split_once(SCRUBBED)?;
             let (middle, last) = rest.rsplit_once(SCRUBBED).unwrap_or(("", rest));
             let between = other.pattern.strip_prefix(first)?.strip_suffix(last)?;
-            middle.split(SCRUBBED).try_fold(between, |rest, part| Some(rest.split_once(part)?.1))
+            middle
+                .split(SCRUBBED)
+                .try_fold(between, |rest, part| Some(rest.split_once(part)?.1))
         };
         unmatched().is_some()
     }

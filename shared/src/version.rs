@@ -4,12 +4,17 @@ use std::cmp::Ordering;
 
 /// The numbers with which a version of Kong begins: `3.4.3.5` of `3.4.3.5-enterprise-edition`.
 pub fn kong_numbers(version: &str) -> &str {
-    version.split(|c: char| !c.is_ascii_digit() && c != '.').next().unwrap_or_default()
+    version
+        .split(|c: char| !c.is_ascii_digit() && c != '.')
+        .next()
+        .unwrap_or_default()
 }
 
 /// The major and minor number of a version of Kong.
 pub fn kong_line(version: &str) -> Option<(u16, u16)> {
-    let mut numbers = kong_numbers(version).split('.').map(|number| number.parse().ok());
+    let mut numbers = kong_numbers(version)
+        .split('.')
+        .map(|number| number.parse().ok());
     Some((numbers.next()??, numbers.next()??))
 }
 
@@ -21,9 +26,15 @@ pub fn compare(a: &str, b: &str) -> Option<Ordering> {
     let (a, b) = (Parts::of(a)?, Parts::of(b)?);
     let most = a.numbers.len().max(b.numbers.len());
     let at = |numbers: &[u64], n: usize| numbers.get(n).copied().unwrap_or(0);
-    let numbers = (0..most).map(|n| at(&a.numbers, n).cmp(&at(&b.numbers, n))).find(|o| o.is_ne());
+    let numbers = (0..most)
+        .map(|n| at(&a.numbers, n).cmp(&at(&b.numbers, n)))
+        .find(|o| o.is_ne());
     let numbers = numbers.unwrap_or(Ordering::Equal);
-    Some(numbers.then_with(|| pre(a.pre, b.pre)).then(a.revision.cmp(&b.revision)))
+    Some(
+        numbers
+            .then_with(|| pre(a.pre, b.pre))
+            .then(a.revision.cmp(&b.revision)),
+    )
 }
 
 struct Parts<'a> {
@@ -40,20 +51,43 @@ impl<'a> Parts<'a> {
             return None;
         }
         let version = version.split('+').next()?;
-        let (core, rest) = version.split_once('-').map_or((version, None), |(core, rest)| (core, Some(rest)));
-        let numbers = core.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<u64>>>()?;
-        let Some(rest) = rest else { return Some(Self { numbers, pre: None, revision: 0 }) };
-        let (pre, last) = rest.rsplit_once('-').map_or((None, rest), |(pre, last)| (Some(pre), last));
+        let (core, rest) = version
+            .split_once('-')
+            .map_or((version, None), |(core, rest)| (core, Some(rest)));
+        let numbers = core
+            .split('.')
+            .map(|part| part.parse().ok())
+            .collect::<Option<Vec<u64>>>()?;
+        let Some(rest) = rest else {
+            return Some(Self {
+                numbers,
+                pre: None,
+                revision: 0,
+            });
+        };
+        let (pre, last) = rest
+            .rsplit_once('-')
+            .map_or((None, rest), |(pre, last)| (Some(pre), last));
         Some(match last.parse() {
-            Ok(revision) => Self { numbers, pre, revision },
-            Err(_) => Self { numbers, pre: Some(rest), revision: 0 },
+            Ok(revision) => Self {
+                numbers,
+                pre,
+                revision,
+            },
+            Err(_) => Self {
+                numbers,
+                pre: Some(rest),
+                revision: 0,
+            },
         })
     }
 }
 
 /// Compares pre-release parts like SemVer: identifier by identifier, numbers before words, fewer before more.
 fn pre(a: Option<&str>, b: Option<&str>) -> Ordering {
-    let (Some(a), Some(b)) = (a, b) else { return b.is_some().cmp(&a.is_some()) };
+    let (Some(a), Some(b)) = (a, b) else {
+        return b.is_some().cmp(&a.is_some());
+    };
     let key = |part: &str| match part.parse::<u64>() {
         Ok(number) => (0, number, String::new()),
         Err(_) => (1, 0, part.to_owned()),

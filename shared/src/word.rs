@@ -22,13 +22,12 @@ word_enum! {
 /// word that this version does not know gets `?`.
 pub fn mark(word: &str) -> (Tone, &'static str) {
     match word {
-        "healthy" | "verified" | "Enabled" | "InUse" | "Done" | "Succeeded" | "running" | "ready"
-        | "follower" | "in sync" => (Tone::Good, "✔"),
+        "healthy" | "verified" | "Enabled" | "InUse" | "Done" | "Succeeded" | "running"
+        | "ready" | "follower" | "in sync" => (Tone::Good, "✔"),
         "leader" => (Tone::Good, "★"),
-        "fetching" | "verifying" | "preflight" | "linking" | "configuring" | "reloading" | "proving"
-        | "baking" | "detaching" | "disabling" | "purging" | "Progressing" | "Running" | "candidate" => {
-            (Tone::Busy, "◐")
-        }
+        "fetching" | "verifying" | "preflight" | "linking" | "configuring" | "reloading"
+        | "proving" | "baking" | "detaching" | "disabling" | "purging" | "Progressing"
+        | "Running" | "candidate" => (Tone::Busy, "◐"),
         "staged" | "Installed" => (Tone::Calm, "●"),
         "pending" | "Pending" => (Tone::Idle, "○"),
         "absent" | "Absent" | "Skipped" => (Tone::Idle, "–"),
@@ -39,9 +38,8 @@ pub fn mark(word: &str) -> (Tone, &'static str) {
         "draining" => (Tone::Warn, "▽"),
         "not ready" | "starting" | "degraded" => (Tone::Warn, "▲"),
         "Aborted" => (Tone::Warn, "■"),
-        "would not restart" | "failed" | "Failed" | "down" | "unreachable" | "quarantined" | "throwing" => {
-            (Tone::Bad, "✖")
-        }
+        "would not restart" | "failed" | "Failed" | "down" | "unreachable" | "quarantined"
+        | "throwing" => (Tone::Bad, "✖"),
         _ => of_node(&NodeState::parse(word)),
     }
 }
@@ -74,7 +72,11 @@ mod tests {
     #[test]
     fn only_an_unknown_node_gets_a_question_mark() {
         for state in NodeState::KNOWN {
-            assert_eq!(mark(state.as_str()).1 == "?", *state == NodeState::Unknown, "{state}");
+            assert_eq!(
+                mark(state.as_str()).1 == "?",
+                *state == NodeState::Unknown,
+                "{state}"
+            );
         }
         assert_eq!(mark("FromTheFuture").1, "?");
     }

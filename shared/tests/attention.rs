@@ -2,13 +2,15 @@
 
 use kctl_shared::attention::{by_hand, found, list};
 use kctl_shared::proto::v1::{
-    ClusterView, Condition, FoundPluginView, HoldView, MemberView, NodeView, OperationView, PluginView,
-    StatusView, WaitingOn,
+    ClusterView, Condition, FoundPluginView, HoldView, MemberView, NodeView, OperationView,
+    PluginView, StatusView, WaitingOn,
 };
 
 fn node(id: &str, state: &str, conditions: &[(&str, &str)]) -> NodeView {
-    let condition =
-        |(code, message): &(&str, &str)| Condition { code: (*code).into(), message: (*message).into() };
+    let condition = |(code, message): &(&str, &str)| Condition {
+        code: (*code).into(),
+        message: (*message).into(),
+    };
     NodeView {
         id: id.into(),
         group: "default".into(),
@@ -21,10 +23,24 @@ fn node(id: &str, state: &str, conditions: &[(&str, &str)]) -> NodeView {
 
 #[test]
 fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
-    let member = |id, state: &str| MemberView { id, state: state.into(), ..MemberView::default() };
-    let waits = WaitingOn { node: "b".into(), reason: "KONG_DOWN".into(), ..WaitingOn::default() };
-    let works = WaitingOn { reason: "IN_PROGRESS".into(), ..WaitingOn::default() };
-    let old = NodeView { kong_version: "3.8.0".into(), ..node("b", "Lost", &[]) };
+    let member = |id, state: &str| MemberView {
+        id,
+        state: state.into(),
+        ..MemberView::default()
+    };
+    let waits = WaitingOn {
+        node: "b".into(),
+        reason: "KONG_DOWN".into(),
+        ..WaitingOn::default()
+    };
+    let works = WaitingOn {
+        reason: "IN_PROGRESS".into(),
+        ..WaitingOn::default()
+    };
+    let old = NodeView {
+        kong_version: "3.8.0".into(),
+        ..node("b", "Lost", &[])
+    };
     let view = StatusView {
         cluster: Some(ClusterView {
             leader: None,
@@ -42,7 +58,10 @@ fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
         ..StatusView::default()
     };
     let found = found(&view);
-    let seen: Vec<_> = found.iter().map(|t| (t.code.as_str(), t.node.as_deref().unwrap_or("-"))).collect();
+    let seen: Vec<_> = found
+        .iter()
+        .map(|t| (t.code.as_str(), t.node.as_deref().unwrap_or("-")))
+        .collect();
     let expected = [
         ("NO_LEADER", "-"),
         ("IN_USE_NOT_ENABLED", "a"),
@@ -56,8 +75,10 @@ fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
 
 #[test]
 fn nodes_with_the_same_problem_share_one_entry_and_its_fix() {
-    let used = "stamp is in use but not enabled in kong.conf: Kong will not start after the next restart";
-    let stale = "stamp is in use but not loaded: this node ignores all changes of plugin configurations";
+    let used =
+        "stamp is in use but not enabled in kong.conf: Kong will not start after the next restart";
+    let stale =
+        "stamp is in use but not loaded: this node ignores all changes of plugin configurations";
     let broken = [("IN_USE_NOT_ENABLED", used), ("STALE_ITERATOR", stale)];
     let plugin = PluginView {
         name: "stamp".into(),
@@ -66,28 +87,64 @@ fn nodes_with_the_same_problem_share_one_entry_and_its_fix() {
         nodes_total: 1,
         ..PluginView::default()
     };
-    let nodes = vec![node("a", "Live", &[]), node("b", "Live", &broken), node("c", "Live", &broken)];
-    let view = StatusView { nodes, plugins: vec![plugin], ..StatusView::default() };
-    let [only] = &list(&view)[..] else { panic!("{:?}", list(&view)) };
-    assert_eq!((only.severity.as_str(), only.nodes.join(" ").as_str()), ("error", "b c"));
+    let nodes = vec![
+        node("a", "Live", &[]),
+        node("b", "Live", &broken),
+        node("c", "Live", &broken),
+    ];
+    let view = StatusView {
+        nodes,
+        plugins: vec![plugin],
+        ..StatusView::default()
+    };
+    let [only] = &list(&view)[..] else {
+        panic!("{:?}", list(&view))
+    };
+    assert_eq!(
+        (only.severity.as_str(), only.nodes.join(" ").as_str()),
+        ("error", "b c")
+    );
     assert_eq!(only.fix, "kctl plugin enable stamp --all-nodes");
 
-    let foreign = StatusView { plugins: Vec::new(), ..view };
+    let foreign = StatusView {
+        plugins: Vec::new(),
+        ..view
+    };
     let fix = &list(&foreign)[0].fix;
-    assert!(fix.starts_with("kctl plugin install DIRECTORY-OF-stamp --all-nodes"), "{fix}");
+    assert!(
+        fix.starts_with("kctl plugin install DIRECTORY-OF-stamp --all-nodes"),
+        "{fix}"
+    );
 }
 
 #[test]
 fn a_hold_is_listed_only_when_an_operation_waits_for_it() {
     let held = NodeView {
-        hold: Some(HoldView { reason: "new disk".into(), ..HoldView::default() }),
+        hold: Some(HoldView {
+            reason: "new disk".into(),
+            ..HoldView::default()
+        }),
         ..node("a", "Held", &[("NODE_HELD", "nothing is changed on it")])
     };
-    let view = StatusView { nodes: vec![held], ..StatusView::default() };
+    let view = StatusView {
+        nodes: vec![held],
+        ..StatusView::default()
+    };
     assert_eq!(list(&view), []);
-    let waits = WaitingOn { node: "a".into(), reason: "NODE_HELD".into(), ..WaitingOn::default() };
-    let operation = OperationView { id: "o".into(), waiting_on: vec![waits], ..OperationView::default() };
-    let waiting = list(&StatusView { operations: vec![operation], ..view });
+    let waits = WaitingOn {
+        node: "a".into(),
+        reason: "NODE_HELD".into(),
+        ..WaitingOn::default()
+    };
+    let operation = OperationView {
+        id: "o".into(),
+        waiting_on: vec![waits],
+        ..OperationView::default()
+    };
+    let waiting = list(&StatusView {
+        operations: vec![operation],
+        ..view
+    });
     assert_eq!(waiting[0].fix, "kctl node unhold a");
 }
 
@@ -100,13 +157,30 @@ fn plugins_installed_by_hand_are_counted_over_all_nodes() {
         method: method.into(),
         ..FoundPluginView::default()
     };
-    let with = |id: &str, found| NodeView { found, ..node(id, "Live", &[]) };
+    let with = |id: &str, found| NodeView {
+        found,
+        ..node(id, "Live", &[])
+    };
     let nodes = vec![
-        with("a", vec![found("stamp", "1.0.0", true, ""), found("quota", "2.0.0", true, "store")]),
+        with(
+            "a",
+            vec![
+                found("stamp", "1.0.0", true, ""),
+                found("quota", "2.0.0", true, "store"),
+            ],
+        ),
         with("b", vec![found("stamp", "1.1.0", false, "")]),
     ];
-    let view = StatusView { nodes, ..StatusView::default() };
-    let [stamp] = &by_hand(&view)[..] else { panic!("{:?}", by_hand(&view)) };
-    assert_eq!((stamp.nodes.as_slice(), stamp.loaded, stamp.versions.len()), (&["a", "b"][..], 1, 2));
+    let view = StatusView {
+        nodes,
+        ..StatusView::default()
+    };
+    let [stamp] = &by_hand(&view)[..] else {
+        panic!("{:?}", by_hand(&view))
+    };
+    assert_eq!(
+        (stamp.nodes.as_slice(), stamp.loaded, stamp.versions.len()),
+        (&["a", "b"][..], 1, 2)
+    );
     assert_eq!(stamp.adopt(), "kctl node adopt a stamp");
 }

@@ -10,7 +10,12 @@ use tonic::codegen::tokio_stream;
 async fn a_stream_lets_go_of_the_buffer_of_a_large_message() {
     let mut codec = SmallBufferCodec::<Bytes, Bytes>::default();
     let sent = [vec![1; 50_000], vec![2; 50]].map(Bytes::from);
-    let body = EncodeBody::new_client(codec.encoder(), tokio_stream::iter(sent.clone().map(Ok)), None, None);
+    let body = EncodeBody::new_client(
+        codec.encoder(),
+        tokio_stream::iter(sent.clone().map(Ok)),
+        None,
+        None,
+    );
     let mut stream = Streaming::new_request(codec.decoder(), body, None, None);
 
     // Each decoded message is a slice of the stream's buffer.

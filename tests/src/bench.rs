@@ -33,14 +33,22 @@ use crate::Cluster;
 /// A cluster of `kctl dev`, with a real Kong and its Postgres server, or with the stand-in.
 fn cluster(members: usize, nodes: usize, real: Option<(&Path, &str)>) -> Cluster {
     let flags = real.map(|(kong, postgres)| ["--kong", kong.to_str().unwrap(), "--pg", postgres]);
-    let flags: Vec<&str> = flags.into_iter().flatten().chain(["--no-restart"]).collect();
+    let flags: Vec<&str> = flags
+        .into_iter()
+        .flatten()
+        .chain(["--no-restart"])
+        .collect();
     Cluster::start_with(members, nodes, &flags)
 }
 
 /// A temporary directory that Kong's workers can read; they run as another user.
 fn directory(prefix: &str) -> tempfile::TempDir {
     let temp = tempfile::Builder::new().prefix(prefix).tempdir().unwrap();
-    std::fs::set_permissions(temp.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    std::fs::set_permissions(
+        temp.path(),
+        std::os::unix::fs::PermissionsExt::from_mode(0o755),
+    )
+    .unwrap();
     temp
 }
 
@@ -48,5 +56,9 @@ fn directory(prefix: &str) -> tempfile::TempDir {
 const THREADS: usize = 2;
 
 fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build().unwrap()
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(THREADS)
+        .enable_all()
+        .build()
+        .unwrap()
 }

@@ -31,7 +31,10 @@ impl Clients {
         let errors: Arc<Mutex<Vec<Instant>>> = Arc::default();
         let requests: Vec<Arc<AtomicU64>> = nodes.iter().map(|_| Arc::default()).collect();
         let ask = |(node, requests): (&Value, Arc<AtomicU64>)| {
-            let (url, over) = (format!("{}/r?key=opensesame", text(node, "proxy")), Arc::clone(&over));
+            let (url, over) = (
+                format!("{}/r?key=opensesame", text(node, "proxy")),
+                Arc::clone(&over),
+            );
             let errors = Arc::clone(&errors);
             thread::spawn(move || {
                 while !over.load(Ordering::Relaxed) {
@@ -44,12 +47,21 @@ impl Clients {
             })
         };
         let threads = nodes.iter().zip(requests.clone()).map(ask).collect();
-        Self { over, errors, requests, threads }
+        Self {
+            over,
+            errors,
+            requests,
+            threads,
+        }
     }
 
     /// How many requests every node has had at least.
     pub fn fewest_requests(&self) -> u64 {
-        self.requests.iter().map(|requests| requests.load(Ordering::Relaxed)).min().unwrap_or_default()
+        self.requests
+            .iter()
+            .map(|requests| requests.load(Ordering::Relaxed))
+            .min()
+            .unwrap_or_default()
     }
 
     /// When answers with status 500 arrived since the last call, oldest first.

@@ -37,14 +37,21 @@ impl KctlOutput {
     /// Checks that the command failed with an error that contains `words`.
     #[track_caller]
     pub fn fails_with(self, words: &str) {
-        assert!(self.code != 0 && self.err.contains(words), "{words}: {self:?}");
+        assert!(
+            self.code != 0 && self.err.contains(words),
+            "{words}: {self:?}"
+        );
     }
 }
 
 impl From<Output> for KctlOutput {
     fn from(o: Output) -> Self {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        saw(Self { code: o.status.code().unwrap_or(-1), out: text(o.stdout), err: text(o.stderr) })
+        saw(Self {
+            code: o.status.code().unwrap_or(-1),
+            out: text(o.stdout),
+            err: text(o.stderr),
+        })
     }
 }
 
@@ -66,7 +73,10 @@ pub fn kctl_binary() -> PathBuf {
     let places = me.ancestors().skip(1).take(2).map(|dir| dir.join("kctl"));
     let path = places.into_iter().find(|path| path.exists());
     path.unwrap_or_else(|| {
-        panic!("kctl is not built beside {}: cargo build --workspace --bins", me.display())
+        panic!(
+            "kctl is not built beside {}: cargo build --workspace --bins",
+            me.display()
+        )
     })
 }
 
@@ -85,13 +95,32 @@ impl Cluster {
 
     /// Like [`Self::start_with`], with the processes of another executable.
     pub fn start_of(kctl: &Path, members: usize, nodes: usize, more: &[&str]) -> Self {
-        let temp = tempfile::Builder::new().prefix("kctl-e2e-").tempdir().unwrap();
+        let temp = tempfile::Builder::new()
+            .prefix("kctl-e2e-")
+            .tempdir()
+            .unwrap();
         // The workers of a real Kong run as another user.
-        std::fs::set_permissions(temp.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-        let cluster = Self { dir: temp.path().join("dev"), _temp: temp };
+        std::fs::set_permissions(
+            temp.path(),
+            std::os::unix::fs::PermissionsExt::from_mode(0o755),
+        )
+        .unwrap();
+        let cluster = Self {
+            dir: temp.path().join("dev"),
+            _temp: temp,
+        };
         let dir = cluster.dir.to_str().unwrap().to_owned();
         let (members, nodes) = (members.to_string(), nodes.to_string());
-        let mut args = vec!["dev", "--detach", "--dir", &dir, "--members", &members, "--nodes", &nodes];
+        let mut args = vec![
+            "dev",
+            "--detach",
+            "--dir",
+            &dir,
+            "--members",
+            &members,
+            "--nodes",
+            &nodes,
+        ];
         args.extend(more);
         let real = ["KCTL_TEST_KONG", "KCTL_TEST_PG"].map(|key| std::env::var(key).ok());
         if let [Some(kong), Some(postgres)] = &real {
@@ -112,7 +141,10 @@ impl Cluster {
     /// How many SIGHUPs the node's Kong master has received.
     pub fn hups(&self, node: &Value) -> usize {
         let log = Path::new(node["prefix"].as_str().unwrap()).join("logs/error.log");
-        std::fs::read_to_string(log).unwrap().matches("signal 1 (SIGHUP) received").count()
+        std::fs::read_to_string(log)
+            .unwrap()
+            .matches("signal 1 (SIGHUP) received")
+            .count()
     }
 
     pub fn temp(&self) -> &Path {
@@ -126,7 +158,10 @@ impl Cluster {
     /// Like [`Self::command`], with another executable.
     pub fn command_of(&self, kctl: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(kctl);
-        command.args(args).env("KCTL_CONFIG", self.dir.join("kctl.toml")).env("NO_COLOR", "1");
+        command
+            .args(args)
+            .env("KCTL_CONFIG", self.dir.join("kctl.toml"))
+            .env("NO_COLOR", "1");
         command.env("KCTL_TEST_ETC", self.dir.join("etc"));
         command
     }
@@ -153,7 +188,13 @@ impl Cluster {
 
     /// Installs without the linter, to see how Kong itself reacts to the plugin.
     pub fn install_unjudged(&self, path: &Path) -> KctlOutput {
-        self.kctl(&["plugin", "install", path.to_str().unwrap(), "--all-nodes", "--no-lint"])
+        self.kctl(&[
+            "plugin",
+            "install",
+            path.to_str().unwrap(),
+            "--all-nodes",
+            "--no-lint",
+        ])
     }
 
     pub fn remove(&self, name: &str) -> KctlOutput {
@@ -164,9 +205,18 @@ impl Cluster {
     pub fn dev(&self) -> Value {
         let text = std::fs::read_to_string(self.dir.join("dev.json")).unwrap();
         let mut dev: Value = serde_json::from_str(&text).unwrap();
-        for (list, key) in [("members", "pid"), ("nodes", "agent_pid"), ("nodes", "kong_pid")] {
-            let pids = dev[list].as_array_mut().unwrap().iter_mut().map(|entry| &mut entry[key]);
-            pids.filter(|pid| state(pid) == State::Ended).for_each(|pid| *pid = 0.into());
+        for (list, key) in [
+            ("members", "pid"),
+            ("nodes", "agent_pid"),
+            ("nodes", "kong_pid"),
+        ] {
+            let pids = dev[list]
+                .as_array_mut()
+                .unwrap()
+                .iter_mut()
+                .map(|entry| &mut entry[key]);
+            pids.filter(|pid| state(pid) == State::Ended)
+                .for_each(|pid| *pid = 0.into());
         }
         dev
     }
@@ -181,7 +231,9 @@ impl Cluster {
 
     /// The version of `plugin` that the node's Admin API reports, or `None` if the plugin is not loaded.
     pub fn loaded(&self, node: &Value, plugin: &str) -> Option<String> {
-        let root = get(&format!("{}/", node["admin"].as_str().unwrap())).ok()?.1;
+        let root = get(&format!("{}/", node["admin"].as_str().unwrap()))
+            .ok()?
+            .1;
         let entry = &root["plugins"]["available_on_server"][plugin];
         if entry.is_null() || entry == &Value::Bool(false) {
             return None;
@@ -190,20 +242,34 @@ impl Cluster {
     }
 
     pub fn loaded_on(&self, plugin: &str) -> Vec<Option<String>> {
-        self.nodes().iter().map(|n| self.loaded(n, plugin)).collect()
+        self.nodes()
+            .iter()
+            .map(|n| self.loaded(n, plugin))
+            .collect()
     }
 
     /// The entities of `plugin` according to the node's Admin API; `None` if that does not answer.
     pub fn entities(&self, node: &Value, plugin: &str) -> Option<Vec<Value>> {
         let (_, list) = get(&format!("{}/plugins", node["admin"].as_str()?)).ok()?;
-        Some(list["data"].as_array()?.iter().filter(|p| p["name"] == plugin).cloned().collect())
+        Some(
+            list["data"]
+                .as_array()?
+                .iter()
+                .filter(|p| p["name"] == plugin)
+                .cloned()
+                .collect(),
+        )
     }
 
     /// The value of `plugins` in the node's kong.conf.
     pub fn directive(&self, node: &Value) -> String {
         let text = std::fs::read_to_string(node["conf"].as_str().unwrap()).unwrap();
-        let line = text.lines().rev().find(|l| l.trim_start().starts_with("plugins"));
-        line.and_then(|l| l.split_once('=')).map_or("bundled".into(), |(_, v)| v.trim().to_owned())
+        let line = text
+            .lines()
+            .rev()
+            .find(|l| l.trim_start().starts_with("plugins"));
+        line.and_then(|l| l.split_once('='))
+            .map_or("bundled".into(), |(_, v)| v.trim().to_owned())
     }
 
     /// Lua files of `plugin` below a node's directory.
@@ -231,8 +297,15 @@ impl Cluster {
         let env = read(prefix.join(".kong_env"));
         let mut env: Vec<_> = env.lines().collect();
         env.sort_unstable();
-        let root = get(&format!("{}/", node["admin"].as_str().unwrap())).unwrap().1;
-        format!("{}\n{}\n{}", read(node["conf"].as_str().unwrap().into()), env.join("\n"), root["pids"])
+        let root = get(&format!("{}/", node["admin"].as_str().unwrap()))
+            .unwrap()
+            .1;
+        format!(
+            "{}\n{}\n{}",
+            read(node["conf"].as_str().unwrap().into()),
+            env.join("\n"),
+            root["pids"]
+        )
     }
 
     pub fn operation(&self, id: &str) -> Value {
@@ -242,14 +315,20 @@ impl Cluster {
     /// The newest operation, in any phase.
     pub fn newest_operation(&self) -> Value {
         let list = self.json(&["operation", "list"]);
-        let list = list.as_array().cloned().or_else(|| list["operations"].as_array().cloned()).unwrap();
+        let list = list
+            .as_array()
+            .cloned()
+            .or_else(|| list["operations"].as_array().cloned())
+            .unwrap();
         list.into_iter().next().unwrap()
     }
 
     /// Waits until the operation reports that it waits for `reason`.
     #[track_caller]
     pub fn waits_for(&self, id: &str, reason: &str) -> Value {
-        until(&format!("{reason} of {id}"), || waiting(self.try_json(&["operation", "status", id])?, reason))
+        until(&format!("{reason} of {id}"), || {
+            waiting(self.try_json(&["operation", "status", id])?, reason)
+        })
     }
 
     /// Lets an operation go on that `--pause-after` or a long `--bake` holds.
@@ -261,27 +340,38 @@ impl Cluster {
     pub fn wait_ended(&self, id: &str) -> Value {
         until(&format!("operation {id} to end"), || {
             let view = self.try_json(&["operation", "status", id])?;
-            matches!(view["phase"].as_str()?, "Succeeded" | "Failed" | "Aborted" | "Compensated")
-                .then_some(view)
+            matches!(
+                view["phase"].as_str()?,
+                "Succeeded" | "Failed" | "Aborted" | "Compensated"
+            )
+            .then_some(view)
         })
     }
 
     /// The id of the leader, which may be a member that a test started itself.
     pub fn leader_id(&self) -> u64 {
-        until("a leader", || self.try_json(&["cluster", "status"])?["leader"].as_u64())
+        until("a leader", || {
+            self.try_json(&["cluster", "status"])?["leader"].as_u64()
+        })
     }
 
     /// A follower's entry in `dev.json`, once the cluster has [settled](Self::settle).
     pub fn follower(&self) -> Value {
         self.settle();
         let leader = self.leader_id();
-        self.members().into_iter().find(|m| m["id"] != leader).unwrap()
+        self.members()
+            .into_iter()
+            .find(|m| m["id"] != leader)
+            .unwrap()
     }
 
     /// The leader's entry in `dev.json`.
     pub fn leader(&self) -> Value {
         let leader = self.leader_id();
-        self.members().into_iter().find(|m| m["id"] == leader).unwrap()
+        self.members()
+            .into_iter()
+            .find(|m| m["id"] == leader)
+            .unwrap()
     }
 }
 
@@ -289,10 +379,17 @@ impl Cluster {
     /// Stops each Kong that a test started in addition to those of `kctl dev`.
     fn stop_newcomers(&self) {
         let dev = std::fs::read_to_string(self.dir.join("dev.json")).unwrap_or_default();
-        for home in std::fs::read_dir(self.dir.join("nodes")).into_iter().flatten().flatten() {
+        for home in std::fs::read_dir(self.dir.join("nodes"))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             let prefix = home.path().join("prefix");
             let known = dev.contains(&format!("{:?}", prefix.display().to_string()));
-            if let (false, Ok(pid)) = (known, std::fs::read_to_string(prefix.join("pids/nginx.pid"))) {
+            if let (false, Ok(pid)) = (
+                known,
+                std::fs::read_to_string(prefix.join("pids/nginx.pid")),
+            ) {
                 let _gone = Command::new("kill").arg(pid.trim()).output();
             }
         }
@@ -303,7 +400,11 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         let dir = self.dir.to_str().unwrap_or_default().to_owned();
         if std::thread::panicking() {
-            for entry in std::fs::read_dir(self.dir.join("log")).into_iter().flatten().flatten() {
+            for entry in std::fs::read_dir(self.dir.join("log"))
+                .into_iter()
+                .flatten()
+                .flatten()
+            {
                 let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
                 let tail: Vec<_> = text.lines().rev().take(25).collect();
                 eprintln!(
@@ -320,8 +421,14 @@ impl Drop for Cluster {
 
 /// The view of an operation, if it waits for `reason`.
 pub(crate) fn waiting(view: Value, reason: &str) -> Option<Value> {
-    let waits = view["waiting_on"].as_array()?.iter().any(|wait| wait["reason"] == reason);
-    assert!(waits || view["finished_at"].is_null(), "it ended instead: {view:#}");
+    let waits = view["waiting_on"]
+        .as_array()?
+        .iter()
+        .any(|wait| wait["reason"] == reason);
+    assert!(
+        waits || view["finished_at"].is_null(),
+        "it ended instead: {view:#}"
+    );
     waits.then_some(view)
 }
 
@@ -343,7 +450,10 @@ pub fn request(
     body: Option<Value>,
 ) -> Result<(u16, Value), reqwest::Error> {
     let (code, _, text) = answer(method, url, body)?;
-    Ok((code, serde_json::from_str(&text).unwrap_or(Value::String(text))))
+    Ok((
+        code,
+        serde_json::from_str(&text).unwrap_or(Value::String(text)),
+    ))
 }
 
 fn answer(
@@ -351,9 +461,14 @@ fn answer(
     url: &str,
     body: Option<Value>,
 ) -> Result<(u16, HeaderMap, String), reqwest::Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     saw(runtime.block_on(async {
-        let client = kctl_net::http::direct().timeout(std::time::Duration::from_secs(10)).build()?;
+        let client = kctl_net::http::direct()
+            .timeout(std::time::Duration::from_secs(10))
+            .build()?;
         let mut request = client.request(method, url).header("connection", "close");
         if let Some(body) = body {
             request = request.json(&body);

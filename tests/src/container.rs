@@ -28,14 +28,21 @@ impl Pod {
         let first = &cluster.nodes()[0];
         let home = cluster.temp().join(id);
         fs::create_dir_all(&home).unwrap();
-        let addresses: Vec<_> =
-            ports::reserve(3).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let addresses: Vec<_> = ports::reserve(3)
+            .unwrap()
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect();
         let [admin, proxy, status] = [0, 1, 2].map(|n: usize| &addresses[n]);
         let node = json!({
             "id": id, "kong": first["kong"], "prefix": home.join("prefix"),
             "admin": format!("http://{admin}"), "proxy": format!("http://{proxy}"),
         });
-        let mut pod = Self { home, node, variables: Vec::new() };
+        let mut pod = Self {
+            home,
+            node,
+            variables: Vec::new(),
+        };
 
         let conf = fs::read_to_string(text(first, "conf")).unwrap();
         for (key, value) in conf.lines().filter_map(|line| line.split_once(" = ")) {
@@ -95,21 +102,34 @@ impl Pod {
     /// A command with only the pod's variables, as `kubectl exec` runs it.
     pub fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(words[0]);
-        command.args(&words[1..]).env_clear().envs(self.variables.iter().cloned());
+        command
+            .args(&words[1..])
+            .env_clear()
+            .envs(self.variables.iter().cloned());
         command.current_dir(&self.home).stdin(Stdio::null());
         command
     }
 
     /// `kctl node-agent run -- WORDS`.
     pub fn under_run(&self, words: &[&str]) -> Command {
-        self.command(&[&[kctl_binary().to_str().unwrap(), "node-agent", "run", "--"], words].concat())
+        self.command(
+            &[
+                &[kctl_binary().to_str().unwrap(), "node-agent", "run", "--"],
+                words,
+            ]
+            .concat(),
+        )
     }
 
     pub fn spawn(&self, mut command: Command) -> Container {
         let log = self.home.join("container.log");
         let file = File::create(&log).unwrap();
         command.stdout(Stdio::null()).stderr(file);
-        Container { child: command.spawn().unwrap(), log, prefix: self.home.join("prefix") }
+        Container {
+            child: command.spawn().unwrap(),
+            log,
+            prefix: self.home.join("prefix"),
+        }
     }
 
     /// Runs `kong start` under `run`, and waits until the cluster shows the node with its Kong.
@@ -121,7 +141,9 @@ impl Pod {
 
     pub fn until_up(&self, cluster: &Cluster) {
         until("the pod's Kong", || self.loaded());
-        until("the pod's agent", || self.view(cluster).filter(|node| node["ready"] == true));
+        until("the pod's agent", || {
+            self.view(cluster).filter(|node| node["ready"] == true)
+        });
     }
 
     /// The plugins that the pod's Kong has loaded, if it answers.
@@ -133,7 +155,11 @@ impl Pod {
     /// The pod's entry in the cluster's list of nodes.
     pub fn view(&self, cluster: &Cluster) -> Option<Value> {
         let status = cluster.json(&["status"]);
-        status["nodes"].as_array()?.iter().find(|node| node["id"] == self.node["id"]).cloned()
+        status["nodes"]
+            .as_array()?
+            .iter()
+            .find(|node| node["id"] == self.node["id"])
+            .cloned()
     }
 }
 
@@ -152,16 +178,27 @@ impl Container {
 
     /// The pid of nginx's master.
     pub fn master(&self) -> Value {
-        fs::read_to_string(self.prefix.join("pids/nginx.pid")).unwrap().trim().parse().unwrap()
+        fs::read_to_string(self.prefix.join("pids/nginx.pid"))
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap()
     }
 
     /// The pid of the agent, while one runs.
     pub fn agent(&self) -> Option<Value> {
         let is_agent = |pid: &u32| {
             let words = Process::new(pid.cast_signed()).and_then(|process| process.cmdline());
-            words.is_ok_and(|words| words.first().is_some_and(|program| program == "kctl-node-agent"))
+            words.is_ok_and(|words| {
+                words
+                    .first()
+                    .is_some_and(|program| program == "kctl-node-agent")
+            })
         };
-        children(self.child.id()).into_iter().find(is_agent).map(Value::from)
+        children(self.child.id())
+            .into_iter()
+            .find(is_agent)
+            .map(Value::from)
     }
 
     /// The pids of all processes below the first one.
@@ -197,7 +234,8 @@ impl Container {
 }
 
 fn children(pid: u32) -> Vec<u32> {
-    let listed = Process::new(pid.cast_signed()).and_then(|process| process.task_main_thread()?.children());
+    let listed =
+        Process::new(pid.cast_signed()).and_then(|process| process.task_main_thread()?.children());
     listed.unwrap_or_default()
 }
 
@@ -213,7 +251,10 @@ impl Drop for Container {
             );
         }
         if self.is_running() {
-            let pids = [self.child.id()].into_iter().chain(self.descendants()).map(|pid| pid.to_string());
+            let pids = [self.child.id()]
+                .into_iter()
+                .chain(self.descendants())
+                .map(|pid| pid.to_string());
             let _gone = Command::new("kill").arg("-KILL").args(pids).output();
             let _gone = self.child.wait();
         }

@@ -31,8 +31,14 @@ impl Daemon {
     /// Runs `kctl VERB --config CONFIG`. The log is beside the configuration.
     pub fn start(mut kctl: Command, verb: &str, config: &Path) -> Self {
         let log = config.with_extension("log");
-        kctl.args([verb, "--config"]).arg(config).stdin(Stdio::null()).stdout(Stdio::null());
-        Self { child: kctl.stderr(File::create(&log).unwrap()).spawn().unwrap(), log }
+        kctl.args([verb, "--config"])
+            .arg(config)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        Self {
+            child: kctl.stderr(File::create(&log).unwrap()).spawn().unwrap(),
+            log,
+        }
     }
 
     pub fn said(&self) -> String {
@@ -40,7 +46,9 @@ impl Daemon {
     }
 
     pub fn until_said(&self, words: &str) {
-        until(&format!("{words} in {}", self.log.display()), || self.said().contains(words).then_some(()));
+        until(&format!("{words} in {}", self.log.display()), || {
+            self.said().contains(words).then_some(())
+        });
     }
 
     pub fn pid(&self) -> Value {
@@ -89,19 +97,31 @@ impl MemberFile {
     pub fn write(root: &Path, id: u64, scheme: &str, more: &str) -> Self {
         let addresses = Members::free_addresses(3);
         let [grpc, http, raft] = [0, 1, 2].map(|n: usize| &addresses[n]);
-        let (path, data_dir) = (root.join(format!("member-{id}.toml")), root.join(format!("data-{id}")));
+        let (path, data_dir) = (
+            root.join(format!("member-{id}.toml")),
+            root.join(format!("data-{id}")),
+        );
         let text = format!(
             "{more}\nid = {id}\ndata_dir = {data_dir:?}\nlisten = {{ grpc = \"{grpc}\", http = \"{http}\", raft = \"{raft}\" }}\n\
              [members.{id}]\ngrpc = \"{scheme}://{grpc}\"\nhttp = \"{scheme}://{http}\"\nraft = \"{scheme}://{raft}\"\n"
         );
         fs::write(&path, text).unwrap();
-        Self { path, data_dir, grpc: format!("{scheme}://{grpc}"), http: format!("{scheme}://{http}") }
+        Self {
+            path,
+            data_dir,
+            grpc: format!("{scheme}://{grpc}"),
+            http: format!("{scheme}://{http}"),
+        }
     }
 }
 
 /// Adds keys to the top of a TOML file.
 pub fn prepend(config: &Path, keys: &str) {
-    fs::write(config, format!("{keys}\n{}", fs::read_to_string(config).unwrap())).unwrap();
+    fs::write(
+        config,
+        format!("{keys}\n{}", fs::read_to_string(config).unwrap()),
+    )
+    .unwrap();
 }
 
 impl Cluster {
@@ -112,7 +132,12 @@ impl Cluster {
     /// A member that waits to join. `asks`: the quoted URLs of the members that it asks by itself.
     pub fn waiting_member(&self, id: u64, asks: &str) -> MemberFile {
         let token = &self.json(&["cluster", "token", "create"])["token"];
-        MemberFile::write(self.temp(), id, "https", &format!("join = [{asks}]\njoin_token = {token}"))
+        MemberFile::write(
+            self.temp(),
+            id,
+            "https",
+            &format!("join = [{asks}]\njoin_token = {token}"),
+        )
     }
 }
 
@@ -132,7 +157,9 @@ impl Workstation {
     }
 
     pub fn run(&self, mut kctl: Command, args: &[&str]) -> KctlOutput {
-        kctl.args(args).current_dir(self.dir()).env("KCTL_CONFIG", self.dir().join("kctl.toml"));
+        kctl.args(args)
+            .current_dir(self.dir())
+            .env("KCTL_CONFIG", self.dir().join("kctl.toml"));
         kctl.output().unwrap().into()
     }
 
@@ -144,7 +171,11 @@ impl Workstation {
     pub fn login(&self, member: &MemberFile) {
         until("the first login", || {
             let token = fs::read_to_string(member.data_dir.join("admin-token")).ok()?;
-            (self.kctl(&["auth", "login", &member.grpc, "--token", token.trim()]).code == 0).then_some(())
+            (self
+                .kctl(&["auth", "login", &member.grpc, "--token", token.trim()])
+                .code
+                == 0)
+                .then_some(())
         });
     }
 }

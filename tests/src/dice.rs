@@ -32,5 +32,7 @@ impl Dice {
 /// # Panics
 /// If it is set to something else.
 pub fn number(key: &str, default: u64) -> u64 {
-    std::env::var(key).ok().map_or(default, |text| text.parse().expect("a number"))
+    std::env::var(key)
+        .ok()
+        .map_or(default, |text| text.parse().expect("a number"))
 }

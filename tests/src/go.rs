@@ -39,8 +39,8 @@ word_enum! {
 
 /// Whether there are executables for the Kong of the tests.
 pub fn can_build() -> bool {
-    let can =
-        std::env::var_os("KCTL_TEST_KONG").is_none() || std::env::var_os("KCTL_TEST_GO_BUILD").is_some();
+    let can = std::env::var_os("KCTL_TEST_KONG").is_none()
+        || std::env::var_os("KCTL_TEST_GO_BUILD").is_some();
     if !can {
         skip("a real Kong needs KCTL_TEST_GO_BUILD");
     }
@@ -52,10 +52,21 @@ pub fn build(root: &Path, version: &str, mode: Mode) -> PathBuf {
     let file = root.join(format!("go-{version}-{mode}")).join(NAME);
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     if let Some(command) = std::env::var_os("KCTL_TEST_GO_BUILD") {
-        assert!(Command::new(command).args([version, mode.as_str()]).arg(&file).status().unwrap().success());
+        assert!(
+            Command::new(command)
+                .args([version, mode.as_str()])
+                .arg(&file)
+                .status()
+                .unwrap()
+                .success()
+        );
     } else {
         fs::copy(kctl_binary().with_file_name("plugin-server"), &file).unwrap();
-        writeln!(File::options().append(true).open(&file).unwrap(), "\n{version} {mode}").unwrap();
+        writeln!(
+            File::options().append(true).open(&file).unwrap(),
+            "\n{version} {mode}"
+        )
+        .unwrap();
     }
     file
 }
@@ -64,11 +75,22 @@ pub fn build(root: &Path, version: &str, mode: Mode) -> PathBuf {
 pub fn guard_route(admin: &Value, plugin: &str) {
     for (path, body) in [
         ("/routes", json!({"name": "r", "paths": ["/r"]})),
-        ("/routes/r/plugins", json!({"name": plugin, "config": {"key": "secret"}})),
-        ("/routes/r/plugins", json!({"name": "request-termination", "config": {"status_code": 200}})),
+        (
+            "/routes/r/plugins",
+            json!({"name": plugin, "config": {"key": "secret"}}),
+        ),
+        (
+            "/routes/r/plugins",
+            json!({"name": "request-termination", "config": {"status_code": 200}}),
+        ),
     ] {
-        let post =
-            || request(reqwest::Method::POST, &format!("{}{path}", text(admin, "admin")), Some(body.clone()));
+        let post = || {
+            request(
+                reqwest::Method::POST,
+                &format!("{}{path}", text(admin, "admin")),
+                Some(body.clone()),
+            )
+        };
         let (status, said) = until("the Admin API", || post().ok());
         assert_eq!(status, 201, "{said}");
     }
@@ -77,7 +99,10 @@ pub fn guard_route(admin: &Value, plugin: &str) {
 /// Waits until every worker has learned of the route.
 pub fn until_guarded(nodes: &[Value]) {
     until("the guarded route", || {
-        nodes.iter().all(|node| (0..40).all(|_| answers(node) == RIGHT)).then_some(())
+        nodes
+            .iter()
+            .all(|node| (0..40).all(|_| answers(node) == RIGHT))
+            .then_some(())
     });
 }
 
@@ -104,11 +129,15 @@ pub fn wrong_answers(nodes: &[Value], work: impl FnOnce()) -> BTreeMap<String, V
         let client = |node| {
             let (working, over) = channel::<()>();
             let asking = scope.spawn(move || {
-                let pauses = std::iter::repeat_with(|| over.recv_timeout(Duration::from_millis(20)));
+                let pauses =
+                    std::iter::repeat_with(|| over.recv_timeout(Duration::from_millis(20)));
                 let all = pauses
                     .take_while(|pause| *pause == Err(RecvTimeoutError::Timeout))
                     .map(|_| answers(node));
-                (text(node, "id").to_owned(), Vec::from_iter(all.filter(|answers| *answers != RIGHT)))
+                (
+                    text(node, "id").to_owned(),
+                    Vec::from_iter(all.filter(|answers| *answers != RIGHT)),
+                )
             });
             (working, asking)
         };
@@ -131,7 +160,9 @@ pub fn processes(dir: impl AsRef<Path>, name: &str) -> Vec<u32> {
         let program = Path::new(line.split('\0').next().unwrap_or_default());
         program.starts_with(&dir) && program.ends_with(name)
     };
-    let pids =
-        fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let pids = fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(is_one).collect()
 }

@@ -13,9 +13,16 @@ pub struct Hosts {
 }
 
 fn run(command: &mut Command) -> Result<(), String> {
-    let done = command.stdin(Stdio::null()).output().map_err(|e| format!("{command:?}: {e}"))?;
+    let done = command
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|e| format!("{command:?}: {e}"))?;
     let told = String::from_utf8_lossy(&done.stderr);
-    if done.status.success() { Ok(()) } else { Err(format!("{command:?}: {}", told.trim())) }
+    if done.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{command:?}: {}", told.trim()))
+    }
 }
 
 fn ip(words: &str) -> Result<(), String> {
@@ -30,18 +37,29 @@ impl Hosts {
     pub fn new(count: u8) -> Result<Self, String> {
         // Tests of one executable can run in the same process.
         static MADE: AtomicU32 = AtomicU32::new(0);
-        let tag = format!("kctl{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        let tag = format!(
+            "kctl{}-{}",
+            std::process::id(),
+            MADE.fetch_add(1, Ordering::Relaxed)
+        );
         let hosts = Self { tag, count };
         let switch = hosts.switch();
         ip(&format!("netns add {switch}"))?;
-        ip(&format!("-n {switch} link add br0 type bridge forward_delay 0"))?;
+        ip(&format!(
+            "-n {switch} link add br0 type bridge forward_delay 0"
+        ))?;
         ip(&format!("-n {switch} link set br0 up"))?;
         for n in 1..=count {
             let host = hosts.name(n);
             ip(&format!("netns add {host}"))?;
-            ip(&format!("link add p{n} netns {switch} type veth peer name eth0 netns {host}"))?;
+            ip(&format!(
+                "link add p{n} netns {switch} type veth peer name eth0 netns {host}"
+            ))?;
             ip(&format!("-n {switch} link set p{n} master br0 up"))?;
-            ip(&format!("-n {host} addr add {}/24 dev eth0", hosts.address(n)))?;
+            ip(&format!(
+                "-n {host} addr add {}/24 dev eth0",
+                hosts.address(n)
+            ))?;
             ip(&format!("-n {host} link set eth0 up"))?;
             ip(&format!("-n {host} link set lo up"))?;
         }
@@ -79,21 +97,34 @@ impl Hosts {
     /// Drops everything that `from` sends to `to`; the other direction still works.
     pub fn deafen(&self, to: u8, from: u8) {
         let (host, address) = (self.name(from), self.address(to));
-        ip(&format!("-n {host} neigh replace {address} lladdr 02:00:00:00:00:99 dev eth0 nud permanent"))
-            .unwrap();
+        ip(&format!(
+            "-n {host} neigh replace {address} lladdr 02:00:00:00:00:99 dev eth0 nud permanent"
+        ))
+        .unwrap();
     }
 
     pub fn undeafen(&self, to: u8, from: u8) {
-        ip(&format!("-n {} neigh del {} dev eth0", self.name(from), self.address(to))).unwrap();
+        ip(&format!(
+            "-n {} neigh del {} dev eth0",
+            self.name(from),
+            self.address(to)
+        ))
+        .unwrap();
     }
 }
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for name in (1..=self.count).map(|n| self.name(n)).chain([self.switch()]) {
+        for name in (1..=self.count)
+            .map(|n| self.name(n))
+            .chain([self.switch()])
+        {
             if let Ok(pids) = Command::new("ip").args(["netns", "pids", &name]).output() {
                 let pids = String::from_utf8_lossy(&pids.stdout);
-                let _gone = Command::new("kill").arg("-9").args(pids.split_whitespace()).output();
+                let _gone = Command::new("kill")
+                    .arg("-9")
+                    .args(pids.split_whitespace())
+                    .output();
             }
             let _gone = ip(&format!("netns del {name}"));
         }

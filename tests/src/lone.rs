@@ -41,7 +41,9 @@ impl LoneKong {
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = self.cluster.command(args);
         command.args(["--local", "--conf", text(&self.node, "conf")]);
-        command.env("KCTL_LOCAL_DIR", self.directory()).env("PATH", path_with_kong(&self.node));
+        command
+            .env("KCTL_LOCAL_DIR", self.directory())
+            .env("PATH", path_with_kong(&self.node));
         command
     }
 
@@ -64,16 +66,30 @@ impl LoneKong {
 
 /// This process's `PATH`, after the directory of the node's Kong.
 pub fn path_with_kong(node: &Value) -> String {
-    let bin = Path::new(text(node, "kong")).parent().unwrap_or(Path::new("/"));
+    let bin = Path::new(text(node, "kong"))
+        .parent()
+        .unwrap_or(Path::new("/"));
     format!("{}:{}", bin.display(), std::env::var("PATH").unwrap())
 }
 
 /// The ports on which a process listens.
 pub fn listeners(pid: u32) -> Vec<u16> {
-    let Ok(process) = Process::new(pid.cast_signed()) else { return Vec::new() };
-    let sockets: Vec<_> = process.fd().into_iter().flatten().flatten().map(|fd| fd.target).collect();
-    let tcp = [process.tcp(), process.tcp6()].into_iter().flatten().flatten();
+    let Ok(process) = Process::new(pid.cast_signed()) else {
+        return Vec::new();
+    };
+    let sockets: Vec<_> = process
+        .fd()
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|fd| fd.target)
+        .collect();
+    let tcp = [process.tcp(), process.tcp6()]
+        .into_iter()
+        .flatten()
+        .flatten();
     let listening = tcp.filter(|socket| socket.state == procfs::net::TcpState::Listen);
-    let own = listening.filter(|socket| sockets.contains(&procfs::process::FDTarget::Socket(socket.inode)));
+    let own = listening
+        .filter(|socket| sockets.contains(&procfs::process::FDTarget::Socket(socket.inode)));
     own.map(|socket| socket.local_address.port()).collect()
 }

@@ -66,9 +66,18 @@ pub struct Machines {
 impl Machines {
     /// Boots the machines `m1`, `m2`, …, one for each source.
     pub fn boot(sources: &[Source]) -> Option<Self> {
-        let hosts = Hosts::new(u8::try_from(sources.len()).unwrap()).map_err(skip).ok()?;
-        let shared = tempfile::Builder::new().prefix("kctl-machines-").tempdir_in("/tmp").unwrap();
-        let mut machines = Self { inits: Vec::new(), hosts, shared };
+        let hosts = Hosts::new(u8::try_from(sources.len()).unwrap())
+            .map_err(skip)
+            .ok()?;
+        let shared = tempfile::Builder::new()
+            .prefix("kctl-machines-")
+            .tempdir_in("/tmp")
+            .unwrap();
+        let mut machines = Self {
+            inits: Vec::new(),
+            hosts,
+            shared,
+        };
 
         for (n, source) in (1..).zip(sources) {
             let mut init = machines.hosts.command(n, Path::new("unshare"));
@@ -83,7 +92,9 @@ impl Machines {
                 BOOT,
                 "boot",
             ]);
-            init.arg(kctl_binary()).arg(format!("m{n}")).arg(machines.shared.path());
+            init.arg(kctl_binary())
+                .arg(format!("m{n}"))
+                .arg(machines.shared.path());
             init.stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut init = Daemon(init.spawn().unwrap());
 
@@ -99,10 +110,15 @@ impl Machines {
                 Source::CargoInstall => "$HOME/.cargo/bin",
             };
             machines
-                .sh(n, &format!("mkdir -p {bin}; touch {bin}/kctl; mount --bind /run/kctl {bin}/kctl"))
+                .sh(
+                    n,
+                    &format!("mkdir -p {bin}; touch {bin}/kctl; mount --bind /run/kctl {bin}/kctl"),
+                )
                 .ok();
         }
-        machines.sh(1, "chmod 755 \"$SHARED\"; mkdir \"$SHARED/datastore\"").ok();
+        machines
+            .sh(1, "chmod 755 \"$SHARED\"; mkdir \"$SHARED/datastore\"")
+            .ok();
         Some(machines)
     }
 
@@ -112,22 +128,35 @@ impl Machines {
         let mut command = Command::new("nsenter");
         command.args(["--mount", "--uts", "--net", &format!("--target={init}")]);
         command.arg(format!("--pid=/proc/{init}/ns/pid_for_children"));
-        command.args(["sh", "-ec", &format!("{LOGIN}; {line}")]).env_clear().stdin(Stdio::null());
+        command
+            .args(["sh", "-ec", &format!("{LOGIN}; {line}")])
+            .env_clear()
+            .stdin(Stdio::null());
         command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
-        command.env("SHARED", self.shared.path()).output().unwrap().into()
+        command
+            .env("SHARED", self.shared.path())
+            .output()
+            .unwrap()
+            .into()
     }
 
     /// Installs the stand-in as the machine's Kong, with its settings in the file `conf`. All Kongs share one database.
     pub fn install_kong(&self, n: u8, conf: &str) {
-        self.sh(n, "umask 022; ln -s /run/kctl /usr/local/bin/kong; mkdir /etc/kong /usr/local/kong").ok();
-        self.sh(n, &format!("umask 022; echo \"{KONG_CONF}\" >{conf}")).ok();
+        self.sh(
+            n,
+            "umask 022; ln -s /run/kctl /usr/local/bin/kong; mkdir /etc/kong /usr/local/kong",
+        )
+        .ok();
+        self.sh(n, &format!("umask 022; echo \"{KONG_CONF}\" >{conf}"))
+            .ok();
     }
 
     /// Installs Kong and starts it from a shell.
     pub fn start_kong(&self, n: u8, conf: &str) {
         self.install_kong(n, conf);
         let start = format!("umask 022; kong start -c {conf} >/var/log/kong 2>&1");
-        self.sh(n, &format!("{start} || {{ cat /var/log/kong; exit 1; }}")).ok();
+        self.sh(n, &format!("{start} || {{ cat /var/log/kong; exit 1; }}"))
+            .ok();
     }
 
     /// Names, owners and modes of all that `init` could create, and the content of its configuration.
@@ -135,13 +164,24 @@ impl Machines {
         // A member deletes the used token of the first login in its own time.
         let names = "find /etc /var/lib /var/log /usr/local/bin /opt ~ -maxdepth 2 ! -name admin-token \
                      -printf '%p %u %m\\n' | sort";
-        self.sh(n, &format!("{names}; cat /etc/passwd; cat /etc/kctl/*.toml 2>/dev/null || true")).ok()
+        self.sh(
+            n,
+            &format!("{names}; cat /etc/passwd; cat /etc/kctl/*.toml 2>/dev/null || true"),
+        )
+        .ok()
     }
 
     /// The ids of the processes on machine `n` that run `program`.
     pub fn processes(&self, n: u8, program: &str) -> Vec<String> {
-        let found =
-            self.sh(n, &format!("grep -las '^/usr/local/bin/{program}' /proc/[0-9]*/cmdline || true")).ok();
-        found.lines().map(|path| path.split('/').nth(2).unwrap().to_owned()).collect()
+        let found = self
+            .sh(
+                n,
+                &format!("grep -las '^/usr/local/bin/{program}' /proc/[0-9]*/cmdline || true"),
+            )
+            .ok();
+        found
+            .lines()
+            .map(|path| path.split('/').nth(2).unwrap().to_owned())
+            .collect()
     }
 }

@@ -33,15 +33,26 @@ pub struct Members {
 impl Members {
     /// Prepares members 1 to `addresses.len()`, with their stores below `dir`, without starting them.
     pub fn at(dir: &Path, addresses: &[String], snapshot_every: u64) -> Self {
-        let address =
-            |url: &String| MemberAddress { raft: format!("http://{url}"), ..MemberAddress::default() };
+        let address = |url: &String| MemberAddress {
+            raft: format!("http://{url}"),
+            ..MemberAddress::default()
+        };
         let addresses = (1..).zip(addresses.iter().map(address)).collect();
-        Self { dir: dir.to_owned(), addresses, running: BTreeMap::new(), snapshot_every }
+        Self {
+            dir: dir.to_owned(),
+            addresses,
+            running: BTreeMap::new(),
+            snapshot_every,
+        }
     }
 
     /// Unused loopback addresses, reserved for this test.
     pub fn free_addresses(count: usize) -> Vec<String> {
-        ports::reserve(count).unwrap().into_iter().map(|port| format!("127.0.0.1:{port}")).collect()
+        ports::reserve(count)
+            .unwrap()
+            .into_iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect()
     }
 
     /// # Errors
@@ -68,9 +79,14 @@ impl Members {
                 opened => break opened?,
             }
         };
-        let address = self.addresses[&id].raft.trim_start_matches("http://").to_owned();
-        let listener =
-            until_async("the port to be free", || async { TcpListener::bind(&address).await.ok() }).await;
+        let address = self.addresses[&id]
+            .raft
+            .trim_start_matches("http://")
+            .to_owned();
+        let listener = until_async("the port to be free", || async {
+            TcpListener::bind(&address).await.ok()
+        })
+        .await;
         let stop = CancellationToken::new();
         let token = stop.clone();
         tokio::spawn(async move {
@@ -89,7 +105,9 @@ impl Members {
 
     /// Stops a member as if its process had ended.
     pub async fn stop(&mut self, id: u64) {
-        let Some(member) = self.running.remove(&id) else { return };
+        let Some(member) = self.running.remove(&id) else {
+            return;
+        };
         member.stop.cancel();
         member.consensus.shutdown().await;
     }
@@ -105,7 +123,10 @@ impl Members {
     /// The current leader, if there is one.
     pub fn leading(&self) -> Option<(u64, Consensus)> {
         let leads = |m: &Member| m.consensus.watch_leadership().borrow().is_leader;
-        self.running.iter().find(|(_, m)| leads(m)).map(|(id, m)| (*id, m.consensus.clone()))
+        self.running
+            .iter()
+            .find(|(_, m)| leads(m))
+            .map(|(id, m)| (*id, m.consensus.clone()))
     }
 
     pub async fn leader(&self) -> Consensus {

@@ -37,9 +37,21 @@ impl Net {
                 return None;
             }
         };
-        let dir = tempfile::Builder::new().prefix("kctl-net-").tempdir().unwrap();
-        fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-        let mut net = Self { _daemons: Vec::new(), hosts, dir, encrypted };
+        let dir = tempfile::Builder::new()
+            .prefix("kctl-net-")
+            .tempdir()
+            .unwrap();
+        fs::set_permissions(
+            dir.path(),
+            std::os::unix::fs::PermissionsExt::from_mode(0o755),
+        )
+        .unwrap();
+        let mut net = Self {
+            _daemons: Vec::new(),
+            hosts,
+            dir,
+            encrypted,
+        };
         std::os::unix::fs::symlink(kctl_binary(), net.path("kong")).unwrap();
         fs::create_dir(net.path("datastore")).unwrap();
         for member in MEMBERS {
@@ -52,9 +64,13 @@ impl Net {
             net.node(node);
         }
         until("all nodes to be ready", || {
-            let view: Value = serde_json::from_str(&net.kctl(&["status", "-o", "json"]).out).ok()?;
+            let view: Value =
+                serde_json::from_str(&net.kctl(&["status", "-o", "json"]).out).ok()?;
             let nodes = view["nodes"].as_array()?;
-            let ready = nodes.iter().filter(|n| n["state"] == "Live" && n["ready"] == true).count();
+            let ready = nodes
+                .iter()
+                .filter(|n| n["state"] == "Live" && n["ready"] == true)
+                .count();
             (ready == NODES.len()).then_some(())
         });
         Some(net)
@@ -63,10 +79,18 @@ impl Net {
     /// Uses the token that the first member made for its administrator.
     fn log_in(&self) {
         let token = until("the first member to lead", || {
-            fs::read_to_string(self.path("data-1/admin-token")).ok().filter(|token| !token.is_empty())
+            fs::read_to_string(self.path("data-1/admin-token"))
+                .ok()
+                .filter(|token| !token.is_empty())
         });
         until("the first login", || {
-            let ran = self.kctl(&["auth", "login", &self.url(MEMBERS[0], 7101), "--token", token.trim()]);
+            let ran = self.kctl(&[
+                "auth",
+                "login",
+                &self.url(MEMBERS[0], 7101),
+                "--token",
+                token.trim(),
+            ]);
             (ran.code == 0).then_some(())
         });
     }
@@ -78,7 +102,10 @@ impl Net {
         }
         let ran = self.kctl(&[who, "token", "create"]);
         assert_eq!(ran.code, 0, "{ran:?}");
-        vec!["--join-token".into(), ran.out.split_whitespace().last().unwrap().to_owned()]
+        vec![
+            "--join-token".into(),
+            ran.out.split_whitespace().last().unwrap().to_owned(),
+        ]
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -108,15 +135,24 @@ impl Net {
 
     fn member(&mut self, id: u8) {
         let at = self.hosts.address(id);
-        let joins = if id == MEMBERS[0] { Vec::new() } else { self.joins("cluster") };
-        let insecure = if self.encrypted { "" } else { "insecure = true\n" };
+        let joins = if id == MEMBERS[0] {
+            Vec::new()
+        } else {
+            self.joins("cluster")
+        };
+        let insecure = if self.encrypted {
+            ""
+        } else {
+            "insecure = true\n"
+        };
         let mut config = format!(
             "id = {id}\ndata_dir = {:?}\n{insecure}[listen]\ngrpc = \"{at}:7101\"\nhttp = \"{at}:7102\"\nraft = \"{at}:7103\"\n",
             self.path(&format!("data-{id}"))
         );
         for m in MEMBERS.into_iter().filter(|m| !self.encrypted || *m == id) {
             let [grpc, http, raft] = [7101, 7102, 7103].map(|port| self.url(m, port));
-            config += &format!("[members.{m}]\ngrpc = {grpc:?}\nhttp = {http:?}\nraft = {raft:?}\n");
+            config +=
+                &format!("[members.{m}]\ngrpc = {grpc:?}\nhttp = {http:?}\nraft = {raft:?}\n");
         }
         self.daemon(id, "control-plane", &config, &joins);
     }
@@ -137,7 +173,14 @@ impl Net {
         fs::write(&conf, text).unwrap();
         let kong = self.path("kong");
         let mut start = self.hosts.command(n, &kong);
-        let started = start.arg("start").arg("-c").arg(&conf).arg("-p").arg(&prefix).status().unwrap();
+        let started = start
+            .arg("start")
+            .arg("-c")
+            .arg(&conf)
+            .arg("-p")
+            .arg(&prefix)
+            .status()
+            .unwrap();
         assert!(started.success());
         let endpoints = MEMBERS.map(|m| self.url(m, 7101));
         // A join token names the members.
@@ -157,7 +200,10 @@ impl Net {
     /// Runs `kctl` on host `host`.
     pub fn kctl_on(&self, host: u8, members: &[u8], args: &[&str]) -> KctlOutput {
         let mut command = self.hosts.command(host, &kctl_binary());
-        command.env("NO_COLOR", "1").env("HOME", self.dir.path()).env_remove("KCTL_CONFIG");
+        command
+            .env("NO_COLOR", "1")
+            .env("HOME", self.dir.path())
+            .env_remove("KCTL_CONFIG");
         // Once there is a context with credentials, it names the members.
         if !self.encrypted && !self.path(".config/kctl/config.toml").exists() {
             command.arg("--insecure");
@@ -195,26 +241,36 @@ impl Net {
     /// Begins an operation, and returns when it has paused after its first node.
     pub fn begin_paused(&self, args: &[&str]) -> String {
         let id = self.begin(&[args, &["--canary", "1", "--pause-after", "canary"]].concat());
-        until("the pause after the canary", || waiting(self.operation(&id)?, "CANARY_PAUSED"));
+        until("the pause after the canary", || {
+            waiting(self.operation(&id)?, "CANARY_PAUSED")
+        });
         id
     }
 
     pub fn succeeds(&self, id: &str) -> Value {
         until(&format!("operation {id} to succeed"), || {
             let view = self.operation(id)?;
-            assert!(view["finished_at"].is_null() || view["phase"] == "Succeeded", "{view:#}");
+            assert!(
+                view["finished_at"].is_null() || view["phase"] == "Succeeded",
+                "{view:#}"
+            );
             (view["phase"] == "Succeeded").then_some(view)
         })
     }
 
     pub fn hups(&self, n: u8) -> usize {
         let log = self.path(&format!("prefix-{n}")).join("logs/error.log");
-        fs::read_to_string(log).unwrap().matches("signal 1 (SIGHUP) received").count()
+        fs::read_to_string(log)
+            .unwrap()
+            .matches("signal 1 (SIGHUP) received")
+            .count()
     }
 
     pub fn waits_for(&self, id: &str, node: &str) -> Option<()> {
         let view = self.operation(id)?;
         let mut waiting = view["waiting_on"].as_array()?.iter();
-        waiting.any(|w| w["node"] == node && w["reason"] == "AGENT_UNREACHABLE").then_some(())
+        waiting
+            .any(|w| w["node"] == node && w["reason"] == "AGENT_UNREACHABLE")
+            .then_some(())
     }
 }

@@ -43,7 +43,9 @@ pub fn new_node_in(cluster: &Cluster, id: &str, group: &str) -> (PathBuf, PathBu
         };
     }
     fs::write(home.join("kong.conf"), conf).unwrap();
-    let agent = fs::read_to_string(agent_config(old)).unwrap().replace(text(old, "id"), id);
+    let agent = fs::read_to_string(agent_config(old))
+        .unwrap()
+        .replace(text(old, "id"), id);
     let agent = agent.replace("group = \"default\"", &format!("group = {group:?}"));
     let config = home.join("agent.toml");
     // Without a control plane, the node cannot join.

@@ -25,7 +25,10 @@ fn is_ours(line: &str) -> bool {
 }
 
 fn others(conf: &str) -> Vec<String> {
-    conf.lines().filter(|l| !is_ours(l) && !l.is_empty()).map(str::to_owned).collect()
+    conf.lines()
+        .filter(|l| !is_ours(l) && !l.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 fn value<'a>(conf: &'a str, key: &str) -> Option<&'a str> {
@@ -38,7 +41,12 @@ impl<'a> NodeInvariants<'a> {
     pub fn new(node: &Value, plugin: &'a str, releases: &'a [Files]) -> Self {
         let conf = PathBuf::from(node["conf"].as_str().unwrap());
         let foreign = others(&fs::read_to_string(&conf).unwrap());
-        Self { conf, plugin, foreign, releases }
+        Self {
+            conf,
+            plugin,
+            foreign,
+            releases,
+        }
     }
 
     /// Checks the node now.
@@ -48,21 +56,29 @@ impl<'a> NodeInvariants<'a> {
     pub fn look(&self) -> Result<(), String> {
         let conf = fs::read_to_string(&self.conf).map_err(|e| format!("kong.conf: {e}"))?;
         if others(&conf) != self.foreign || !conf.ends_with('\n') {
-            return Err(format!("kong.conf is incomplete, or lines changed that kctl does not own:\n{conf}"));
+            return Err(format!(
+                "kong.conf is incomplete, or lines changed that kctl does not own:\n{conf}"
+            ));
         }
-        let listed = value(&conf, "plugins").is_some_and(|v| v.split(',').any(|n| n.trim() == self.plugin));
+        let listed =
+            value(&conf, "plugins").is_some_and(|v| v.split(',').any(|n| n.trim() == self.plugin));
         if !listed {
             return Ok(());
         }
         let found = self.at_load_path(&conf);
-        let whole = found.as_ref().is_some_and(|found| self.releases.contains(found));
+        let whole = found
+            .as_ref()
+            .is_some_and(|found| self.releases.contains(found));
         // If kong.conf changed during the check, the check proves nothing.
         let same = fs::read_to_string(&self.conf).is_ok_and(|now| now == conf);
         if whole || !same {
             return Ok(());
         }
         let names = found.map(|f| f.into_iter().map(|(name, _)| name).collect::<Vec<_>>());
-        Err(format!("kong.conf lists {}, but its load path has no complete release: {names:?}", self.plugin))
+        Err(format!(
+            "kong.conf lists {}, but its load path has no complete release: {names:?}",
+            self.plugin
+        ))
     }
 
     /// The plugin's files at the load path that kong.conf sets.

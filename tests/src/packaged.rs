@@ -52,13 +52,21 @@ pub fn can_switch_users() -> bool {
 }
 
 pub fn kongs_user() -> u32 {
-    run(Command::new("id").args(["-u", ACCOUNT])).trim().parse().unwrap()
+    run(Command::new("id").args(["-u", ACCOUNT]))
+        .trim()
+        .parse()
+        .unwrap()
 }
 
 /// A line of bash as `user`, in `directory`.
 pub fn shell_as(user: u32, directory: &Path, line: &str) -> Command {
     let mut command = Command::new("bash");
-    command.args(["-ec", line]).uid(user).gid(user).current_dir(directory).env_remove("BASH_ENV");
+    command
+        .args(["-ec", line])
+        .uid(user)
+        .gid(user)
+        .current_dir(directory)
+        .env_remove("BASH_ENV");
     command
 }
 
@@ -71,7 +79,10 @@ pub fn write_with_mode(path: &Path, content: &str, mode: u32) {
 /// What the package's installation script does.
 pub fn give_to_kong(path: &Path) {
     // Kong may delete a file meanwhile.
-    let _gone = Command::new("chown").args(["-R", &format!("{ACCOUNT}:")]).arg(path).output();
+    let _gone = Command::new("chown")
+        .args(["-R", &format!("{ACCOUNT}:")])
+        .arg(path)
+        .output();
     let _gone = Command::new("chmod").args(["-R", "g=u"]).arg(path).output();
     assert_eq!(fs::symlink_metadata(path).unwrap().uid(), kongs_user());
 }
@@ -92,7 +103,12 @@ impl PackagedNode {
 
         let config = agent_config(&former);
         let home = config.parent().unwrap().to_owned();
-        let mut packaged = Self { node: former, home, config, agent: None };
+        let mut packaged = Self {
+            node: former,
+            home,
+            config,
+            agent: None,
+        };
         packaged.move_configuration();
         let [certificate, key] = packaged.create_key();
         packaged.wrap_executable();
@@ -108,7 +124,13 @@ impl PackagedNode {
         }
         // The node's own port makes the address unique.
         let proxy = text(&packaged.node, "proxy").trim_start_matches("http://");
-        let [high, low] = proxy.rsplit(':').next().unwrap().parse::<u16>().unwrap().to_be_bytes();
+        let [high, low] = proxy
+            .rsplit(':')
+            .next()
+            .unwrap()
+            .parse::<u16>()
+            .unwrap()
+            .to_be_bytes();
         let listen = format!("{proxy}, 127.1.{high}.{low}:443 ssl");
         reshape(
             &packaged.node,
@@ -129,7 +151,10 @@ impl PackagedNode {
         let mut conf = String::new();
         for line in fs::read_to_string(self.path("conf")).unwrap().lines() {
             conf += &match line.split_once(" = ") {
-                Some((key @ ("declarative_config" | "cluster_cert" | "cluster_cert_key"), file)) => {
+                Some((
+                    key @ ("declarative_config" | "cluster_cert" | "cluster_cert_key"),
+                    file,
+                )) => {
                     let copy = etc.join(Path::new(file).file_name().unwrap());
                     fs::copy(file, &copy).unwrap();
                     format!("{key} = {}\n", copy.display())
@@ -173,8 +198,11 @@ impl PackagedNode {
     /// Changes a path in the node's entry and in the agent's configuration.
     pub fn set_path(&mut self, key: &str, path: &Path) {
         let config = fs::read_to_string(&self.config).unwrap();
-        fs::write(&self.config, config.replace(&self.node[key].to_string(), &json!(path).to_string()))
-            .unwrap();
+        fs::write(
+            &self.config,
+            config.replace(&self.node[key].to_string(), &json!(path).to_string()),
+        )
+        .unwrap();
         self.node[key] = json!(path);
     }
 
@@ -184,7 +212,11 @@ impl PackagedNode {
 
     /// Gives Kong's files to its user again.
     pub fn upgrade_package(&self) {
-        for directory in [self.home.join("etc"), self.home.join("bin"), self.path("prefix")] {
+        for directory in [
+            self.home.join("etc"),
+            self.home.join("bin"),
+            self.path("prefix"),
+        ] {
             give_to_kong(&directory);
         }
     }
@@ -223,7 +255,9 @@ impl PackagedNode {
 
     pub fn boot_gate(&self) -> Command {
         let mut command = Command::new(kctl_binary());
-        command.args(["node-agent", "sync", "--once", "--config"]).arg(&self.config);
+        command
+            .args(["node-agent", "sync", "--once", "--config"])
+            .arg(&self.config);
         command
     }
 }

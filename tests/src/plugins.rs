@@ -20,7 +20,13 @@ fn handler(version: &str, more: &str) -> String {
 }
 
 /// Writes `kong/plugins/NAME/{handler,schema}.lua` below a new directory in `root` and returns that directory.
-pub fn write(root: &Path, dir: &str, name: &str, handler: Option<&str>, schema: Option<&str>) -> PathBuf {
+pub fn write(
+    root: &Path,
+    dir: &str,
+    name: &str,
+    handler: Option<&str>,
+    schema: Option<&str>,
+) -> PathBuf {
     let base = root.join(dir);
     let lua = base.join("kong/plugins").join(name);
     std::fs::create_dir_all(&lua).unwrap();
@@ -39,7 +45,13 @@ pub fn good(root: &Path, name: &str, version: &str) -> PathBuf {
 
 /// Like [`good`], with `code` from line 2 of the handler on.
 pub fn with_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf {
-    write(root, &format!("{name}-{version}"), name, Some(&handler(version, code)), Some(SCHEMA))
+    write(
+        root,
+        &format!("{name}-{version}"),
+        name,
+        Some(&handler(version, code)),
+        Some(SCHEMA),
+    )
 }
 
 /// The files of a plugin that [`write`] wrote below `base`, as they must be on a node.
@@ -50,9 +62,21 @@ pub fn files(base: &Path, name: &str) -> crate::node_invariants::Files {
 }
 
 /// A plugin that loads only if nginx defines the shared dictionary `dict`. `more` is the text of its kctl.toml.
-pub fn needs_dict(root: &Path, name: &str, version: &str, dict: &str, more: Option<&str>) -> PathBuf {
+pub fn needs_dict(
+    root: &Path,
+    name: &str,
+    version: &str,
+    dict: &str,
+    more: Option<&str>,
+) -> PathBuf {
     let code = format!("local cache = ngx.shared.{dict}\ncache:set(\"x\", 1)\n");
-    let base = write(root, &format!("{name}-{version}"), name, Some(&handler(version, &code)), Some(SCHEMA));
+    let base = write(
+        root,
+        &format!("{name}-{version}"),
+        name,
+        Some(&handler(version, &code)),
+        Some(SCHEMA),
+    );
     if let Some(text) = more {
         std::fs::write(base.join("kong/plugins").join(name).join("kctl.toml"), text).unwrap();
     }
@@ -64,12 +88,24 @@ pub fn with_tables(root: &Path, name: &str, version: &str, migrations: &[(&str, 
     let base = good(root, name, version);
     let place = base.join("kong/plugins").join(name).join("migrations");
     std::fs::create_dir_all(&place).unwrap();
-    let names: Vec<String> = migrations.iter().map(|(step, _)| format!("{step:?}")).collect();
-    std::fs::write(place.join("init.lua"), format!("return {{ {} }}\n", names.join(", "))).unwrap();
+    let names: Vec<String> = migrations
+        .iter()
+        .map(|(step, _)| format!("{step:?}"))
+        .collect();
+    std::fs::write(
+        place.join("init.lua"),
+        format!("return {{ {} }}\n", names.join(", ")),
+    )
+    .unwrap();
     for (step, second) in migrations {
         let table = format!("{name}_{step}").replace('-', "_");
-        let up = format!("up = [[ CREATE TABLE IF NOT EXISTS \"{table}\" (\"id\" UUID PRIMARY KEY); ]]");
-        let teardown = if *second { ", teardown = function() end" } else { "" };
+        let up =
+            format!("up = [[ CREATE TABLE IF NOT EXISTS \"{table}\" (\"id\" UUID PRIMARY KEY); ]]");
+        let teardown = if *second {
+            ", teardown = function() end"
+        } else {
+            ""
+        };
         let text = format!("return {{ postgres = {{ {up}{teardown} }} }}\n");
         std::fs::write(place.join(format!("{step}.lua")), text).unwrap();
     }
@@ -79,14 +115,26 @@ pub fn with_tables(root: &Path, name: &str, version: &str, migrations: &[(&str, 
 /// A plugin that passes every preflight, but whose `init_worker` throws when workers start.
 pub fn broken_init_worker(root: &Path, name: &str, version: &str) -> PathBuf {
     let more = "function Handler:init_worker()\n  error(\"init_worker went wrong\")\nend\n";
-    write(root, &format!("{name}-{version}-init"), name, Some(&handler(version, more)), Some(SCHEMA))
+    write(
+        root,
+        &format!("{name}-{version}-init"),
+        name,
+        Some(&handler(version, more)),
+        Some(SCHEMA),
+    )
 }
 
 /// Like [`broken_init_worker`], but fails only on a node with a file `poison` in its prefix.
 pub fn poisonable(root: &Path, name: &str, version: &str) -> PathBuf {
     let more = "function Handler:init_worker()\n  if io.open(ngx.config.prefix() .. \"/poison\") then\n    \
                 error(\"this node is poisoned\")\n  end\nend\n";
-    write(root, &format!("{name}-{version}-poisonable"), name, Some(&handler(version, more)), Some(SCHEMA))
+    write(
+        root,
+        &format!("{name}-{version}-poisonable"),
+        name,
+        Some(&handler(version, more)),
+        Some(SCHEMA),
+    )
 }
 
 /// A plugin that Kong rejects, and a part of Kong's error.
@@ -113,7 +161,12 @@ pub const BROKEN: [BrokenPlugin; 8] = [
         schema: None,
         words: "no configuration schema found for plugin",
     },
-    BrokenPlugin { kind: "no handler", handler: None, schema: Some(SCHEMA), words: "not installed" },
+    BrokenPlugin {
+        kind: "no handler",
+        handler: None,
+        schema: Some(SCHEMA),
+        words: "not installed",
+    },
     BrokenPlugin {
         kind: "missing dependency",
         handler: Some(
@@ -137,7 +190,9 @@ pub const BROKEN: [BrokenPlugin; 8] = [
     BrokenPlugin {
         kind: "bad schema",
         handler: Some("return { PRIORITY = 1, VERSION = \"9.0.5\" }"),
-        schema: Some("return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }"),
+        schema: Some(
+            "return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }",
+        ),
         words: "schema",
     },
     BrokenPlugin {
@@ -150,6 +205,12 @@ pub const BROKEN: [BrokenPlugin; 8] = [
 
 impl BrokenPlugin {
     pub fn write(&self, root: &Path, name: &str) -> PathBuf {
-        write(root, &format!("{name}-{}", self.kind.replace(' ', "-")), name, self.handler, self.schema)
+        write(
+            root,
+            &format!("{name}-{}", self.kind.replace(' ', "-")),
+            name,
+            self.handler,
+            self.schema,
+        )
     }
 }

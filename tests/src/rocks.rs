@@ -33,7 +33,10 @@ impl TestRock {
             version: version.into(),
             dependencies: dependencies.iter().map(ToString::to_string).collect(),
             source: "url = \"git+https://example.invalid/sources.git\"".into(),
-            files: vec![(format!("{name}.lua"), format!("return {version:?}").into_bytes())],
+            files: vec![(
+                format!("{name}.lua"),
+                format!("return {version:?}").into_bytes(),
+            )],
         }
     }
 
@@ -45,9 +48,16 @@ impl TestRock {
              function Handler:header_filter() kong.response.set_header('x-{name}', '{version} with ' .. used) end\n\
              return Handler\n"
         );
-        let files = [("handler", handler), ("schema", plugins::SCHEMA.replace("NAME", name))];
-        let files = files.map(|(file, text)| (format!("kong/plugins/{name}/{file}.lua"), text.into_bytes()));
-        Self { files: files.into(), ..Self::library(&format!("kong-plugin-{name}"), version, dependencies) }
+        let files = [
+            ("handler", handler),
+            ("schema", plugins::SCHEMA.replace("NAME", name)),
+        ];
+        let files = files
+            .map(|(file, text)| (format!("kong/plugins/{name}/{file}.lua"), text.into_bytes()));
+        Self {
+            files: files.into(),
+            ..Self::library(&format!("kong-plugin-{name}"), version, dependencies)
+        }
     }
 
     pub fn stem(&self) -> String {
@@ -56,13 +66,24 @@ impl TestRock {
 
     pub fn rockspec(&self) -> (String, Vec<u8>) {
         let module = |(path, _): &(String, _)| {
-            format!("[{:?}] = {path:?}, ", path.rsplit_once('.').unwrap().0.replace('/', "."))
+            format!(
+                "[{:?}] = {path:?}, ",
+                path.rsplit_once('.').unwrap().0.replace('/', ".")
+            )
         };
-        let Self { name, version, source, .. } = self;
+        let Self {
+            name,
+            version,
+            source,
+            ..
+        } = self;
         let text = format!(
             "package = {name:?}\nversion = {version:?}\nsource = {{ {source} }}\ndescription = {{ license = 'MIT' }}\n\
              dependencies = {{ {} }}\nbuild = {{ type = 'builtin', modules = {{ {} }} }}\n",
-            self.dependencies.iter().map(|dependency| format!("{dependency:?}, ")).collect::<String>(),
+            self.dependencies
+                .iter()
+                .map(|dependency| format!("{dependency:?}, "))
+                .collect::<String>(),
             self.files.iter().map(module).collect::<String>(),
         );
         (format!("{}.rockspec", self.stem()), text.into_bytes())
@@ -70,7 +91,10 @@ impl TestRock {
 
     /// The files below the directory `sources`.
     pub fn sources(&self) -> Files {
-        self.files.iter().map(|(path, bytes)| (format!("sources/{path}"), bytes.clone())).collect()
+        self.files
+            .iter()
+            .map(|(path, bytes)| (format!("sources/{path}"), bytes.clone()))
+            .collect()
     }
 
     /// Writes the source rock into a server's directory, and returns its path.
@@ -93,9 +117,17 @@ pub fn publish(server: &Path, file: &str, bytes: &[u8]) -> PathBuf {
     write_files(server, &[(file.into(), bytes.into())]);
 
     let mut manifest = Manifest::default();
-    let names = std::fs::read_dir(server).unwrap().map(|entry| entry.unwrap().file_name());
-    names.filter_map(|name| RockFile::parse(name.to_str()?)).for_each(|file| manifest.add(&file));
-    std::fs::write(server.join("manifest-5.1.json"), manifest.write("manifest-5.1.json").unwrap()).unwrap();
+    let names = std::fs::read_dir(server)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name());
+    names
+        .filter_map(|name| RockFile::parse(name.to_str()?))
+        .for_each(|file| manifest.add(&file));
+    std::fs::write(
+        server.join("manifest-5.1.json"),
+        manifest.write("manifest-5.1.json").unwrap(),
+    )
+    .unwrap();
     server.join(file)
 }
 
@@ -132,7 +164,10 @@ impl WebServer {
         };
         let copy = server.clone();
         std::thread::spawn(move || {
-            listener.incoming().flatten().for_each(|stream| drop(copy.answer(stream)))
+            listener
+                .incoming()
+                .flatten()
+                .for_each(|stream| drop(copy.answer(stream)))
         });
         server
     }
@@ -152,15 +187,33 @@ impl WebServer {
     }
 
     fn answer(&self, mut stream: TcpStream) -> std::io::Result<()> {
-        let lines = BufReader::new(stream.try_clone()?).lines().map_while(Result::ok);
+        let lines = BufReader::new(stream.try_clone()?)
+            .lines()
+            .map_while(Result::ok);
         let lines: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
         let header = |name: &str| {
             let mut headers = lines.iter().filter_map(|line| line.split_once(": "));
-            headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
+            headers
+                .find(|(key, _)| key.eq_ignore_ascii_case(name))
+                .map(|(_, value)| value.to_owned())
         };
-        let target = lines.first().and_then(|line| line.split(' ').nth(1)).unwrap_or("/");
-        let path = target.trim_start_matches("http://").split_once('/').unwrap_or_default().1.to_owned();
-        match self.failure.lock().unwrap().as_ref().filter(|(ending, _)| path.ends_with(ending)) {
+        let target = lines
+            .first()
+            .and_then(|line| line.split(' ').nth(1))
+            .unwrap_or("/");
+        let path = target
+            .trim_start_matches("http://")
+            .split_once('/')
+            .unwrap_or_default()
+            .1
+            .to_owned();
+        match self
+            .failure
+            .lock()
+            .unwrap()
+            .as_ref()
+            .filter(|(ending, _)| path.ends_with(ending))
+        {
             _ if path == "login" && header("if-none-match").is_some() => {
                 return stream.write_all(b"HTTP/1.1 304 -\r\nConnection: close\r\n\r\n");
             }
@@ -180,14 +233,23 @@ impl WebServer {
             (Ok(to), _) => (302, format!("Location: {to}\r\n"), Vec::new()),
             (_, Err(_)) => (404, String::new(), Vec::new()),
             (_, Ok(body)) => match format!("\"{}\"", Digest::of(&body).hex()) {
-                etag if header("if-none-match").as_ref() == Some(&etag) => (304, String::new(), Vec::new()),
+                etag if header("if-none-match").as_ref() == Some(&etag) => {
+                    (304, String::new(), Vec::new())
+                }
                 etag => (200, format!("ETag: {etag}\r\n"), body),
             },
         };
 
-        self.served.lock().unwrap().push(Served { path, authorization, status });
+        self.served.lock().unwrap().push(Served {
+            path,
+            authorization,
+            status,
+        });
         let length = body.len();
-        write!(stream, "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {length}\r\n{head}\r\n")?;
+        write!(
+            stream,
+            "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {length}\r\n{head}\r\n"
+        )?;
         stream.write_all(&body)
     }
 }

@@ -18,24 +18,37 @@ impl Cluster {
             let status = self.try_json(&["status"])?;
             let members = status["cluster"]["members"].as_array()?;
             let leader = members.iter().find(|member| member["state"] == "leader")?;
-            let digests =
-                status["plugins"].as_array()?.iter().map(|plugin| text(plugin, "digest").to_owned());
-            Some((leader["applied_index"].as_u64()?, digests.collect::<Vec<_>>()))
+            let digests = status["plugins"]
+                .as_array()?
+                .iter()
+                .map(|plugin| text(plugin, "digest").to_owned());
+            Some((
+                leader["applied_index"].as_u64()?,
+                digests.collect::<Vec<_>>(),
+            ))
         });
 
         for member in self.members() {
-            until(&format!("member {} to have index {index} and {digests:?}", member["id"]), || {
-                let has_all = || digests.iter().all(|digest| has_artifact(&member, digest));
-                let is_away = state(&member["pid"]) != State::Running;
-                // The leader knows only what it has sent to the member.
-                let applied = || self.metric(text(&member, "http"), "kctl_raft_applied_index");
-                (is_away || applied()? >= index && has_all()).then_some(())
-            });
+            until(
+                &format!(
+                    "member {} to have index {index} and {digests:?}",
+                    member["id"]
+                ),
+                || {
+                    let has_all = || digests.iter().all(|digest| has_artifact(&member, digest));
+                    let is_away = state(&member["pid"]) != State::Running;
+                    // The leader knows only what it has sent to the member.
+                    let applied = || self.metric(text(&member, "http"), "kctl_raft_applied_index");
+                    (is_away || applied()? >= index && has_all()).then_some(())
+                },
+            );
         }
         for node in self.nodes() {
             until(&format!("{} to have its newest spec", node["id"]), || {
                 let is_away = state(&node["agent_pid"]) != State::Running;
-                (is_away || self.try_json(&["node", "get", text(&node, "id")])?["has_newest_spec"] == true)
+                (is_away
+                    || self.try_json(&["node", "get", text(&node, "id")])?["has_newest_spec"]
+                        == true)
                     .then_some(())
             });
         }
@@ -44,5 +57,10 @@ impl Cluster {
 
 fn has_artifact(member: &Value, digest: &str) -> bool {
     let file = format!("artifacts/{}.tar", digest.trim_start_matches("sha256:"));
-    digest.is_empty() || saw(Path::new(text(member, "data_dir")).join(file).metadata().map(drop)).is_ok()
+    digest.is_empty()
+        || saw(Path::new(text(member, "data_dir"))
+            .join(file)
+            .metadata()
+            .map(drop))
+        .is_ok()
 }

@@ -18,13 +18,18 @@ pub fn text<'a>(node: &'a Value, key: &str) -> &'a str {
 pub fn kong(node: &Value, args: &[&str]) -> String {
     let supervisor = node["supervisor"].as_str().unwrap_or_default();
     let mut words = supervisor.split_whitespace().chain([text(node, "kong")]);
-    let ended = Command::new(words.next().unwrap()).args(words).args(args).output().unwrap();
+    let ended = Command::new(words.next().unwrap())
+        .args(words)
+        .args(args)
+        .output()
+        .unwrap();
     String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned()
 }
 
 /// Stops a node's Kong. `kong stop` returns when the pid file is gone, which is shortly before the end.
 pub fn stop_kong(node: &Value) {
-    let master = fs::read_to_string(Path::new(text(node, "prefix")).join("pids/nginx.pid")).unwrap();
+    let master =
+        fs::read_to_string(Path::new(text(node, "prefix")).join("pids/nginx.pid")).unwrap();
     let said = kong(node, &["stop", "-p", text(node, "prefix")]);
     assert!(said.contains("Kong stopped"), "{said}");
     until_ended(&master.trim().parse().unwrap());
@@ -35,10 +40,20 @@ pub fn reshape(node: &Value, lines: &[(&str, &str)]) {
     let conf = text(node, "conf");
     let old = fs::read_to_string(conf).unwrap();
     let key = |line: &str| line.split('=').next().unwrap_or_default().trim().to_owned();
-    let kept = old.lines().filter(|line| lines.iter().all(|(k, _)| key(line) != *k));
+    let kept = old
+        .lines()
+        .filter(|line| lines.iter().all(|(k, _)| key(line) != *k));
     let new = lines.iter().filter(|(_, value)| !value.is_empty());
     let new = new.map(|(key, value)| format!("{key} = {value}"));
-    fs::write(conf, kept.map(str::to_owned).chain(new).collect::<Vec<_>>().join("\n") + "\n").unwrap();
+    fs::write(
+        conf,
+        kept.map(str::to_owned)
+            .chain(new)
+            .collect::<Vec<_>>()
+            .join("\n")
+            + "\n",
+    )
+    .unwrap();
     // Kong can only restart if it was started before.
     let known = Path::new(text(node, "prefix")).join(".kong_env").exists();
     let verb = if known { "restart" } else { "start" };
@@ -50,11 +65,18 @@ pub fn reshape(node: &Value, lines: &[(&str, &str)]) {
 pub fn until_served(nodes: &[Value], version: Option<&str>) {
     let proxies: Vec<&Value> = nodes
         .iter()
-        .filter(|node| !fs::read_to_string(text(node, "conf")).unwrap().contains("role = control_plane"))
+        .filter(|node| {
+            !fs::read_to_string(text(node, "conf"))
+                .unwrap()
+                .contains("role = control_plane")
+        })
         .collect();
     assert!(!proxies.is_empty());
     until(&format!("every proxy to answer with {version:?}"), || {
-        proxies.iter().all(|node| header(node, "/r", "x-tried").as_deref() == version).then_some(())
+        proxies
+            .iter()
+            .all(|node| header(node, "/r", "x-tried").as_deref() == version)
+            .then_some(())
     });
 }
 
@@ -72,7 +94,11 @@ pub fn use_on_route(cluster: &Cluster, plugin: &str) {
 /// Like [`use_on_route`], with an upstream that answers.
 pub fn use_on_route_to(cluster: &Cluster, plugin: &str, upstream: &str) {
     create(cluster, "/services", json!({"name": "s", "url": upstream}));
-    create(cluster, "/services/s/routes", json!({"name": "r", "paths": ["/r"]}));
+    create(
+        cluster,
+        "/services/s/routes",
+        json!({"name": "r", "paths": ["/r"]}),
+    );
     attach(cluster, plugin);
 }
 

@@ -7,6 +7,9 @@
 #[track_caller]
 pub fn skip(why: impl std::fmt::Display) {
     let is_strict = std::env::var("KCTL_TESTS_STRICT").is_ok_and(|value| value == "1");
-    assert!(!is_strict, "KCTL_TESTS_STRICT=1 forbids skipping this test: {why}");
+    assert!(
+        !is_strict,
+        "KCTL_TESTS_STRICT=1 forbids skipping this test: {why}"
+    );
     eprintln!("skipped: {why}");
 }

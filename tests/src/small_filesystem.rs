@@ -50,7 +50,10 @@ impl SmallFilesystem {
 }
 
 fn mount(at: &Path, options: &str) -> bool {
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(at).status();
+    let mounted = Command::new("mount")
+        .args(["-t", "tmpfs", "-o", options, "tmpfs"])
+        .arg(at)
+        .status();
     mounted.is_ok_and(|status| status.success())
 }
 

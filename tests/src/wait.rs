@@ -22,9 +22,16 @@ pub fn deadline() -> Duration {
 
 /// Multiplies by `KCTL_TEST_TIME_FACTOR`.
 fn stretched(time: Duration) -> Duration {
-    let Ok(text) = std::env::var("KCTL_TEST_TIME_FACTOR") else { return time };
-    let factor = text.parse::<f64>().ok().filter(|factor| factor.is_finite() && *factor > 0.0);
-    time.mul_f64(factor.unwrap_or_else(|| panic!("KCTL_TEST_TIME_FACTOR={text} is not a number above 0")))
+    let Ok(text) = std::env::var("KCTL_TEST_TIME_FACTOR") else {
+        return time;
+    };
+    let factor = text
+        .parse::<f64>()
+        .ok()
+        .filter(|factor| factor.is_finite() && *factor > 0.0);
+    time.mul_f64(
+        factor.unwrap_or_else(|| panic!("KCTL_TEST_TIME_FACTOR={text} is not a number above 0")),
+    )
 }
 
 /// Returns `value`, and keeps it for the message of the wait that is looking. The helpers that run commands and send
@@ -79,16 +86,29 @@ impl<'a> Wait<'a> {
     fn begin(what: &'a str, limit: Duration) -> Self {
         let limit = stretched(limit);
         SEEN.with_borrow_mut(|waits| waits.push(Vec::new()));
-        Self { what, begun: Instant::now(), limit }
+        Self {
+            what,
+            begun: Instant::now(),
+            limit,
+        }
     }
 
     /// The time until the next look.
     #[track_caller]
     fn pause(&self) -> Duration {
-        let seen = SEEN.with_borrow_mut(|waits| waits.last_mut().map(std::mem::take)).unwrap_or_default();
+        let seen = SEEN
+            .with_borrow_mut(|waits| waits.last_mut().map(std::mem::take))
+            .unwrap_or_default();
         let waited = self.begun.elapsed();
-        let last: String = seen.iter().flat_map(|value| ["\nlast saw: ", value]).collect();
-        assert!(waited < self.limit, "waited {waited:.1?} for {}{last}", self.what);
+        let last: String = seen
+            .iter()
+            .flat_map(|value| ["\nlast saw: ", value])
+            .collect();
+        assert!(
+            waited < self.limit,
+            "waited {waited:.1?} for {}{last}",
+            self.what
+        );
         (waited / 4).clamp(PAUSE.0, PAUSE.1)
     }
 }

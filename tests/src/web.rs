@@ -11,7 +11,10 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use crate::cluster::Cluster;
 use crate::wait::saw;
 
-const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(10), keepalive: Duration::from_secs(10) };
+const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(10),
+    keepalive: Duration::from_secs(10),
+};
 
 /// Sends a request and returns the status with the rest of the answer. HTTP/1.0, so that the body comes without framing.
 pub(crate) async fn open(
@@ -20,10 +23,20 @@ pub(crate) async fn open(
     method: &str,
     url: &str,
 ) -> Option<(u16, BufReader<Io>)> {
-    let (host, path) = url.strip_prefix("https://").unwrap().split_once('/').unwrap();
-    let mut io = dialer.open(&format!("https://{host}"), TIMEOUTS).await.ok()?;
-    let token = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
-    let request = format!("{method} /{path} HTTP/1.0\r\nHost: {host}\r\n{token}Content-Length: 0\r\n\r\n");
+    let (host, path) = url
+        .strip_prefix("https://")
+        .unwrap()
+        .split_once('/')
+        .unwrap();
+    let mut io = dialer
+        .open(&format!("https://{host}"), TIMEOUTS)
+        .await
+        .ok()?;
+    let token = token
+        .map(|token| format!("Authorization: Bearer {token}\r\n"))
+        .unwrap_or_default();
+    let request =
+        format!("{method} /{path} HTTP/1.0\r\nHost: {host}\r\n{token}Content-Length: 0\r\n\r\n");
     io.write_all(request.as_bytes()).await.ok()?;
     let mut answer = BufReader::new(io);
     let mut head = String::new();
@@ -37,19 +50,28 @@ pub(crate) async fn open(
 
 /// The status with which a member answers a request; 0 if it does not answer.
 pub async fn status(dialer: &Dialer, token: Option<&str>, method: &str, url: &str) -> u16 {
-    saw(open(dialer, token, method, url).await.map_or(0, |(status, _)| status))
+    saw(open(dialer, token, method, url)
+        .await
+        .map_or(0, |(status, _)| status))
 }
 
 /// The whole answer to a request with these `headers`, each with its line end. A `form` makes it a POST.
 pub fn exchange(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String {
-    let (host, path) = url.strip_prefix("https://").unwrap().split_once('/').unwrap();
+    let (host, path) = url
+        .strip_prefix("https://")
+        .unwrap()
+        .split_once('/')
+        .unwrap();
     let (method, length) = (if form.is_empty() { "GET" } else { "POST" }, form.len());
     let request = format!(
         "{method} /{path} HTTP/1.0\r\nHost: {host}\r\n{headers}Content-Type: application/x-www-form-urlencoded\r\n\
          Content-Length: {length}\r\n\r\n{form}"
     );
     block_on(async {
-        let mut io = dialer.open(&format!("https://{host}"), TIMEOUTS).await.unwrap();
+        let mut io = dialer
+            .open(&format!("https://{host}"), TIMEOUTS)
+            .await
+            .unwrap();
         io.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         // A connection that is closed without a TLS farewell is complete too.
@@ -60,7 +82,11 @@ pub fn exchange(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String
 
 /// Runs asynchronous work from a test that has no runtime.
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(work)
 }
 
 pub(crate) fn own_token(dir: &Path) -> String {
@@ -81,18 +107,25 @@ impl Cluster {
     fn ask(&self, method: &str, url: &str) -> Option<(u16, Value)> {
         let (dialer, _) = administrator(&self.dir).unwrap();
         block_on(async {
-            let (status, mut answer) = open(&dialer, Some(&own_token(&self.dir)), method, url).await?;
+            let (status, mut answer) =
+                open(&dialer, Some(&own_token(&self.dir)), method, url).await?;
             let mut text = String::new();
             // A connection that is closed without a TLS farewell is complete too.
             let _cut = answer.read_to_string(&mut text).await;
-            Some(saw((status, serde_json::from_str(&text).unwrap_or(Value::String(text)))))
+            Some(saw((
+                status,
+                serde_json::from_str(&text).unwrap_or(Value::String(text)),
+            )))
         })
     }
 
     /// A metric without labels of the member at this HTTP address.
     pub fn metric(&self, http: &str, name: &str) -> Option<u64> {
         let (_, metrics) = self.page(&format!("{http}/metrics"))?;
-        metrics.as_str()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        metrics
+            .as_str()?
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 }
 
@@ -101,7 +134,9 @@ pub fn follow(dir: &Path, token: Option<&str>, url: &str, mut each: impl FnMut(&
     let (dialer, _) = administrator(dir).unwrap();
     let token = token.map_or_else(|| own_token(dir), str::to_owned);
     block_on(async {
-        let Some((_, answer)) = open(&dialer, Some(&token), "GET", url).await else { return };
+        let Some((_, answer)) = open(&dialer, Some(&token), "GET", url).await else {
+            return;
+        };
         let mut lines = answer.lines();
         while let Ok(Some(line)) = lines.next_line().await {
             if !each(&line) {

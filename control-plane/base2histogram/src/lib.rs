@@ -22,7 +22,10 @@ pub struct Histogram<T = ()> {
 
 impl<T> Histogram<T> {
     pub fn new() -> Self {
-        Self { counts: Vec::new(), attached: PhantomData }
+        Self {
+            counts: Vec::new(),
+            attached: PhantomData,
+        }
     }
 
     pub fn record(&mut self, value: u64) {
@@ -114,7 +117,11 @@ pub struct PercentileStats {
 
 impl fmt::Display for PercentileStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} samples, p50 {}, p99 {}", self.samples, self.p50, self.p99)
+        write!(
+            f,
+            "{} samples, p50 {}, p99 {}",
+            self.samples, self.p50, self.p99
+        )
     }
 }
 
@@ -138,7 +145,9 @@ impl AsciiChart {
 
 impl fmt::Display for AsciiChart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.rows.iter().try_for_each(|(name, stats)| writeln!(f, "{name:>22}: {stats}"))
+        self.rows
+            .iter()
+            .try_for_each(|(name, stats)| writeln!(f, "{name:>22}: {stats}"))
     }
 }
 

@@ -3,32 +3,59 @@
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, SignaturePolicy};
+use kctl_shared::spec::{
+    EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, SignaturePolicy,
+};
 
 use crate::state::configs::suspended;
 use crate::state::ephemeral::{self, EphemeralAgent};
 use crate::state::model::{ClusterState, Group, Node, Plugin};
-use crate::state::operation::{EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase};
+use crate::state::operation::{
+    EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase,
+};
 use crate::state::{conflict, leftovers};
 
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     let mut spec = NodeSpec::empty(node.clone(), state.epoch, state.generation);
     spec.supersedes = state.approved.get(node).copied();
-    let Some(record) = state.nodes.get(node) else { return spec };
-    let Some(group) = state.groups.get(&record.group) else { return spec };
+    let Some(record) = state.nodes.get(node) else {
+        return spec;
+    };
+    let Some(group) = state.groups.get(&record.group) else {
+        return spec;
+    };
 
     // Nodes that leave the cluster get none of the group's releases or configurations.
     if record.keeps_plugins() {
         // Agents of every version leave the plugins alone that a spec does not name.
-        return NodeSpec { released: true, ..spec };
+        return NodeSpec {
+            released: true,
+            ..spec
+        };
     }
     spec.hold = record.hold.as_ref().map(|h| HoldSpec { drain: h.drain });
     if let Some(grant) = record.leaves_under() {
         // A leaving node removes everything that kctl put there.
-        let nothing = |name: &PluginName| (name.clone(), PluginSpec { grant, ..PluginSpec::default() });
-        let left = group.leftovers.iter().filter(|(_, nodes)| nodes.contains_key(node));
-        spec.plugins = group.plugins.keys().chain(left.map(|(name, _)| name)).map(nothing).collect();
+        let nothing = |name: &PluginName| {
+            (
+                name.clone(),
+                PluginSpec {
+                    grant,
+                    ..PluginSpec::default()
+                },
+            )
+        };
+        let left = group
+            .leftovers
+            .iter()
+            .filter(|(_, nodes)| nodes.contains_key(node));
+        spec.plugins = group
+            .plugins
+            .keys()
+            .chain(left.map(|(name, _)| name))
+            .map(nothing)
+            .collect();
         spec.task = group
             .plugins
             .values()
@@ -46,17 +73,27 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     for (name, nodes) in &group.leftovers {
         if let Some(grant) = nodes.get(node) {
             // Neither listed nor staged: the result that the operation would have had on this node.
-            spec.plugins
-                .insert(name.clone(), PluginSpec { grant: record.retried(*grant), ..PluginSpec::default() });
+            spec.plugins.insert(
+                name.clone(),
+                PluginSpec {
+                    grant: record.retried(*grant),
+                    ..PluginSpec::default()
+                },
+            );
         }
     }
     for (name, plugin) in &group.plugins {
-        let operation = plugin.operation.as_ref().and_then(|id| state.operations.get(id));
+        let operation = plugin
+            .operation
+            .as_ref()
+            .and_then(|id| state.operations.get(id));
         if let Some(plugin_spec) = plugin_spec(state, node, plugin, operation) {
             if let Some(operation) = operation.filter(|o| is_watched(o, node, plugin_spec.grant)) {
-                spec.watch.insert(name.clone(), operation.policy.probes.clone());
+                spec.watch
+                    .insert(name.clone(), operation.policy.probes.clone());
             }
-            let purpose = operation.map_or(Purpose::Change, |operation| purpose_on(operation, node));
+            let purpose =
+                operation.map_or(Purpose::Change, |operation| purpose_on(operation, node));
             if !purpose.is_change() {
                 spec.purposes.insert(name.clone(), purpose);
             }
@@ -75,7 +112,10 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
         let signatures = &state.releases.get(&release.digest)?.signatures;
         (!signatures.is_empty()).then(|| (release.digest, signatures.clone()))
     });
-    spec.signed = SignaturePolicy { keys: group.signers.clone(), signatures: signatures.collect() };
+    spec.signed = SignaturePolicy {
+        keys: group.signers.clone(),
+        signatures: signatures.collect(),
+    };
 
     // A node has one entity task. An operation's task takes precedence over the search for leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {
@@ -87,11 +127,16 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
 /// The spec with which the Kong of an ephemeral node starts, whether the node is registered or not.
 pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> NodeSpec {
     let known = state.nodes.get(node);
-    if known.is_some_and(|known| known.nonce == agent.start.nonce && known.silent_since().is_none()) {
+    if known.is_some_and(|known| known.nonce == agent.start.nonce && known.silent_since().is_none())
+    {
         return node_spec(state, node);
     }
     // Tasks are addressed to a name, which may still belong to another agent.
-    NodeSpec { task: None, configs: None, ..node_spec(&ephemeral::as_if_arrived(state, node, agent), node) }
+    NodeSpec {
+        task: None,
+        configs: None,
+        ..node_spec(&ephemeral::as_if_arrived(state, node, agent), node)
+    }
 }
 
 fn plugin_spec(
@@ -101,7 +146,10 @@ fn plugin_spec(
     operation: Option<&Operation>,
 ) -> Option<PluginSpec> {
     let record = state.nodes.get(node);
-    let (anew, joined) = (record.and_then(|n| n.anew).unwrap_or_default(), record.map(|n| n.joined_at));
+    let (anew, joined) = (
+        record.and_then(|n| n.anew).unwrap_or_default(),
+        record.map(|n| n.joined_at),
+    );
     let mut spec = PluginSpec {
         grant: plugin.grant.max(anew),
         // Take over what the former installation of this node's agent had listed.
@@ -110,19 +158,28 @@ fn plugin_spec(
     };
 
     // Start from the installed release. A running operation overrides it below.
-    let at_rest =
-        plugin.installed().filter(|_| plugin.target.includes(node) && !comes_late(state, node, operation));
+    let at_rest = plugin
+        .installed()
+        .filter(|_| plugin.target.includes(node) && !comes_late(state, node, operation));
     let at_rest = at_rest.and_then(|installed| state.release_ref(installed));
     let mut named = at_rest.is_some();
     spec.staged.extend(at_rest.clone());
     spec.enabled = at_rest;
-    let Some(operation) = operation else { return named.then_some(spec) };
+    let Some(operation) = operation else {
+        return named.then_some(spec);
+    };
 
     // A node that joins while an undo re-creates entities is named by no step, but needs the plugin for those entities.
-    let joins = operation.current().is_some_and(|s| s.kind == StepKind::Attach)
+    let joins = operation
+        .current()
+        .is_some_and(|s| s.kind == StepKind::Attach)
         && operation.kind != OperationKind::Remove
         && operation.target.includes(node);
-    let joins_under = operation.applier.as_ref().filter(|_| joins).map(|applier| applier.grant);
+    let joins_under = operation
+        .applier
+        .as_ref()
+        .filter(|_| joins)
+        .map(|applier| applier.grant);
     // Neither does a step name an ephemeral node that arrives after the last wave. It must not drop what the group now has.
     let has_succeeded = operation.current().is_none()
         && operation.phase == Phase::Progressing
@@ -143,8 +200,13 @@ fn plugin_spec(
     for step in &operation.steps {
         // A node that left and joined again starts over: ignore earlier dispatches.
         // An ephemeral one may return before the clock has moved.
-        let entry = step.nodes.get(node).filter(|n| n.dispatched_at >= joined && n.grant > arrived);
-        let Some(grant) = entry.and_then(|n| n.grant) else { continue };
+        let entry = step
+            .nodes
+            .get(node)
+            .filter(|n| n.dispatched_at >= joined && n.grant > arrived);
+        let Some(grant) = entry.and_then(|n| n.grant) else {
+            continue;
+        };
         named = true;
         spec.grant = grant;
         spec.operation = operation.id.clone();
@@ -188,23 +250,48 @@ fn plugin_spec(
 fn hold_back_conflicts(state: &ClusterState, group: &Group, spec: &mut NodeSpec) {
     let enabled = |plugin: &PluginSpec| state.releases.get(&plugin.enabled.as_ref()?.digest);
     let is_early = |spec: &NodeSpec, name: &PluginName, plugin: &Plugin| {
-        state.operations.get(plugin.operation.as_ref()?)?.batch.as_ref()?;
+        state
+            .operations
+            .get(plugin.operation.as_ref()?)?
+            .batch
+            .as_ref()?;
         let new = enabled(spec.plugins.get(name)?).filter(|r| Some(r.digest) != plugin.release)?;
-        let mut others = spec.plugins.values().filter_map(enabled).filter(|other| other.plugin != *name);
+        let mut others = spec
+            .plugins
+            .values()
+            .filter_map(enabled)
+            .filter(|other| other.plugin != *name);
         others.find_map(|other| conflict(new, other))
     };
 
-    while let Some((name, plugin)) = group.plugins.iter().find(|(n, p)| is_early(spec, n, p).is_some()) {
-        let former = plugin.installed().filter(|_| plugin.target.includes(&spec.node));
+    while let Some((name, plugin)) = group
+        .plugins
+        .iter()
+        .find(|(n, p)| is_early(spec, n, p).is_some())
+    {
+        let former = plugin
+            .installed()
+            .filter(|_| plugin.target.includes(&spec.node));
         let former = former.and_then(|installed| state.release_ref(installed));
-        spec.plugins.entry(name.clone()).and_modify(|held| held.enabled = former);
+        spec.plugins
+            .entry(name.clone())
+            .and_modify(|held| held.enabled = former);
     }
 }
 
 /// The purpose of the last step that was dispatched to the node. So it changes only with the node's grant.
 fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
-    let is_dispatched = |step: &&Step| step.nodes.get(node).is_some_and(|entry| entry.grant.is_some());
-    match operation.steps.iter().rfind(is_dispatched).map(|step| step.kind) {
+    let is_dispatched = |step: &&Step| {
+        step.nodes
+            .get(node)
+            .is_some_and(|entry| entry.grant.is_some())
+    };
+    match operation
+        .steps
+        .iter()
+        .rfind(is_dispatched)
+        .map(|step| step.kind)
+    {
         None => Purpose::Change,
         Some(StepKind::Restore | StepKind::Unstage) => Purpose::Rescue,
         Some(_) => operation.policy.purpose,
@@ -213,25 +300,34 @@ fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
 
 /// Whether `grant` lets the node enable a release that the operation watches on traffic.
 fn is_watched(operation: &Operation, node: &NodeId, grant: Grant) -> bool {
-    let enables =
-        |s: &Step| s.kind == StepKind::Enable && s.nodes.get(node).is_some_and(|n| n.grant == Some(grant));
+    let enables = |s: &Step| {
+        s.kind == StepKind::Enable && s.nodes.get(node).is_some_and(|n| n.grant == Some(grant))
+    };
     operation.policy.watches() && operation.steps.iter().any(enables)
 }
 
 /// Whether the node joined a removal after the detach step. It does not get the plugin any more. Files that it already
 /// had stay until a step removes them or the removal is aborted.
 fn comes_late(state: &ClusterState, node: &NodeId, operation: Option<&Operation>) -> bool {
-    let Some(joined) = state.nodes.get(node).map(|n| n.joined_at) else { return false };
-    let detached =
-        |s: &Step| s.kind == StepKind::Detach && s.phase == StepPhase::Done && s.finished_at <= Some(joined);
-    let removal = operation.filter(|o| o.kind == OperationKind::Remove && o.phase != Phase::RollingBack);
+    let Some(joined) = state.nodes.get(node).map(|n| n.joined_at) else {
+        return false;
+    };
+    let detached = |s: &Step| {
+        s.kind == StepKind::Detach && s.phase == StepPhase::Done && s.finished_at <= Some(joined)
+    };
+    let removal =
+        operation.filter(|o| o.kind == OperationKind::Remove && o.phase != Phase::RollingBack);
     removal.is_some_and(|o| o.steps.iter().any(detached))
 }
 
 fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<ConfigTask> {
     let revision = group.configs.current()?;
     let works = |applier: &NodeId| applier == node || group.configs.in_files;
-    let (_, grant) = group.configs.applier.as_ref().filter(|(applier, _)| works(applier))?;
+    let (_, grant) = group
+        .configs
+        .applier
+        .as_ref()
+        .filter(|(applier, _)| works(applier))?;
     Some(ConfigTask {
         grant: *grant,
         revision: revision.number,
@@ -248,7 +344,14 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
 fn entity_task(operation: &Operation, node: &NodeId) -> Option<EntityTask> {
     let applier = operation.applier.as_ref().filter(|a| &a.node == node)?;
     let work = operation.entity_work()?;
-    let recorded = |wanted| operation.entities.keys().filter(move |_| work == wanted).cloned().collect();
+    let recorded = |wanted| {
+        operation
+            .entities
+            .keys()
+            .filter(move |_| work == wanted)
+            .cloned()
+            .collect()
+    };
     Some(EntityTask {
         grant: applier.grant,
         operation: operation.id.clone(),

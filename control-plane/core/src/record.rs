@@ -23,9 +23,9 @@ pub fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     match bytes.split_first() {
         Some((&FORMAT, body)) => rmp_serde::from_slice(body).map_err(io::Error::other),
-        Some((other, _)) => {
-            Err(io::Error::other(format!("this version of kctl cannot read records of format {other}")))
-        }
+        Some((other, _)) => Err(io::Error::other(format!(
+            "this version of kctl cannot read records of format {other}"
+        ))),
         None => Err(io::Error::other("empty record")),
     }
 }

@@ -68,10 +68,19 @@ pub struct Plan {
 /// One round of decisions: at most one command for each live operation.
 pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
     // These come first, so that `apply` passes no barrier on the word of a node that is lost.
-    let mut plan = Plan { commands: ephemeral::expire(state, fleet, now), ..Plan::default() };
+    let mut plan = Plan {
+        commands: ephemeral::expire(state, fleet, now),
+        ..Plan::default()
+    };
     let mut taken = BusyNodes::of(state);
     for operation in state.live_operations() {
-        let mut round = PlanningRound { state, fleet, now, operation, waiting: Vec::new() };
+        let mut round = PlanningRound {
+            state,
+            fleet,
+            now,
+            operation,
+            waiting: Vec::new(),
+        };
         let command = round.next(&mut taken);
         plan.commands.extend(command);
         database::merge_waits(&mut round.waiting);
@@ -89,10 +98,13 @@ fn forget_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     for (group, record) in &state.groups {
         for (plugin, nodes) in &record.leftovers {
             let rid = nodes.iter().filter(|(node, grant)| {
-                let grant = state.nodes.get(*node).map_or(**grant, |record| record.retried(**grant));
-                fleet
-                    .answer(node, plugin, grant)
-                    .is_some_and(|a| a.stage == Stage::Absent && a.staged.is_empty() && a.loaded.is_none())
+                let grant = state
+                    .nodes
+                    .get(*node)
+                    .map_or(**grant, |record| record.retried(**grant));
+                fleet.answer(node, plugin, grant).is_some_and(|a| {
+                    a.stage == Stage::Absent && a.staged.is_empty() && a.loaded.is_none()
+                })
             });
             commands.extend(rid.map(|(node, grant)| Command::ForgetLeftover {
                 group: group.clone(),
@@ -123,7 +135,10 @@ impl BusyNodes {
             }
         }
         let appliers = state.live_operations().filter_map(|o| o.applier.as_ref());
-        Self { reloading, appliers: appliers.map(|a| a.node.clone()).collect() }
+        Self {
+            reloading,
+            appliers: appliers.map(|a| a.node.clone()).collect(),
+        }
     }
 }
 
@@ -144,7 +159,11 @@ impl<'a> PlanningRound<'a> {
 
     /// The status of the operation's plugin in that report, if it answers `grant`.
     pub fn answer(&self, node: &NodeId, grant: Grant) -> Option<&'a PluginStatus> {
-        self.heard(node)?.status.plugins.get(&self.operation.plugin).filter(|p| p.grant == grant)
+        self.heard(node)?
+            .status
+            .plugins
+            .get(&self.operation.plugin)
+            .filter(|p| p.grant == grant)
     }
 
     /// Decides nothing in this round, for this reason.
@@ -156,26 +175,53 @@ impl<'a> PlanningRound<'a> {
     /// Like [`Self::wait`], for a node in the current step.
     fn wait_for(&mut self, node: &NodeId, reason: Code, message: String) -> Option<Command> {
         let is_silent = reason == Code::AGENT_UNREACHABLE;
-        let since = if is_silent { self.fleet.seen(node) } else { self.step_began() };
-        self.wait(WaitingOn { node: Some(node.clone()), reason, message, since })
+        let since = if is_silent {
+            self.fleet.seen(node)
+        } else {
+            self.step_began()
+        };
+        self.wait(WaitingOn {
+            node: Some(node.clone()),
+            reason,
+            message,
+            since,
+        })
     }
 
     fn step_began(&self) -> Timestamp {
-        self.operation.current().and_then(|step| step.started_at).unwrap_or(self.now)
+        self.operation
+            .current()
+            .and_then(|step| step.started_at)
+            .unwrap_or(self.now)
     }
 
     fn advance(&self, summary: String, scanned: Option<Grant>) -> Command {
         let (operation, from) = (self.operation.id.clone(), self.operation.cursor);
-        Command::AdvanceCursor { operation, from, summary, scanned }
+        Command::AdvanceCursor {
+            operation,
+            from,
+            summary,
+            scanned,
+        }
     }
 
     fn reroute(&self, phase: Phase, error: Option<Failure>, steps: Vec<Step>) -> Command {
         let (operation, from) = (self.operation.id.clone(), self.operation.cursor);
-        Command::Reroute { operation, from, phase, error, steps }
+        Command::Reroute {
+            operation,
+            from,
+            phase,
+            error,
+            steps,
+        }
     }
 
     fn hold(&self, cause: PauseCause) -> Command {
-        Command::Hold { operation: self.operation.id.clone(), from: self.operation.cursor, cause }
+        Command::Hold {
+            operation: self.operation.id.clone(),
+            from: self.operation.cursor,
+            cause,
+        }
     }
 
     fn next(&mut self, taken: &mut BusyNodes) -> Option<Command> {
@@ -236,7 +282,9 @@ impl<'a> PlanningRound<'a> {
         let proof = barrier::RequiredProof::of(self, step);
         let mut verdicts = Vec::new();
         for place in node_lookup::walk(self, step.nodes.len(), step.open_nodes()) {
-            let Some(grant) = place.entry.grant else { continue };
+            let Some(grant) = place.entry.grant else {
+                continue;
+            };
             match barrier::judge(self, step, &proof, &place, grant) {
                 Judgement::Over(verdict) => verdicts.push((place.node.clone(), verdict)),
                 Judgement::Open(reason) => self.waiting.push(reason),
@@ -269,8 +317,10 @@ impl<'a> PlanningRound<'a> {
             return self.wait(waiting);
         }
 
-        let summary = barrier::summary(self.operation, step) + &traffic::summary::suffix(self, step);
-        let scanned = fence::grant(self.state, self.operation, self.operation.cursor).unwrap_or_default();
+        let summary =
+            barrier::summary(self.operation, step) + &traffic::summary::suffix(self, step);
+        let scanned =
+            fence::grant(self.state, self.operation, self.operation.cursor).unwrap_or_default();
         Some(self.advance(summary, Some(scanned)))
     }
 
@@ -289,11 +339,18 @@ impl<'a> PlanningRound<'a> {
         // Leave out held nodes before the limits apply, so that they use up no slot.
         let (mut nodes, mut held) = (Vec::new(), Vec::new());
         let again = barrier::dispatch_again(self, step);
-        let new = step.open_nodes().filter(|(_, n)| n.grant.is_none()).map(|(id, _)| id.clone());
+        let new = step
+            .open_nodes()
+            .filter(|(_, n)| n.grant.is_none())
+            .map(|(id, _)| id.clone());
         // Usually no node is held. With thousands of nodes it matters to skip the lookups then.
         let any = self.state.nodes.values().any(|n| n.hold.is_some());
         let mut free = |node: &NodeId| {
-            let record = if any { self.state.nodes.get(node) } else { None };
+            let record = if any {
+                self.state.nodes.get(node)
+            } else {
+                None
+            };
             let waiting = limits::held(node, record, &operation.id);
             let free = waiting.is_none();
             held.extend(waiting);
@@ -307,8 +364,14 @@ impl<'a> PlanningRound<'a> {
         if step.kind.reloads() {
             let busy = reloading.entry(operation.group.clone()).or_default();
             let half = (self.state.nodes_of(&operation.group).count() / 2).max(1);
-            let acting = step.acting_nodes().filter(|node| rescue::takes_place(self, node)).count();
-            let stuck = busy.iter().filter(|node| !rescue::takes_place(self, node)).count();
+            let acting = step
+                .acting_nodes()
+                .filter(|node| rescue::takes_place(self, node))
+                .count();
+            let stuck = busy
+                .iter()
+                .filter(|node| !rescue::takes_place(self, node))
+                .count();
             let mut own = operation.policy.max_parallel.saturating_sub(acting);
             for node in waiting {
                 // At most half of a group's nodes reload at the same time, whatever the policies allow. A node that

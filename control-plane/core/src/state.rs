@@ -48,7 +48,11 @@ pub use restored::restored;
 ///
 /// # Errors
 /// A [`Rejection`] with a stable code; the state is unchanged.
-pub fn apply(state: &mut ClusterState, at: LogStamp, command: Command) -> Result<Vec<Event>, Rejection> {
+pub fn apply(
+    state: &mut ClusterState,
+    at: LogStamp,
+    command: Command,
+) -> Result<Vec<Event>, Rejection> {
     apply_by(state, at, CONTROL_PLANE, command)
 }
 
@@ -64,82 +68,151 @@ pub fn apply_by(
     command: Command,
 ) -> Result<Vec<Event>, Rejection> {
     // The clock never goes back, even if a new leader's does.
-    let at = LogStamp { proposed_at: at.proposed_at.max(state.clock), ..at };
+    let at = LogStamp {
+        proposed_at: at.proposed_at.max(state.clock),
+        ..at
+    };
 
     // Draft the audit records first: after the change, the command would look like a repeat of itself.
     let drafts = audit::drafts(state, &command);
 
     let events = match command {
-        Command::RegisterNode { node, group, nonce, boot, facts } => {
-            registration::register_node(state, at, node, group, nonce, boot, facts)
-        }
+        Command::RegisterNode {
+            node,
+            group,
+            nonce,
+            boot,
+            facts,
+        } => registration::register_node(state, at, node, group, nonce, boot, facts),
         Command::RegisterRelease { release } => catalogue::register_release(state, at, release),
         Command::StartOperation { operation } => lifecycle::start(state, at, *operation, &[]),
         Command::StartBatch { operations } => batch::start(state, at, operations),
-        Command::Dispatch { operation, step, nodes } => {
-            progress::dispatch(state, at, &operation, step, nodes)
-        }
-        Command::Settle { operation, step, verdicts, starts } => {
-            progress::settle(state, at, &operation, step, verdicts, starts)
-        }
-        Command::AdvanceCursor { operation, from, summary, scanned } => {
-            progress::advance(state, at, &operation, from, summary, scanned)
-        }
-        Command::Reroute { operation, from, phase, error, steps } => {
-            progress::reroute(state, at, &operation, from, phase, error, steps)
-        }
-        Command::AssignApplier { operation, node, replaces } => {
-            entities::assign_applier(state, at, &operation, node, replaces)
-        }
-        Command::RecordEntities { operation, step, entities, saved } => {
-            entities::record(state, at, &operation, step, entities, saved)
-        }
-        Command::ConcludeAttach { operation, from, refused, summary } => {
-            entities::conclude_attach(state, at, &operation, from, refused, summary)
-        }
-        Command::Pin { group, plugin, version } => pin::pin(state, &group, &plugin, version),
+        Command::Dispatch {
+            operation,
+            step,
+            nodes,
+        } => progress::dispatch(state, at, &operation, step, nodes),
+        Command::Settle {
+            operation,
+            step,
+            verdicts,
+            starts,
+        } => progress::settle(state, at, &operation, step, verdicts, starts),
+        Command::AdvanceCursor {
+            operation,
+            from,
+            summary,
+            scanned,
+        } => progress::advance(state, at, &operation, from, summary, scanned),
+        Command::Reroute {
+            operation,
+            from,
+            phase,
+            error,
+            steps,
+        } => progress::reroute(state, at, &operation, from, phase, error, steps),
+        Command::AssignApplier {
+            operation,
+            node,
+            replaces,
+        } => entities::assign_applier(state, at, &operation, node, replaces),
+        Command::RecordEntities {
+            operation,
+            step,
+            entities,
+            saved,
+        } => entities::record(state, at, &operation, step, entities, saved),
+        Command::ConcludeAttach {
+            operation,
+            from,
+            refused,
+            summary,
+        } => entities::conclude_attach(state, at, &operation, from, refused, summary),
+        Command::Pin {
+            group,
+            plugin,
+            version,
+        } => pin::pin(state, &group, &plugin, version),
         Command::MintSealingKey { key } => entities::mint_key(state, key),
-        Command::FinishOperation { operation, phase, unserved } => {
-            lifecycle::finish(state, at, &operation, phase, unserved)
-        }
-        Command::Relapse { operation, step, failures } => {
-            progress::relapse(state, at, &operation, step, failures)
-        }
-        Command::Hold { operation, from, cause } => intervene::hold(state, at, &operation, from, cause),
-        Command::Intervene { operation, request, reason, what } => {
-            intervene::intervene(state, at, &operation, request, reason, what)
-        }
-        Command::ForgetLeftover { group, plugin, node, answer } => {
-            leftovers::forget(state, at, &group, &plugin, &node, answer)
-        }
-        Command::AdmitMember { id, address, reason: _ } => members::admit(state, id, address),
+        Command::FinishOperation {
+            operation,
+            phase,
+            unserved,
+        } => lifecycle::finish(state, at, &operation, phase, unserved),
+        Command::Relapse {
+            operation,
+            step,
+            failures,
+        } => progress::relapse(state, at, &operation, step, failures),
+        Command::Hold {
+            operation,
+            from,
+            cause,
+        } => intervene::hold(state, at, &operation, from, cause),
+        Command::Intervene {
+            operation,
+            request,
+            reason,
+            what,
+        } => intervene::intervene(state, at, &operation, request, reason, what),
+        Command::ForgetLeftover {
+            group,
+            plugin,
+            node,
+            answer,
+        } => leftovers::forget(state, at, &group, &plugin, &node, answer),
+        Command::AdmitMember {
+            id,
+            address,
+            reason: _,
+        } => members::admit(state, id, address),
         Command::DismissMember { id, reason: _ } => members::dismiss(state, id),
-        Command::ApproveNode { node, epoch, reason: _ } => registration::approve(state, at, node, epoch),
-        Command::ChangeNode { node, change, reason } => {
-            maintenance::change_node(state, at, node, change, reason)
-        }
+        Command::ApproveNode {
+            node,
+            epoch,
+            reason: _,
+        } => registration::approve(state, at, node, epoch),
+        Command::ChangeNode {
+            node,
+            change,
+            reason,
+        } => maintenance::change_node(state, at, node, change, reason),
         Command::ChangeEphemeral { node, change } => ephemeral::change(state, at, node, change),
         Command::SetConfigs { group, revision } => configs::set(state, at, &group, *revision),
-        Command::AssignConfigApplier { group, node, replaces } => {
-            configs::assign(state, at, &group, node, replaces)
-        }
-        Command::ConcludeConfigs { group, answer, refused, except } => {
-            configs::conclude(state, at, &group, answer, refused, &except)
-        }
-        Command::ConcludeWatch { group, revision, outcome } => {
-            configs::conclude_watch(state, &group, revision, outcome)
-        }
-        Command::RecordHealed { group, node, answer, healed } => {
-            configs::record_healed(state, &group, node, answer, healed.at)
-        }
-        Command::ChangeGroup { group, change, reason } => {
-            maintenance::change_group(state, at, &group, change, reason)
-        }
+        Command::AssignConfigApplier {
+            group,
+            node,
+            replaces,
+        } => configs::assign(state, at, &group, node, replaces),
+        Command::ConcludeConfigs {
+            group,
+            answer,
+            refused,
+            except,
+        } => configs::conclude(state, at, &group, answer, refused, &except),
+        Command::ConcludeWatch {
+            group,
+            revision,
+            outcome,
+        } => configs::conclude_watch(state, &group, revision, outcome),
+        Command::RecordHealed {
+            group,
+            node,
+            answer,
+            healed,
+        } => configs::record_healed(state, &group, node, answer, healed.at),
+        Command::ChangeGroup {
+            group,
+            change,
+            reason,
+        } => maintenance::change_group(state, at, &group, change, reason),
         Command::ChangeAccess { change, reason: _ } => access::change(state, at, *change),
         Command::RaiseFeatureLevel { level } => level::raise(state, level),
-        Command::ChangeSealingKey { sealing, replaces, minted } => {
-            sealing::change(state, sealing, replaces.as_deref(), minted)
-        }
+        Command::ChangeSealingKey {
+            sealing,
+            replaces,
+            minted,
+        } => sealing::change(state, sealing, replaces.as_deref(), minted),
     }?;
 
     churn::refill(state, at);

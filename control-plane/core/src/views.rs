@@ -31,7 +31,9 @@ use crate::rollout::fleet::{Fleet, LOST_MS, Liveness, RejectedAgent};
 use crate::rollout::traffic::summary;
 use crate::rollout::{WaitingOn, WaitingReport, clones};
 use crate::state::model::{ClusterState, Plugin, RockOrigin, Target};
-use crate::state::operation::{NodeStep, Operation, OperationKind, Step, StepKind, StepPhase, Verdict};
+use crate::state::operation::{
+    NodeStep, Operation, OperationKind, Step, StepKind, StepPhase, Verdict,
+};
 
 /// The data that views are built from.
 #[derive(Clone, Copy, Debug)]
@@ -44,13 +46,21 @@ pub struct ViewSources<'a> {
 
 impl ViewSources<'_> {
     pub fn status(&self, cluster: v1::ClusterView) -> v1::StatusView {
-        let mut operations: Vec<_> = self.state.live_operations().map(|o| self.operation(o)).collect();
+        let mut operations: Vec<_> = self
+            .state
+            .live_operations()
+            .map(|o| self.operation(o))
+            .collect();
         operations.sort_by_key(|o| o.created_at.map(|t| (t.seconds, t.nanos)));
         let used = in_use::by_database(self);
         let mut lost = data_planes::lost(self);
         let node = |id: &NodeId| {
             let mut view = self.node(id);
-            view.conditions.extend(self.fleet.status(id).and_then(|status| in_use::missing(&used, status)));
+            view.conditions.extend(
+                self.fleet
+                    .status(id)
+                    .and_then(|status| in_use::missing(&used, status)),
+            );
             view.conditions.extend(lost.remove(id).unwrap_or_default());
             view
         };
@@ -63,12 +73,20 @@ impl ViewSources<'_> {
             groups: self.groups(),
             attention: Vec::new(),
         };
-        v1::StatusView { attention: attention::list(&view), ..view }
+        v1::StatusView {
+            attention: attention::list(&view),
+            ..view
+        }
     }
 
     /// Registered nodes, and nodes whose agents are being rejected.
     pub fn node_ids(&self) -> std::collections::BTreeSet<NodeId> {
-        let asking = self.fleet.refused.iter().filter(|(_, r)| self.asks(r)).map(|(id, _)| id);
+        let asking = self
+            .fleet
+            .refused
+            .iter()
+            .filter(|(_, r)| self.asks(r))
+            .map(|(id, _)| id);
         self.state.nodes.keys().chain(asking).cloned().collect()
     }
 
@@ -79,7 +97,9 @@ impl ViewSources<'_> {
 
     pub fn plugins(&self) -> Vec<v1::PluginView> {
         let groups = self.state.groups.iter();
-        groups.flat_map(|(g, r)| r.plugins.iter().map(move |(n, p)| self.plugin(g, n, p))).collect()
+        groups
+            .flat_map(|(g, r)| r.plugins.iter().map(move |(n, p)| self.plugin(g, n, p)))
+            .collect()
     }
 
     pub fn plugin(
@@ -88,24 +108,38 @@ impl ViewSources<'_> {
         name: &PluginName,
         plugin: &Plugin,
     ) -> v1::PluginView {
-        let operation = plugin.operation.as_ref().and_then(|id| self.state.operations.get(id));
+        let operation = plugin
+            .operation
+            .as_ref()
+            .and_then(|id| self.state.operations.get(id));
         let installed = plugin.installed().or(operation.map(Operation::subject));
         let digest = installed.map(|i| i.release);
         let release = digest.and_then(|d| self.state.releases.get(&d));
 
-        let targets = || self.state.staying_in(group).filter(|(id, _)| plugin.target.includes(id));
+        let targets = || {
+            self.state
+                .staying_in(group)
+                .filter(|(id, _)| plugin.target.includes(id))
+        };
         let running = |digest: Option<Digest>| {
-            let statuses = targets().filter_map(|(node, _)| self.fleet.status(node)?.plugins.get(name));
+            let statuses =
+                targets().filter_map(|(node, _)| self.fleet.status(node)?.plugins.get(name));
             statuses
-                .filter(|s| s.stage == Stage::Enabled && s.loaded.as_ref().map(|l| l.digest) == digest)
+                .filter(|s| {
+                    s.stage == Stage::Enabled && s.loaded.as_ref().map(|l| l.digest) == digest
+                })
                 .count() as u32
         };
         let (enabled, total) = (running(digest), targets().count() as u32);
 
-        let upgrade = operation.filter(|o| o.kind == OperationKind::Upgrade && o.previous != Some(o.release));
-        let releases = upgrade
-            .into_iter()
-            .flat_map(|o| [(&o.version, Some(o.release)), (&o.previous_version, o.previous)]);
+        let upgrade =
+            operation.filter(|o| o.kind == OperationKind::Upgrade && o.previous != Some(o.release));
+        let releases = upgrade.into_iter().flat_map(|o| {
+            [
+                (&o.version, Some(o.release)),
+                (&o.previous_version, o.previous),
+            ]
+        });
         let upgrade = releases.filter_map(|(version, digest)| {
             Some(v1::ReleaseNodes {
                 version: version.clone(),
@@ -122,7 +156,12 @@ impl ViewSources<'_> {
             version: release.map(|r| r.version.clone()).unwrap_or_default(),
             digest: digest.map(|d| d.to_string()).unwrap_or_default(),
             group: group.to_string(),
-            stage: if total > 0 && loaded == total { Stage::Enabled } else { Stage::Installed }.into(),
+            stage: if total > 0 && loaded == total {
+                Stage::Enabled
+            } else {
+                Stage::Installed
+            }
+            .into(),
             nodes_enabled: enabled,
             nodes_total: total,
             upgrade,
@@ -131,13 +170,20 @@ impl ViewSources<'_> {
             modules: release.map_or_else(Vec::new, |r| r.extras.iter().map(file).collect()),
             installed_at: plugin.release.map(|_| plugin.installed_at.to_proto()),
             references,
-            method: installed.map(|i| i.method.name().into()).unwrap_or_default(),
-            place: installed.map(|i| i.method.place().into()).unwrap_or_default(),
-            nginx: release.map_or_else(Vec::new, |r| r.nginx.iter().map(ToString::to_string).collect()),
+            method: installed
+                .map(|i| i.method.name().into())
+                .unwrap_or_default(),
+            place: installed
+                .map(|i| i.method.place().into())
+                .unwrap_or_default(),
+            nginx: release.map_or_else(Vec::new, |r| {
+                r.nginx.iter().map(ToString::to_string).collect()
+            }),
             set_nginx: installed.is_some_and(|i| i.set_nginx),
             pinned: plugin.pinned.clone().unwrap_or_default(),
             origin: release.and_then(|r| r.origin.as_deref()).map(rock_origin),
-            libraries: release.map_or_else(Vec::new, |r| r.libraries.iter().map(rock_origin).collect()),
+            libraries: release
+                .map_or_else(Vec::new, |r| r.libraries.iter().map(rock_origin).collect()),
             target_nodes: match &plugin.target {
                 Target::AllNodes => Vec::new(),
                 Target::Nodes(nodes) => nodes.iter().map(ToString::to_string).collect(),
@@ -147,7 +193,12 @@ impl ViewSources<'_> {
 
     pub fn node(&self, id: &NodeId) -> v1::NodeView {
         let liveness = self.fleet.liveness(id, self.now);
-        let group = self.state.nodes.get(id).map(|n| n.group.to_string()).unwrap_or_default();
+        let group = self
+            .state
+            .nodes
+            .get(id)
+            .map(|n| n.group.to_string())
+            .unwrap_or_default();
         let mut view = v1::NodeView {
             id: id.to_string(),
             group,
@@ -169,18 +220,25 @@ impl ViewSources<'_> {
         if let Some(node) = self.state.nodes.get(id) {
             view.ephemeral = node.ephemeral.is_some();
             maintenance::of(id, node, self.fleet, liveness, &mut view);
-            view.conditions.extend(maintenance::left_over(self.state, id, self.fleet));
+            view.conditions
+                .extend(maintenance::left_over(self.state, id, self.fleet));
         }
         if self.fleet.is_cloned(id, self.now) {
-            view.conditions.push(v1::Condition { code: clones::CODE.into(), message: clones::message(id) });
+            view.conditions.push(v1::Condition {
+                code: clones::CODE.into(),
+                message: clones::message(id),
+            });
         }
 
-        let Some(report) = self.fleet.reports.get(id) else { return view };
+        let Some(report) = self.fleet.reports.get(id) else {
+            return view;
+        };
         let status = &report.status;
         view.agent_version = report.build.version.to_string();
         if let Some(certificate) = &report.certificate {
             view.certificate_expires_at = Some(certificate.validity.until.to_proto());
-            view.conditions.extend(certificate.condition("its certificate", self.now));
+            view.conditions
+                .extend(certificate.condition("its certificate", self.now));
         }
 
         view.kong_version = report.kong_version().into();
@@ -193,10 +251,17 @@ impl ViewSources<'_> {
         view.reloads = status.kong.reloads;
 
         let told = status.conditions.iter();
-        let told = told.map(|c| v1::Condition { code: c.code.to_string(), message: c.message.clone() });
+        let told = told.map(|c| v1::Condition {
+            code: c.code.to_string(),
+            message: c.message.clone(),
+        });
         view.conditions.extend(told);
         view.found = self.found(id).map(found).collect();
-        view.plugins = status.plugins.iter().map(|(n, p)| node_plugin(n, p, liveness)).collect();
+        view.plugins = status
+            .plugins
+            .iter()
+            .map(|(n, p)| node_plugin(n, p, liveness))
+            .collect();
         if let Some(node) = self.state.nodes.get(id) {
             self.add_errors(id, &node.group, status, &mut view);
             self.add_harm(id, &node.group, &mut view);
@@ -210,10 +275,12 @@ impl ViewSources<'_> {
         if let Some(report) = self.fleet.reports.get(id) {
             if let Some(shipped) = &report.shipped {
                 view.kong_rocks.clone_from(&shipped.rocks);
-                view.kong_modules.extend(shipped.modules.iter().filter(|_| with_modules).cloned());
+                view.kong_modules
+                    .extend(shipped.modules.iter().filter(|_| with_modules).cloned());
             }
             view.plugins_setting.clone_from(&report.status.kong.plugins);
-            view.plugins_origin.clone_from(&report.status.kong.plugins_origin);
+            view.plugins_origin
+                .clone_from(&report.status.kong.plugins_origin);
             let newest = node_spec(self.state, id).at_level(report.level().unwrap_or(Level::TWO));
             view.has_newest_spec = report.status.spec_hash == newest.hash();
         }
@@ -224,14 +291,22 @@ impl ViewSources<'_> {
     /// plugin, so for those of the node's spec only the agent's explicit refusal counts.
     pub fn found(&self, id: &NodeId) -> impl Iterator<Item = &FoundPlugin> {
         let status = self.fleet.status(id);
-        status.into_iter().flat_map(|status| &status.found).filter(move |found| {
-            let plugin =
-                self.state.nodes.get(id).and_then(|node| self.state.plugin(&node.group, &found.plugin));
-            let is_installed =
-                plugin.is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id));
-            let failure = status.and_then(|status| status.plugins.get(&found.plugin)?.failure.as_ref());
-            !is_installed || failure.is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
-        })
+        status
+            .into_iter()
+            .flat_map(|status| &status.found)
+            .filter(move |found| {
+                let plugin = self
+                    .state
+                    .nodes
+                    .get(id)
+                    .and_then(|node| self.state.plugin(&node.group, &found.plugin));
+                let is_installed = plugin
+                    .is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id));
+                let failure =
+                    status.and_then(|status| status.plugins.get(&found.plugin)?.failure.as_ref());
+                !is_installed
+                    || failure.is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
+            })
     }
 
     /// All operations, running or ended, newest first.
@@ -242,13 +317,23 @@ impl ViewSources<'_> {
     }
 
     pub fn operation(&self, operation: &Operation) -> v1::OperationView {
-        self.operation_with(operation, |step| self.step(operation, step, step.nodes.iter()))
+        self.operation_with(operation, |step| {
+            self.step(operation, step, step.nodes.iter())
+        })
     }
 
     /// An operation whose steps name no node but `only`. It is small however many nodes there are.
-    pub fn operation_outline(&self, operation: &Operation, only: Option<&NodeId>) -> v1::OperationView {
+    pub fn operation_outline(
+        &self,
+        operation: &Operation,
+        only: Option<&NodeId>,
+    ) -> v1::OperationView {
         self.operation_with(operation, |step| {
-            self.step(operation, step, only.and_then(|id| step.nodes.get_key_value(id)).into_iter())
+            self.step(
+                operation,
+                step,
+                only.and_then(|id| step.nodes.get_key_value(id)).into_iter(),
+            )
         })
     }
 
@@ -284,8 +369,18 @@ impl ViewSources<'_> {
             refused: interventions::refused(operation),
             undo_to: operation.undo_to.unwrap_or_default(),
             batch: operation.batch.clone().unwrap_or_default(),
-            departed: operation.churn.iter().flat_map(|c| &c.departed).map(ToString::to_string).collect(),
-            absent: operation.churn.iter().flat_map(|c| &c.absent).map(ToString::to_string).collect(),
+            departed: operation
+                .churn
+                .iter()
+                .flat_map(|c| &c.departed)
+                .map(ToString::to_string)
+                .collect(),
+            absent: operation
+                .churn
+                .iter()
+                .flat_map(|c| &c.absent)
+                .map(ToString::to_string)
+                .collect(),
             checked: summary::of(operation).into(),
             old_traffic,
             new_traffic,
@@ -304,7 +399,9 @@ impl ViewSources<'_> {
             phase: step.phase.into(),
             started_at: step.started_at.map(Timestamp::to_proto),
             finished_at: step.finished_at.map(Timestamp::to_proto),
-            nodes: nodes.map(|(id, n)| self.node_step(operation, step, id, n)).collect(),
+            nodes: nodes
+                .map(|(id, n)| self.node_step(operation, step, id, n))
+                .collect(),
             summary: step.summary.clone(),
             forgotten: u32::try_from(step.forgotten).unwrap_or(u32::MAX),
         }
@@ -363,8 +460,16 @@ fn word(kind: StepKind, answer: Option<&PluginStatus>) -> StepWord {
 }
 
 fn rock_origin(origin: &RockOrigin) -> v1::RockOrigin {
-    let RockOrigin { rock, version, server } = origin.clone();
-    v1::RockOrigin { rock, version, server }
+    let RockOrigin {
+        rock,
+        version,
+        server,
+    } = origin.clone();
+    v1::RockOrigin {
+        rock,
+        version,
+        server,
+    }
 }
 
 fn found(f: &FoundPlugin) -> v1::FoundPluginView {
@@ -375,7 +480,11 @@ fn found(f: &FoundPlugin) -> v1::FoundPluginView {
         dir: f.dir.clone(),
         loaded: f.loaded,
         external: f.external,
-        method: f.placed.as_ref().map(|m| m.name().to_owned()).unwrap_or_default(),
+        method: f
+            .placed
+            .as_ref()
+            .map(|m| m.name().to_owned())
+            .unwrap_or_default(),
     }
 }
 
@@ -395,17 +504,28 @@ fn node_plugin(name: &PluginName, status: &PluginStatus, liveness: Liveness) -> 
         state: state.into(),
         code: trouble.map(|t| t.code.to_string()).unwrap_or_default(),
         message: trouble.map(|t| t.message.clone()).unwrap_or_default(),
-        method: release.map(|r| r.method.name().to_owned()).unwrap_or_default(),
-        place: release.map(|r| r.method.place().to_owned()).unwrap_or_default(),
+        method: release
+            .map(|r| r.method.name().to_owned())
+            .unwrap_or_default(),
+        place: release
+            .map(|r| r.method.place().to_owned())
+            .unwrap_or_default(),
     }
 }
 
 fn file(f: &FileEntry) -> v1::FileView {
-    v1::FileView { path: f.path.clone(), sha256: f.sha256.to_string(), size: f.size }
+    v1::FileView {
+        path: f.path.clone(),
+        sha256: f.sha256.to_string(),
+        size: f.size,
+    }
 }
 
 pub fn error(failure: &Failure) -> v1::ErrorView {
-    v1::ErrorView { code: failure.code.to_string(), message: failure.message.clone() }
+    v1::ErrorView {
+        code: failure.code.to_string(),
+        message: failure.message.clone(),
+    }
 }
 
 pub fn waiting_on(w: &WaitingOn) -> v1::WaitingOn {

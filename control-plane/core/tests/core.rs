@@ -56,13 +56,22 @@ fn operations_end_after_chaos() {
         world.install("1.0.0");
         world.chaos(300);
         world.heal();
-        assert!(world.phase().has_ended(), "seed {seed}: {:#?}", world.operation());
+        assert!(
+            world.phase().has_ended(),
+            "seed {seed}: {:#?}",
+            world.operation()
+        );
         if world.phase() == Phase::Succeeded {
             world.configure();
             world.remove();
             world.chaos(300);
             world.heal();
-            assert_eq!(world.phase(), Phase::Succeeded, "seed {seed}: {:#?}", world.operation());
+            assert_eq!(
+                world.phase(),
+                Phase::Succeeded,
+                "seed {seed}: {:#?}",
+                world.operation()
+            );
             assert_eq!(world.operation().kind, OperationKind::Remove);
         }
         world.assert_gone();
@@ -71,7 +80,10 @@ fn operations_end_after_chaos() {
         }
     }
     if std::env::var("CORE_SEED").is_err() {
-        assert!(wanted.iter().all(|n| *n > 50), "the wanted faults did not occur: {wanted:?}");
+        assert!(
+            wanted.iter().all(|n| *n > 50),
+            "the wanted faults did not occur: {wanted:?}"
+        );
     }
 }
 
@@ -82,7 +94,10 @@ fn a_failing_node_rolls_the_install_back() {
     world.install("1.0.0");
     world.heal_but_broken();
     assert_eq!(world.phase(), Phase::Failed);
-    assert_eq!(world.operation().error.as_ref().map(|e| e.code.as_str()), Some("BROKEN"));
+    assert_eq!(
+        world.operation().error.as_ref().map(|e| e.code.as_str()),
+        Some("BROKEN")
+    );
     world.assert_gone();
 }
 
@@ -109,8 +124,16 @@ fn a_removal_waits_for_an_unreachable_node_and_names_it() {
     world.run(400);
     assert_eq!(world.phase(), Phase::Progressing);
     let waiting = world.waiting();
-    assert!(waiting.iter().all(|w| w.node.as_ref().map(|n| n.as_str()) == Some("n2")), "{waiting:?}");
-    assert!(waiting.iter().any(|w| w.reason == Code::AGENT_UNREACHABLE), "{waiting:?}");
+    assert!(
+        waiting
+            .iter()
+            .all(|w| w.node.as_ref().map(|n| n.as_str()) == Some("n2")),
+        "{waiting:?}"
+    );
+    assert!(
+        waiting.iter().any(|w| w.reason == Code::AGENT_UNREACHABLE),
+        "{waiting:?}"
+    );
     world.assert_files_everywhere();
     world.thaw(2);
     world.heal();
@@ -129,7 +152,12 @@ fn a_re_created_entity_is_deleted_before_files_are() {
     world.configure();
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
-    let detaches = world.operation().steps.iter().filter(|s| s.kind.as_str() == "detach").count();
+    let detaches = world
+        .operation()
+        .steps
+        .iter()
+        .filter(|s| s.kind.as_str() == "detach")
+        .count();
     assert!(detaches >= 2, "{:#?}", world.operation());
     world.assert_gone();
 }
@@ -152,7 +180,10 @@ fn a_node_that_joins_takes_part_in_the_running_operation() {
 }
 
 fn luarocks(tree: Option<&str>) -> Method {
-    Method::Luarocks { tree: tree.map(str::to_owned), make: false }
+    Method::Luarocks {
+        tree: tree.map(str::to_owned),
+        make: false,
+    }
 }
 
 #[test]
@@ -194,7 +225,11 @@ fn the_same_release_can_change_its_method() {
         assert_eq!(world.operation().kind, OperationKind::Upgrade);
         world.chaos(100);
         world.heal();
-        let wanted = if world.phase() == Phase::Succeeded { luarocks(None) } else { Method::Store };
+        let wanted = if world.phase() == Phase::Succeeded {
+            luarocks(None)
+        } else {
+            Method::Store
+        };
         world.assert_method_everywhere(&wanted);
     }
 }
@@ -213,10 +248,17 @@ fn two_plugins_of_a_group_cannot_bring_different_versions_of_a_module() {
         ("kong/plugins/golden-more/more.lua", "b", false),
     ] {
         let code = World::conflict(&state, "other", module, content);
-        assert_eq!(code.as_deref(), refused.then_some("MODULE_CONFLICT"), "{module} {content}");
+        assert_eq!(
+            code.as_deref(),
+            refused.then_some("MODULE_CONFLICT"),
+            "{module} {content}"
+        );
     }
     // The plugin's own former release does not conflict, because it is replaced.
-    assert_eq!(World::conflict(&state, "golden", "resty/foo.lua", "b"), None);
+    assert_eq!(
+        World::conflict(&state, "golden", "resty/foo.lua", "b"),
+        None
+    );
 }
 
 #[test]

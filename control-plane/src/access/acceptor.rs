@@ -95,8 +95,14 @@ impl Acceptor {
     /// Begins the handshake. Returns the connection if it needs none.
     fn enter(&mut self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
         let connection = Arc::new(self.limiter.enter(address)?);
-        let socket =
-            AcceptedConnection { first: None, io, peer: ConnectionPeer { connection, certificate: None } };
+        let socket = AcceptedConnection {
+            first: None,
+            io,
+            peer: ConnectionPeer {
+                connection,
+                certificate: None,
+            },
+        };
         if !self.keys.can_serve() {
             return Some(socket);
         }
@@ -127,13 +133,18 @@ impl Acceptor {
         greeted: io::Result<AcceptedConnection>,
     ) -> Option<AcceptedConnection> {
         let fault = match &greeted {
-            Ok(served) => served.peer.certificate.clone().and_then(|presented| presented.valid().err()),
+            Ok(served) => served
+                .peer
+                .certificate
+                .clone()
+                .and_then(|presented| presented.valid().err()),
             Err(error) => {
                 tracing::debug!(%address, %error, "a connection failed before its first request");
                 cause(error)
             }
         };
-        if let Some(fault) = fault.filter(|fault| self.is_news(format!("{address} {}", fault.code))) {
+        if let Some(fault) = fault.filter(|fault| self.is_news(format!("{address} {}", fault.code)))
+        {
             tracing::warn!(%address, %fault, hint = fault.hint, "a connection was rejected");
         }
         greeted.ok()
@@ -149,7 +160,9 @@ impl Acceptor {
 
 impl fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Door").field("inside", &self.alpn).finish_non_exhaustive()
+        f.debug_struct("Door")
+            .field("inside", &self.alpn)
+            .finish_non_exhaustive()
     }
 }
 
@@ -164,17 +177,32 @@ async fn greet(
     if is_plain && !takes_plain {
         io.write_all(PLAIN_REFUSED).await?;
         io.shutdown().await?;
-        let fault = Fault::new(Code::NOT_ENCRYPTED, "a client did not use TLS")
-            .hint("use https://; a node without a certificate needs a token: kctl node token create");
+        let fault = Fault::new(Code::NOT_ENCRYPTED, "a client did not use TLS").hint(
+            "use https://; a node without a certificate needs a token: kctl node token create",
+        );
         return Err(io::Error::other(fault));
     }
     let connection = io.peer.connection.clone();
-    let io: Io = Box::new(AcceptedConnection { first: Some(first), ..io });
-    let (io, certificate) = if is_plain { (io, None) } else { keys.accept(io, alpn).await? };
+    let io: Io = Box::new(AcceptedConnection {
+        first: Some(first),
+        ..io
+    });
+    let (io, certificate) = if is_plain {
+        (io, None)
+    } else {
+        keys.accept(io, alpn).await?
+    };
     if matches!(certificate, Some(CertificateStatus::Valid(_))) {
         connection.recognise();
     }
-    Ok(AcceptedConnection { first: None, io, peer: ConnectionPeer { connection, certificate } })
+    Ok(AcceptedConnection {
+        first: None,
+        io,
+        peer: ConnectionPeer {
+            connection,
+            certificate,
+        },
+    })
 }
 
 /// A connection, below or above TLS. It fails once it is evicted.
@@ -188,7 +216,10 @@ pub struct AcceptedConnection {
 impl AcceptedConnection {
     fn io(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut Io>> {
         if self.peer.connection.is_evicted(cx.waker()) {
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many anonymous connections"));
+            return Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "too many anonymous connections",
+            ));
         }
         Ok(Pin::new(&mut self.io))
     }
@@ -211,7 +242,11 @@ impl AsyncRead for AcceptedConnection {
 }
 
 impl AsyncWrite for AcceptedConnection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.io(cx)?.poll_write(cx, buf)
     }
 
@@ -246,6 +281,8 @@ impl Connected for AcceptedConnection {
 
 impl fmt::Debug for AcceptedConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Served").field("address", &self.peer.connection.address).finish_non_exhaustive()
+        f.debug_struct("Served")
+            .field("address", &self.peer.connection.address)
+            .finish_non_exhaustive()
     }
 }

@@ -36,8 +36,10 @@ pub const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
 ///
 /// The answer to a removed member names the cluster's epoch, so that it does not take a restored copy of its cluster for its own. A
 /// rejected agent is listed for `kctl node approve`.
-const TELL_THE_REVOKED: [&str; 2] =
-    ["kctl.raft.v1.PeerService/Holdings", "kctl.agent.v1.AgentService/Session"];
+const TELL_THE_REVOKED: [&str; 2] = [
+    "kctl.raft.v1.PeerService/Holdings",
+    "kctl.agent.v1.AgentService/Session",
+];
 /// The methods that check the certificate of an ephemeral node themselves, because its name may still be that of another one.
 const BOOT: [&str; 3] = [
     "kctl.agent.v1.AgentService/BootSpec",
@@ -100,28 +102,49 @@ impl Authorizer {
                 Some(CertificateStatus::Valid(shown)) => Privilege::Machine(shown),
                 _ => Privilege::All,
             };
-            return Ok((Caller { name: claimed(headers), right }, None));
+            return Ok((
+                Caller {
+                    name: claimed(headers),
+                    right,
+                },
+                None,
+            ));
         }
 
-        let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let header = headers
+            .get(AUTHORIZATION)
+            .and_then(|value| value.to_str().ok());
         let bearer = header.and_then(|value| {
             let (scheme, token) = value.split_once(' ')?;
-            scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+            scheme
+                .eq_ignore_ascii_case("bearer")
+                .then_some(token.trim())
         });
         let known = match (bearer.or(token), certificate) {
-            (Some(token), _) => self.person(row, token).await.and_then(|caller| check(row, caller)),
-            (None, Some(certificate)) => self.machine(row, certificate).and_then(|caller| check(row, caller)),
+            (Some(token), _) => self
+                .person(row, token)
+                .await
+                .and_then(|caller| check(row, caller)),
+            (None, Some(certificate)) => self
+                .machine(row, certificate)
+                .and_then(|caller| check(row, caller)),
             (None, None) => Err(anonymous()),
         };
 
         let caller = match known {
-            Err(_) if row.open => Caller { name: claimed(headers), right: Privilege::Open },
+            Err(_) if row.open => Caller {
+                name: claimed(headers),
+                right: Privilege::Open,
+            },
             known => known?,
         };
 
         let permit = match (&caller.right, peer) {
             (Privilege::Open, Some(ConnectionPeer { connection, .. })) => self.callers.enter(
-                format!("connection {} from {}", connection.number, connection.address),
+                format!(
+                    "connection {} from {}",
+                    connection.number, connection.address
+                ),
                 ANONYMOUS_AT_ONCE,
             )?,
             _ => {
@@ -139,12 +162,16 @@ impl Authorizer {
         headers: &HeaderMap,
     ) -> Result<Option<CertificateStatus>, Fault> {
         let own = peer.and_then(|peer| peer.certificate.clone());
-        let Some(forwarded) = headers.get(FORWARDED) else { return Ok(own) };
+        let Some(forwarded) = headers.get(FORWARDED) else {
+            return Ok(own);
+        };
         if self.is_closed() {
-            let holder = own.and_then(|own| own.valid().ok()).map(|shown| shown.holder);
+            let holder = own
+                .and_then(|own| own.valid().ok())
+                .map(|shown| shown.holder);
             let member = holder.filter(|holder| matches!(holder.subject, Subject::Member(_)));
-            let member =
-                member.ok_or_else(|| Fault::new(Code::NOT_ALLOWED, "only members forward requests"))?;
+            let member = member
+                .ok_or_else(|| Fault::new(Code::NOT_ALLOWED, "only members forward requests"))?;
             self.consensus.with_state(|s| check_holder(s, &member))?;
         }
         forward::presented(forwarded)
@@ -191,14 +218,21 @@ impl Authorizer {
             other => other.valid()?,
         };
         if !TELL_THE_REVOKED.contains(&row.what) && !BOOT.contains(&row.what) {
-            self.consensus.with_state(|s| check_holder(s, &shown.holder))?;
+            self.consensus
+                .with_state(|s| check_holder(s, &shown.holder))?;
         }
-        Ok(Caller { name: shown.holder.subject.to_string(), right: Privilege::Machine(shown) })
+        Ok(Caller {
+            name: shown.holder.subject.to_string(),
+            right: Privilege::Machine(shown),
+        })
     }
 
     /// Returns once the caller's token does not count any more.
     pub async fn revoked(&self, caller: &Caller) -> Fault {
-        let Privilege::Person { token: (id, hash), .. } = &caller.right else {
+        let Privilege::Person {
+            token: (id, hash), ..
+        } = &caller.right
+        else {
             return std::future::pending().await;
         };
         loop {
@@ -213,7 +247,10 @@ impl Authorizer {
 
 /// The name that a client gives itself in a cluster without credentials. Nothing verifies it.
 fn claimed(headers: &HeaderMap) -> String {
-    let claim = headers.get(CLIENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let claim = headers
+        .get(CLIENT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     // A client cannot claim to be the control plane or a node.
     if claim.is_empty() || claim == CONTROL_PLANE || claim.starts_with("node/") {
         return "unknown".into();
@@ -225,7 +262,9 @@ fn check(row: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
     let what = row.what.rsplit('.').next().unwrap_or_default();
     let is_allowed = match &caller.right {
         Privilege::Person { role, group, .. } => match (row.role, group) {
-            (Some(needed), _) if *role < needed => return Err(too_low(&caller.name, *role, needed, what)),
+            (Some(needed), _) if *role < needed => {
+                return Err(too_low(&caller.name, *role, needed, what));
+            }
             // What needs an administrator concerns the whole cluster: a backup has the secrets of all groups.
             (Some(Role::Admin), Some(group)) => return Err(outside(&caller.name, group)),
             (needed, _) => needed.is_some(),
@@ -237,8 +276,14 @@ fn check(row: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
     if is_allowed || row.open {
         return Ok(caller);
     }
-    Err(Fault::new(Code::NOT_ALLOWED, format!("{} may not call {what}", caller.name))
-        .hint(format!("people need a token with the role {}", row.role.unwrap_or(Role::Admin))))
+    Err(Fault::new(
+        Code::NOT_ALLOWED,
+        format!("{} may not call {what}", caller.name),
+    )
+    .hint(format!(
+        "people need a token with the role {}",
+        row.role.unwrap_or(Role::Admin)
+    )))
 }
 
 /// Counts the requests of each caller.
@@ -257,18 +302,29 @@ impl RequestCounts {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(who.clone()).or_default();
         if *count >= limit {
-            let message =
-                format!("{who} already has {} at the same time, the limit", plural::count(limit, "request"));
-            return Err(Fault::new(Code::TOO_MANY_REQUESTS, message).hint("wait for the others to end"));
+            let message = format!(
+                "{who} already has {} at the same time, the limit",
+                plural::count(limit, "request")
+            );
+            return Err(
+                Fault::new(Code::TOO_MANY_REQUESTS, message).hint("wait for the others to end")
+            );
         }
         *count += 1;
-        Ok(Permit { who, callers: self.clone() })
+        Ok(Permit {
+            who,
+            callers: self.clone(),
+        })
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self.callers.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self
+            .callers
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = counts.get_mut(&self.who) {
             *count -= 1;
             if *count == 0 {

@@ -77,13 +77,19 @@ pub fn caller() -> Result<Caller, Fault> {
 
 /// The error for code that needs a caller and has none.
 pub fn no_caller() -> Fault {
-    Fault::new(Code::NOT_ALLOWED, "this member cannot tell who made the request")
-        .hint("this is a bug in kctl; report it with the command that you ran")
+    Fault::new(
+        Code::NOT_ALLOWED,
+        "this member cannot tell who made the request",
+    )
+    .hint("this is a bug in kctl; report it with the command that you ran")
 }
 
 pub(super) fn anonymous() -> Fault {
-    Fault::new(Code::CREDENTIALS_REQUIRED, "this cluster answers only with credentials")
-        .hint("kctl auth login URL, or set KCTL_TOKEN")
+    Fault::new(
+        Code::CREDENTIALS_REQUIRED,
+        "this cluster answers only with credentials",
+    )
+    .hint("kctl auth login URL, or set KCTL_TOKEN")
 }
 
 /// Rejects a caller with a lower role.
@@ -100,8 +106,13 @@ pub fn require(needed: Role, what: &str) -> Result<(), Fault> {
 }
 
 pub(super) fn too_low(name: &str, role: Role, needed: Role, what: &str) -> Fault {
-    Fault::new(Code::ROLE_TOO_LOW, format!("{name} has the role {role}, but {what} needs the role {needed}"))
-        .hint(format!("ask an administrator for: kctl auth token create --role {needed}"))
+    Fault::new(
+        Code::ROLE_TOO_LOW,
+        format!("{name} has the role {role}, but {what} needs the role {needed}"),
+    )
+    .hint(format!(
+        "ask an administrator for: kctl auth token create --role {needed}"
+    ))
 }
 
 /// Rejects an agent that speaks for another node than its own.
@@ -111,8 +122,9 @@ pub(super) fn too_low(name: &str, role: Role, needed: Role, what: &str) -> Fault
 pub fn speaks_for(caller: &Caller, node: &str) -> Result<(), Fault> {
     match caller.node() {
         Some(own) if own.as_str() != node => {
-            let message =
-                format!("the certificate is that of node {own}, but the request is for node {node}");
+            let message = format!(
+                "the certificate is that of node {own}, but the request is for node {node}"
+            );
             Err(Fault::new(Code::NODE_MISMATCH, message).hint(
                 "`node` in the agent's configuration must stay the same; for a new name, let it join again",
             ))
@@ -123,13 +135,18 @@ pub fn speaks_for(caller: &Caller, node: &str) -> Result<(), Fault> {
 
 /// A person may always log out.
 fn revokes(command: &Command, token: &str) -> bool {
-    let Command::ChangeAccess { change, .. } = command else { return false };
+    let Command::ChangeAccess { change, .. } = command else {
+        return false;
+    };
     matches!(&**change, AccessChange::RevokeToken { id } if id == token)
 }
 
 pub(super) fn outside(name: &str, group: &GroupName) -> Fault {
-    Fault::new(Code::GROUP_NOT_ALLOWED, format!("{name} is limited to group {group}"))
-        .hint("ask an administrator for a token for the other group, or for all groups")
+    Fault::new(
+        Code::GROUP_NOT_ALLOWED,
+        format!("{name} is limited to group {group}"),
+    )
+    .hint("ask an administrator for a token for the other group, or for all groups")
 }
 
 /// Rejects a change outside of the caller's group.
@@ -138,9 +155,15 @@ pub(super) fn outside(name: &str, group: &GroupName) -> Fault {
 /// `GROUP_NOT_ALLOWED`, and as [`caller`].
 pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
     match caller()? {
-        Caller { name, right: Privilege::Person { group: Some(group), token: (own, _), .. } }
-            if !is_within(state, command, &group) && !revokes(command, &own) =>
-        {
+        Caller {
+            name,
+            right:
+                Privilege::Person {
+                    group: Some(group),
+                    token: (own, _),
+                    ..
+                },
+        } if !is_within(state, command, &group) && !revokes(command, &own) => {
             Err(outside(&name, &group))
         }
         _ => Ok(()),
@@ -155,7 +178,9 @@ pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
 pub fn may_use(group: &GroupName) -> Result<(), Fault> {
     let Caller { name, right } = caller()?;
     match right {
-        Privilege::Person { group: Some(own), .. } if own != *group => Err(outside(&name, &own)),
+        Privilege::Person {
+            group: Some(own), ..
+        } if own != *group => Err(outside(&name, &own)),
         Privilege::Person { .. } | Privilege::Machine(_) | Privilege::All => Ok(()),
         Privilege::Open => Err(anonymous()),
     }
@@ -165,17 +190,28 @@ pub fn may_use(group: &GroupName) -> Result<(), Fault> {
 ///
 /// # Errors
 /// `ARTIFACT_NOT_FOUND`, as if it did not exist.
-pub fn may_read_artifact(caller: &Caller, state: &ClusterState, digest: &Digest) -> Result<(), Fault> {
-    let Some(node) = caller.node() else { return Ok(()) };
+pub fn may_read_artifact(
+    caller: &Caller,
+    state: &ClusterState,
+    digest: &Digest,
+) -> Result<(), Fault> {
+    let Some(node) = caller.node() else {
+        return Ok(());
+    };
     let wants = || {
         let spec = node_spec(state, node);
-        let mut releases =
-            spec.plugins.values().flat_map(|plugin| plugin.staged.iter().chain(&plugin.preflight));
+        let mut releases = spec
+            .plugins
+            .values()
+            .flat_map(|plugin| plugin.staged.iter().chain(&plugin.preflight));
         releases.any(|release| release.digest == *digest)
     };
     if state.nodes.contains_key(node) && wants() {
         return Ok(());
     }
-    Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("node {node} does not need {digest}"))
-        .hint("kctl plugin list"))
+    Err(Fault::new(
+        Code::ARTIFACT_NOT_FOUND,
+        format!("node {node} does not need {digest}"),
+    )
+    .hint("kctl plugin list"))
 }

@@ -67,7 +67,11 @@ pub(super) struct ConnectionPermit {
 
 impl ConnectionTable {
     fn is_rush(&self) -> bool {
-        self.recognised.len() == RUSH.0 && self.recognised.front().is_some_and(|at| at.elapsed() < RUSH.1)
+        self.recognised.len() == RUSH.0
+            && self
+                .recognised
+                .front()
+                .is_some_and(|at| at.elapsed() < RUSH.1)
     }
 
     fn vacate(&mut self, address: IpAddr, number: u64) -> Option<AnonymousSlot> {
@@ -97,10 +101,18 @@ impl ConnectionLimiter {
         let mut book = self.book();
         let oldest = book.places.iter().filter_map(|(address, places)| {
             let (number, place) = places.first_key_value()?;
-            Some((std::cmp::Reverse(places.len()), *number, *address, place.since))
+            Some((
+                std::cmp::Reverse(places.len()),
+                *number,
+                *address,
+                place.since,
+            ))
         });
-        let chosen = oldest.min().filter(|(.., since)| since.elapsed() >= GRACE && !book.is_rush());
-        let Some(place) = chosen.and_then(|(_, number, address, _)| book.vacate(address, number)) else {
+        let chosen = oldest
+            .min()
+            .filter(|(.., since)| since.elapsed() >= GRACE && !book.is_rush());
+        let Some(place) = chosen.and_then(|(_, number, address, _)| book.vacate(address, number))
+        else {
             return false;
         };
         place.eviction.happened.store(true, Ordering::Release);
@@ -119,9 +131,20 @@ impl ConnectionLimiter {
         book.open += 1;
         book.anonymous += 1;
         *book.open_from.entry(address).or_default() += 1;
-        let place = AnonymousSlot { since: Instant::now(), eviction: eviction.clone() };
-        book.places.entry(address).or_default().insert(number, place);
-        Some(ConnectionPermit { address, number, eviction, limiter: self.clone() })
+        let place = AnonymousSlot {
+            since: Instant::now(),
+            eviction: eviction.clone(),
+        };
+        book.places
+            .entry(address)
+            .or_default()
+            .insert(number, place);
+        Some(ConnectionPermit {
+            address,
+            number,
+            eviction,
+            limiter: self.clone(),
+        })
     }
 }
 
@@ -165,7 +188,9 @@ mod tests {
         let enter = |_| limiter.enter([10, 0, 0, 1].into()).unwrap();
         let agents: Vec<ConnectionPermit> = (0..ANONYMOUS + RUSH.0).map(enter).collect();
         tokio::time::advance(GRACE).await;
-        agents[..RUSH.0].iter().for_each(ConnectionPermit::recognise);
+        agents[..RUSH.0]
+            .iter()
+            .for_each(ConnectionPermit::recognise);
         assert!(!limiter.make_room());
         tokio::time::advance(RUSH.1).await;
         assert!(limiter.make_room());
@@ -181,12 +206,20 @@ mod tests {
         assert!(!limiter.make_room(), "all are too young");
         tokio::time::advance(GRACE).await;
         assert!(limiter.make_room() && limiter.make_room());
-        let evicted =
-            [&elsewhere, &known, &flood[0], &flood[1]].map(|connection| connection.is_evicted(Waker::noop()));
+        let evicted = [&elsewhere, &known, &flood[0], &flood[1]]
+            .map(|connection| connection.is_evicted(Waker::noop()));
         assert_eq!(evicted, [false, false, true, false]);
 
         drop((elsewhere, known, flood));
         let book = limiter.book();
-        assert_eq!((book.open, book.anonymous, book.open_from.len(), book.places.len()), (0, 0, 0, 0));
+        assert_eq!(
+            (
+                book.open,
+                book.anonymous,
+                book.open_from.len(),
+                book.places.len()
+            ),
+            (0, 0, 0, 0)
+        );
     }
 }

@@ -34,17 +34,26 @@ pub fn describe(
         view.conditions.extend(warning);
     };
     let warn = |code: Code, what: &str, validity: Validity, notice_ms| {
-        let condition =
-            || Condition { code: code.into(), message: format!("{what} {}", validity.ending(now)) };
+        let condition = || Condition {
+            code: code.into(),
+            message: format!("{what} {}", validity.ending(now)),
+        };
         validity.is_ending(now, notice_ms).then(condition)
     };
 
     if let Some(validity) = authority {
-        let warning =
-            warn(Code::AUTHORITY_EXPIRING, "the certificate authority", validity, AUTHORITY_NOTICE_MS);
+        let warning = warn(
+            Code::AUTHORITY_EXPIRING,
+            "the certificate authority",
+            validity,
+            AUTHORITY_NOTICE_MS,
+        );
         add("authority", String::new(), validity, warning);
     }
-    for (id, report) in members.iter().filter_map(|(id, member)| Some((id, member.certificate.as_ref()?))) {
+    for (id, report) in members
+        .iter()
+        .filter_map(|(id, member)| Some((id, member.certificate.as_ref()?)))
+    {
         add(
             "member",
             id.to_string(),
@@ -54,21 +63,33 @@ pub fn describe(
     }
     for (id, token) in next_tokens(access, now) {
         let (what, validity) = (format!("the token {id} ({})", token.name), validity(token));
-        add("token", id.clone(), validity, warn(Code::TOKEN_EXPIRING, &what, validity, TOKEN_NOTICE_MS));
+        add(
+            "token",
+            id.clone(),
+            validity,
+            warn(Code::TOKEN_EXPIRING, &what, validity, TOKEN_NOTICE_MS),
+        );
     }
 }
 
 fn validity(token: &TokenRecord) -> Validity {
-    Validity { from: token.created_at, until: token.expires_at }
+    Validity {
+        from: token.created_at,
+        until: token.expires_at,
+    }
 }
 
 /// The long-lived tokens of people and scripts that expire next.
 fn next_tokens(access: &Access, now: Timestamp) -> Vec<(&String, &TokenRecord)> {
     let is_long_lived = |token: &TokenRecord| {
-        matches!(token.purpose, TokenPurpose::Requests { .. }) && validity(token).length_ms() >= LONG_LIVED_MS
+        matches!(token.purpose, TokenPurpose::Requests { .. })
+            && validity(token).length_ms() >= LONG_LIVED_MS
     };
-    let mut tokens: Vec<_> =
-        access.tokens.iter().filter(|(_, t)| t.is_valid(now) && is_long_lived(t)).collect();
+    let mut tokens: Vec<_> = access
+        .tokens
+        .iter()
+        .filter(|(_, t)| t.is_valid(now) && is_long_lived(t))
+        .collect();
     tokens.sort_by_key(|(_, token)| token.expires_at);
     tokens.truncate(TOKENS);
     tokens

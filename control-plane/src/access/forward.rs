@@ -24,7 +24,10 @@ use crate::status_publisher::StatusPublisher;
 /// The header of a forwarded request: Base64 of the JSON of `Option<Presented>`.
 pub const FORWARDED: &str = "kctl-forwarded";
 /// A busy leader may answer pings late. Clients and agents wait as long.
-const TIMEOUTS: Timeouts = Timeouts { keepalive: std::time::Duration::from_secs(5), ..PEER_TIMEOUTS };
+const TIMEOUTS: Timeouts = Timeouts {
+    keepalive: std::time::Duration::from_secs(5),
+    ..PEER_TIMEOUTS
+};
 
 #[derive(Clone, Debug)]
 pub struct Forwarder {
@@ -35,14 +38,23 @@ pub struct Forwarder {
 
 impl Forwarder {
     /// The leader's URL, if the request should go there.
-    pub(super) fn target(&self, row: &AccessRule, caller: &Caller, headers: &HeaderMap) -> Option<String> {
+    pub(super) fn target(
+        &self,
+        row: &AccessRule,
+        caller: &Caller,
+        headers: &HeaderMap,
+    ) -> Option<String> {
         // Members reach each other, and a request that is forwarded only once cannot circle.
         let is_member = caller.certificate().is_some() && caller.node().is_none();
         if row.local || self.publisher.leads() || is_member || headers.contains_key(FORWARDED) {
             return None;
         }
         // An older leader would take the request for this member's own.
-        if self.publisher.consensus.with_state(|s| s.feature_level < Level::THREE) {
+        if self
+            .publisher
+            .consensus
+            .with_state(|s| s.feature_level < Level::THREE)
+        {
             return None;
         }
 
@@ -56,17 +68,23 @@ impl Forwarder {
     /// Each request gets a connection of its own: thousands of agents' streams would exceed the limits of a shared one.
     pub(super) async fn connect(&self, leader: &str) -> Option<Channel> {
         let connected = self.publisher.dialer.connect(leader, TIMEOUTS).await;
-        connected.inspect_err(|fault| tracing::debug!(%fault, "cannot forward a request")).ok()
+        connected
+            .inspect_err(|fault| tracing::debug!(%fault, "cannot forward a request"))
+            .ok()
     }
 }
 
 /// Sends the request to the leader, and returns its answer as it begins.
 pub(super) async fn pass(mut leader: Channel, mut request: Request<Body>) -> Response<Body> {
-    let presented = request.extensions().get::<ConnectionPeer>().and_then(|peer| peer.certificate.as_ref());
+    let presented = request
+        .extensions()
+        .get::<ConnectionPeer>()
+        .and_then(|peer| peer.certificate.as_ref());
     let text = BASE64.encode(serde_json::to_vec(&presented).unwrap_or_default());
-    request
-        .headers_mut()
-        .insert(FORWARDED, HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("")));
+    request.headers_mut().insert(
+        FORWARDED,
+        HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("")),
+    );
 
     let answer = async {
         std::future::poll_fn(|context| leader.poll_ready(context)).await?;
@@ -85,6 +103,14 @@ pub(super) async fn pass(mut leader: Channel, mut request: Request<Body>) -> Res
 
 /// The certificate that the original caller presented.
 pub(super) fn presented(header: &HeaderValue) -> Result<Option<CertificateStatus>, Fault> {
-    let read = BASE64.decode(header).ok().and_then(|json| serde_json::from_slice(&json).ok());
-    read.ok_or_else(|| Fault::new(Code::NOT_ALLOWED, format!("the header {FORWARDED} is not valid")))
+    let read = BASE64
+        .decode(header)
+        .ok()
+        .and_then(|json| serde_json::from_slice(&json).ok());
+    read.ok_or_else(|| {
+        Fault::new(
+            Code::NOT_ALLOWED,
+            format!("the header {FORWARDED} is not valid"),
+        )
+    })
 }

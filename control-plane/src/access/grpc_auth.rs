@@ -41,7 +41,10 @@ type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infalli
 
 impl<S> Service<Request<Body>> for AuthorizedService<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
     S::Future: Send + 'static,
 {
     type Response = S::Response;
@@ -66,7 +69,10 @@ where
             let unlisted = Fault::new(Code::NOT_ALLOWED, "the control plane offers no such method");
             return Ok(unlisted.to_status(None).into_http());
         };
-        let (peer, headers) = (request.extensions().get::<ConnectionPeer>(), request.headers());
+        let (peer, headers) = (
+            request.extensions().get::<ConnectionPeer>(),
+            request.headers(),
+        );
         let (caller, permit) = match self.authorizer.admit(row, peer, headers, None).await {
             Ok(admitted) => admitted,
             Err(fault) => return Ok(fault.to_status(None).into_http()),
@@ -80,17 +86,31 @@ where
         }
         let answer = self.serve(request, caller.clone()).await?;
         let authorizer = self.authorizer;
-        Ok(supervised(answer, async move { authorizer.revoked(&caller).await }, permit))
+        Ok(supervised(
+            answer,
+            async move { authorizer.revoked(&caller).await },
+            permit,
+        ))
     }
 
     /// Runs the handler for its caller. If it answers `NOT_LEADER`, adds where the leader is.
-    async fn serve(&mut self, request: Request<Body>, caller: Caller) -> Result<Response<Body>, Infallible> {
-        let request =
-            if request.uri().path().ends_with("/Session") { request.map(in_pieces) } else { request };
+    async fn serve(
+        &mut self,
+        request: Request<Body>,
+        caller: Caller,
+    ) -> Result<Response<Body>, Infallible> {
+        let request = if request.uri().path().ends_with("/Session") {
+            request.map(in_pieces)
+        } else {
+            request
+        };
         let answer = caller.scope(self.service.call(request)).await?;
-        let fault = Status::from_header_map(answer.headers()).map(|status| Fault::from_status(&status).0);
+        let fault =
+            Status::from_header_map(answer.headers()).map(|status| Fault::from_status(&status).0);
         Ok(match fault.filter(|fault| fault.code == Code::NOT_LEADER) {
-            Some(fault) => fault.to_status(self.forwarder.publisher.leader_url().as_deref()).into_http(),
+            Some(fault) => fault
+                .to_status(self.forwarder.publisher.leader_url().as_deref())
+                .into_http(),
             None => answer,
         })
     }
@@ -108,10 +128,18 @@ where
             None => self.serve(request, caller.clone()).await?,
         };
 
-        let Self { authorizer, forwarder, .. } = self;
+        let Self {
+            authorizer,
+            forwarder,
+            ..
+        } = self;
         let ended = async move {
-            let revoked = forwarder.shutdown.run_until_cancelled(authorizer.revoked(&caller)).await;
-            revoked.unwrap_or_else(|| Fault::new(Code::SHUTTING_DOWN, "this member is shutting down"))
+            let revoked = forwarder
+                .shutdown
+                .run_until_cancelled(authorizer.revoked(&caller))
+                .await;
+            revoked
+                .unwrap_or_else(|| Fault::new(Code::SHUTTING_DOWN, "this member is shutting down"))
         };
         Ok(supervised(answer, ended, permit))
     }
@@ -122,7 +150,13 @@ fn supervised(
     ended: impl Future<Output = Fault> + Send + 'static,
     permit: Option<Permit>,
 ) -> Response<Body> {
-    answer.map(|body| Body::new(RevocableBody { body, revoked: Some(Box::pin(ended)), _permit: permit }))
+    answer.map(|body| {
+        Body::new(RevocableBody {
+            body,
+            revoked: Some(Box::pin(ended)),
+            _permit: permit,
+        })
+    })
 }
 
 /// The body of an answer. It ends early if the caller's token is revoked, or the member that forwards it shuts down.
@@ -141,7 +175,9 @@ impl hyper::body::Body for RevocableBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(revoked) = &mut self.revoked else { return Poll::Ready(None) };
+        let Some(revoked) = &mut self.revoked else {
+            return Poll::Ready(None);
+        };
         if let Poll::Ready(fault) = revoked.as_mut().poll(cx) {
             self.revoked = None;
             let status = fault.to_status(None);
@@ -165,5 +201,7 @@ impl hyper::body::Body for RevocableBody {
 /// tonic reserves a message's size on top of what has arrived of it, so after small pieces little room is left to fill.
 fn in_pieces(body: Body) -> Body {
     let split = |data| stream::iter(pieces_of(256, data).map(Frame::data).map(Ok::<_, Status>));
-    Body::new(StreamBody::new(body.into_data_stream().map_ok(split).try_flatten()))
+    Body::new(StreamBody::new(
+        body.into_data_stream().map_ok(split).try_flatten(),
+    ))
 }

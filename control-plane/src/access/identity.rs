@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::network::Network;
-use kctl_net::tls::{self, Authority, Keys, Material, Token, fingerprint, join_token, read, write_private};
+use kctl_net::tls::{
+    self, Authority, Keys, Material, Token, fingerprint, join_token, read, write_private,
+};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -28,7 +30,9 @@ use crate::config::{Config, TlsFiles};
 use crate::membership::levels::Levels;
 use crate::raft::Consensus;
 use crate::state::Command;
-use crate::state::access::{AccessChange, Role, SealedAuthority, TokenPurpose, TokenRecord as Record};
+use crate::state::access::{
+    AccessChange, Role, SealedAuthority, TokenPurpose, TokenRecord as Record,
+};
 use crate::vault::Vault;
 
 /// In the data directory: the member's certificate and key.
@@ -80,8 +84,17 @@ pub fn has_store(config: &Config) -> bool {
 }
 
 fn configured(config: &Config) -> Result<Material, Fault> {
-    let TlsFiles { cert_file, key_file, ca_file, .. } = &config.tls;
-    Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())
+    let TlsFiles {
+        cert_file,
+        key_file,
+        ca_file,
+        ..
+    } = &config.tls;
+    Material::from_files(
+        cert_file.as_deref(),
+        key_file.as_deref(),
+        ca_file.as_deref(),
+    )
 }
 
 /// Gets the first certificate of a new member of an encrypted cluster.
@@ -95,18 +108,30 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
     let material = if config.join.is_none() {
         let authority = founding(config)?;
         let own = CertificateNames::of(config)?.certify(config.id, &authority)?;
-        Material { trusted: authority.certificate, always: true, ..own }
+        Material {
+            trusted: authority.certificate,
+            always: true,
+            ..own
+        }
     } else {
         let Some(token) = join_token(config.join_token.as_deref())? else {
             return Err(Fault::new(
                 Code::JOIN_TOKEN_REQUIRED,
                 "this member needs a token to join an encrypted cluster",
             )
-            .hint("on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here"));
+            .hint(
+                "on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here",
+            ));
         };
         let names = CertificateNames::of(config)?;
-        let material =
-            tls::certify(network, &token, &Subject::Member(config.id), names.all(), String::new()).await?;
+        let material = tls::certify(
+            network,
+            &token,
+            &Subject::Member(config.id),
+            names.all(),
+            String::new(),
+        )
+        .await?;
         names.check(&material)?;
         material
     };
@@ -121,7 +146,10 @@ fn founding(config: &Config) -> Result<Authority, Fault> {
         return Authority::given(&read(certificate)?, read(key)?);
     }
     let path = config.data_dir.join(FOUNDING);
-    if let Some(authority) = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok()) {
+    if let Some(authority) = std::fs::read(&path)
+        .ok()
+        .and_then(|text| serde_json::from_slice(&text).ok())
+    {
         return Ok(authority);
     }
     if config.members()?.len() > 1 {
@@ -129,12 +157,17 @@ fn founding(config: &Config) -> Result<Authority, Fault> {
             Code::CONFIG_INVALID,
             "members that start a cluster together need a common authority",
         )
-        .hint("start one member and let the others join it, or set ca_file and ca_key_file in [tls]"));
+        .hint(
+            "start one member and let the others join it, or set ca_file and ca_key_file in [tls]",
+        ));
     }
     let authority = Authority::new(None)?;
     let text = serde_json::to_vec(&authority).unwrap_or_default();
     write_private(&path, &text).map_err(|e| {
-        Fault::new(Code::CERTIFICATE_INVALID, format!("cannot write {}: {e}", path.display()))
+        Fault::new(
+            Code::CERTIFICATE_INVALID,
+            format!("cannot write {}: {e}", path.display()),
+        )
     })?;
     Ok(authority)
 }
@@ -152,7 +185,11 @@ impl MemberIdentity {
     /// Adopts a certificate for a new key of this member, issued by itself.
     fn certify_itself(&self, authority: &Authority, trusted: String) -> Result<(), Fault> {
         let own = CertificateNames::of(&self.config)?.certify(self.config.id, authority)?;
-        self.adopt(Material { trusted, always: self.needs_tls(), ..own })
+        self.adopt(Material {
+            trusted,
+            always: self.needs_tls(),
+            ..own
+        })
     }
 
     /// Whether to dial `http://` addresses with TLS too. Before credentials are required, some members may not speak it yet.
@@ -172,14 +209,15 @@ impl MemberIdentity {
             return Ok(());
         }
         match self.authority()? {
-            Some(authority) => {
-                self.certify_itself(&authority, self.consensus.with_state(|s| s.access.trusted()))
-            }
+            Some(authority) => self.certify_itself(
+                &authority,
+                self.consensus.with_state(|s| s.access.trusted()),
+            ),
             None if self.config.is_encrypted() && !self.keys.can_serve() => {
-                let message =
-                    "the configuration has https:// addresses, but this member's cluster is not encrypted";
-                Err(Fault::new(Code::NOT_SECURED, message)
-                    .hint("keep the http:// addresses, start all members, then: kctl cluster encrypt"))
+                let message = "the configuration has https:// addresses, but this member's cluster is not encrypted";
+                Err(Fault::new(Code::NOT_SECURED, message).hint(
+                    "keep the http:// addresses, start all members, then: kctl cluster encrypt",
+                ))
             }
             None => Ok(()),
         }
@@ -190,20 +228,34 @@ impl MemberIdentity {
     /// # Errors
     /// `SEALING_KEY_WRONG`.
     pub fn authority(&self) -> Result<Option<Authority>, Fault> {
-        let Some(sealed) = self.consensus.with_state(|s| s.access.authorities.last().cloned()) else {
+        let Some(sealed) = self
+            .consensus
+            .with_state(|s| s.access.authorities.last().cloned())
+        else {
             return Ok(None);
         };
         let key = self.vault.unseal(ABOUT, &sealed.key)?;
         let key = String::from_utf8(key).unwrap_or_default();
-        Ok(Some(Authority { certificate: sealed.certificate, cross: sealed.cross, key }))
+        Ok(Some(Authority {
+            certificate: sealed.certificate,
+            cross: sealed.cross,
+            key,
+        }))
     }
 
     /// # Errors
     /// `NO_QUORUM`, `INTERNAL`.
     pub async fn seal(&self, authority: Authority) -> Result<SealedAuthority, Fault> {
         let key = self.vault.seal(ABOUT, authority.key.as_bytes()).await?;
-        let Authority { certificate, cross, .. } = authority;
-        Ok(SealedAuthority { certificate, cross, key, since: Timestamp::now() })
+        let Authority {
+            certificate, cross, ..
+        } = authority;
+        Ok(SealedAuthority {
+            certificate,
+            cross,
+            key,
+            since: Timestamp::now(),
+        })
     }
 
     /// Renews what is old, until `shutdown`.
@@ -229,21 +281,32 @@ impl MemberIdentity {
 
     /// Hash of the authority that issues certificates now.
     pub fn issuer(&self) -> Result<Option<Digest>, Fault> {
-        self.consensus.with_state(|s| s.access.issuer().map(fingerprint).transpose())
+        self.consensus
+            .with_state(|s| s.access.issuer().map(fingerprint).transpose())
     }
 
     async fn keep_administrator(&self) -> Result<(), Fault> {
         let now = Timestamp::now();
         let (is_required, has_admin) = self.consensus.with_state(|s| {
             let is_admin = |token: &Record| {
-                let admin =
-                    matches!(token.purpose, TokenPurpose::Requests { role: Role::Admin, group: None, .. });
+                let admin = matches!(
+                    token.purpose,
+                    TokenPurpose::Requests {
+                        role: Role::Admin,
+                        group: None,
+                        ..
+                    }
+                );
                 admin && token.is_valid(now)
             };
             (s.access.required, s.access.tokens.values().any(is_admin))
         });
         let is_secured = self.consensus.with_state(|s| s.access.is_secured());
-        let is_asked = is_secured && self.file(ADMIN_TOKEN).metadata().is_ok_and(|file| file.len() == 0);
+        let is_asked = is_secured
+            && self
+                .file(ADMIN_TOKEN)
+                .metadata()
+                .is_ok_and(|file| file.len() == 0);
         if (is_asked || self.needs_tls() && !has_admin)
             && self.consensus.watch_leadership().borrow().is_leader
         {
@@ -269,8 +332,11 @@ impl MemberIdentity {
         }
 
         let now = self.keys.material();
-        let is_current =
-            self.consensus.with_state(|s| s.access.issuer().is_some_and(|own| now.chain.ends_with(own)));
+        let is_current = self.consensus.with_state(|s| {
+            s.access
+                .issuer()
+                .is_some_and(|own| now.chain.ends_with(own))
+        });
         if !is_current || self.keys.are_old() || !CertificateNames::of(&self.config)?.fit(&now) {
             if let Some(authority) = self.authority()? {
                 self.certify_itself(&authority, trusted)?;
@@ -280,7 +346,11 @@ impl MemberIdentity {
         }
         let always = self.needs_tls();
         if now.trusted != trusted || now.always != always {
-            self.adopt(Material { trusted, always, ..now })?;
+            self.adopt(Material {
+                trusted,
+                always,
+                ..now
+            })?;
         }
         Ok(())
     }
@@ -298,15 +368,33 @@ impl MemberIdentity {
             None => self.issuer()?,
         };
 
-        let chosen = self.config.tls.admin_token_file.as_deref().filter(|_| !is_secured);
+        let chosen = self
+            .config
+            .tls
+            .admin_token_file
+            .as_deref()
+            .filter(|_| !is_secured);
         let token: Token = match chosen {
             Some(path) => read(path)?.parse()?,
             None => Token::new(rand::random(), pin, Vec::new()),
         };
-        let (once, lasts) = if chosen.is_some() { (false, CHOSEN_MS) } else { (true, FIRST_LOGIN_MS) };
-        let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once };
-        let record =
-            Record::new(token.hash(), purpose, "first administrator".into(), Timestamp::now(), lasts);
+        let (once, lasts) = if chosen.is_some() {
+            (false, CHOSEN_MS)
+        } else {
+            (true, FIRST_LOGIN_MS)
+        };
+        let purpose = TokenPurpose::Requests {
+            role: Role::Admin,
+            group: None,
+            once,
+        };
+        let record = Record::new(
+            token.hash(),
+            purpose,
+            "first administrator".into(),
+            Timestamp::now(),
+            lasts,
+        );
 
         let id = token.id();
         let change = if is_secured {
@@ -316,14 +404,22 @@ impl MemberIdentity {
                 Some(authority) => Some(self.seal(authority).await?),
                 None => None,
             };
-            AccessChange::Secure { authority, id, token: record, required: true }
+            AccessChange::Secure {
+                authority,
+                id,
+                token: record,
+                required: true,
+            }
         };
 
         if chosen.is_none() {
             // First, so that a crash cannot lose it.
             let written = write_private(&self.file(ADMIN_TOKEN), format!("{token}\n").as_bytes());
             written.map_err(|e| {
-                Fault::new(Code::IO, format!("cannot write the first administrator's token: {e}"))
+                Fault::new(
+                    Code::IO,
+                    format!("cannot write the first administrator's token: {e}"),
+                )
             })?;
         }
 
@@ -333,7 +429,9 @@ impl MemberIdentity {
         if chosen.is_none() {
             let url = self.config.address()?.encrypted().grpc;
             let ca_file = self.config.tls.ca_file.as_ref().filter(|_| pin.is_none());
-            let ca = ca_file.map(|path| format!(" --ca-file {}", path.display())).unwrap_or_default();
+            let ca = ca_file
+                .map(|path| format!(" --ca-file {}", path.display()))
+                .unwrap_or_default();
             // Not in the log, which others may read.
             println!(
                 "To administer the cluster, log in once within a day:\n  kctl auth login {url}{ca} --token {token}"
@@ -343,22 +441,31 @@ impl MemberIdentity {
     }
 
     pub(super) async fn commit(&self, change: AccessChange) -> Result<(), Fault> {
-        let command = Command::ChangeAccess { change: Box::new(change), reason: String::new() };
+        let command = Command::ChangeAccess {
+            change: Box::new(change),
+            reason: String::new(),
+        };
         self.levels.require(command.level()).await?;
         let outcome = self.consensus.propose(vec![command]).await;
         let outcome = outcome.map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()))?;
-        outcome.into_iter().try_for_each(|outcome| outcome.map(drop))
+        outcome
+            .into_iter()
+            .try_for_each(|outcome| outcome.map(drop))
     }
 
     /// Deletes the file with the first administrator's token once it was used.
     fn tidy(&self) {
         let path = self.file(ADMIN_TOKEN);
-        let Some(token) = std::fs::read_to_string(&path).ok().and_then(|text| text.parse::<Token>().ok())
+        let Some(token) = std::fs::read_to_string(&path)
+            .ok()
+            .and_then(|text| text.parse::<Token>().ok())
         else {
             return;
         };
         let counts = |s: &crate::state::ClusterState| {
-            s.access.find(&token.id(), &token.hash(), Timestamp::now()).is_ok()
+            s.access
+                .find(&token.id(), &token.hash(), Timestamp::now())
+                .is_ok()
         };
         if !self.consensus.with_state(counts) {
             drop(std::fs::remove_file(path));

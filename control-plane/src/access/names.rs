@@ -22,7 +22,8 @@ pub struct CertificateNames {
 
 /// A host as certificates have it.
 fn canonical(host: &str) -> String {
-    host.parse::<IpAddr>().map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
+    host.parse::<IpAddr>()
+        .map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
 }
 
 impl CertificateNames {
@@ -31,8 +32,12 @@ impl CertificateNames {
     /// # Errors
     /// `ADDRESS_INVALID`.
     pub fn at(address: &MemberAddress) -> Result<Self, Fault> {
-        let hosts = [&address.grpc, &address.http, &address.raft].map(|url| host_of(url).map(canonical));
-        Ok(Self { configured: hosts.into_iter().collect::<Result<_, _>>()?, implied: BTreeSet::new() })
+        let hosts =
+            [&address.grpc, &address.http, &address.raft].map(|url| host_of(url).map(canonical));
+        Ok(Self {
+            configured: hosts.into_iter().collect::<Result<_, _>>()?,
+            implied: BTreeSet::new(),
+        })
     }
 
     /// # Errors
@@ -43,9 +48,17 @@ impl CertificateNames {
 
         let listen = &config.listen;
         let bound = [listen.grpc, listen.http, listen.raft].map(|address| address.ip());
-        let bound = bound.iter().filter(|ip| !ip.is_unspecified()).map(ToString::to_string);
-        let implied = bound.chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).collect();
-        Ok(Self { configured, implied })
+        let bound = bound
+            .iter()
+            .filter(|ip| !ip.is_unspecified())
+            .map(ToString::to_string);
+        let implied = bound
+            .chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned))
+            .collect();
+        Ok(Self {
+            configured,
+            implied,
+        })
     }
 
     pub fn all(&self) -> Vec<String> {
@@ -65,8 +78,13 @@ impl CertificateNames {
     /// As [`Self::check`].
     pub fn certify(&self, id: u64, authority: &Authority) -> Result<Material, Fault> {
         let (key, request) = new_key()?;
-        let chain = authority.issue(&Subject::Member(id).into(), &request, &self.all(), LIFETIME)?;
-        let material = Material { chain, key, ..Material::default() };
+        let chain =
+            authority.issue(&Subject::Member(id).into(), &request, &self.all(), LIFETIME)?;
+        let material = Material {
+            chain,
+            key,
+            ..Material::default()
+        };
         self.check(&material)?;
         Ok(material)
     }
@@ -77,11 +95,15 @@ impl CertificateNames {
     /// `CERTIFICATE_INVALID` if the authority left out a configured name.
     pub fn check(&self, material: &Material) -> Result<(), Fault> {
         let hosts = material.hosts();
-        let Some(missing) = self.configured.difference(&hosts).next() else { return Ok(()) };
+        let Some(missing) = self.configured.difference(&hosts).next() else {
+            return Ok(());
+        };
         Err(Fault::new(
             Code::CERTIFICATE_INVALID,
             format!("the name constraints of the authority do not permit {missing}"),
         )
-        .hint("give this member addresses and [tls] names that they permit, or use another authority"))
+        .hint(
+            "give this member addresses and [tls] names that they permit, or use another authority",
+        ))
     }
 }

@@ -21,13 +21,23 @@ impl MemberIdentity {
 
         for (group, path) in &self.config.node_tokens {
             let token: Token = read(path)?.parse()?;
-            if self.consensus.with_state(|s| s.access.tokens.contains_key(&token.id())) {
+            if self
+                .consensus
+                .with_state(|s| s.access.tokens.contains_key(&token.id()))
+            {
                 continue;
             }
-            let purpose = TokenPurpose::Nodes { group: group.clone(), uses: UNLIMITED_USES };
+            let purpose = TokenPurpose::Nodes {
+                group: group.clone(),
+                uses: UNLIMITED_USES,
+            };
             let name = purpose.to_string();
             let record = TokenRecord::new(token.hash(), purpose, name, Timestamp::now(), LASTS_MS);
-            self.commit(AccessChange::CreateToken { id: token.id(), token: record }).await?;
+            self.commit(AccessChange::CreateToken {
+                id: token.id(),
+                token: record,
+            })
+            .await?;
         }
         Ok(())
     }

@@ -36,44 +36,81 @@ const NOBODY: AccessRule = AccessRule {
 };
 
 const fn open(what: &'static str) -> AccessRule {
-    AccessRule { what, open: true, ..NOBODY }
+    AccessRule {
+        what,
+        open: true,
+        ..NOBODY
+    }
 }
 
 const fn viewer(what: &'static str) -> AccessRule {
-    AccessRule { what, role: Some(Role::Viewer), ..NOBODY }
+    AccessRule {
+        what,
+        role: Some(Role::Viewer),
+        ..NOBODY
+    }
 }
 
 const fn operator(what: &'static str) -> AccessRule {
-    AccessRule { what, role: Some(Role::Operator), ..NOBODY }
+    AccessRule {
+        what,
+        role: Some(Role::Operator),
+        ..NOBODY
+    }
 }
 
 const fn admin(what: &'static str) -> AccessRule {
-    AccessRule { what, role: Some(Role::Admin), ..NOBODY }
+    AccessRule {
+        what,
+        role: Some(Role::Admin),
+        ..NOBODY
+    }
 }
 
 const fn nodes(what: &'static str) -> AccessRule {
-    AccessRule { what, nodes: true, ..NOBODY }
+    AccessRule {
+        what,
+        nodes: true,
+        ..NOBODY
+    }
 }
 
 const fn members(what: &'static str) -> AccessRule {
-    AccessRule { what, members: true, local: true, ..NOBODY }
+    AccessRule {
+        what,
+        members: true,
+        local: true,
+        ..NOBODY
+    }
 }
 
 impl AccessRule {
     const fn and_nodes(self) -> Self {
-        Self { nodes: true, ..self }
+        Self {
+            nodes: true,
+            ..self
+        }
     }
 
     const fn and_members(self) -> Self {
-        Self { members: true, ..self }
+        Self {
+            members: true,
+            ..self
+        }
     }
 
     const fn and_browsers(self) -> Self {
-        Self { browsers: true, ..self }
+        Self {
+            browsers: true,
+            ..self
+        }
     }
 
     const fn local(self) -> Self {
-        Self { local: true, ..self }
+        Self {
+            local: true,
+            ..self
+        }
     }
 }
 
@@ -109,7 +146,9 @@ pub const TABLE: &[AccessRule] = &[
     viewer("kctl.v1.GroupService/List"),
     // Only an administrator changes who may sign plugins.
     operator("kctl.v1.GroupService/Set"),
-    viewer("kctl.v1.ClusterService/Cluster").and_members().local(),
+    viewer("kctl.v1.ClusterService/Cluster")
+        .and_members()
+        .local(),
     viewer("kctl.v1.ClusterService/Status").and_members(),
     viewer("kctl.v1.ClusterService/WatchStatus").and_members(),
     open("kctl.v1.ClusterService/Version").local(),
@@ -131,7 +170,10 @@ pub const TABLE: &[AccessRule] = &[
     operator("kctl.v1.ConfigService/Undo"),
     viewer("kctl.v1.AuthService/Login"),
     viewer("kctl.v1.AuthService/Logout"),
-    viewer("kctl.v1.AuthService/WhoAmI").and_nodes().and_members().local(),
+    viewer("kctl.v1.AuthService/WhoAmI")
+        .and_nodes()
+        .and_members()
+        .local(),
     admin("kctl.v1.AuthService/CreateToken"),
     admin("kctl.v1.AuthService/ListTokens"),
     admin("kctl.v1.AuthService/RevokeToken"),
@@ -215,7 +257,10 @@ pub fn find(what: &str) -> Option<&'static AccessRule> {
 const _: () = {
     let mut method = 0;
     while method < proto::METHODS.len() {
-        assert!(is_listed(proto::METHODS[method]), "a gRPC method has no row in the table");
+        assert!(
+            is_listed(proto::METHODS[method]),
+            "a gRPC method has no row in the table"
+        );
         method += 1;
     }
 };

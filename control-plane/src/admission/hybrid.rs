@@ -27,7 +27,10 @@ pub(crate) enum ConfigOwner {
 
 impl ConfigOwner {
     pub(crate) fn of(s: &ViewSources<'_>, group: &GroupName) -> Self {
-        if s.state.nodes_of(group).any(|(_, node)| node.facts.has_admin_api) {
+        if s.state
+            .nodes_of(group)
+            .any(|(_, node)| node.facts.has_admin_api)
+        {
             return Self::Group;
         }
         let control = others(s, group, &KongRole::ControlPlane);
@@ -35,28 +38,51 @@ impl ConfigOwner {
             return Self::OtherGroups(control);
         }
 
-        let mut reports = s.state.nodes_of(group).filter_map(|(node, _)| s.fleet.status(node)).peekable();
-        let are_data_planes =
-            reports.peek().is_some() && reports.all(|status| status.kong.role == KongRole::DataPlane);
-        if are_data_planes { Self::Unmanaged } else { Self::Unreachable }
+        let mut reports = s
+            .state
+            .nodes_of(group)
+            .filter_map(|(node, _)| s.fleet.status(node))
+            .peekable();
+        let are_data_planes = reports.peek().is_some()
+            && reports.all(|status| status.kong.role == KongRole::DataPlane);
+        if are_data_planes {
+            Self::Unmanaged
+        } else {
+            Self::Unreachable
+        }
     }
 }
 
 /// Other groups with nodes of `role` in the hybrid cluster of `group`.
-pub(crate) fn others(s: &ViewSources<'_>, group: &GroupName, role: &KongRole) -> BTreeSet<GroupName> {
+pub(crate) fn others(
+    s: &ViewSources<'_>,
+    group: &GroupName,
+    role: &KongRole,
+) -> BTreeSet<GroupName> {
     let kong = |node| s.fleet.status(node).map(|status| &status.kong);
     let own = s.state.nodes_of(group).filter_map(|(node, _)| kong(node));
-    let clusters: BTreeSet<&str> = own.map(|kong| kong.cluster.as_str()).filter(|c| !c.is_empty()).collect();
-    let theirs = s.state.nodes.iter().filter(|(_, record)| &record.group != group);
+    let clusters: BTreeSet<&str> = own
+        .map(|kong| kong.cluster.as_str())
+        .filter(|c| !c.is_empty())
+        .collect();
+    let theirs = s
+        .state
+        .nodes
+        .iter()
+        .filter(|(_, record)| &record.group != group);
     let theirs = theirs.filter(|(node, _)| {
-        kong(node).is_some_and(|kong| kong.role == *role && clusters.contains(kong.cluster.as_str()))
+        kong(node)
+            .is_some_and(|kong| kong.role == *role && clusters.contains(kong.cluster.as_str()))
     });
     theirs.map(|(_, record)| record.group.clone()).collect()
 }
 
 /// How to remove the plugin from the group, as the hint of an error.
 pub(super) fn how_to_remove(s: &ViewSources<'_>, group: &GroupName, plugin: &PluginName) -> String {
-    let command = format!("kctl plugin remove {plugin} --all-nodes{}", group_flag(group.as_str()));
+    let command = format!(
+        "kctl plugin remove {plugin} --all-nodes{}",
+        group_flag(group.as_str())
+    );
     match ConfigOwner::of(s, group) {
         ConfigOwner::Unmanaged => {
             format!(
@@ -73,9 +99,18 @@ pub(super) fn how_to_remove(s: &ViewSources<'_>, group: &GroupName, plugin: &Plu
 /// # Errors
 /// `NO_ADMIN_API`, `CONTROL_PLANE_FIRST`, `DATA_PLANE_BEHIND`, `INVALID_OPERATION`.
 pub(crate) fn can_detach(s: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault> {
-    let Operation { plugin, group, policy, .. } = removal;
+    let Operation {
+        plugin,
+        group,
+        policy,
+        ..
+    } = removal;
     let owner = ConfigOwner::of(s, group);
-    let has_plugin = |group: &&GroupName| s.state.plugin(group, plugin).is_some_and(|p| p.release.is_some());
+    let has_plugin = |group: &&GroupName| {
+        s.state
+            .plugin(group, plugin)
+            .is_some_and(|p| p.release.is_some())
+    };
     if let ConfigOwner::OtherGroups(control) = &owner
         && let Some(first) = control.iter().find(has_plugin)
     {
@@ -98,7 +133,8 @@ pub(crate) fn can_detach(s: &ViewSources<'_>, removal: &Operation) -> Result<(),
             let message = format!(
                 "no node of group {group} has an Admin API, which kctl needs to delete plugin configurations"
             );
-            Err(Fault::new(Code::NO_ADMIN_API, message).hint("set admin_listen on one node of the group"))
+            Err(Fault::new(Code::NO_ADMIN_API, message)
+                .hint("set admin_listen on one node of the group"))
         }
         (ConfigOwner::Unmanaged, false) => {
             let message = format!(
@@ -113,7 +149,10 @@ pub(crate) fn can_detach(s: &ViewSources<'_>, removal: &Operation) -> Result<(),
 
 /// The command that the caller meant, with `--configs-gone`.
 fn instead(s: &ViewSources<'_>, removal: &Operation) -> String {
-    let step = removal.policy.stop_after.map(|step| format!(" --step {}", step.as_str()));
+    let step = removal
+        .policy
+        .stop_after
+        .map(|step| format!(" --step {}", step.as_str()));
     how_to_remove(s, &removal.group, &removal.plugin) + &step.unwrap_or_default()
 }
 
@@ -124,8 +163,11 @@ fn is_in_no_cache(s: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault>
         .staying_in(group)
         .map(|(node, _)| node)
         .filter(|node| s.fleet.liveness(node, s.now) == Liveness::Live);
-    let using =
-        live.filter(|node| s.fleet.status(node).is_some_and(|s| s.kong.in_use.contains(plugin.as_str())));
+    let using = live.filter(|node| {
+        s.fleet
+            .status(node)
+            .is_some_and(|s| s.kong.in_use.contains(plugin.as_str()))
+    });
     let using: Vec<&str> = using.map(|node| node.as_str()).collect();
     if using.is_empty() {
         return Ok(());

@@ -11,7 +11,8 @@ use kctl_shared::proto::v1;
 use kctl_shared::version;
 
 use super::{
-    Decision, OperationRequest, executables, known, operation_request, order, ownership, purpose, request,
+    Decision, OperationRequest, executables, known, operation_request, order, ownership, purpose,
+    request,
 };
 use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
@@ -50,14 +51,20 @@ pub(super) fn install_revision(
     let built = executables::of(state, &digest, r);
     let method = method(r, before.filter(|_| built.is_empty()), &digest)?;
     let set_nginx = r.set_nginx.unwrap_or(before.is_some_and(|b| b.set_nginx));
-    let wanted = InstalledRelease { release: digest, method: &method, set_nginx };
+    let wanted = InstalledRelease {
+        release: digest,
+        method: &method,
+        set_nginx,
+    };
 
     if before == Some(wanted) && present.is_some_and(|p| p.target == requested.target) {
         request::resolve(state, &requested.group, &requested.target)?;
         return Ok(Decision::Satisfied);
     }
 
-    if let (Some(present), Some(installed)) = (present, before.and_then(|b| state.releases.get(&b.release))) {
+    if let (Some(present), Some(installed)) =
+        (present, before.and_then(|b| state.releases.get(&b.release)))
+    {
         requested.kind = OperationKind::Upgrade;
         if !r.allow_downgrade {
             no_downgrade(&requested.plugin, &installed.version, &version)?;
@@ -89,7 +96,11 @@ fn version_of(
     digest: &Digest,
     r: &v1::InstallRequest,
 ) -> Result<String, Fault> {
-    match state.releases.get(digest).filter(|release| release.plugin == requested.plugin) {
+    match state
+        .releases
+        .get(digest)
+        .filter(|release| release.plugin == requested.plugin)
+    {
         Some(release) => Ok(release.version.clone()),
         None if r.dry_run => {
             same_content(state, &requested.plugin, &r.version, digest)?;
@@ -130,13 +141,24 @@ fn no_downgrade(plugin: &PluginName, installed: &str, version: &str) -> Result<(
     Err(Fault::new(Code::DOWNGRADE, message).hint("to install it anyway, add --allow-downgrade"))
 }
 
-fn not_partial(state: &ClusterState, requested: &OperationRequest, present: &Plugin) -> Result<(), Fault> {
-    let Target::Nodes(named) = &requested.target else { return Ok(()) };
-    let mut having = state.staying_in(&requested.group).filter(|(id, _)| present.target.includes(id));
+fn not_partial(
+    state: &ClusterState,
+    requested: &OperationRequest,
+    present: &Plugin,
+) -> Result<(), Fault> {
+    let Target::Nodes(named) = &requested.target else {
+        return Ok(());
+    };
+    let mut having = state
+        .staying_in(&requested.group)
+        .filter(|(id, _)| present.target.includes(id));
     match having.find(|(id, _)| !named.contains(*id)) {
         None => Ok(()),
         Some((node, _)) => {
-            let message = format!("node {node} also has {} and would keep the old release", requested.plugin);
+            let message = format!(
+                "node {node} also has {} and would keep the old release",
+                requested.plugin
+            );
             Err(Fault::new(Code::PARTIAL_UPGRADE, message)
                 .hint("name all nodes that have the plugin, or use --all-nodes"))
         }

@@ -14,7 +14,9 @@ pub(super) fn canaries_first(s: ViewSources<'_>, nodes: &[NodeId]) -> Vec<NodeId
         let status = s.fleet.status(node);
         let is_down = status.is_some_and(|status| status.kong.state == KongState::Down);
         let is_away = is_down || s.fleet.liveness(node, s.now) == Liveness::Lost;
-        let is_unreadable = status.and_then(|status| status.traffic.as_ref()?.unreadable.as_ref()).is_some();
+        let is_unreadable = status
+            .and_then(|status| status.traffic.as_ref()?.unreadable.as_ref())
+            .is_some();
         (is_away, is_unreadable, !traffic::is_busy(s.fleet, node))
     });
     order

@@ -16,9 +16,9 @@ use crate::views::ViewSources;
 pub(super) fn check(s: ViewSources<'_>, operation: &Operation, is_lua: bool) -> Result<(), Fault> {
     let plugin = &operation.plugin;
     let nodes = operation.nodes();
-    let bundled = nodes
-        .iter()
-        .find_map(|node| Some(node).zip(kong_of(s, node).filter(|kong| kong.bundles(plugin.as_str()))));
+    let bundled = nodes.iter().find_map(|node| {
+        Some(node).zip(kong_of(s, node).filter(|kong| kong.bundles(plugin.as_str())))
+    });
     if let Some((node, kong)) = bundled {
         let message = format!("{plugin} comes with {kong}, which runs on node {node}");
         return Err(Fault::new(Code::PLUGIN_BUNDLED, message).hint("give the plugin another name"));
@@ -30,9 +30,11 @@ pub(super) fn check(s: ViewSources<'_>, operation: &Operation, is_lua: bool) -> 
         None => Ok(()),
         Some(node) if s.found(node).any(|f| f.plugin == *plugin && f.external) => {
             if !is_lua {
-                let message =
-                    format!("node {node} has a plugin server for {plugin} that this cluster did not install");
-                return Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint("to take it over, add --replace"));
+                let message = format!(
+                    "node {node} has a plugin server for {plugin} that this cluster did not install"
+                );
+                return Err(Fault::new(Code::PLUGIN_NOT_OURS, message)
+                    .hint("to take it over, add --replace"));
             }
             let message = format!(
                 "{plugin} is an external plugin on node {node}, and a Lua plugin would take its place"
@@ -41,7 +43,8 @@ pub(super) fn check(s: ViewSources<'_>, operation: &Operation, is_lua: bool) -> 
                 .hint("give the Lua plugin another name: add --as NAME"))
         }
         Some(node) => {
-            let message = format!("node {node} has a copy of {plugin} that this cluster did not install");
+            let message =
+                format!("node {node} has a copy of {plugin} that this cluster did not install");
             Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(
                 "keep the copy: kctl node adopt {node} {plugin}; or install this release instead: \
                  kctl plugin install {plugin} --replace --all-nodes{}",
@@ -64,11 +67,17 @@ pub(super) fn check_modules(
             kongs.push(kong);
         }
     }
-    refuse_shadows(release.extras.iter().map(|extra| extra.path.as_str()), &kongs)
+    refuse_shadows(
+        release.extras.iter().map(|extra| extra.path.as_str()),
+        &kongs,
+    )
 }
 
 /// `None` until the node has reported its Kong.
 fn kong_of(s: ViewSources<'_>, node: &NodeId) -> Option<KnownKong> {
     let report = s.fleet.reports.get(node)?;
-    KnownKong::new(report.kong_version(), report.shipped.clone().unwrap_or_default())
+    KnownKong::new(
+        report.kong_version(),
+        report.shipped.clone().unwrap_or_default(),
+    )
 }

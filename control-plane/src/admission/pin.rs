@@ -12,16 +12,27 @@ pub(crate) fn pin(state: &ClusterState, r: &v1::PinRequest) -> Result<Command, F
     let (plugin, group) = (request::plugin(&r.name)?, request::group(&r.group)?);
     let installed = || {
         let release = state.plugin(&group, &plugin).and_then(|p| p.release);
-        release.and_then(|d| state.releases.get(&d)).map(|release| release.version.clone())
+        release
+            .and_then(|d| state.releases.get(&d))
+            .map(|release| release.version.clone())
     };
     let version = match (r.unpin, r.version.as_str()) {
         (true, _) => None,
         (false, "") => Some(installed().unwrap_or_default()),
         (false, version) if is_version(version) => Some(version.to_owned()),
         (false, version) => {
-            return Err(Fault::new(Code::VERSION_INVALID, format!("{version:?} is not a version"))
-                .hint(format!("use 1 to {MAX_VERSION} letters, digits, `.`, `_`, `+` or `-`")));
+            return Err(Fault::new(
+                Code::VERSION_INVALID,
+                format!("{version:?} is not a version"),
+            )
+            .hint(format!(
+                "use 1 to {MAX_VERSION} letters, digits, `.`, `_`, `+` or `-`"
+            )));
         }
     };
-    Ok(Command::Pin { group, plugin, version })
+    Ok(Command::Pin {
+        group,
+        plugin,
+        version,
+    })
 }

@@ -24,18 +24,29 @@ fn invalid(message: impl Into<String>, hint: &str) -> Fault {
 }
 
 /// Rejects a policy that fits no operation, even if the request would change nothing.
-pub(super) fn checked(policy: Option<v1::RolloutPolicy>) -> Result<Option<v1::RolloutPolicy>, Fault> {
+pub(super) fn checked(
+    policy: Option<v1::RolloutPolicy>,
+) -> Result<Option<v1::RolloutPolicy>, Fault> {
     waves::check(policy.as_ref().map_or(&[], |p| &p.waves))?;
-    probes(OperationKind::Install, policy.as_ref().map_or(&[], |p| &p.probes))?;
+    probes(
+        OperationKind::Install,
+        policy.as_ref().map_or(&[], |p| &p.probes),
+    )?;
     accepted(policy.as_ref().map_or(&[], |p| &p.accept))?;
     Ok(policy)
 }
 
 fn accepted(asked: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
     let unknown = |text| {
-        invalid(format!("{text:?} is nothing that a rollout can accept"), "--accept 4xx, slower or both")
+        invalid(
+            format!("{text:?} is nothing that a rollout can accept"),
+            "--accept 4xx, slower or both",
+        )
     };
-    asked.iter().map(|text| Accepted::parse(text).ok_or_else(|| unknown(text))).collect()
+    asked
+        .iter()
+        .map(|text| Accepted::parse(text).ok_or_else(|| unknown(text)))
+        .collect()
 }
 
 pub(super) fn policy(
@@ -44,16 +55,25 @@ pub(super) fn policy(
     nodes: usize,
 ) -> Result<Policy, Fault> {
     let policy = policy.unwrap_or_default();
-    let mut waves =
-        if policy.waves.is_empty() { waves::DEFAULT_WAVES.map(str::to_owned).to_vec() } else { policy.waves };
+    let mut waves = if policy.waves.is_empty() {
+        waves::DEFAULT_WAVES.map(str::to_owned).to_vec()
+    } else {
+        policy.waves
+    };
     if !policy.canary.is_empty() {
         waves = waves::after_canary(policy.canary, waves, nodes)?;
     }
 
-    let parallel =
-        if policy.max_parallel.is_empty() { waves::DEFAULT_MAX_PARALLEL } else { &policy.max_parallel };
-    let deadline =
-        if policy.node_deadline_ms == 0 { DEFAULT_NODE_DEADLINE_MS } else { policy.node_deadline_ms };
+    let parallel = if policy.max_parallel.is_empty() {
+        waves::DEFAULT_MAX_PARALLEL
+    } else {
+        &policy.max_parallel
+    };
+    let deadline = if policy.node_deadline_ms == 0 {
+        DEFAULT_NODE_DEADLINE_MS
+    } else {
+        policy.node_deadline_ms
+    };
     let times = [deadline, policy.bake_ms, policy.progress_deadline_ms];
     if times.iter().any(|ms| *ms > MAX_MS) || waves.len() > MAX_WAVES {
         let message = format!("at most {MAX_WAVES} waves, and deadlines and a bake of at most 24h");
@@ -81,7 +101,11 @@ pub(super) fn policy(
         pause_after: pause_after(&policy.pause_after, reached)?,
         on_failure: on_failure(kind, &policy.on_failure)?,
         stop_after: None,
-        traffic: if policy.no_traffic_check { TrafficCheck::Off } else { TrafficCheck::Enforce },
+        traffic: if policy.no_traffic_check {
+            TrafficCheck::Off
+        } else {
+            TrafficCheck::Enforce
+        },
         probes: probes(kind, &policy.probes)?,
         urgent: false,
         accept: accepted(&policy.accept)?,
@@ -99,7 +123,10 @@ fn probes(kind: OperationKind, asked: &[v1::Probe]) -> Result<Vec<Probe>, Fault>
         ));
     }
     if asked.len() > MAX_PROBES {
-        return Err(invalid(format!("a change has at most {MAX_PROBES} probes"), "leave some out"));
+        return Err(invalid(
+            format!("a change has at most {MAX_PROBES} probes"),
+            "leave some out",
+        ));
     }
     asked.iter().map(Probe::try_from).collect()
 }
@@ -107,7 +134,11 @@ fn probes(kind: OperationKind, asked: &[v1::Probe]) -> Result<Vec<Probe>, Fault>
 fn on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault> {
     let removes = kind == OperationKind::Remove;
     if text.is_empty() {
-        return Ok(if removes { OnFailure::Pause } else { OnFailure::Rollback });
+        return Ok(if removes {
+            OnFailure::Pause
+        } else {
+            OnFailure::Rollback
+        });
     }
     let wanted = OnFailure::parse(text).ok_or_else(|| {
         invalid(
@@ -147,8 +178,12 @@ fn pause_after(asked: &[String], waves: usize) -> Result<BTreeSet<u32>, Fault> {
             number => match number.parse::<u32>() {
                 Ok(wave) if wave > 0 && wave as usize <= waves => drop(numbers.insert(wave)),
                 _ => {
-                    let message = format!("there is no wave {number:?} to pause after; there are {waves}");
-                    return Err(invalid(message, "--pause-after canary, each, or the number of a wave"));
+                    let message =
+                        format!("there is no wave {number:?} to pause after; there are {waves}");
+                    return Err(invalid(
+                        message,
+                        "--pause-after canary, each, or the number of a wave",
+                    ));
                 }
             },
         }
@@ -175,7 +210,10 @@ mod tests {
             p.pause_after = vec!["canary".into()];
         });
         let canary = canary.unwrap();
-        assert_eq!((canary.waves[0].as_str(), canary.pause_after), ("25%", [1].into()));
+        assert_eq!(
+            (canary.waves[0].as_str(), canary.pause_after),
+            ("25%", [1].into())
+        );
     }
 
     #[test]
@@ -189,7 +227,10 @@ mod tests {
             asked(|p| p.bake_ms = MAX_MS + 1),
             policy(
                 OperationKind::Remove,
-                Some(v1::RolloutPolicy { on_failure: "rollback".into(), ..Default::default() }),
+                Some(v1::RolloutPolicy {
+                    on_failure: "rollback".into(),
+                    ..Default::default()
+                }),
                 8,
             ),
         ] {

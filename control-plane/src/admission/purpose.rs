@@ -63,7 +63,10 @@ pub(super) fn assign(
 }
 
 /// The operation's nodes whose clients suffer, and the others.
-pub(super) fn split_by_harm(s: ViewSources<'_>, operation: &Operation) -> (Vec<NodeId>, Vec<NodeId>) {
+pub(super) fn split_by_harm(
+    s: ViewSources<'_>,
+    operation: &Operation,
+) -> (Vec<NodeId>, Vec<NodeId>) {
     operation
         .nodes()
         .into_iter()
@@ -71,17 +74,33 @@ pub(super) fn split_by_harm(s: ViewSources<'_>, operation: &Operation) -> (Vec<N
 }
 
 fn has_run_before(state: &ClusterState, operation: &Operation) -> bool {
-    let history = state.groups.get(&operation.group).and_then(|group| group.history.get(&operation.plugin));
-    history.into_iter().flatten().any(|revision| revision.release == operation.release)
+    let history = state
+        .groups
+        .get(&operation.group)
+        .and_then(|group| group.history.get(&operation.plugin));
+    history
+        .into_iter()
+        .flatten()
+        .any(|revision| revision.release == operation.release)
 }
 
 /// Whether the last operation that reloaded Kong for the plugin took a release back.
 fn follows_rollback(state: &ClusterState, operation: &Operation) -> bool {
-    let ended = state.ended.iter().rev().filter_map(|id| state.operations.get(id));
-    let mut own = ended.filter(|other| other.group == operation.group && other.plugin == operation.plugin);
-    let last =
-        own.find(|other| other.steps.iter().any(|step| step.kind.reloads() && step.started_at.is_some()));
+    let ended = state
+        .ended
+        .iter()
+        .rev()
+        .filter_map(|id| state.operations.get(id));
+    let mut own =
+        ended.filter(|other| other.group == operation.group && other.plugin == operation.plugin);
+    let last = own.find(|other| {
+        other
+            .steps
+            .iter()
+            .any(|step| step.kind.reloads() && step.started_at.is_some())
+    });
     last.is_some_and(|last| {
-        last.policy.purpose.goes_back() || last.steps.iter().any(|step| step.kind == StepKind::Restore)
+        last.policy.purpose.goes_back()
+            || last.steps.iter().any(|step| step.kind == StepKind::Restore)
     })
 }

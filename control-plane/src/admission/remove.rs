@@ -18,11 +18,14 @@ pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decisi
     }
     requested.busy(state)?;
     let missing = || not_installed(&requested.plugin, &requested.group);
-    let present = state.plugin(&requested.group, &requested.plugin).ok_or_else(missing)?;
+    let present = state
+        .plugin(&requested.group, &requested.plugin)
+        .ok_or_else(missing)?;
     let installed = present.installed().ok_or_else(missing)?;
     let asked = request::resolve(state, &requested.group, &requested.target)?;
-    let left =
-        state.staying_in(&requested.group).find(|(id, _)| present.target.includes(id) && !asked.contains(id));
+    let left = state
+        .staying_in(&requested.group)
+        .find(|(id, _)| present.target.includes(id) && !asked.contains(id));
     if let Some((left, _)) = left {
         let message = format!(
             "node {left} also has {}; a plugin can only be removed from all nodes that share a database",
@@ -33,9 +36,14 @@ pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decisi
     }
     let stop_after = policy::stop_after(&r.step)?;
     requested.target = present.target.clone();
-    let version = state.releases.get(&installed.release).map(|r| r.version.clone()).unwrap_or_default();
-    let mut operation = requested
-        .operation(s, version, installed, None, |nodes, waves| runbook::remove(state, nodes, waves))?;
+    let version = state
+        .releases
+        .get(&installed.release)
+        .map(|r| r.version.clone())
+        .unwrap_or_default();
+    let mut operation = requested.operation(s, version, installed, None, |nodes, waves| {
+        runbook::remove(state, nodes, waves)
+    })?;
     operation.policy.stop_after = stop_after;
     operation.policy.configs_gone = r.configs_gone;
     Ok(Decision::Start(operation))

@@ -27,14 +27,21 @@ pub(crate) fn node(id: &str) -> Result<NodeId, Fault> {
 }
 
 pub(crate) fn digest(text: &str) -> Result<Digest, Fault> {
-    text.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))
+    text.parse()
+        .map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))
 }
 
 pub(crate) fn target(target: Option<v1::Target>) -> Result<Target, Fault> {
     let target = target.unwrap_or_default();
     match (target.all_nodes, target.nodes.is_empty()) {
         (true, true) => Ok(Target::AllNodes),
-        (false, false) => Ok(Target::Nodes(target.nodes.iter().map(|n| node(n)).collect::<Result<_, _>>()?)),
+        (false, false) => Ok(Target::Nodes(
+            target
+                .nodes
+                .iter()
+                .map(|n| node(n))
+                .collect::<Result<_, _>>()?,
+        )),
         _ => Err(Fault::new(
             Code::TARGET_REQUIRED,
             "a change needs exactly one target: all nodes, or named nodes",
@@ -46,14 +53,19 @@ pub(crate) fn target(target: Option<v1::Target>) -> Result<Target, Fault> {
 pub(crate) fn request_id(id: &str) -> Result<String, Fault> {
     match uuid::Uuid::parse_str(id) {
         Ok(id) => Ok(id.to_string()),
-        Err(_) => {
-            Err(Fault::new(Code::INVALID_REQUEST_ID, "a request id is a UUID").hint("leave --request-id out"))
-        }
+        Err(_) => Err(
+            Fault::new(Code::INVALID_REQUEST_ID, "a request id is a UUID")
+                .hint("leave --request-id out"),
+        ),
     }
 }
 
 pub(crate) fn reason(text: &str) -> Result<String, Fault> {
-    if text.len() > MAX_REASON || text.chars().any(|c| c.is_control() && c != '\n' && c != '\t') {
+    if text.len() > MAX_REASON
+        || text
+            .chars()
+            .any(|c| c.is_control() && c != '\n' && c != '\t')
+    {
         let message = format!("a reason is at most {MAX_REASON} bytes without control characters");
         return Err(Fault::new(Code::INVALID_REASON, message).hint("shorten it"));
     }
@@ -67,7 +79,9 @@ pub(crate) fn resolve(
     target: &Target,
 ) -> Result<Vec<NodeId>, Fault> {
     if let Target::Nodes(named) = target
-        && let Some(stranger) = named.iter().find(|n| state.nodes.get(n).is_none_or(|r| &r.group != group))
+        && let Some(stranger) = named
+            .iter()
+            .find(|n| state.nodes.get(n).is_none_or(|r| &r.group != group))
     {
         return Err(Fault::new(
             Code::NODE_NOT_FOUND,
@@ -79,13 +93,22 @@ pub(crate) fn resolve(
     if let Target::Nodes(named) = target
         && let Some(leaving) = named.iter().find(leaving)
     {
-        return Err(Fault::new(Code::NODE_LEAVING, format!("node {leaving} is being decommissioned"))
-            .hint("leave it out, or wait until it is gone: kctl node list"));
+        return Err(Fault::new(
+            Code::NODE_LEAVING,
+            format!("node {leaving} is being decommissioned"),
+        )
+        .hint("leave it out, or wait until it is gone: kctl node list"));
     }
-    let nodes: Vec<_> =
-        state.staying_in(group).filter(|(id, _)| target.includes(id)).map(|(id, _)| id.clone()).collect();
+    let nodes: Vec<_> = state
+        .staying_in(group)
+        .filter(|(id, _)| target.includes(id))
+        .map(|(id, _)| id.clone())
+        .collect();
     if nodes.is_empty() {
-        return Err(Fault::new(Code::NO_NODES, format!("group {group} has no nodes")).hint("kctl node list"));
+        return Err(
+            Fault::new(Code::NO_NODES, format!("group {group} has no nodes"))
+                .hint("kctl node list"),
+        );
     }
     grouping::check(state, group)?;
     Ok(nodes)

@@ -16,9 +16,15 @@ use crate::views::ViewSources;
 /// The revision with number `to`; with 0, the one before the newest. A removal's own revision holds what it removed.
 ///
 /// `removal`: the hint for an undo that would have to remove the plugin.
-fn meant<'a>(history: &'a [Revision], plugin: &str, to: u32, removal: &str) -> Result<&'a Revision, Fault> {
+fn meant<'a>(
+    history: &'a [Revision],
+    plugin: &str,
+    to: u32,
+    removal: &str,
+) -> Result<&'a Revision, Fault> {
     let newest = history.last().ok_or_else(|| {
-        Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no history")).hint("kctl plugin list")
+        Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no history"))
+            .hint("kctl plugin list")
     })?;
     let found = match to {
         0 if newest.is_removal() => return Ok(newest),
@@ -54,8 +60,17 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
 
     let (plugin, group) = (request::plugin(&r.plugin)?, request::group(&r.group)?);
     let record = state.groups.get(&group).cloned().unwrap_or_default();
-    let history = record.history.get(&plugin).map(Vec::as_slice).unwrap_or_default();
-    let wanted = meant(history, &r.plugin, r.to, &hybrid::how_to_remove(&s, &group, &plugin))?;
+    let history = record
+        .history
+        .get(&plugin)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    let wanted = meant(
+        history,
+        &r.plugin,
+        r.to,
+        &hybrid::how_to_remove(&s, &group, &plugin),
+    )?;
     let installed = wanted.installed();
 
     let request = v1::InstallRequest {
@@ -82,7 +97,9 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
     };
 
     let decision = install_revision(s, &request, Some(wanted.number))?;
-    let Decision::Start(mut operation) = decision else { return Ok(decision) };
+    let Decision::Start(mut operation) = decision else {
+        return Ok(decision);
+    };
 
     // Store the hash of the undo request, not that of the derived install: a retry is compared with it above.
     operation.request_body = body;
@@ -102,10 +119,15 @@ pub(crate) enum Obstacle {
 }
 
 /// The operation that an undo aborts. Without visible harm, an undo leaves other people's operations alone.
-pub(crate) fn obstacle_to_undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Option<Obstacle>, Fault> {
+pub(crate) fn obstacle_to_undo(
+    s: ViewSources<'_>,
+    r: &v1::UndoRequest,
+) -> Result<Option<Obstacle>, Fault> {
     let plugin = request::plugin(&r.plugin)?;
     let group = request::group(&r.group)?;
-    let Some(running) = s.state.operation_on(&group, &plugin) else { return Ok(None) };
+    let Some(running) = s.state.operation_on(&group, &plugin) else {
+        return Ok(None);
+    };
     let (harmed, _) = purpose::split_by_harm(s, running);
     let is_retry = s.state.requests.contains_key(&r.request_id);
     if r.dry_run || is_retry || harmed.is_empty() || running.policy.purpose.goes_back() {
@@ -125,24 +147,36 @@ pub(crate) fn obstacle_to_undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Resul
             .as_ref()
             .map(|release| release.digest == running.release)
     };
-    let is_cause =
-        running.kind == OperationKind::Remove || harmed.iter().all(|node| has_loaded(node) == Some(true));
+    let is_cause = running.kind == OperationKind::Remove
+        || harmed.iter().all(|node| has_loaded(node) == Some(true));
     if r.to == 0 && (is_cause || running.phase == Phase::RollingBack) {
         return Ok(Some(Obstacle::Harmful(running.id.clone())));
     }
 
     // An undo that is going to be rejected must abort nothing.
     let mut unlocked = s.state.clone();
-    if let Some(entry) = unlocked.groups.get_mut(&group).and_then(|group| group.plugins.get_mut(&plugin)) {
+    if let Some(entry) = unlocked
+        .groups
+        .get_mut(&group)
+        .and_then(|group| group.plugins.get_mut(&plugin))
+    {
         entry.operation = None;
     }
-    undo(ViewSources { state: &unlocked, ..s }, r)?;
+    undo(
+        ViewSources {
+            state: &unlocked,
+            ..s
+        },
+        r,
+    )?;
     Ok(Some(Obstacle::InTheWay(running.id.clone())))
 }
 
 /// Adds the step that restores configurations, if there are any to restore.
 fn attach(state: &ClusterState, group: &Group, operation: &mut Operation) -> Result<(), Fault> {
-    let Some(removal) = taken_away(group, &operation.plugin) else { return Ok(()) };
+    let Some(removal) = taken_away(group, &operation.plugin) else {
+        return Ok(());
+    };
     operation.entities.clone_from(&removal.entities);
     operation.saved.clone_from(&removal.saved);
     if !state.has_to_attach(operation) {
@@ -150,7 +184,11 @@ fn attach(state: &ClusterState, group: &Group, operation: &mut Operation) -> Res
         operation.saved.clear();
         return Ok(());
     }
-    let covers = |target: &Target| state.staying_in(&operation.group).all(|(node, _)| target.includes(node));
+    let covers = |target: &Target| {
+        state
+            .staying_in(&operation.group)
+            .all(|(node, _)| target.includes(node))
+    };
     if !covers(&operation.target) {
         let message = format!(
             "this also restores {} of {}, so every node of group {} must get the plugin",
@@ -193,7 +231,11 @@ mod tests {
     fn without_a_number_the_revision_before_the_newest_is_restored() {
         use OperationKind::{Install, Remove, Upgrade};
         let of = |kinds: &[OperationKind]| -> Vec<_> {
-            kinds.iter().zip(4..).map(|(k, n)| revision(n, *k)).collect()
+            kinds
+                .iter()
+                .zip(4..)
+                .map(|(k, n)| revision(n, *k))
+                .collect()
         };
         for (kinds, to, expected) in [
             (&[Install, Upgrade][..], 0, Ok(4)),

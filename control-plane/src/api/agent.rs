@@ -20,7 +20,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::nonce;
 use kctl_shared::proto::agent::control_message::Body as Down;
-use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, agent_service_server::AgentService};
+use kctl_shared::proto::agent::{
+    self as pb, agent_message::Body as Up, agent_service_server::AgentService,
+};
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
 use tokio::sync::mpsc;
@@ -91,11 +93,17 @@ impl AgentService for AgentApi {
         self.0.take_answer(r.into_inner()).await
     }
 
-    async fn goodbye(&self, r: Request<pb::GoodbyeRequest>) -> Result<Response<pb::GoodbyeResponse>, Status> {
+    async fn goodbye(
+        &self,
+        r: Request<pb::GoodbyeRequest>,
+    ) -> Result<Response<pb::GoodbyeResponse>, Status> {
         Ok(Response::new(self.0.goodbye(r.into_inner()).await?))
     }
 
-    async fn boot_spec(&self, r: Request<pb::BootRequest>) -> Result<Response<pb::BootSpecResponse>, Status> {
+    async fn boot_spec(
+        &self,
+        r: Request<pb::BootRequest>,
+    ) -> Result<Response<pb::BootSpecResponse>, Status> {
         Ok(Response::new(self.0.boot_spec(r.get_ref()).await?))
     }
 
@@ -109,7 +117,9 @@ impl AgentService for AgentApi {
         &self,
         r: Request<pb::FailedStartRequest>,
     ) -> Result<Response<pb::FailedStartResponse>, Status> {
-        Ok(Response::new(self.0.report_failed_start(r.into_inner()).await?))
+        Ok(Response::new(
+            self.0.report_failed_start(r.into_inner()).await?,
+        ))
     }
 
     async fn session(
@@ -124,7 +134,9 @@ impl AgentService for AgentApi {
             is_forwarded: r.metadata().contains_key(FORWARDED),
         };
         tokio::spawn(session.run(r.into_inner()));
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream).map(|message| Ok(*message)))))
+        Ok(Response::new(Box::pin(
+            ReceiverStream::new(stream).map(|message| Ok(*message)),
+        )))
     }
 }
 
@@ -149,11 +161,15 @@ impl AgentStream {
             self.api.publisher.leader_url().unwrap_or_default()
         };
         let members = self.api.consensus.watch_decided().borrow().members.to_vec();
-        let _gone = self.send(Down::NotLeader(pb::NotLeader { leader, members })).await;
+        let _gone = self
+            .send(Down::NotLeader(pb::NotLeader { leader, members }))
+            .await;
     }
 
     async fn run(self, mut incoming: Streaming<pb::AgentMessage>) {
-        let Some(mut peer) = Box::pin(self.greet(&mut incoming)).await else { return };
+        let Some(mut peer) = Box::pin(self.greet(&mut incoming)).await else {
+            return;
+        };
         tracing::info!(node = %peer.handle.node, "agent connected");
         let _ended = self.serve(&mut peer, &mut incoming).await;
         self.api.inventory.close(&peer.handle, Timestamp::now());
@@ -166,15 +182,25 @@ impl AgentStream {
             self.not_leader().await;
             return None;
         }
-        let first = tokio::time::timeout(HELLO_TIMEOUT, receive(incoming)).await.ok()??;
-        let Up::Hello(hello) = *first else { return None };
+        let first = tokio::time::timeout(HELLO_TIMEOUT, receive(incoming))
+            .await
+            .ok()??;
+        let Up::Hello(hello) = *first else {
+            return None;
+        };
 
         match self.welcome(hello).await {
             Ok(peer) => return Some(peer),
-            Err(Fault { code: Code::NOT_LEADER | Code::NO_QUORUM, .. }) => self.not_leader().await,
+            Err(Fault {
+                code: Code::NOT_LEADER | Code::NO_QUORUM,
+                ..
+            }) => self.not_leader().await,
             Err(fault) => {
                 tracing::warn!(%fault, "agent rejected");
-                let refused = pb::Refused { code: fault.code.into(), message: fault.message };
+                let refused = pb::Refused {
+                    code: fault.code.into(),
+                    message: fault.message,
+                };
                 let _gone = self.send(Down::Refused(refused)).await;
             }
         }
@@ -187,7 +213,11 @@ impl AgentStream {
         peer: &mut ConnectedAgent,
         incoming: &mut Streaming<pb::AgentMessage>,
     ) -> Result<(), ()> {
-        let Api { consensus, inventory, .. } = &*self.api;
+        let Api {
+            consensus,
+            inventory,
+            ..
+        } = &*self.api;
         let node = peer.handle.node.clone();
         let (epoch, term) = (consensus.with_state(|s| s.epoch), consensus.term());
         let mut welcome = pb::Welcome {
@@ -196,7 +226,11 @@ impl AgentStream {
             member: consensus.id(),
             heartbeat_ms: heartbeat_ms(inventory.sessions()),
             lease_ms: LEASE_MS as u32,
-            http: if self.is_forwarded { String::new() } else { self.api.own_address().http },
+            http: if self.is_forwarded {
+                String::new()
+            } else {
+                self.api.own_address().http
+            },
         };
         self.send(Down::Welcome(welcome.clone())).await?;
 
@@ -255,34 +289,50 @@ impl AgentStream {
         sent: &mut String,
     ) -> Result<(), ()> {
         if urls != *named {
-            self.send(Down::Members(pb::Members { urls: urls.to_vec() })).await?;
+            self.send(Down::Members(pb::Members {
+                urls: urls.to_vec(),
+            }))
+            .await?;
             *named = urls;
         }
 
         let node = &peer.handle.node;
         let is_present = |record: &Node| record.silent_since().is_none();
-        let known = |s: &ClusterState| s.nodes.get(node).is_some_and(is_present).then(|| node_spec(s, node));
+        let known = |s: &ClusterState| {
+            s.nodes
+                .get(node)
+                .is_some_and(is_present)
+                .then(|| node_spec(s, node))
+        };
         let Some(spec) = self.api.consensus.with_state(known) else {
             // An ephemeral node that was taken for gone connects again, and arrives anew.
             if nonce::group(&peer.identity.nonce).is_some() {
                 return Err(());
             }
             let message = format!("node {node} was decommissioned");
-            let refused = pb::Refused { code: Code::NODE_DECOMMISSIONED.into(), message };
+            let refused = pb::Refused {
+                code: Code::NODE_DECOMMISSIONED.into(),
+                message,
+            };
             self.send(Down::Refused(refused)).await?;
             return Err(());
         };
         // A spec without plugins has the same hash, whether the node is released or not.
         let hash = spec.hash();
-        let identity =
-            if spec.released { format!("{hash} released at {}", spec.generation) } else { hash.clone() };
+        let identity = if spec.released {
+            format!("{hash} released at {}", spec.generation)
+        } else {
+            hash.clone()
+        };
         if identity == *sent {
             return Ok(());
         }
 
         // While it is unknown which build of 0.1.0 this is, it gets both forms. Each keeps the first one that it can read.
-        let older =
-            level.is_none().then(|| spec.clone().at_level(Level::ONE)).filter(|older| older.hash() != hash);
+        let older = level
+            .is_none()
+            .then(|| spec.clone().at_level(Level::ONE))
+            .filter(|older| older.hash() != hash);
         for spec in std::iter::once(spec.at_level(level.unwrap_or(Level::TWO))).chain(older) {
             self.send(Down::Spec((&spec).into())).await?;
         }
@@ -304,10 +354,17 @@ impl AgentStream {
     fn can_finish(&self, peer: &ConnectedAgent) -> bool {
         let began = |fleet: &Fleet| {
             let status = fleet.status(&peer.handle.node);
-            status.is_some_and(|s| s.conditions.iter().any(|c| c.code == Code::MIGRATIONS_UNFINISHED))
+            status.is_some_and(|s| {
+                s.conditions
+                    .iter()
+                    .any(|c| c.code == Code::MIGRATIONS_UNFINISHED)
+            })
         };
         self.api.inventory.with(began)
-            && self.api.publisher.view(|s| may_finish(s.state, s.fleet, &peer.handle.node, s.now))
+            && self
+                .api
+                .publisher
+                .view(|s| may_finish(s.state, s.fleet, &peer.handle.node, s.now))
     }
 
     async fn take(
@@ -337,7 +394,8 @@ impl AgentStream {
                 }
                 self.send(Down::Ack(pb::Ack { seq: beat.seq })).await?;
                 if self.can_finish(peer) {
-                    self.send(Down::FinishMigrations(pb::FinishMigrations {})).await?;
+                    self.send(Down::FinishMigrations(pb::FinishMigrations {}))
+                        .await?;
                 }
                 self.pace(welcome).await
             }
@@ -345,7 +403,9 @@ impl AgentStream {
                 let status: NodeStatus = status.try_into().map_err(|fault| {
                     tracing::warn!(node = %peer.handle.node, %fault, "cannot decode the agent's status");
                 })?;
-                Box::pin(self.register(&peer.handle.node, &peer.identity, &status)).await.map_err(|_| ())?;
+                Box::pin(self.register(&peer.handle.node, &peer.identity, &status))
+                    .await
+                    .map_err(|_| ())?;
                 self.api.inventory.ingest(&peer.handle, status, now);
                 Ok(())
             }
@@ -365,6 +425,9 @@ async fn receive(incoming: &mut Streaming<pb::AgentMessage>) -> Option<Box<Up>> 
 
 /// Heartbeat interval for this number of agents.
 fn heartbeat_ms(agents: usize) -> u32 {
-    let all = u32::try_from(agents).unwrap_or(u32::MAX).saturating_mul(1_000) / HEARTBEATS;
+    let all = u32::try_from(agents)
+        .unwrap_or(u32::MAX)
+        .saturating_mul(1_000)
+        / HEARTBEATS;
     all.clamp(HEARTBEAT_MS.0, HEARTBEAT_MS.1)
 }

@@ -29,7 +29,12 @@ const MAX_NAME: usize = 100;
 impl Api {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Fault> {
         let reason = request::reason(reason)?;
-        self.propose(Command::ChangeAccess { change: Box::new(change), reason }).await.map(drop)
+        self.propose(Command::ChangeAccess {
+            change: Box::new(change),
+            reason,
+        })
+        .await
+        .map(drop)
     }
 
     /// Creates a token and answers with its secret. `replaces`: the id of a token that ends with that.
@@ -47,9 +52,13 @@ impl Api {
                 self.authority()?;
                 let members = self.consensus.members();
                 // The leader first: it answers at once.
-                let (this, others): (Vec<_>, Vec<_>) =
-                    members.into_iter().partition(|(id, _)| *id == self.consensus.id());
-                this.into_iter().chain(others).map(|(_, member)| member.address.encrypted().grpc).collect()
+                let (this, others): (Vec<_>, Vec<_>) = members
+                    .into_iter()
+                    .partition(|(id, _)| *id == self.consensus.id());
+                this.into_iter()
+                    .chain(others)
+                    .map(|(_, member)| member.address.encrypted().grpc)
+                    .collect()
             }
         };
         let pin = self.identity.issuer()?;
@@ -57,11 +66,22 @@ impl Api {
         let record = Record::new(token.hash(), purpose, name, Timestamp::now(), ttl_ms);
         let expires_at = Some(record.expires_at.to_proto());
         let change = match replaces {
-            Some(used) => AccessChange::ExchangeToken { used, id: token.id(), token: record },
-            None => AccessChange::CreateToken { id: token.id(), token: record },
+            Some(used) => AccessChange::ExchangeToken {
+                used,
+                id: token.id(),
+                token: record,
+            },
+            None => AccessChange::CreateToken {
+                id: token.id(),
+                token: record,
+            },
         };
         self.change_access(change, reason).await?;
-        Ok(v1::NewToken { id: token.id(), token: token.to_string(), expires_at })
+        Ok(v1::NewToken {
+            id: token.id(),
+            token: token.to_string(),
+            expires_at,
+        })
     }
 
     /// The authority that issues certificates.
@@ -75,7 +95,12 @@ impl Api {
         })
     }
 
-    fn issue(&self, holder: &Holder, request: &[u8], hosts: &[String]) -> Result<v1::Certificate, Fault> {
+    fn issue(
+        &self,
+        holder: &Holder,
+        request: &[u8],
+        hosts: &[String],
+    ) -> Result<v1::Certificate, Fault> {
         let chain = self.authority()?.issue(holder, request, hosts, LIFETIME)?;
         let trusted = self.consensus.with_state(|s| s.access.trusted());
         Ok(v1::Certificate { chain, trusted })
@@ -99,11 +124,22 @@ fn purpose(r: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
         )
         .hint("choose a lower --uses; for nodes also: --uses unlimited"));
     }
-    let group = if r.group.is_empty() { None } else { Some(request::group(&r.group)?) };
+    let group = if r.group.is_empty() {
+        None
+    } else {
+        Some(request::group(&r.group)?)
+    };
     Ok(match JoinRole::parse(&r.role) {
-        Some(JoinRole::Node) => TokenPurpose::Nodes { group: request::group(&r.group)?, uses },
+        Some(JoinRole::Node) => TokenPurpose::Nodes {
+            group: request::group(&r.group)?,
+            uses,
+        },
         Some(JoinRole::Member) => TokenPurpose::Members { uses },
-        None => TokenPurpose::Requests { role: r.role.parse()?, group, once: false },
+        None => TokenPurpose::Requests {
+            role: r.role.parse()?,
+            group,
+            once: false,
+        },
     })
 }
 
@@ -140,23 +176,44 @@ impl AuthService for Api {
         let Privilege::Person { token: (id, _), .. } = caller()?.right else {
             return Ok(Response::new(v1::NewToken::default()));
         };
-        let purpose = self.consensus.with_state(|s| s.access.tokens.get(&id).map(|t| t.purpose.clone()));
-        let Some(TokenPurpose::Requests { role, group, once: true }) = purpose else {
+        let purpose = self
+            .consensus
+            .with_state(|s| s.access.tokens.get(&id).map(|t| t.purpose.clone()));
+        let Some(TokenPurpose::Requests {
+            role,
+            group,
+            once: true,
+        }) = purpose
+        else {
             return Ok(Response::new(v1::NewToken::default()));
         };
-        let purpose = TokenPurpose::Requests { role, group, once: false };
-        Ok(Response::new(self.mint(purpose, "administrator".into(), LOGIN_MS, Some(id), "").await?))
+        let purpose = TokenPurpose::Requests {
+            role,
+            group,
+            once: false,
+        };
+        Ok(Response::new(
+            self.mint(purpose, "administrator".into(), LOGIN_MS, Some(id), "")
+                .await?,
+        ))
     }
 
-    async fn logout(&self, _: Request<v1::LogoutRequest>) -> Result<Response<v1::LogoutResponse>, Status> {
+    async fn logout(
+        &self,
+        _: Request<v1::LogoutRequest>,
+    ) -> Result<Response<v1::LogoutResponse>, Status> {
         self.as_leader().await?;
         if let Privilege::Person { token: (id, _), .. } = caller()?.right {
-            self.change_access(AccessChange::RevokeToken { id }, "").await?;
+            self.change_access(AccessChange::RevokeToken { id }, "")
+                .await?;
         }
         Ok(Response::new(v1::LogoutResponse {}))
     }
 
-    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Result<Response<v1::CallerView>, Status> {
+    async fn who_am_i(
+        &self,
+        _: Request<v1::WhoAmIRequest>,
+    ) -> Result<Response<v1::CallerView>, Status> {
         let Caller { name, right } = caller()?;
         let view = match right {
             Privilege::All | Privilege::Open => v1::CallerView {
@@ -164,14 +221,24 @@ impl AuthService for Api {
                 role: Role::Admin.into(),
                 ..v1::CallerView::default()
             },
-            Privilege::Machine(_) => v1::CallerView { name, ..v1::CallerView::default() },
-            Privilege::Person { role, group, token: (id, _) } => v1::CallerView {
+            Privilege::Machine(_) => v1::CallerView {
+                name,
+                ..v1::CallerView::default()
+            },
+            Privilege::Person {
+                role,
+                group,
+                token: (id, _),
+            } => v1::CallerView {
                 name,
                 role: role.into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
-                expires_at: self
-                    .consensus
-                    .with_state(|s| s.access.tokens.get(&id).map(|token| token.expires_at.to_proto())),
+                expires_at: self.consensus.with_state(|s| {
+                    s.access
+                        .tokens
+                        .get(&id)
+                        .map(|token| token.expires_at.to_proto())
+                }),
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
                     None => self.consensus.with_state(|s| s.access.trusted()),
@@ -188,15 +255,23 @@ impl AuthService for Api {
         let r = self.on_leader(r).await?;
         let purpose = purpose(&r)?;
         let name = name_of(&r.name)?;
-        let name = if name.is_empty() { purpose.to_string() } else { name };
+        let name = if name.is_empty() {
+            purpose.to_string()
+        } else {
+            name
+        };
         let ttl = if r.ttl_ms == 0 { TTL_MS.0 } else { r.ttl_ms };
         if ttl > TTL_MS.1 {
             let days = TTL_MS.1 / 86_400_000;
-            let fault =
-                Fault::new(Code::TOKEN_TTL_INVALID, format!("a token counts for at most {days} days"));
+            let fault = Fault::new(
+                Code::TOKEN_TTL_INVALID,
+                format!("a token counts for at most {days} days"),
+            );
             return Err(fault.hint("choose a shorter --ttl").into());
         }
-        Ok(Response::new(self.mint(purpose, name, ttl, None, &r.reason).await?))
+        Ok(Response::new(
+            self.mint(purpose, name, ttl, None, &r.reason).await?,
+        ))
     }
 
     async fn list_tokens(
@@ -205,9 +280,13 @@ impl AuthService for Api {
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         self.as_leader().await?;
         let now = Timestamp::now();
-        let tokens = self
-            .consensus
-            .with_state(|s| s.access.tokens.iter().map(|(id, token)| view(id, token, now)).collect());
+        let tokens = self.consensus.with_state(|s| {
+            s.access
+                .tokens
+                .iter()
+                .map(|(id, token)| view(id, token, now))
+                .collect()
+        });
         Ok(Response::new(v1::ListTokensResponse { tokens }))
     }
 
@@ -216,40 +295,66 @@ impl AuthService for Api {
         r: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::TokenView>, Status> {
         let r = self.on_leader(r).await?;
-        self.change_access(AccessChange::RevokeToken { id: r.id.clone() }, &r.reason).await?;
+        self.change_access(AccessChange::RevokeToken { id: r.id.clone() }, &r.reason)
+            .await?;
         let now = Timestamp::now();
-        let shown = |s: &ClusterState| s.access.tokens.get(&r.id).map(|token| view(&r.id, token, now));
-        Ok(Response::new(self.consensus.with_state(shown).unwrap_or_default()))
+        let shown = |s: &ClusterState| {
+            s.access
+                .tokens
+                .get(&r.id)
+                .map(|token| view(&r.id, token, now))
+        };
+        Ok(Response::new(
+            self.consensus.with_state(shown).unwrap_or_default(),
+        ))
     }
 
-    async fn certify(&self, r: Request<v1::CertifyRequest>) -> Result<Response<v1::Certificate>, Status> {
+    async fn certify(
+        &self,
+        r: Request<v1::CertifyRequest>,
+    ) -> Result<Response<v1::Certificate>, Status> {
         let r = self.on_leader(r).await?;
         let token: Token = r.token.parse()?;
         let subject: Subject = r.subject.parse()?;
         // Callers without a token must not cause signatures or log entries.
         let (id, hash) = (token.id(), token.hash());
-        self.consensus.with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop))?;
+        self.consensus
+            .with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop))?;
         let holder = match subject {
             Subject::Node(node) => Holder::agent(node, &r.nonce),
             member @ Subject::Member(_) => member.into(),
         };
         // Issued first, so that a request that cannot be served costs no use.
         let certificate = self.issue(&holder, &r.request, &r.hosts)?;
-        let key = Digest::of(format!("{} {} {}", Digest::of(&r.request), r.subject, r.nonce).as_bytes());
+        let key =
+            Digest::of(format!("{} {} {}", Digest::of(&r.request), r.subject, r.nonce).as_bytes());
         let change = match (holder.subject, nonce::group(&r.nonce)) {
             (Subject::Node(node), Some(group)) => {
                 let group = request::group(group)?;
-                AccessChange::RedeemEphemeral { id, hash, node, group, key }
+                AccessChange::RedeemEphemeral {
+                    id,
+                    hash,
+                    node,
+                    group,
+                    key,
+                }
             }
-            _ => {
-                AccessChange::Redeem { id, hash, subject: r.subject, installation: holder.installation, key }
-            }
+            _ => AccessChange::Redeem {
+                id,
+                hash,
+                subject: r.subject,
+                installation: holder.installation,
+                key,
+            },
         };
         self.change_access(change, "").await?;
         Ok(Response::new(certificate))
     }
 
-    async fn renew(&self, r: Request<v1::RenewRequest>) -> Result<Response<v1::Certificate>, Status> {
+    async fn renew(
+        &self,
+        r: Request<v1::RenewRequest>,
+    ) -> Result<Response<v1::Certificate>, Status> {
         let r = self.on_leader(r).await?;
         let caller = caller()?;
         let node = match caller.node() {
@@ -257,12 +362,19 @@ impl AuthService for Api {
             // While encryption is being turned on, agents have no certificates yet.
             None if caller.right == Privilege::All => NodeId::parse(&r.node)?,
             None => {
-                return Err(Fault::new(Code::NOT_ALLOWED, "only nodes get new certificates here").into());
+                return Err(
+                    Fault::new(Code::NOT_ALLOWED, "only nodes get new certificates here").into(),
+                );
             }
         };
-        let registered = |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
+        let registered =
+            |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
         let holder = self.consensus.with_state(registered).ok_or_else(|| {
-            Fault::new(Code::NODE_NOT_FOUND, format!("node {node} is not registered")).hint("kctl node list")
+            Fault::new(
+                Code::NODE_NOT_FOUND,
+                format!("node {node} is not registered"),
+            )
+            .hint("kctl node list")
         })?;
         Ok(Response::new(self.issue(&holder, &r.request, &[])?))
     }
@@ -275,20 +387,26 @@ impl AuthService for Api {
         let before = self.authority()?;
         if r.retire {
             self.changed_over(r.force).await?;
-            self.change_access(AccessChange::RetireAuthorities, &r.reason).await?;
+            self.change_access(AccessChange::RetireAuthorities, &r.reason)
+                .await?;
         } else {
             let new = self.successor(&before, &r).await?;
             let authority = self.identity.seal(new).await?;
-            self.change_access(AccessChange::AddAuthority { authority }, &r.reason).await?;
+            self.change_access(AccessChange::AddAuthority { authority }, &r.reason)
+                .await?;
         }
         let trusted = self.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::AuthorityView { trusted }))
     }
 
-    async fn encrypt(&self, r: Request<v1::EncryptRequest>) -> Result<Response<v1::EncryptResponse>, Status> {
+    async fn encrypt(
+        &self,
+        r: Request<v1::EncryptRequest>,
+    ) -> Result<Response<v1::EncryptResponse>, Status> {
         let v1::EncryptRequest { reason, force } = self.on_leader(r).await?;
-        let (is_secured, is_required) =
-            self.consensus.with_state(|s| (s.access.is_secured(), s.access.required));
+        let (is_secured, is_required) = self
+            .consensus
+            .with_state(|s| (s.access.is_secured(), s.access.required));
         let mut token = String::new();
         if !is_secured {
             self.levels.require(Level::TWO).await?;
@@ -296,19 +414,36 @@ impl AuthService for Api {
             let authority = Authority::new(None)?;
             let pin = fingerprint(&authority.certificate)?;
             let first = Token::new(rand::random(), Some(pin), Vec::new());
-            let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once: false };
+            let purpose = TokenPurpose::Requests {
+                role: Role::Admin,
+                group: None,
+                once: false,
+            };
             let now = Timestamp::now();
             let record = Record::new(first.hash(), purpose, "administrator".into(), now, LOGIN_MS);
             let authority = Some(self.identity.seal(authority).await?);
-            let change = AccessChange::Secure { authority, id: first.id(), token: record, required: false };
+            let change = AccessChange::Secure {
+                authority,
+                id: first.id(),
+                token: record,
+                required: false,
+            };
             self.change_access(change, &reason).await?;
             token = first.to_string();
         }
-        let plain = if is_required { Vec::new() } else { self.behind(force).await? };
+        let plain = if is_required {
+            Vec::new()
+        } else {
+            self.behind(force).await?
+        };
         if is_secured && !is_required && plain.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }
         let trusted = self.consensus.with_state(|s| s.access.trusted());
-        Ok(Response::new(v1::EncryptResponse { token, trusted, plain }))
+        Ok(Response::new(v1::EncryptResponse {
+            token,
+            trusted,
+            plain,
+        }))
     }
 }

@@ -17,7 +17,9 @@ pub(super) fn part(request: &str, group: &str, what: &str) -> String {
     let digest = Sha256::digest(format!("{request}/{group}/{what}"));
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest[..16]);
-    uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
+    uuid::Builder::from_random_bytes(bytes)
+        .into_uuid()
+        .to_string()
 }
 
 fn batch_id(id: &str, parts: usize) -> Result<String, Fault> {
@@ -38,7 +40,10 @@ fn each<R>(
     for part in parts {
         let name = request::plugin(plugin(part))?;
         if seen.contains(&name) {
-            return Err(Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice")).hint("name it once"));
+            return Err(
+                Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice"))
+                    .hint("name it once"),
+            );
         }
         match decide(part) {
             Ok(decision) => decided.push(decision),
@@ -63,11 +68,16 @@ impl Api {
             ..i
         };
         let parts: Vec<_> = r.installs.into_iter().map(of_batch).collect();
-        let decided = self.publisher.view(|s| each(&parts, |i| &i.plugin, |i| admission::install(s, i)))?;
+        let decided = self
+            .publisher
+            .view(|s| each(&parts, |i| &i.plugin, |i| admission::install(s, i)))?;
         self.begin(batch, decided, r.dry_run).await
     }
 
-    pub(super) async fn begin_removals(&self, r: v1::RemoveBatchRequest) -> Result<v1::BatchAccepted, Fault> {
+    pub(super) async fn begin_removals(
+        &self,
+        r: v1::RemoveBatchRequest,
+    ) -> Result<v1::BatchAccepted, Fault> {
         self.as_leader().await?;
         let batch = batch_id(&r.request_id, r.removals.len())?;
         let of_batch = |i: v1::RemoveRequest| v1::RemoveRequest {
@@ -76,7 +86,9 @@ impl Api {
             ..i
         };
         let parts: Vec<_> = r.removals.into_iter().map(of_batch).collect();
-        let decided = self.publisher.view(|s| each(&parts, |i| &i.plugin, |i| admission::remove(s, i)))?;
+        let decided = self
+            .publisher
+            .view(|s| each(&parts, |i| &i.plugin, |i| admission::remove(s, i)))?;
         let mut previews = Vec::new();
         for decision in &decided {
             previews.push(self.check_removal(decision, r.dry_run).await?);
@@ -117,18 +129,26 @@ impl Api {
 
         let planned = operations.clone();
         if !planned.is_empty() {
-            self.propose_or_try(vec![Command::StartBatch { operations }], dry_run, |_| ()).await?;
+            self.propose_or_try(vec![Command::StartBatch { operations }], dry_run, |_| ())
+                .await?;
         }
 
-        let view = |(id, note): (Option<OperationId>, String)| -> Result<v1::OperationAccepted, Fault> {
-            let Some(id) = id else { return Ok(v1::OperationAccepted::default()) };
-            self.publisher.view(|s| match planned.iter().find(|o| dry_run && o.id == id) {
-                Some(plan) => Ok(accepted(s, plan, false, note)),
-                None => Ok(accepted(s, s.state.operation(&id)?, true, note)),
-            })
-        };
+        let view =
+            |(id, note): (Option<OperationId>, String)| -> Result<v1::OperationAccepted, Fault> {
+                let Some(id) = id else {
+                    return Ok(v1::OperationAccepted::default());
+                };
+                self.publisher
+                    .view(|s| match planned.iter().find(|o| dry_run && o.id == id) {
+                        Some(plan) => Ok(accepted(s, plan, false, note)),
+                        None => Ok(accepted(s, s.state.operation(&id)?, true, note)),
+                    })
+            };
 
         let views: Result<Vec<_>, Fault> = parts.into_iter().map(view).collect();
-        Ok(v1::BatchAccepted { batch, operations: views? })
+        Ok(v1::BatchAccepted {
+            batch,
+            operations: views?,
+        })
     }
 }

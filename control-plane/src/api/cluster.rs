@@ -14,13 +14,29 @@ use crate::backup::write;
 
 #[tonic::async_trait]
 impl ClusterService for Api {
-    async fn cluster(&self, _: Request<v1::ClusterRequest>) -> Result<Response<v1::ClusterView>, Status> {
+    async fn cluster(
+        &self,
+        _: Request<v1::ClusterRequest>,
+    ) -> Result<Response<v1::ClusterView>, Status> {
         let mut view = self.publisher.cluster();
         // Only the leader asks members what they have stored. The other members take it from the leader's view.
-        let shown = self.views.borrow().cluster.clone().filter(|_| view.leader.is_some()).unwrap_or_default();
-        for member in view.members.iter_mut().filter(|m| m.artifacts_missing.is_none()) {
-            let Some(same) = shown.members.iter().find(|m| m.id == member.id) else { continue };
-            (member.artifacts_missing, member.feature_level) = (same.artifacts_missing, same.feature_level);
+        let shown = self
+            .views
+            .borrow()
+            .cluster
+            .clone()
+            .filter(|_| view.leader.is_some())
+            .unwrap_or_default();
+        for member in view
+            .members
+            .iter_mut()
+            .filter(|m| m.artifacts_missing.is_none())
+        {
+            let Some(same) = shown.members.iter().find(|m| m.id == member.id) else {
+                continue;
+            };
+            (member.artifacts_missing, member.feature_level) =
+                (same.artifacts_missing, same.feature_level);
             member.version.clone_from(&same.version);
         }
         if !self.publisher.leads() {
@@ -29,7 +45,10 @@ impl ClusterService for Api {
         Ok(Response::new(view))
     }
 
-    async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusView>, Status> {
+    async fn status(
+        &self,
+        _: Request<v1::StatusRequest>,
+    ) -> Result<Response<v1::StatusView>, Status> {
         self.as_leader().await?;
         Ok(Response::new(self.publisher.status()))
     }
@@ -51,7 +70,9 @@ impl ClusterService for Api {
                 () = consensus.deposed() => {}
             }
         };
-        let views = WatchStream::new(self.views.clone()).map(|view| Ok((*view).clone())).take_until(over);
+        let views = WatchStream::new(self.views.clone())
+            .map(|view| Ok((*view).clone()))
+            .take_until(over);
         Ok(Response::new(Box::pin(views)))
     }
 
@@ -70,12 +91,23 @@ impl ClusterService for Api {
             feature_level: Level::SUPPORTED.0,
             ..v1::MemberView::default()
         };
-        let (waiting, epoch, sealing_keys) =
-            (consensus.is_waiting(), consensus.epoch(), self.vault.own_ids());
-        Ok(Response::new(v1::IdentifyResponse { member: Some(member), waiting, epoch, sealing_keys }))
+        let (waiting, epoch, sealing_keys) = (
+            consensus.is_waiting(),
+            consensus.epoch(),
+            self.vault.own_ids(),
+        );
+        Ok(Response::new(v1::IdentifyResponse {
+            member: Some(member),
+            waiting,
+            epoch,
+            sealing_keys,
+        }))
     }
 
-    async fn join(&self, r: Request<v1::JoinRequest>) -> Result<Response<v1::MemberChange>, Status> {
+    async fn join(
+        &self,
+        r: Request<v1::JoinRequest>,
+    ) -> Result<Response<v1::MemberChange>, Status> {
         self.as_leader().await?;
         Ok(Response::new(self.let_in(r.into_inner()).await?))
     }
@@ -96,19 +128,31 @@ impl ClusterService for Api {
         Ok(Response::new(self.hand_over(r.into_inner().id).await?))
     }
 
-    async fn audit(&self, r: Request<v1::AuditRequest>) -> Result<Response<v1::AuditResponse>, Status> {
+    async fn audit(
+        &self,
+        r: Request<v1::AuditRequest>,
+    ) -> Result<Response<v1::AuditResponse>, Status> {
         let asked = self.on_leader(r).await?;
         Ok(Response::new(self.publisher.view(|s| s.audit(&asked))))
     }
 
     type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::Chunk, Status>> + Send>>;
 
-    async fn backup(&self, _: Request<v1::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
+    async fn backup(
+        &self,
+        _: Request<v1::BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
         self.as_leader().await?;
         let parts = write::stream(self.consensus.capture(), self.artifacts.clone());
         let pieces = parts.flat_map(|part| {
             let pieces: Vec<_> = match part {
-                Ok(part) => pieces(&part).map(|data| Ok(v1::Chunk { data: data.to_vec() })).collect(),
+                Ok(part) => pieces(&part)
+                    .map(|data| {
+                        Ok(v1::Chunk {
+                            data: data.to_vec(),
+                        })
+                    })
+                    .collect(),
                 Err(fault) => vec![Err(fault.to_status(None))],
             };
             tokio_stream::iter(pieces)
@@ -116,7 +160,10 @@ impl ClusterService for Api {
         Ok(Response::new(Box::pin(pieces)))
     }
 
-    async fn version(&self, _: Request<v1::VersionRequest>) -> Result<Response<v1::VersionView>, Status> {
+    async fn version(
+        &self,
+        _: Request<v1::VersionRequest>,
+    ) -> Result<Response<v1::VersionView>, Status> {
         Ok(Response::new(v1::VersionView {
             version: env!("CARGO_PKG_VERSION").into(),
             feature_level: Level::SUPPORTED.0,

@@ -73,12 +73,18 @@ impl Comparisons {
     }
 
     fn question(&self, id: u64, node: &str) -> Option<Bytes> {
-        self.lock().questions.get(&id).filter(|asked| asked.node.as_str() == node).map(|a| a.question.clone())
+        self.lock()
+            .questions
+            .get(&id)
+            .filter(|asked| asked.node.as_str() == node)
+            .map(|a| a.question.clone())
     }
 
     fn take(&self, id: u64, node: &str) -> Option<oneshot::Sender<Result<Answer, Fault>>> {
         let mut open = self.lock();
-        open.questions.get(&id).filter(|asked| asked.node.as_str() == node)?;
+        open.questions
+            .get(&id)
+            .filter(|asked| asked.node.as_str() == node)?;
         open.questions.remove(&id).map(|asked| asked.answer)
     }
 }
@@ -105,7 +111,10 @@ impl Api {
         let now = Timestamp::now();
         let mut able: Vec<NodeId> = self.publisher.view(|s| {
             let nodes = s.state.staying_in(group).map(|(node, _)| node);
-            nodes.filter(|node| s.fleet.configures(node, now)).cloned().collect()
+            nodes
+                .filter(|node| s.fleet.configures(node, now))
+                .cloned()
+                .collect()
         });
         let message = format!("no node of group {group} with a running Admin API can be reached");
         let mut why = Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
@@ -114,8 +123,10 @@ impl Api {
             let message = format!(
                 "comparing with the role viewer needs feature level 3, but the agent of {first} is older"
             );
-            why = Fault::new(Code::FEATURE_LEVEL, message).hint(format!("upgrade an agent of group {group}"));
-            self.inventory.with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
+            why = Fault::new(Code::FEATURE_LEVEL, message)
+                .hint(format!("upgrade an agent of group {group}"));
+            self.inventory
+                .with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
         }
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
 
@@ -124,7 +135,8 @@ impl Api {
                 Ok(mut answer) => {
                     let found = &answer.comparison;
                     if question.in_files && found.problems.is_empty() && !found.changes.is_empty() {
-                        self.check_files(able[position + 1..].to_vec(), bytes, &mut answer).await?;
+                        self.check_files(able[position + 1..].to_vec(), bytes, &mut answer)
+                            .await?;
                     }
                     return Ok(answer);
                 }
@@ -143,7 +155,9 @@ impl Api {
         answer: &mut Answer,
     ) -> Result<(), Fault> {
         let question = &question;
-        let ask = |node: NodeId| async move { (self.ask_node(node.clone(), question.clone()).await, node) };
+        let ask = |node: NodeId| async move {
+            (self.ask_node(node.clone(), question.clone()).await, node)
+        };
         let mut answers = tokio_stream::iter(nodes).map(ask).buffered(CHECKED_AT_ONCE);
 
         while let Some((other, node)) = answers.next().await {
@@ -152,7 +166,10 @@ impl Api {
                 Err(fault) if is_about_file(&fault.code) => return Err(fault),
                 Err(_) => continue,
             };
-            for mut problem in problems.into_iter().filter(|problem| problem.code == Code::CONFIG_NOT_OURS) {
+            for mut problem in problems
+                .into_iter()
+                .filter(|problem| problem.code == Code::CONFIG_NOT_OURS)
+            {
                 problem.message = format!("{node}: {}", problem.message);
                 answer.comparison.problems.push(problem);
             }
@@ -162,7 +179,11 @@ impl Api {
 
     async fn ask_node(&self, node: NodeId, question: Bytes) -> Result<Answer, Fault> {
         let (answer, answered) = oneshot::channel();
-        let question = self.comparisons.put(PendingComparison { node: node.clone(), question, answer });
+        let question = self.comparisons.put(PendingComparison {
+            node: node.clone(),
+            question,
+            answer,
+        });
         self.ask_agent(&node, AgentRequest::Configs { question })?;
 
         let Ok(Ok(answer)) = tokio::time::timeout(ANSWER, answered).await else {
@@ -179,7 +200,10 @@ impl Api {
         let bytes = match work.grant {
             None => self.comparisons.question(work.question, &work.node),
             Some(grant) => {
-                let grant = Grant { index: grant.index, offset: grant.offset };
+                let grant = Grant {
+                    index: grant.index,
+                    offset: grant.offset,
+                };
                 let task = self.consensus.with_state(|s| {
                     let node = NodeId::parse(&work.node).ok()?;
                     let group = &s.nodes.get(&node)?.group;
@@ -197,8 +221,10 @@ impl Api {
         };
 
         let Some(bytes) = bytes else {
-            let message =
-                format!("node {} is no longer asked to compare or apply plugin configurations", work.node);
+            let message = format!(
+                "node {} is no longer asked to compare or apply plugin configurations",
+                work.node
+            );
             return Err(Fault::new(Code::STALE_GRANT, message));
         };
 
@@ -242,7 +268,9 @@ impl Api {
         set: Option<kctl_shared::digest::Digest>,
     ) -> Result<ConfigSet, Fault> {
         may_use(group)?;
-        let Some(set) = set else { return Ok(ConfigSet::default()) };
+        let Some(set) = set else {
+            return Ok(ConfigSet::default());
+        };
         let bytes = self.vault.open(&about(group), &set).await?;
         serde_json::from_slice(&bytes).map_err(internal)
     }

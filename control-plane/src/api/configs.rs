@@ -42,13 +42,23 @@ struct ComparedRequest {
 impl ComparedRequest {
     /// Covers secret values too, so it would let its reader check guesses.
     fn fingerprint(&self) -> String {
-        let Answer { comparison, digest, .. } = &self.answer;
+        let Answer {
+            comparison, digest, ..
+        } = &self.answer;
         self.hash(&(comparison, digest))
     }
 
     /// Covers only the changes as a viewer sees them.
     fn masked_fingerprint(&self) -> String {
-        self.hash(&self.answer.comparison.changes.iter().map(change).collect::<Vec<_>>())
+        self.hash(
+            &self
+                .answer
+                .comparison
+                .changes
+                .iter()
+                .map(change)
+                .collect::<Vec<_>>(),
+        )
     }
 
     fn hash(&self, content: &impl serde::Serialize) -> String {
@@ -57,12 +67,21 @@ impl ComparedRequest {
     }
 
     fn view(&self) -> v1::ConfigComparison {
-        let Comparison { changes, problems, unchanged, .. } = &self.answer.comparison;
+        let Comparison {
+            changes,
+            problems,
+            unchanged,
+            ..
+        } = &self.answer.comparison;
         v1::ConfigComparison {
             changes: changes.iter().map(change).collect(),
             problems: problems.iter().map(problem).collect(),
             unchanged: u32::try_from(*unchanged).unwrap_or(u32::MAX),
-            fingerprint: if reads_secrets() { self.fingerprint() } else { self.masked_fingerprint() },
+            fingerprint: if reads_secrets() {
+                self.fingerprint()
+            } else {
+                self.masked_fingerprint()
+            },
         }
     }
 }
@@ -102,17 +121,29 @@ impl Api {
         })?;
 
         let (newest, secrets) = self.consensus.with_state(|s| {
-            let Some(configs) = s.groups.get(&group).map(|g| &g.configs) else { return Default::default() };
-            let newest = configs.newest().map(|r| (r.number, r.set, r.applied.clone()));
+            let Some(configs) = s.groups.get(&group).map(|g| &g.configs) else {
+                return Default::default();
+            };
+            let newest = configs
+                .newest()
+                .map(|r| (r.number, r.set, r.applied.clone()));
             (newest, configs.secrets.clone())
         });
-        let mut stored = self.configs_of(&group, newest.as_ref().map(|(_, set, _)| *set)).await?;
+        let mut stored = self
+            .configs_of(&group, newest.as_ref().map(|(_, set, _)| *set))
+            .await?;
         if let Some((_, _, Some(refused))) = &newest {
             stored.settle(|id| refused.contains_key(id));
         }
         self.consensus.with_state(|s| {
-            let Some(record) = s.groups.get(&group) else { return };
-            let at = record.configs.newest().map(|revision| revision.at).unwrap_or_default();
+            let Some(record) = s.groups.get(&group) else {
+                return;
+            };
+            let at = record
+                .configs
+                .newest()
+                .map(|revision| revision.at)
+                .unwrap_or_default();
             stored.forget(|entry| is_outdated(record, &entry.name, at));
         });
 
@@ -122,14 +153,24 @@ impl Api {
             let deleted = e.id.as_ref().is_some_and(|id| request.delete.contains(id));
             list.is_none() && suspended.contains(&e.name) && !deleted
         };
-        let (aside, compared) = std::mem::take(&mut stored.entries).into_iter().partition(is_aside);
+        let (aside, compared) = std::mem::take(&mut stored.entries)
+            .into_iter()
+            .partition(is_aside);
         stored.entries = compared;
         let aside: Vec<Entry> = aside;
         let ids: BTreeSet<String> = aside.iter().filter_map(|e| e.id.clone()).collect();
         stored.owned.retain(|id| !ids.contains(id));
 
         let blind = !reads_secrets() && !request.entries.is_empty();
-        let mut question = Question { stored, request, list, secrets, only_shown, in_files, blind };
+        let mut question = Question {
+            stored,
+            request,
+            list,
+            secrets,
+            only_shown,
+            in_files,
+            blind,
+        };
         let mut answer = self.ask_about_configs(&group, &question).await?;
 
         // Add the configurations that were set aside to both sets, so that they are kept and do not count as a change.
@@ -150,7 +191,8 @@ impl Api {
     async fn apply_configs(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Fault> {
         for _ in 1..TRIES {
             match self.try_apply(update.clone()).await {
-                Err(fault) if update.fingerprint.is_empty() && fault.code == Code::CONFIG_CHANGED => {}
+                Err(fault)
+                    if update.fingerprint.is_empty() && fault.code == Code::CONFIG_CHANGED => {}
                 answer => return answer,
             }
         }
@@ -160,52 +202,76 @@ impl Api {
     async fn try_apply(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Fault> {
         // Recognize a retry first: its own revision may have changed Kong, which would make its plan look out of date.
         if let Some(known) = self.known_revision(&update.group, &update.key) {
-            return Ok(v1::ConfigsAccepted { comparison: None, revision: known });
+            return Ok(v1::ConfigsAccepted {
+                comparison: None,
+                revision: known,
+            });
         }
         if !update.dry_run {
-            self.publisher.view(|s| admission::configs::can_write(s, &update.group))?;
+            self.publisher
+                .view(|s| admission::configs::can_write(s, &update.group))?;
         }
 
-        let considered = self.consider(update.group.clone(), update.request.clone(), None).await?;
+        let considered = self
+            .consider(update.group.clone(), update.request.clone(), None)
+            .await?;
         if update.base.is_some_and(|base| base != considered.base) {
-            return Err(Fault::new(Code::CONFIG_CHANGED, "a newer revision has come"));
+            return Err(Fault::new(
+                Code::CONFIG_CHANGED,
+                "a newer revision has come",
+            ));
         }
         let mut comparison = considered.view();
         if update.undo_to.is_some() {
             // The user has no file in which a position would mean anything.
             for problem in &mut comparison.problems {
-                if let Some(entry) =
-                    problem.index.and_then(|index| update.request.entries.get(index as usize))
+                if let Some(entry) = problem
+                    .index
+                    .and_then(|index| update.request.entries.get(index as usize))
                 {
-                    problem.message = format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
+                    problem.message =
+                        format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
                 }
             }
         }
 
-        if !["", &comparison.fingerprint, &considered.masked_fingerprint()]
-            .contains(&update.fingerprint.as_str())
+        if ![
+            "",
+            &comparison.fingerprint,
+            &considered.masked_fingerprint(),
+        ]
+        .contains(&update.fingerprint.as_str())
         {
             let message = "Kong or its configurations changed since the plan was made";
-            return Err(
-                Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("make a new plan: kctl config diff")
-            );
+            return Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message)
+                .hint("make a new plan: kctl config diff"));
         }
 
         let set = &considered.answer.set;
         let same = set.has_entries_of(&considered.stored) && comparison.changes.is_empty();
         if update.dry_run || same || !comparison.problems.is_empty() {
-            return Ok(v1::ConfigsAccepted { comparison: Some(comparison), revision: 0 });
+            return Ok(v1::ConfigsAccepted {
+                comparison: Some(comparison),
+                revision: 0,
+            });
         }
 
         // An undo may end harm, so it does not wait for an operation on the plugin.
         if update.undo_to.is_none() {
-            let changed = comparison.changes.iter().map(|change| change.plugin.as_str());
-            self.publisher.view(|s| admission::configs::not_busy(s, &update.group, changed))?;
+            let changed = comparison
+                .changes
+                .iter()
+                .map(|change| change.plugin.as_str());
+            self.publisher
+                .view(|s| admission::configs::not_busy(s, &update.group, changed))?;
         }
 
         // Store the set before proposing the revision, which only refers to it.
-        let bytes = serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-        let can_watch = self.consensus.with_state(|s| s.feature_level >= Level::FOUR);
+        let bytes =
+            serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+        let can_watch = self
+            .consensus
+            .with_state(|s| s.feature_level >= Level::FOUR);
         let revision = ConfigRevision {
             number: considered.base + 1,
             set: self.vault.keep(&about(&update.group), &bytes).await?,
@@ -213,7 +279,10 @@ impl Api {
             plugins: set.entries.iter().map(|e| e.name.clone()).collect(),
             summary: match update.undo_to {
                 Some(0) => format!("undo all: {}", summary(&considered.answer.comparison)),
-                Some(number) => format!("undo to {number}: {}", summary(&considered.answer.comparison)),
+                Some(number) => format!(
+                    "undo to {number}: {}",
+                    summary(&considered.answer.comparison)
+                ),
                 None => summary(&considered.answer.comparison),
             },
             undo_to: update.undo_to,
@@ -221,16 +290,25 @@ impl Api {
             reason: update.reason,
             at: Timestamp::now(),
             applied: None,
-            watch: can_watch.then(|| RevisionWatch { check: update.check, ..RevisionWatch::default() }),
+            watch: can_watch.then(|| RevisionWatch {
+                check: update.check,
+                ..RevisionWatch::default()
+            }),
         };
 
-        let command = Command::SetConfigs { group: update.group, revision: Box::new(revision) };
+        let command = Command::SetConfigs {
+            group: update.group,
+            revision: Box::new(revision),
+        };
         let events = self.propose(command).await?;
         let revision = events.into_iter().find_map(|event| match event {
             Event::ConfigsSet { revision, .. } => Some(revision),
             _ => None,
         });
-        Ok(v1::ConfigsAccepted { comparison: Some(comparison), revision: revision.unwrap_or_default() })
+        Ok(v1::ConfigsAccepted {
+            comparison: Some(comparison),
+            revision: revision.unwrap_or_default(),
+        })
     }
 
     /// Rejects secret fields that their plugins do not have. Accepts those of plugins that are not enabled yet, or if no agent
@@ -241,13 +319,19 @@ impl Api {
         fields: &[v1::SecretFields],
     ) -> Result<(), Fault> {
         let named = fields.iter().filter(|fields| !fields.paths.is_empty());
-        let secrets: std::collections::BTreeMap<_, _> =
-            named.map(|f| (f.plugin.clone(), f.paths.iter().cloned().collect())).collect();
+        let secrets: std::collections::BTreeMap<_, _> = named
+            .map(|f| (f.plugin.clone(), f.paths.iter().cloned().collect()))
+            .collect();
         if secrets.is_empty() {
             return Ok(());
         }
-        let question = Question { secrets, ..Question::default() };
-        let Ok(answer) = self.ask_about_configs(group, &question).await else { return Ok(()) };
+        let question = Question {
+            secrets,
+            ..Question::default()
+        };
+        let Ok(answer) = self.ask_about_configs(group, &question).await else {
+            return Ok(());
+        };
         match answer.unknown_secrets.first() {
             None => Ok(()),
             Some(first) => Err(Fault::new(Code::CONFIG_FIELD_UNKNOWN, first)
@@ -258,9 +342,19 @@ impl Api {
     /// The plugins of the set whose configurations kctl leaves alone now.
     fn suspended(&self, group: &GroupName, set: &ConfigSet) -> BTreeSet<String> {
         self.consensus.with_state(|s| {
-            let Some(record) = s.groups.get(group) else { return BTreeSet::new() };
-            let plugins = set.entries.iter().map(|e| &e.name).collect::<BTreeSet<_>>().into_iter();
-            plugins.filter(|plugin| is_suspended(s, record, plugin)).cloned().collect()
+            let Some(record) = s.groups.get(group) else {
+                return BTreeSet::new();
+            };
+            let plugins = set
+                .entries
+                .iter()
+                .map(|e| &e.name)
+                .collect::<BTreeSet<_>>()
+                .into_iter();
+            plugins
+                .filter(|plugin| is_suspended(s, record, plugin))
+                .cloned()
+                .collect()
         })
     }
 
@@ -268,7 +362,10 @@ impl Api {
     fn known_revision(&self, group: &GroupName, key: &RequestKey) -> Option<u32> {
         self.consensus.with_state(|s| {
             let revisions = &s.groups.get(group)?.configs.revisions;
-            revisions.iter().find(|r| r.request == *key).map(|r| r.number)
+            revisions
+                .iter()
+                .find(|r| r.request == *key)
+                .map(|r| r.number)
         })
     }
 }
@@ -294,14 +391,21 @@ impl ConfigService for Api {
         let configs = r.configs.unwrap_or_default();
         let update = ConfigUpdate {
             request: read(&configs)?,
-            key: RequestKey { id: request::request_id(&r.request_id)?, body },
+            key: RequestKey {
+                id: request::request_id(&r.request_id)?,
+                body,
+            },
             reason: request::reason(&r.reason)?,
             undo_to: None,
             group: own_group(&configs.group)?,
             dry_run: r.dry_run,
             fingerprint: r.fingerprint.clone(),
             base: None,
-            check: if r.no_traffic_check { TrafficCheck::Off } else { TrafficCheck::Enforce },
+            check: if r.no_traffic_check {
+                TrafficCheck::Off
+            } else {
+                TrafficCheck::Enforce
+            },
         };
         Ok(Response::new(self.apply_configs(update).await?))
     }
@@ -321,12 +425,21 @@ impl ConfigService for Api {
             consumer: text(scope.consumer),
             consumer_group: text(scope.consumer_group),
         });
-        let listing = Some(Listing { with_secrets: r.with_secrets, request });
+        let listing = Some(Listing {
+            with_secrets: r.with_secrets,
+            request,
+        });
         let group = own_group(&r.group)?;
-        let considered = self.consider(group, exchange::Request::default(), listing).await?;
+        let considered = self
+            .consider(group, exchange::Request::default(), listing)
+            .await?;
         let suspended = self.suspended(&considered.group, &considered.stored);
         let changed = &considered.stored.changed;
-        let configs = considered.answer.listed.into_iter().map(|listed| view(listed, &suspended, changed));
+        let configs = considered
+            .answer
+            .listed
+            .into_iter()
+            .map(|listed| view(listed, &suspended, changed));
         let configs = configs.collect();
         Ok(Response::new(v1::ListConfigsResponse { configs }))
     }
@@ -338,7 +451,12 @@ impl ConfigService for Api {
         self.as_leader().await?;
         let group = own_group(&r.into_inner().group)?;
         let history = self.publisher.view(|s| {
-            let configs = &s.state.groups.get(&group).ok_or_else(|| unknown_group(&group))?.configs;
+            let configs = &s
+                .state
+                .groups
+                .get(&group)
+                .ok_or_else(|| unknown_group(&group))?
+                .configs;
             let mut revisions: Vec<_> = configs.revisions.iter().map(revision).collect();
             if let Some(newest) = revisions.last_mut() {
                 let why = waiting(s.state, s.fleet, s.now, &group, configs);
@@ -369,11 +487,18 @@ impl ConfigService for Api {
 
 impl Api {
     async fn change_for_undo(&self, r: &v1::UndoConfigsRequest) -> Result<ConfigUpdate, Fault> {
-        let key = RequestKey { id: request::request_id(&r.request_id)?, body: request::body_hash(r) };
+        let key = RequestKey {
+            id: request::request_id(&r.request_id)?,
+            body: request::body_hash(r),
+        };
         let (group, reason) = (own_group(&r.group)?, request::reason(&r.reason)?);
 
         let found = self.consensus.with_state(|s| {
-            let revisions = s.groups.get(&group).map(|g| g.configs.revisions.as_slice()).unwrap_or_default();
+            let revisions = s
+                .groups
+                .get(&group)
+                .map(|g| g.configs.revisions.as_slice())
+                .unwrap_or_default();
             let newest = revisions.last()?;
             let found = match r.to {
                 // Before the first revision there was nothing.
@@ -381,7 +506,14 @@ impl Api {
                 0 => revisions.iter().rev().nth(1),
                 to => revisions.iter().find(|revision| revision.number == to),
             };
-            found.map(|revision| (revision.number, Some(revision.set), Some(newest.set), revision.at))
+            found.map(|revision| {
+                (
+                    revision.number,
+                    Some(revision.set),
+                    Some(newest.set),
+                    revision.at,
+                )
+            })
         });
 
         let Some((number, set, newest, at)) = found else {
@@ -396,17 +528,35 @@ impl Api {
 
         let mut old = self.configs_of(&group, set).await?;
         let mut present = self.configs_of(&group, newest).await?;
-        let ids: BTreeSet<_> = old.entries.iter().filter_map(|entry| entry.id.clone()).collect();
+        let ids: BTreeSet<_> = old
+            .entries
+            .iter()
+            .filter_map(|entry| entry.id.clone())
+            .collect();
         self.consensus.with_state(|s| {
-            let Some(record) = s.groups.get(&group) else { return };
+            let Some(record) = s.groups.get(&group) else {
+                return;
+            };
             old.forget(|entry| is_outdated(record, &entry.name, at));
-            let newest = record.configs.newest().map(|revision| revision.at).unwrap_or_default();
+            let newest = record
+                .configs
+                .newest()
+                .map(|revision| revision.at)
+                .unwrap_or_default();
             present.forget(|entry| is_outdated(record, &entry.name, newest));
         });
 
         // kctl did not create these, so it does not delete them either.
-        let managed = |id: &String| present.entries.iter().any(|entry| entry.id.as_ref() == Some(id));
-        let adopted = present.adopted.into_iter().filter(|(id, _)| managed(id) && !ids.contains(id));
+        let managed = |id: &String| {
+            present
+                .entries
+                .iter()
+                .any(|entry| entry.id.as_ref() == Some(id))
+        };
+        let adopted = present
+            .adopted
+            .into_iter()
+            .filter(|(id, _)| managed(id) && !ids.contains(id));
         old.entries.extend(adopted.map(|(_, before)| before));
         let suspended = self.suspended(&group, &old);
         old.entries.retain(|entry| !suspended.contains(&entry.name));
@@ -421,7 +571,17 @@ impl Api {
         let (undo_to, dry_run) = (Some(number), r.dry_run);
         // An undo is never taken back: that would restore what a person wants to get rid of.
         let (fingerprint, check) = (String::new(), TrafficCheck::Report);
-        Ok(ConfigUpdate { group, request, key, reason, undo_to, dry_run, fingerprint, base: None, check })
+        Ok(ConfigUpdate {
+            group,
+            request,
+            key,
+            reason,
+            undo_to,
+            dry_run,
+            fingerprint,
+            base: None,
+            check,
+        })
     }
 }
 
@@ -439,7 +599,11 @@ fn own_group(name: &str) -> Result<GroupName, Fault> {
 
 fn read(r: &v1::ConfigsRequest) -> Result<exchange::Request, Fault> {
     Ok(exchange::Request {
-        entries: r.configs.iter().map(plugin_config::entry).collect::<Result<_, _>>()?,
+        entries: r
+            .configs
+            .iter()
+            .map(plugin_config::entry)
+            .collect::<Result<_, _>>()?,
         delete: r.delete.iter().cloned().collect(),
         prune: r.prune.then(|| r.prune_tags.iter().cloned().collect()),
         adopt: r.adopt,

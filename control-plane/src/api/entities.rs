@@ -25,7 +25,13 @@ use crate::state::operation::{EntityWork, Operation};
 pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<pb::EntityChunk, Status>> + Send>>;
 
 pub(super) fn chunks(pieces: impl IntoIterator<Item = Bytes, IntoIter: Send + 'static>) -> Chunks {
-    tokio_stream::iter(pieces).map(|data| Ok(pb::EntityChunk { data: data.to_vec() })).boxed()
+    tokio_stream::iter(pieces)
+        .map(|data| {
+            Ok(pb::EntityChunk {
+                data: data.to_vec(),
+            })
+        })
+        .boxed()
 }
 
 /// Identifies the subject of saved entities, so that those of one plugin cannot pass for those of another.
@@ -39,11 +45,18 @@ impl Api {
     fn task(&self, work: Option<pb::EntityWork>, wanted: EntityWork) -> Result<Operation, Fault> {
         let work = work.unwrap_or_default();
         speaks_for(&caller()?, &work.node)?;
-        let grant = work.grant.map_or_else(Grant::default, |g| Grant { index: g.index, offset: g.offset });
-        let operation =
-            self.consensus.with_state(|s| s.operation(&OperationId::new(&work.operation)).cloned())?;
-        let applies = |a: &crate::state::operation::Applier| a.node.as_str() == work.node && a.grant == grant;
-        if operation.entity_work() == Some(wanted) && operation.applier.as_ref().is_some_and(applies) {
+        let grant = work.grant.map_or_else(Grant::default, |g| Grant {
+            index: g.index,
+            offset: g.offset,
+        });
+        let operation = self
+            .consensus
+            .with_state(|s| s.operation(&OperationId::new(&work.operation)).cloned())?;
+        let applies =
+            |a: &crate::state::operation::Applier| a.node.as_str() == work.node && a.grant == grant;
+        if operation.entity_work() == Some(wanted)
+            && operation.applier.as_ref().is_some_and(applies)
+        {
             return Ok(operation);
         }
         let message = format!(
@@ -81,7 +94,9 @@ impl Api {
         }
         decode(&bytes)?;
         let digest = self.vault.keep(&about(&operation), &bytes).await?;
-        Ok(Response::new(pb::SaveEntitiesResponse { digest: digest.to_string() }))
+        Ok(Response::new(pb::SaveEntitiesResponse {
+            digest: digest.to_string(),
+        }))
     }
 
     pub(super) async fn give_entities(&self, work: pb::EntityWork) -> Result<Chunks, Fault> {
@@ -96,7 +111,9 @@ impl Api {
         let mut by_id = std::collections::BTreeMap::new();
         for digest in &operation.saved {
             let plain = self.vault.open(&about(operation), digest).await?;
-            let recorded = decode(&plain)?.into_iter().filter(|e| operation.entities.contains_key(&e.id));
+            let recorded = decode(&plain)?
+                .into_iter()
+                .filter(|e| operation.entities.contains_key(&e.id));
             by_id.extend(recorded.map(|e| (e.id.clone(), e)));
         }
         encode(&by_id.into_values().collect::<Vec<_>>())

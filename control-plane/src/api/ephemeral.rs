@@ -26,7 +26,11 @@ const MAX_CHARS: usize = 1100;
 
 /// A reported text on one line, and of a length that a status can show.
 fn text(reported: &str) -> String {
-    reported.chars().filter(|c| !c.is_control()).take(MAX_CHARS).collect()
+    reported
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_CHARS)
+        .collect()
 }
 
 /// Reads what the agent of an ephemeral node says about itself.
@@ -36,17 +40,35 @@ pub(super) fn agent(
     told: &pb::Ephemeral,
 ) -> Result<EphemeralAgent, Fault> {
     if nonce::group(&start.nonce) != Some(group.as_str()) {
-        let message = format!("the nonce of this agent is not that of an ephemeral node of group {group}");
+        let message =
+            format!("the nonce of this agent is not that of an ephemeral node of group {group}");
         return Err(Fault::new(Code::BAD_MESSAGE, message));
     }
-    let plugins = told.plugins.iter().filter_map(|name| PluginName::parse(name).ok()).collect();
-    Ok(EphemeralAgent { group, start, forget_after_ms: told.forget_after_ms, plugins })
+    let plugins = told
+        .plugins
+        .iter()
+        .filter_map(|name| PluginName::parse(name).ok())
+        .collect();
+    Ok(EphemeralAgent {
+        group,
+        start,
+        forget_after_ms: told.forget_after_ms,
+        plugins,
+    })
 }
 
 /// Checks that the caller belongs to the agent's group, by its certificate or by a join token.
-fn may_boot(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent, token: &str) -> Result<(), Fault> {
+fn may_boot(
+    state: &ClusterState,
+    node: &NodeId,
+    agent: &EphemeralAgent,
+    token: &str,
+) -> Result<(), Fault> {
     let caller = caller()?;
-    let was_decommissioned = state.gone.get(node).is_some_and(|gone| gone.nonce == agent.start.nonce);
+    let was_decommissioned = state
+        .gone
+        .get(node)
+        .is_some_and(|gone| gone.nonce == agent.start.nonce);
     match &caller.right {
         Privilege::All => Ok(()),
         Privilege::Machine(shown) if caller.node() == Some(node) && !was_decommissioned => {
@@ -59,41 +81,75 @@ fn may_boot(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent, token: 
         .hint(format!("kctl node token create --group {}", agent.group))),
         _ => {
             let token: Token = token.parse()?;
-            state.access.find(&token.id(), &token.hash(), Timestamp::now())?.admits_to(&agent.group)
+            state
+                .access
+                .find(&token.id(), &token.hash(), Timestamp::now())?
+                .admits_to(&agent.group)
         }
     }
 }
 
 impl Api {
-    pub(super) async fn goodbye(&self, r: pb::GoodbyeRequest) -> Result<pb::GoodbyeResponse, Fault> {
+    pub(super) async fn goodbye(
+        &self,
+        r: pb::GoodbyeRequest,
+    ) -> Result<pb::GoodbyeResponse, Fault> {
         self.as_leader().await?;
         speaks_for(&caller()?, &r.node)?;
         let node = NodeId::parse(&r.node)?;
 
-        let start = AgentStart { nonce: r.install_nonce, boot: r.boot_counter };
-        let cause = if r.crashed { Departure::Crashed } else { Departure::Stopped };
+        let start = AgentStart {
+            nonce: r.install_nonce,
+            boot: r.boot_counter,
+        };
+        let cause = if r.crashed {
+            Departure::Crashed
+        } else {
+            Departure::Stopped
+        };
         let change = EphemeralChange::Forget { start, cause };
-        self.propose(Command::ChangeEphemeral { node: node.clone(), change }).await?;
+        self.propose(Command::ChangeEphemeral {
+            node: node.clone(),
+            change,
+        })
+        .await?;
 
         tracing::info!(%node, ?cause, "an ephemeral node said goodbye");
         self.inventory.end_lease(&node);
         Ok(pb::GoodbyeResponse {})
     }
 
-    pub(super) async fn boot_spec(&self, r: &pb::BootRequest) -> Result<pb::BootSpecResponse, Fault> {
+    pub(super) async fn boot_spec(
+        &self,
+        r: &pb::BootRequest,
+    ) -> Result<pb::BootSpecResponse, Fault> {
         let (spec, current) = self.spec_to_boot(r).await?;
-        Ok(pb::BootSpecResponse { spec: Some((&spec).into()), current })
+        Ok(pb::BootSpecResponse {
+            spec: Some((&spec).into()),
+            current,
+        })
     }
 
     pub(super) async fn boot_artifact(&self, r: &pb::BootRequest) -> Result<Chunks, Fault> {
         let (spec, _) = self.spec_to_boot(r).await?;
-        let mut releases = spec.plugins.values().flat_map(|plugin| &plugin.staged).map(|r| r.digest);
-        let digest: Digest = releases.find(|digest| digest.to_string() == r.digest).ok_or_else(|| {
-            Fault::new(Code::ARTIFACT_NOT_FOUND, format!("node {} does not need this release", spec.node))
-        })?;
+        let mut releases = spec
+            .plugins
+            .values()
+            .flat_map(|plugin| &plugin.staged)
+            .map(|r| r.digest);
+        let digest: Digest = releases
+            .find(|digest| digest.to_string() == r.digest)
+            .ok_or_else(|| {
+                Fault::new(
+                    Code::ARTIFACT_NOT_FOUND,
+                    format!("node {} does not need this release", spec.node),
+                )
+            })?;
 
         let pieces = self.artifacts.lend(&digest).await?.pieces();
-        Ok(pieces.map(|data| Ok(pb::EntityChunk { data: data?.into() })).boxed())
+        Ok(pieces
+            .map(|data| Ok(pb::EntityChunk { data: data?.into() }))
+            .boxed())
     }
 
     pub(super) async fn report_failed_start(
@@ -114,7 +170,8 @@ impl Api {
             failure: Failure::new(Code::parse(&text(&code)), text(&message)),
         };
         tracing::warn!(node = %spec.node, plugin = start.plugin, failure = %start.failure, "a Kong did not start");
-        self.inventory.report_failed_start(spec.node, start, Timestamp::now());
+        self.inventory
+            .report_failed_start(spec.node, start, Timestamp::now());
         Ok(pb::FailedStartResponse {})
     }
 
@@ -129,7 +186,10 @@ impl Api {
     async fn spec_to_boot(&self, r: &pb::BootRequest) -> Result<(NodeSpec, bool), Fault> {
         let node = NodeId::parse(&r.node)?;
         let group = GroupName::parse(&r.group)?;
-        let start = AgentStart { nonce: r.install_nonce.clone(), boot: 0 };
+        let start = AgentStart {
+            nonce: r.install_nonce.clone(),
+            boot: 0,
+        };
         let agent = agent(group, start, &r.ephemeral.clone().unwrap_or_default())?;
 
         // A node that has its certificate boots without a leader, whatever has become of its token.
@@ -143,8 +203,12 @@ impl Api {
         self.consensus.with_state(|state| {
             // The empty state of a new member must not pass for a group without plugins.
             if !is_current && !state.groups.contains_key(&agent.group) {
-                let message = format!("this member has no leader and does not know group {}", agent.group);
-                return Err(Fault::new(Code::NO_QUORUM, message).hint("start members until a majority runs"));
+                let message = format!(
+                    "this member has no leader and does not know group {}",
+                    agent.group
+                );
+                return Err(Fault::new(Code::NO_QUORUM, message)
+                    .hint("start members until a majority runs"));
             }
             may_boot(state, &node, &agent, &r.token)?;
             Ok((boot_spec(state, &node, agent), is_current))

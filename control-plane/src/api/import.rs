@@ -16,7 +16,8 @@ use crate::state::model::Release;
 /// Limits how many archives are unpacked at the same time. Each takes a core and up to 64 MiB.
 static UNPACKING: Semaphore = Semaphore::const_new(2);
 
-const NOT_LINTED: &str = "not linted, because members run no Lua; `kctl plugin lint` checks the archive";
+const NOT_LINTED: &str =
+    "not linted, because members run no Lua; `kctl plugin lint` checks the archive";
 
 pub(super) struct Packed {
     pub release: Release,
@@ -34,19 +35,26 @@ pub(super) async fn pack(request: ImportRequest) -> Result<Packed, Fault> {
         let _permit = permit;
         pack_blocking(request)
     });
-    packed.await.map_err(|e| Fault::new(Code::INTERNAL, format!("packing the archive failed: {e}")))?
+    packed
+        .await
+        .map_err(|e| Fault::new(Code::INTERNAL, format!("packing the archive failed: {e}")))?
 }
 
 fn pack_blocking(asked: ImportRequest) -> Result<Packed, Fault> {
     let given = |text: String| Some(text).filter(|text| !text.is_empty());
     let options = LoadOptions {
-        name: given(asked.plugin).as_deref().map(request::plugin).transpose()?,
+        name: given(asked.plugin)
+            .as_deref()
+            .map(request::plugin)
+            .transpose()?,
         version: given(asked.version),
         ..LoadOptions::default()
     };
     let file_name = asked.filename.rsplit('/').next().unwrap_or_default();
-    let ImportedPackage { package, mut warnings } =
-        kctl_package::import(&asked.archive, file_name, &options).map_err(with_api_hint)?;
+    let ImportedPackage {
+        package,
+        mut warnings,
+    } = kctl_package::import(&asked.archive, file_name, &options).map_err(with_api_hint)?;
     warnings.push(NOT_LINTED.into());
 
     let artifact = Bytes::from(package.to_artifact());
@@ -59,15 +67,24 @@ fn pack_blocking(asked: ImportRequest) -> Result<Packed, Fault> {
         origin: None,
         libraries: Vec::new(),
     };
-    Ok(Packed { release: validate(&package, &header)?, artifact, warnings })
+    Ok(Packed {
+        release: validate(&package, &header)?,
+        artifact,
+        warnings,
+    })
 }
 
 /// The hints of packing name flags of the command line, which a client of the API does not have.
 fn with_api_hint(error: Fault) -> Fault {
     let hint = match error.code {
-        Code::NAME_UNKNOWN | Code::MULTIPLE_PLUGINS => "name the plugin in the field `plugin`".into(),
+        Code::NAME_UNKNOWN | Code::MULTIPLE_PLUGINS => {
+            "name the plugin in the field `plugin`".into()
+        }
         _ if error.hint.contains(" --") => {
-            format!("{}; the flags are those of `kctl plugin pack`, whose rock you can import", error.hint)
+            format!(
+                "{}; the flags are those of `kctl plugin pack`, whose rock you can import",
+                error.hint
+            )
         }
         _ => error.hint.clone(),
     };

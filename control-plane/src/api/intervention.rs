@@ -45,18 +45,24 @@ impl InterventionRequest {
             Self::Pause => Intervention::Pause,
             Self::Resume => Intervention::Resume,
             Self::Promote => Intervention::Promote { step: from },
-            Self::Retry { failed_only } => {
-                Intervention::Retry { from, steps: runbook::retry(operation, *failed_only) }
-            }
+            Self::Retry { failed_only } => Intervention::Retry {
+                from,
+                steps: runbook::retry(operation, *failed_only),
+            },
             Self::Excuse { .. } if reason.trim().is_empty() => {
                 let message = "excusing a node needs a reason";
                 return Err(Fault::new(Code::INVALID_REASON, message).hint("add -m REASON"));
             }
-            Self::Excuse { node } => Intervention::Excuse { node: request::node(node)? },
+            Self::Excuse { node } => Intervention::Excuse {
+                node: request::node(node)?,
+            },
             Self::Undo if operation.phase == Phase::RollingBack && state.level() >= Level::FIVE => {
                 Intervention::Undo
             }
-            Self::Abort | Self::Undo => Intervention::Abort { from, steps: runbook::abort(state, operation) },
+            Self::Abort | Self::Undo => Intervention::Abort {
+                from,
+                steps: runbook::abort(state, operation),
+            },
         })
     }
 
@@ -82,24 +88,34 @@ impl Api {
         intervention: InterventionRequest,
     ) -> Result<Response<v1::OperationView>, Status> {
         self.as_leader().await?;
-        let batch: Vec<String> = self
-            .consensus
-            .with_state(|state| batch::members(state, &asked.id).map(|o| o.id.to_string()).collect());
+        let batch: Vec<String> = self.consensus.with_state(|state| {
+            batch::members(state, &asked.id)
+                .map(|o| o.id.to_string())
+                .collect()
+        });
         if batch.is_empty() {
-            return Ok(Response::new(self.intervene_in_one(asked, &intervention).await?));
+            return Ok(Response::new(
+                self.intervene_in_one(asked, &intervention).await?,
+            ));
         }
         let request = request::request_id(&asked.request_id)?;
         let mut answers = Vec::new();
         for id in batch {
             let request_id = part(&request, "", &id);
             let answer = self
-                .intervene_in_one(v1::StepInRequest { request_id, id, ..asked.clone() }, &intervention)
+                .intervene_in_one(
+                    v1::StepInRequest {
+                        request_id,
+                        id,
+                        ..asked.clone()
+                    },
+                    &intervention,
+                )
                 .await;
             // A retry at the next leader continues with the remaining operations.
-            if answer
-                .as_ref()
-                .is_err_and(|fault| matches!(fault.code.class(), Class::Unavailable | Class::Temporary))
-            {
+            if answer.as_ref().is_err_and(|fault| {
+                matches!(fault.code.class(), Class::Unavailable | Class::Temporary)
+            }) {
                 return Ok(Response::new(answer?));
             }
             answers.push(answer);
@@ -114,9 +130,18 @@ impl Api {
         intervention: &InterventionRequest,
     ) -> Result<v1::OperationView, Fault> {
         let reason = request::reason(&asked.reason)?;
-        let key = RequestKey { id: request::request_id(&asked.request_id)?, body: intervention.body(&asked) };
-        self.propose_intervention(&OperationId::new(&asked.id), key, &reason, intervention, asked.dry_run)
-            .await
+        let key = RequestKey {
+            id: request::request_id(&asked.request_id)?,
+            body: intervention.body(&asked),
+        };
+        self.propose_intervention(
+            &OperationId::new(&asked.id),
+            key,
+            &reason,
+            intervention,
+            asked.dry_run,
+        )
+        .await
     }
 
     pub(super) async fn propose_intervention(

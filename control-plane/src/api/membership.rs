@@ -26,11 +26,15 @@ const TRANSFER: Duration = Duration::from_secs(10);
 
 impl Api {
     async fn identify(&self, url: &str) -> Result<IdentifyResponse, Fault> {
-        let mut client = ClusterServiceClient::new(self.publisher.dialer.channel(url, PEER_TIMEOUTS)?);
+        let mut client =
+            ClusterServiceClient::new(self.publisher.dialer.channel(url, PEER_TIMEOUTS)?);
         let asked = tokio::time::timeout(IDENTIFY, client.identify(IdentifyRequest {})).await;
         let unreachable = |why: String| {
-            Fault::new(Code::MEMBER_UNREACHABLE, format!("nobody answers as a member at {url}: {why}"))
-                .hint("start the new member first, with `join` in its configuration")
+            Fault::new(
+                Code::MEMBER_UNREACHABLE,
+                format!("nobody answers as a member at {url}: {why}"),
+            )
+            .hint("start the new member first, with `join` in its configuration")
         };
         match asked {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
@@ -43,14 +47,18 @@ impl Api {
     async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
         let level = match Level::reported(member.feature_level) {
             Some(level) => level,
-            None => levels::probe(&self.publisher.dialer, url).await.unwrap_or_default(),
+            None => levels::probe(&self.publisher.dialer, url)
+                .await
+                .unwrap_or_default(),
         };
         let needed = self.consensus.with_state(ClusterState::level);
         if level >= needed {
             return Ok(());
         }
-        let message =
-            format!("member {} supports feature level {level}, but the cluster has {needed}", member.id);
+        let message = format!(
+            "member {} supports feature level {level}, but the cluster has {needed}",
+            member.id
+        );
         Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade it, then start it again"))
     }
 
@@ -64,13 +72,20 @@ impl Api {
             self.vault.check_joiner(member.id, &who.sealing_keys)?;
         }
 
-        let address =
-            MemberAddress { raft: member.raft, grpc: member.address, http: member.http, founding: false };
+        let address = MemberAddress {
+            raft: member.raft,
+            grpc: member.address,
+            http: member.http,
+            founding: false,
+        };
         if self.identity.keys.can_serve() && !is_encrypted(&address.grpc) {
-            let message =
-                format!("member {} has http:// addresses, but this cluster is encrypted", member.id);
-            return Err(Fault::new(Code::NOT_ENCRYPTED, message)
-                .hint("start it with https:// addresses and the token of: kctl cluster token create"));
+            let message = format!(
+                "member {} has http:// addresses, but this cluster is encrypted",
+                member.id
+            );
+            return Err(Fault::new(Code::NOT_ENCRYPTED, message).hint(
+                "start it with https:// addresses and the token of: kctl cluster token create",
+            ));
         }
         for url in [&address.raft, &address.grpc, &address.http] {
             self.publisher.dialer.check(url)?;
@@ -80,11 +95,24 @@ impl Api {
         let here = known.is_some_and(|m| m.is_wanted() && m.address == address);
         if !who.waiting && !here {
             let message = format!("member {id} at {} belongs to a cluster already", r.address);
-            return Err(Fault::new(Code::MEMBER_NOT_WAITING, message)
-                .hint("start it with a new id, an empty data_dir and `join` in its configuration"));
+            return Err(Fault::new(Code::MEMBER_NOT_WAITING, message).hint(
+                "start it with a new id, an empty data_dir and `join` in its configuration",
+            ));
         }
-        self.propose_or_try(vec![Command::AdmitMember { id, address, reason }], r.dry_run, |_| ()).await?;
-        Ok(MemberChange { id, changed: !here && !r.dry_run })
+        self.propose_or_try(
+            vec![Command::AdmitMember {
+                id,
+                address,
+                reason,
+            }],
+            r.dry_run,
+            |_| (),
+        )
+        .await?;
+        Ok(MemberChange {
+            id,
+            changed: !here && !r.dry_run,
+        })
     }
 
     pub(super) async fn take_out(&self, r: RemoveMemberRequest) -> Result<MemberChange, Fault> {
@@ -95,8 +123,16 @@ impl Api {
             let holdings = self.publisher.holdings.borrow().clone();
             with_members(&self.consensus, &holdings, |view| keeps_quorum(view, r.id))?;
         }
-        self.propose_or_try(vec![Command::DismissMember { id: r.id, reason }], r.dry_run, |_| ()).await?;
-        Ok(MemberChange { id: r.id, changed: wanted && !r.dry_run })
+        self.propose_or_try(
+            vec![Command::DismissMember { id: r.id, reason }],
+            r.dry_run,
+            |_| (),
+        )
+        .await?;
+        Ok(MemberChange {
+            id: r.id,
+            changed: wanted && !r.dry_run,
+        })
     }
 
     pub(super) async fn hand_over(&self, to: Option<u64>) -> Result<TransferLeaderResponse, Fault> {
@@ -104,14 +140,18 @@ impl Api {
         let holdings = self.publisher.holdings.borrow().clone();
         let to = with_members(consensus, &holdings, |view| match to {
             None => successor(view).ok_or_else(|| {
-                Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach").hint("kctl cluster members")
+                Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach")
+                    .hint("kctl cluster members")
             }),
             Some(id) if id == view.me => Ok(id),
             Some(id) => match view.actual.get(&id) {
-                None => Err(Fault::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
-                    .hint("kctl cluster members")),
+                None => Err(
+                    Fault::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
+                        .hint("kctl cluster members"),
+                ),
                 Some(m) if !m.voter || m.reachable != Some(true) => {
-                    let message = format!("member {id} cannot lead: it must be a voter and in reach");
+                    let message =
+                        format!("member {id} cannot lead: it must be a voter and in reach");
                     Err(Fault::new(Code::NO_SUCCESSOR, message).hint("kctl cluster members"))
                 }
                 Some(_) => Ok(id),
@@ -121,11 +161,18 @@ impl Api {
         if to != consensus.id() {
             consensus.hand_over(to).await?;
         }
-        let taken = tokio::time::timeout(TRANSFER, leadership.wait_for(|l| l.leader == Some(to))).await;
+        let taken =
+            tokio::time::timeout(TRANSFER, leadership.wait_for(|l| l.leader == Some(to))).await;
         match taken {
-            Ok(Ok(now)) => Ok(TransferLeaderResponse { leader: to, term: now.term }),
-            _ => Err(Fault::new(Code::TRANSFER_FAILED, format!("member {to} did not take over in time"))
-                .hint("kctl cluster status")),
+            Ok(Ok(now)) => Ok(TransferLeaderResponse {
+                leader: to,
+                term: now.term,
+            }),
+            _ => Err(Fault::new(
+                Code::TRANSFER_FAILED,
+                format!("member {to} did not take over in time"),
+            )
+            .hint("kctl cluster status")),
         }
     }
 }

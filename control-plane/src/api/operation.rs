@@ -18,13 +18,20 @@ const DEFAULT_LIMIT: u32 = 50;
 
 impl Api {
     fn operation_view(&self, id: &str) -> Result<v1::OperationView, Fault> {
-        self.publisher.view(|s| s.state.operation(&OperationId::new(id)).map(|o| s.operation(o)))
+        self.publisher.view(|s| {
+            s.state
+                .operation(&OperationId::new(id))
+                .map(|o| s.operation(o))
+        })
     }
 }
 
 #[tonic::async_trait]
 impl OperationService for Api {
-    async fn get(&self, r: Request<v1::GetOperationRequest>) -> Result<Response<v1::OperationView>, Status> {
+    async fn get(
+        &self,
+        r: Request<v1::GetOperationRequest>,
+    ) -> Result<Response<v1::OperationView>, Status> {
         self.as_leader().await?;
         Ok(Response::new(self.operation_view(&r.into_inner().id)?))
     }
@@ -36,38 +43,73 @@ impl OperationService for Api {
         let r = self.on_leader(r).await?;
         let limit = if r.limit == 0 { DEFAULT_LIMIT } else { r.limit };
         let operations = self.publisher.view(|s| {
-            let wanted = s.newest_operations().filter(|o| !r.running || !o.phase.has_ended());
-            let wanted = wanted.filter(|o| r.batch.is_empty() || o.batch.as_ref() == Some(&r.batch));
-            wanted.take(limit as usize).map(|o| s.operation(o)).collect()
+            let wanted = s
+                .newest_operations()
+                .filter(|o| !r.running || !o.phase.has_ended());
+            let wanted =
+                wanted.filter(|o| r.batch.is_empty() || o.batch.as_ref() == Some(&r.batch));
+            wanted
+                .take(limit as usize)
+                .map(|o| s.operation(o))
+                .collect()
         });
         Ok(Response::new(v1::ListOperationsResponse { operations }))
     }
 
-    async fn pause(&self, r: Request<v1::StepInRequest>) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(r.into_inner(), InterventionRequest::Pause).await
+    async fn pause(
+        &self,
+        r: Request<v1::StepInRequest>,
+    ) -> Result<Response<v1::OperationView>, Status> {
+        self.intervene(r.into_inner(), InterventionRequest::Pause)
+            .await
     }
 
-    async fn resume(&self, r: Request<v1::StepInRequest>) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(r.into_inner(), InterventionRequest::Resume).await
+    async fn resume(
+        &self,
+        r: Request<v1::StepInRequest>,
+    ) -> Result<Response<v1::OperationView>, Status> {
+        self.intervene(r.into_inner(), InterventionRequest::Resume)
+            .await
     }
 
-    async fn promote(&self, r: Request<v1::StepInRequest>) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(r.into_inner(), InterventionRequest::Promote).await
+    async fn promote(
+        &self,
+        r: Request<v1::StepInRequest>,
+    ) -> Result<Response<v1::OperationView>, Status> {
+        self.intervene(r.into_inner(), InterventionRequest::Promote)
+            .await
     }
 
-    async fn retry(&self, r: Request<v1::RetryRequest>) -> Result<Response<v1::OperationView>, Status> {
+    async fn retry(
+        &self,
+        r: Request<v1::RetryRequest>,
+    ) -> Result<Response<v1::OperationView>, Status> {
         let r = r.into_inner();
-        let intervention = InterventionRequest::Retry { failed_only: r.failed_only };
-        self.intervene(r.step_in.unwrap_or_default(), intervention).await
+        let intervention = InterventionRequest::Retry {
+            failed_only: r.failed_only,
+        };
+        self.intervene(r.step_in.unwrap_or_default(), intervention)
+            .await
     }
 
-    async fn excuse(&self, r: Request<v1::ExcuseRequest>) -> Result<Response<v1::OperationView>, Status> {
+    async fn excuse(
+        &self,
+        r: Request<v1::ExcuseRequest>,
+    ) -> Result<Response<v1::OperationView>, Status> {
         let r = r.into_inner();
-        self.intervene(r.step_in.unwrap_or_default(), InterventionRequest::Excuse { node: r.node }).await
+        self.intervene(
+            r.step_in.unwrap_or_default(),
+            InterventionRequest::Excuse { node: r.node },
+        )
+        .await
     }
 
-    async fn abort(&self, r: Request<v1::StepInRequest>) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(r.into_inner(), InterventionRequest::Abort).await
+    async fn abort(
+        &self,
+        r: Request<v1::StepInRequest>,
+    ) -> Result<Response<v1::OperationView>, Status> {
+        self.intervene(r.into_inner(), InterventionRequest::Abort)
+            .await
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::OperationView, Status>> + Send>>;

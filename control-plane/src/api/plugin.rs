@@ -24,18 +24,30 @@ impl Api {
             Decision::Known(id) => id,
             Decision::Start(operation) if dry_run => {
                 // A dry run uploads neither a release nor its signature. Without them, the operation cannot be tried out.
-                let Operation { group, plugin, release, .. } = &*operation;
+                let Operation {
+                    group,
+                    plugin,
+                    release,
+                    ..
+                } = &*operation;
                 let is_there = |s: ViewSources<'_>| {
                     s.state.releases.contains_key(release)
                         && is_signed(s.state, group, plugin, release, "").is_ok()
                 };
                 if self.publisher.view(is_there) {
-                    self.dry_run(vec![Command::StartOperation { operation: operation.clone() }], |_| ())
-                        .await?;
+                    self.dry_run(
+                        vec![Command::StartOperation {
+                            operation: operation.clone(),
+                        }],
+                        |_| (),
+                    )
+                    .await?;
                 }
 
                 let note = self.note(&operation).await;
-                return Ok(self.publisher.view(|s| accepted(s, &operation, false, note)));
+                return Ok(self
+                    .publisher
+                    .view(|s| accepted(s, &operation, false, note)));
             }
             Decision::Start(operation) => {
                 note = self.note(&operation).await;
@@ -49,7 +61,8 @@ impl Api {
             }
         };
 
-        self.publisher.view(|s| Ok(accepted(s, s.state.operation(&id)?, true, note)))
+        self.publisher
+            .view(|s| Ok(accepted(s, s.state.operation(&id)?, true, note)))
     }
 
     /// Rejects a removal that could not detach the plugin. Returns the preview of a dry run.
@@ -58,9 +71,15 @@ impl Api {
         decision: &Decision,
         dry_run: bool,
     ) -> Result<Option<v1::RemovePreview>, Fault> {
-        let Decision::Start(operation) = decision else { return Ok(None) };
+        let Decision::Start(operation) = decision else {
+            return Ok(None);
+        };
         self.publisher.view(|s| hybrid::can_detach(&s, operation))?;
-        Ok(if dry_run { Some(self.preview(operation).await) } else { None })
+        Ok(if dry_run {
+            Some(self.preview(operation).await)
+        } else {
+            None
+        })
     }
 
     /// What the user has to do after the operation has succeeded.
@@ -86,7 +105,9 @@ impl PluginService for Api {
 
         // The plan of a dry run does not know the runtime of a release that is not uploaded.
         let mut accepted = self.act(decision, r.dry_run).await?;
-        accepted.warnings.extend(warning.filter(|warning| !accepted.warnings.contains(warning)));
+        accepted
+            .warnings
+            .extend(warning.filter(|warning| !accepted.warnings.contains(warning)));
         Ok(Response::new(accepted))
     }
 
@@ -104,19 +125,27 @@ impl PluginService for Api {
         Ok(Response::new(self.begin_removals(r.into_inner()).await?))
     }
 
-    async fn undo(&self, r: Request<v1::UndoRequest>) -> Result<Response<v1::OperationAccepted>, Status> {
+    async fn undo(
+        &self,
+        r: Request<v1::UndoRequest>,
+    ) -> Result<Response<v1::OperationAccepted>, Status> {
         let r = self.on_leader(r).await?;
         let decision = self.decide_undo(&r).await?;
         Ok(Response::new(self.act(decision, r.dry_run).await?))
     }
 
-    async fn history(&self, r: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryResponse>, Status> {
+    async fn history(
+        &self,
+        r: Request<v1::HistoryRequest>,
+    ) -> Result<Response<v1::HistoryResponse>, Status> {
         let r = self.on_leader(r).await?;
         let (plugin, group) = (request::plugin(&r.name)?, request::group(&r.group)?);
         let revisions = self.publisher.view(|s| s.history(&group, &plugin));
         if revisions.is_empty() {
             let message = format!("group {group} has no history of {plugin}");
-            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list").into());
+            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
+                .hint("kctl plugin list")
+                .into());
         }
         Ok(Response::new(v1::HistoryResponse { revisions }))
     }
@@ -127,22 +156,33 @@ impl PluginService for Api {
     ) -> Result<Response<v1::ReleasesResponse>, Status> {
         self.as_leader().await?;
         let plugin = request::plugin(&r.into_inner().name)?;
-        Ok(Response::new(v1::ReleasesResponse { releases: self.publisher.view(|s| s.releases(&plugin)) }))
+        Ok(Response::new(v1::ReleasesResponse {
+            releases: self.publisher.view(|s| s.releases(&plugin)),
+        }))
     }
 
     async fn pin(&self, r: Request<v1::PinRequest>) -> Result<Response<v1::PluginView>, Status> {
         let r = self.on_leader(r).await?;
         let command = self.publisher.view(|s| admission::pin(s.state, &r))?;
-        let view =
-            self.propose_or_try(vec![command], r.dry_run, |s| plugin_view(s, &r.group, &r.name)).await?;
+        let view = self
+            .propose_or_try(vec![command], r.dry_run, |s| {
+                plugin_view(s, &r.group, &r.name)
+            })
+            .await?;
         Ok(Response::new(view?))
     }
 
-    async fn remove(&self, r: Request<v1::RemoveRequest>) -> Result<Response<v1::OperationAccepted>, Status> {
+    async fn remove(
+        &self,
+        r: Request<v1::RemoveRequest>,
+    ) -> Result<Response<v1::OperationAccepted>, Status> {
         let r = self.on_leader(r).await?;
         let decision = self.publisher.view(|s| admission::remove(s, &r))?;
         let preview = self.check_removal(&decision, r.dry_run).await?;
-        Ok(Response::new(v1::OperationAccepted { preview, ..self.act(decision, r.dry_run).await? }))
+        Ok(Response::new(v1::OperationAccepted {
+            preview,
+            ..self.act(decision, r.dry_run).await?
+        }))
     }
 
     async fn preview_remove(
@@ -155,7 +195,8 @@ impl PluginService for Api {
             Decision::Known(id) => s.state.operation(&id).cloned(),
             Decision::Satisfied => Err(Fault::new(Code::INTERNAL, "a removal cannot be satisfied")),
         })?;
-        self.publisher.view(|s| hybrid::can_detach(&s, &operation))?;
+        self.publisher
+            .view(|s| hybrid::can_detach(&s, &operation))?;
         Ok(Response::new(self.preview(&operation).await))
     }
 
@@ -169,9 +210,14 @@ impl PluginService for Api {
         Ok(Response::new(v1::ListPluginsResponse { plugins }))
     }
 
-    async fn get(&self, r: Request<v1::GetPluginRequest>) -> Result<Response<v1::PluginView>, Status> {
+    async fn get(
+        &self,
+        r: Request<v1::GetPluginRequest>,
+    ) -> Result<Response<v1::PluginView>, Status> {
         let r = self.on_leader(r).await?;
-        Ok(Response::new(self.publisher.view(|s| plugin_view(s, &r.group, &r.name))?))
+        Ok(Response::new(
+            self.publisher.view(|s| plugin_view(s, &r.group, &r.name))?,
+        ))
     }
 }
 
@@ -197,6 +243,9 @@ pub(super) fn accepted(
 
 fn plugin_view(s: ViewSources<'_>, group: &str, name: &str) -> Result<v1::PluginView, Fault> {
     let (group, name) = (request::group(group)?, request::plugin(name)?);
-    let plugin = s.state.plugin(&group, &name).ok_or_else(|| not_installed(&name, &group))?;
+    let plugin = s
+        .state
+        .plugin(&group, &name)
+        .ok_or_else(|| not_installed(&name, &group))?;
     Ok(s.plugin(&group, &name, plugin))
 }

@@ -22,7 +22,9 @@ impl MemberReads for Api {
                 Err(Fault::new(Code::NO_QUORUM, message).hint("try again in a few seconds"))
             }
             Some(_) => Ok(()),
-            None => Err(Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status")),
+            None => {
+                Err(Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status"))
+            }
         }
     }
 
@@ -37,7 +39,12 @@ impl MemberReads for Api {
 
     fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
         self.publisher.view(|s| {
-            let newest = s.state.ended.iter().rev().filter_map(|id| s.state.operations.get(id));
+            let newest = s
+                .state
+                .ended
+                .iter()
+                .rev()
+                .filter_map(|id| s.state.operations.get(id));
             let wanted = newest.filter(|o| group.is_none_or(|group| o.group.as_str() == group));
             wanted.take(limit).map(|o| s.operation(o)).collect()
         })
@@ -45,22 +52,34 @@ impl MemberReads for Api {
 
     fn outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView> {
         let node = node.and_then(|id| NodeId::parse(id).ok());
-        let is_wanted =
-            |o: &&Operation| node.iter().all(|node| o.steps.iter().any(|step| step.nodes.contains_key(node)));
+        let is_wanted = |o: &&Operation| {
+            node.iter()
+                .all(|node| o.steps.iter().any(|step| step.nodes.contains_key(node)))
+        };
         self.publisher.view(|s| {
             let wanted = s.newest_operations().filter(is_wanted);
-            wanted.take(limit).map(|o| s.operation_outline(o, node.as_ref())).collect()
+            wanted
+                .take(limit)
+                .map(|o| s.operation_outline(o, node.as_ref()))
+                .collect()
         })
     }
 
     fn operation(&self, id: &str) -> Option<OperationView> {
-        self.publisher.view(|s| s.state.operations.get(id).map(|o| s.operation(o)))
+        self.publisher
+            .view(|s| s.state.operations.get(id).map(|o| s.operation(o)))
     }
 
     fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView> {
-        let Ok(plugin) = PluginName::parse(plugin) else { return Vec::new() };
+        let Ok(plugin) = PluginName::parse(plugin) else {
+            return Vec::new();
+        };
         self.publisher.view(|s| {
-            let groups = s.state.groups.keys().filter(|g| group.is_none_or(|wanted| g.as_str() == wanted));
+            let groups = s
+                .state
+                .groups
+                .keys()
+                .filter(|g| group.is_none_or(|wanted| g.as_str() == wanted));
             groups.flat_map(|g| s.history(g, &plugin)).collect()
         })
     }
@@ -69,9 +88,14 @@ impl MemberReads for Api {
         self.publisher.view(|s| s.audit(asked))
     }
 
-    async fn artifact(&self, digest: Digest, caller: Option<Caller>) -> Result<CachedArtifact, Fault> {
+    async fn artifact(
+        &self,
+        digest: Digest,
+        caller: Option<Caller>,
+    ) -> Result<CachedArtifact, Fault> {
         let caller = caller.ok_or_else(no_caller)?;
-        self.consensus.with_state(|s| may_read_artifact(&caller, s, &digest))?;
+        self.consensus
+            .with_state(|s| may_read_artifact(&caller, s, &digest))?;
         self.artifacts.lend(&digest).await
     }
 }

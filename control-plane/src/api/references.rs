@@ -40,16 +40,22 @@ impl ReferenceQueries {
     /// Registers a request and returns the message for it.
     pub(super) fn put(&mut self, ask: AgentRequest) -> Down {
         match ask {
-            AgentRequest::Collect { plugin, digest } => {
-                Down::Collect(pb::Collect { plugin: plugin.to_string(), digest: digest.to_string() })
+            AgentRequest::Collect { plugin, digest } => Down::Collect(pb::Collect {
+                plugin: plugin.to_string(),
+                digest: digest.to_string(),
+            }),
+            AgentRequest::Configs { question } => {
+                Down::CompareConfigs(pb::CompareConfigs { question })
             }
-            AgentRequest::Configs { question } => Down::CompareConfigs(pb::CompareConfigs { question }),
             AgentRequest::References { plugin, answer } => {
                 // Drop questions whose callers stopped waiting.
                 self.open.retain(|_, answer| !answer.is_closed());
                 self.next += 1;
                 self.open.insert(self.next, answer);
-                Down::FindReferences(pb::FindReferences { id: self.next, plugin: plugin.to_string() })
+                Down::FindReferences(pb::FindReferences {
+                    id: self.next,
+                    plugin: plugin.to_string(),
+                })
             }
         }
     }
@@ -66,7 +72,9 @@ impl Api {
         let files = match operation.method {
             Method::Path { .. } => 0,
             Method::Store | Method::Luarocks { .. } => self.consensus.with_state(|s| {
-                s.releases.get(&operation.release).map_or(0, |l| l.files.len() + l.extras.len())
+                s.releases
+                    .get(&operation.release)
+                    .map_or(0, |l| l.files.len() + l.extras.len())
             }),
         };
 
@@ -84,15 +92,25 @@ impl Api {
             Ok(found) => {
                 let names: Vec<&str> = found.iter().map(|(node, _)| node.as_str()).collect();
                 preview.asked = names.join(", ");
-                let in_files = self.consensus.with_state(|s| s.configures_files(&operation.group));
+                let in_files = self
+                    .consensus
+                    .with_state(|s| s.configures_files(&operation.group));
                 preview.references = found.iter().map(|(_, found)| found.total).sum();
                 let entities = found.into_iter().flat_map(|(node, found)| {
                     let declared_in = found.declared_in;
-                    found.first.into_iter().map(move |row| entity(&node, &declared_in, in_files, row))
+                    found
+                        .first
+                        .into_iter()
+                        .map(move |row| entity(&node, &declared_in, in_files, row))
                 });
                 preview.entities = entities.take(LISTED).collect();
             }
-            Err(why) => preview.unknown = Some(v1::ErrorView { code: why.code.into(), message: why.message }),
+            Err(why) => {
+                preview.unknown = Some(v1::ErrorView {
+                    code: why.code.into(),
+                    message: why.message,
+                })
+            }
         }
         preview
     }
@@ -102,8 +120,15 @@ impl Api {
     ///
     /// # Errors
     /// The reason why no node could answer.
-    async fn references(&self, operation: &Operation) -> Result<Vec<(NodeId, pb::References)>, Fault> {
-        if self.publisher.view(|s| ConfigOwner::of(&s, &operation.group)) != ConfigOwner::Group {
+    async fn references(
+        &self,
+        operation: &Operation,
+    ) -> Result<Vec<(NodeId, pb::References)>, Fault> {
+        if self
+            .publisher
+            .view(|s| ConfigOwner::of(&s, &operation.group))
+            != ConfigOwner::Group
+        {
             let message = "kctl does not check the control plane of these data planes";
             return Err(Fault::new(Code::NO_ADMIN_API, message));
         }
@@ -112,12 +137,24 @@ impl Api {
         let (each, able): (bool, Vec<NodeId>) = self.publisher.view(|s| {
             let nodes = || s.state.nodes_of(&operation.group);
             let each = nodes().all(|(_, node)| node.facts.datastore.is_empty());
-            let mut able: Vec<_> =
-                nodes().map(|(node, _)| node).filter(|node| s.fleet.can_apply(node, now)).collect();
+            let mut able: Vec<_> = nodes()
+                .map(|(node, _)| node)
+                .filter(|node| s.fleet.can_apply(node, now))
+                .collect();
             // Configurations can differ, so the nodes that are known to use the plugin come first.
             let plugin = operation.plugin.as_str();
-            able.sort_by_key(|node| !s.fleet.status(node).is_some_and(|s| s.kong.in_use.contains(plugin)));
-            (each, able.into_iter().take(if each { OWN } else { ASKED }).cloned().collect())
+            able.sort_by_key(|node| {
+                !s.fleet
+                    .status(node)
+                    .is_some_and(|s| s.kong.in_use.contains(plugin))
+            });
+            (
+                each,
+                able.into_iter()
+                    .take(if each { OWN } else { ASKED })
+                    .cloned()
+                    .collect(),
+            )
         });
         let none = format!("no Admin API of group {} answers", operation.group);
         if each && !able.is_empty() {
@@ -139,25 +176,41 @@ impl Api {
 
     async fn ask(&self, node: &NodeId, operation: &Operation) -> Result<pb::References, Fault> {
         let (answer, answered) = oneshot::channel();
-        self.ask_agent(node, AgentRequest::References { plugin: operation.plugin.clone(), answer })?;
+        self.ask_agent(
+            node,
+            AgentRequest::References {
+                plugin: operation.plugin.clone(),
+                answer,
+            },
+        )?;
         let Ok(Ok(found)) = tokio::time::timeout(ANSWER, answered).await else {
             let message = format!("the agent of node {node} did not answer");
             return Err(Fault::new(Code::AGENT_UNREACHABLE, message));
         };
         match found.failure {
-            Some(failure) => {
-                Err(Fault::new(Code::parse(&failure.code), format!("{node}: {}", failure.message)))
-            }
+            Some(failure) => Err(Fault::new(
+                Code::parse(&failure.code),
+                format!("{node}: {}", failure.message),
+            )),
             None => Ok(found),
         }
     }
 }
 
 /// `in_files`: kctl manages its entries in the declarative configurations of the group.
-fn entity(node: &NodeId, declared_in: &str, in_files: bool, found: pb::Reference) -> v1::EntityView {
+fn entity(
+    node: &NodeId,
+    declared_in: &str,
+    in_files: bool,
+    found: pb::Reference,
+) -> v1::EntityView {
     let managed = in_files && found.tagged && !declared_in.is_empty();
     let entity = found.entity.unwrap_or_default();
-    let node = if declared_in.is_empty() { String::new() } else { node.to_string() };
+    let node = if declared_in.is_empty() {
+        String::new()
+    } else {
+        node.to_string()
+    };
     v1::EntityView {
         id: entity.id,
         scope: entity.scope,

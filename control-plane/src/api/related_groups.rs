@@ -16,7 +16,12 @@ use crate::views::ViewSources;
 
 /// Nodes that use the same database as the operation's nodes but will lack its plugin.
 fn without<'a>(s: &'a ViewSources<'_>, operation: &Operation) -> Vec<&'a str> {
-    let Operation { plugin, group, target, .. } = operation;
+    let Operation {
+        plugin,
+        group,
+        target,
+        ..
+    } = operation;
     let staying = || s.state.nodes.iter().filter(|(_, node)| node.stays());
     let has = |(id, node): &(&NodeId, &Node)| {
         let target = if &node.group == group {
@@ -32,7 +37,9 @@ fn without<'a>(s: &'a ViewSources<'_>, operation: &Operation) -> Vec<&'a str> {
         .filter(|store| !store.is_empty())
         .collect();
     let same = staying().filter(|(_, node)| stores.contains(node.facts.datastore.as_str()));
-    same.filter(|each| !has(each)).map(|(id, _)| id.as_str()).collect()
+    same.filter(|each| !has(each))
+        .map(|(id, _)| id.as_str())
+        .collect()
 }
 
 /// What is left to do on a control plane that has no agent.
@@ -43,13 +50,20 @@ fn on_control_plane(operation: &Operation) -> String {
         }
         _ => "it needs the plugin before you configure it",
     };
-    format!("The control plane of these data planes has no agent: {what} (Konnect: upload schema.lua).")
+    format!(
+        "The control plane of these data planes has no agent: {what} (Konnect: upload schema.lua)."
+    )
 }
 
 impl Api {
     /// What the user still has to do before the plugin can be used; empty if nothing.
     pub(super) fn left_to_do(&self, operation: &Operation) -> String {
-        let Operation { plugin, group, release, .. } = operation;
+        let Operation {
+            plugin,
+            group,
+            release,
+            ..
+        } = operation;
         self.publisher.view(|s| {
             if operation.kind == OperationKind::Remove {
                 return String::new();

@@ -24,10 +24,17 @@ impl Api {
     }
 
     async fn tables(&self, release: &Digest) -> Vec<String> {
-        let Ok(blob) = self.artifacts.get(release).await else { return Vec::new() };
-        let Ok(package) = outline(blob).await else { return Vec::new() };
+        let Ok(blob) = self.artifacts.get(release).await else {
+            return Vec::new();
+        };
+        let Ok(package) = outline(blob).await else {
+            return Vec::new();
+        };
         let mut found = Vec::new();
-        for (_, content) in package.placed().filter(|(path, _)| path.contains("/migrations/")) {
+        for (_, content) in package
+            .placed()
+            .filter(|(path, _)| path.contains("/migrations/"))
+        {
             for name in made(&String::from_utf8_lossy(content)) {
                 if !found.contains(&name) {
                     found.push(name);
@@ -40,15 +47,20 @@ impl Api {
 
 /// Names after `CREATE TABLE` and `CREATE TABLE IF NOT EXISTS`.
 fn made(sql: &str) -> Vec<String> {
-    let mut words = sql.split(|c: char| c.is_whitespace() || c == '(').filter(|word| !word.is_empty());
+    let mut words = sql
+        .split(|c: char| c.is_whitespace() || c == '(')
+        .filter(|word| !word.is_empty());
     let mut found = Vec::new();
     while let Some(word) = words.next() {
         if !word.eq_ignore_ascii_case("create")
-            || !words.next().is_some_and(|w| w.eq_ignore_ascii_case("table"))
+            || !words
+                .next()
+                .is_some_and(|w| w.eq_ignore_ascii_case("table"))
         {
             continue;
         }
-        let name = words.find(|word| !["if", "not", "exists"].contains(&word.to_lowercase().as_str()));
+        let name =
+            words.find(|word| !["if", "not", "exists"].contains(&word.to_lowercase().as_str()));
         found.extend(name.map(|name| name.trim_matches('"').to_owned()));
     }
     found

@@ -18,7 +18,10 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 impl Api {
     pub(super) async fn decide_undo(&self, r: &v1::UndoRequest) -> Result<Decision, Fault> {
-        let key = RequestKey { id: request::request_id(&r.request_id)?, body: request::body_hash(r) };
+        let key = RequestKey {
+            id: request::request_id(&r.request_id)?,
+            body: request::body_hash(r),
+        };
         match self.publisher.view(|s| admission::obstacle_to_undo(s, r))? {
             None => {}
             // The abort has the undo's key, so that a retry of the undo does not go back one more revision.
@@ -28,7 +31,8 @@ impl Api {
             }
             Some(Obstacle::InTheWay(operation)) => {
                 let id = part(&key.id, &r.group, operation.as_str());
-                self.abort_for_undo(&operation, RequestKey { id, ..key }).await?;
+                self.abort_for_undo(&operation, RequestKey { id, ..key })
+                    .await?;
                 self.wait_for_end(&operation).await;
             }
             Some(Obstacle::Ending(operation)) => self.wait_for_end(&operation).await,
@@ -38,7 +42,10 @@ impl Api {
 
     async fn abort_for_undo(&self, operation: &OperationId, key: RequestKey) -> Result<(), Fault> {
         let reason = "an undo was requested while clients suffered";
-        match self.propose_intervention(operation, key, reason, &InterventionRequest::Undo, false).await {
+        match self
+            .propose_intervention(operation, key, reason, &InterventionRequest::Undo, false)
+            .await
+        {
             Err(fault) if fault.code != Code::OPERATION_ROLLING_BACK => Err(fault),
             _ => Ok(()),
         }
@@ -46,7 +53,10 @@ impl Api {
 
     async fn wait_for_end(&self, operation: &OperationId) {
         let mut applied = self.consensus.watch_applied();
-        let runs = || self.consensus.with_state(|s| s.live_operations().any(|live| live.id == *operation));
+        let runs = || {
+            self.consensus
+                .with_state(|s| s.live_operations().any(|live| live.id == *operation))
+        };
         let ended = async { while runs() && applied.changed().await.is_ok() {} };
         let _still_busy = tokio::time::timeout(PATIENCE, ended).await;
     }

@@ -10,7 +10,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{self, artifact_service_server::ArtifactService, upload_message::Part};
+use kctl_shared::proto::v1::{
+    self, artifact_service_server::ArtifactService, upload_message::Part,
+};
 use kctl_shared::signature;
 use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status, Streaming};
@@ -44,9 +46,14 @@ impl Api {
         if header.size > limit {
             let fault = Fault::new(
                 Code::ARCHIVE_TOO_LARGE,
-                format!("the artifact has {} bytes, the limit is {limit}", header.size),
+                format!(
+                    "the artifact has {} bytes, the limit is {limit}",
+                    header.size
+                ),
             );
-            return Err(fault.hint("remove files that the plugin does not need at run time").into());
+            return Err(fault
+                .hint("remove files that the plugin does not need at run time")
+                .into());
         }
         let mut spool = self.artifacts.spool();
         while let Some(message) = stream.message().await? {
@@ -65,7 +72,11 @@ impl Api {
     }
 
     /// Stores the artifact on a majority of members, and then adds its release to the catalogue.
-    async fn register(&self, mut release: Release, artifact: Blob) -> Result<v1::UploadResponse, Fault> {
+    async fn register(
+        &self,
+        mut release: Release,
+        artifact: Blob,
+    ) -> Result<v1::UploadResponse, Fault> {
         // Older members cannot store the origins, and the install does not need them.
         let level = self.consensus.with_state(|s| s.level());
         if level < Level::THREE {
@@ -74,7 +85,8 @@ impl Api {
         if level < Level::FOUR {
             if !release.runtime().is_lua() {
                 let message = "a plugin in Go needs feature level 4 on all members";
-                return Err(Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status"));
+                return Err(Fault::new(Code::FEATURE_LEVEL, message)
+                    .hint("finish the upgrade: kctl status"));
             }
             release.libraries.clear();
         }
@@ -86,11 +98,17 @@ impl Api {
             return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt"));
         }
 
-        let known = self.consensus.with_state(|s| s.releases.contains_key(&digest));
+        let known = self
+            .consensus
+            .with_state(|s| s.releases.contains_key(&digest));
         self.artifacts.put(&digest, artifact).await?;
         let copies = self.artifacts.replicate(&digest).await?;
         self.propose(Command::RegisterRelease { release }).await?;
-        Ok(v1::UploadResponse { digest: digest.to_string(), copies: copies as u32, stored: !known })
+        Ok(v1::UploadResponse {
+            digest: digest.to_string(),
+            copies: copies as u32,
+            stored: !known,
+        })
     }
 }
 
@@ -98,8 +116,13 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
     let plugin = request::plugin(&header.plugin)?;
     let digest = request::digest(&header.digest)?;
     if !is_version(&header.version) {
-        return Err(Fault::new(Code::VERSION_INVALID, format!("{:?} is not a version", header.version))
-            .hint(format!("1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`")));
+        return Err(Fault::new(
+            Code::VERSION_INVALID,
+            format!("{:?} is not a version", header.version),
+        )
+        .hint(format!(
+            "1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`"
+        )));
     }
 
     if package.digest() != digest || package.plugin != plugin {
@@ -131,19 +154,38 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
         retained: false,
         extras: package.extras.iter().map(|f| f.entry.clone()).collect(),
         nginx: package.nginx()?,
-        signatures: Some(header.signature.clone()).filter(|s| !s.is_empty()).into_iter().collect(),
+        signatures: Some(header.signature.clone())
+            .filter(|s| !s.is_empty())
+            .into_iter()
+            .collect(),
         origin: header.origin.clone().map(origin).transpose()?.map(Box::new),
-        libraries: header.libraries.iter().cloned().map(origin).collect::<Result<_, _>>()?,
+        libraries: header
+            .libraries
+            .iter()
+            .cloned()
+            .map(origin)
+            .collect::<Result<_, _>>()?,
     })
 }
 
-fn origin(v1::RockOrigin { rock, version, server }: v1::RockOrigin) -> Result<RockOrigin, Fault> {
+fn origin(
+    v1::RockOrigin {
+        rock,
+        version,
+        server,
+    }: v1::RockOrigin,
+) -> Result<RockOrigin, Fault> {
     let is_plain = |text: &&String| text.len() <= MAX_ORIGIN && !text.contains(char::is_control);
     if ![&rock, &version, &server].iter().all(is_plain) {
-        let message = format!("a text of the origin has control characters or more than {MAX_ORIGIN} bytes");
+        let message =
+            format!("a text of the origin has control characters or more than {MAX_ORIGIN} bytes");
         return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without an origin"));
     }
-    Ok(RockOrigin { rock, version, server })
+    Ok(RockOrigin {
+        rock,
+        version,
+        server,
+    })
 }
 
 #[tonic::async_trait]
@@ -158,13 +200,31 @@ impl ArtifactService for Api {
         Ok(Response::new(self.register(release, blob).await?))
     }
 
-    async fn import(&self, r: Request<v1::ImportRequest>) -> Result<Response<v1::ImportResponse>, Status> {
+    async fn import(
+        &self,
+        r: Request<v1::ImportRequest>,
+    ) -> Result<Response<v1::ImportResponse>, Status> {
         self.as_leader().await?;
-        let Packed { release, artifact, warnings } = pack(r.into_inner()).await?;
+        let Packed {
+            release,
+            artifact,
+            warnings,
+        } = pack(r.into_inner()).await?;
 
         let (plugin, version) = (release.plugin.to_string(), release.version.clone());
-        let v1::UploadResponse { digest, copies, stored } = self.register(release, artifact.into()).await?;
-        Ok(Response::new(v1::ImportResponse { plugin, version, digest, copies, stored, warnings }))
+        let v1::UploadResponse {
+            digest,
+            copies,
+            stored,
+        } = self.register(release, artifact.into()).await?;
+        Ok(Response::new(v1::ImportResponse {
+            plugin,
+            version,
+            digest,
+            copies,
+            stored,
+            warnings,
+        }))
     }
 
     type DownloadStream = Pin<Box<dyn Stream<Item = Result<v1::Chunk, Status>> + Send>>;
@@ -175,6 +235,10 @@ impl ArtifactService for Api {
     ) -> Result<Response<Self::DownloadStream>, Status> {
         let digest = request::digest(&r.into_inner().digest)?;
         let loan = self.artifact(digest, Some(caller()?)).await?;
-        Ok(Response::new(loan.pieces().map(|data| Ok(v1::Chunk { data: data?.into() })).boxed()))
+        Ok(Response::new(
+            loan.pieces()
+                .map(|data| Ok(v1::Chunk { data: data?.into() }))
+                .boxed(),
+        ))
     }
 }

@@ -28,18 +28,31 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Sending may also take as long as it does at this many bytes a second.
 const SLOWEST: u64 = 1 << 20;
 
-async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Fault> {
+async fn within<T>(
+    limit: Duration,
+    answer: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Fault> {
     let answer = tokio::time::timeout(limit, answer).await;
-    let answer = answer.map_err(|_| Fault::new(Code::UNREACHABLE, "the peer did not answer in time"))?;
+    let answer =
+        answer.map_err(|_| Fault::new(Code::UNREACHABLE, "the peer did not answer in time"))?;
     answer.map_err(|s| Fault::from_status(&s).0)
 }
 
-pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, blob: &Blob) -> Result<(), Fault> {
+pub(super) async fn send(
+    url: &str,
+    dialer: &Dialer,
+    digest: Digest,
+    blob: &Blob,
+) -> Result<(), Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let size = blob.size();
     // After a failed read, the peer finds the artifact truncated.
     let parts: BoxStream<'static, _> = Box::pin(blob.pieces().map_while(move |data| {
-        Some(pb::ArtifactPart { digest: digest.to_string(), size, data: data.ok()?.into() })
+        Some(pb::ArtifactPart {
+            digest: digest.to_string(),
+            size,
+            data: data.ok()?.into(),
+        })
     }));
 
     let stored: BoxFuture<'_, _> = Box::pin(client.store_artifact(parts));
@@ -47,7 +60,10 @@ pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, blob: &Blob
     if answer.into_inner().present {
         Ok(())
     } else {
-        Err(Fault::new(Code::ARTIFACT_STORE, "the peer did not store the artifact"))
+        Err(Fault::new(
+            Code::ARTIFACT_STORE,
+            "the peer did not store the artifact",
+        ))
     }
 }
 
@@ -58,8 +74,12 @@ pub(super) async fn fetch(
     mut spool: Spool,
 ) -> Result<Blob, Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
-    let request = pb::FetchArtifactRequest { digest: digest.to_string() };
-    let mut stream = within(PATIENCE, client.fetch_artifact(request)).await?.into_inner();
+    let request = pb::FetchArtifactRequest {
+        digest: digest.to_string(),
+    };
+    let mut stream = within(PATIENCE, client.fetch_artifact(request))
+        .await?
+        .into_inner();
     while let Some(chunk) = within(PATIENCE, stream.message()).await? {
         spool.push(&chunk.data).await?;
     }
@@ -73,7 +93,9 @@ pub(super) async fn holdings(
 ) -> Result<pb::HoldingsResponse, Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let answer = client.holdings(asked).await;
-    answer.map(Response::into_inner).map_err(|s| Fault::from_status(&s).0)
+    answer
+        .map(Response::into_inner)
+        .map_err(|s| Fault::from_status(&s).0)
 }
 
 /// The keys that a member reports on to the leader.
@@ -87,13 +109,21 @@ pub struct MemberKeys {
 impl Artifacts {
     /// What this member tells the others about itself. `artifacts`: also count the missing ones.
     pub(super) fn report(&self, artifacts: bool) -> pb::HoldingsResponse {
-        let (validity, renewal_failure) =
-            self.own.keys.report().map(|r| (r.validity, r.failure)).unwrap_or_default();
+        let (validity, renewal_failure) = self
+            .own
+            .keys
+            .report()
+            .map(|r| (r.validity, r.failure))
+            .unwrap_or_default();
         pb::HoldingsResponse {
             // Read the index first: the count of missing artifacts may then belong to a later index, but never to an
             // earlier one.
             applied_index: self.consensus.applied_index(),
-            artifacts_missing: if artifacts { self.store.missing(&self.consensus) } else { 0 },
+            artifacts_missing: if artifacts {
+                self.store.missing(&self.consensus)
+            } else {
+                0
+            },
             removed: false,
             epoch: self.consensus.epoch(),
             version: env!("CARGO_PKG_VERSION").into(),
@@ -124,15 +154,19 @@ impl PeerService for Artifacts {
         Ok(Response::new(pb::StoreArtifactResponse { present: true }))
     }
 
-    type FetchArtifactStream = Pin<Box<dyn Stream<Item = Result<pb::ArtifactChunk, Status>> + Send>>;
+    type FetchArtifactStream =
+        Pin<Box<dyn Stream<Item = Result<pb::ArtifactChunk, Status>> + Send>>;
 
     async fn fetch_artifact(
         &self,
         r: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<Self::FetchArtifactStream>, Status> {
         let digest = request::digest(&r.into_inner().digest)?;
-        let chunks =
-            self.get(&digest).await?.pieces().map(|data| Ok(pb::ArtifactChunk { data: data?.into() }));
+        let chunks = self
+            .get(&digest)
+            .await?
+            .pieces()
+            .map(|data| Ok(pb::ArtifactChunk { data: data?.into() }));
         Ok(Response::new(Box::pin(chunks)))
     }
 
@@ -141,16 +175,26 @@ impl PeerService for Artifacts {
         r: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<pb::StoreArtifactResponse>, Status> {
         let digest = request::digest(&r.into_inner().digest)?;
-        Ok(Response::new(pb::StoreArtifactResponse { present: self.store.has(&digest) }))
+        Ok(Response::new(pb::StoreArtifactResponse {
+            present: self.store.has(&digest),
+        }))
     }
 
     async fn holdings(
         &self,
         r: Request<pb::HoldingsRequest>,
     ) -> Result<Response<pb::HoldingsResponse>, Status> {
-        let pb::HoldingsRequest { member: asks, artifacts } = r.into_inner();
+        let pb::HoldingsRequest {
+            member: asks,
+            artifacts,
+        } = r.into_inner();
         let removed = |m: &crate::state::members::Member| m.standing == MemberState::Removed;
-        let removed = self.consensus.with_state(|s| s.members.get(&asks).is_some_and(removed));
-        Ok(Response::new(pb::HoldingsResponse { removed, ..self.report(artifacts) }))
+        let removed = self
+            .consensus
+            .with_state(|s| s.members.get(&asks).is_some_and(removed));
+        Ok(Response::new(pb::HoldingsResponse {
+            removed,
+            ..self.report(artifacts)
+        }))
     }
 }

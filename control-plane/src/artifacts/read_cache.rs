@@ -25,7 +25,10 @@ pub(super) struct ReadCache {
 
 impl Default for ReadCache {
     fn default() -> Self {
-        Self { shelf: Mutex::default(), turns: Arc::new(Semaphore::new(SENT_AT_ONCE)) }
+        Self {
+            shelf: Mutex::default(),
+            turns: Arc::new(Semaphore::new(SENT_AT_ONCE)),
+        }
     }
 }
 
@@ -67,7 +70,11 @@ impl ReadCache {
             })
         };
         let blob = cell.get_or_try_init(|| read).await?.clone();
-        Ok(CachedArtifact { blob, _cell: cell, _turn: turn })
+        Ok(CachedArtifact {
+            blob,
+            _cell: cell,
+            _turn: turn,
+        })
     }
 }
 
@@ -88,23 +95,43 @@ mod tests {
             tokio::task::yield_now().await;
             Ok(Blob::from(vec![7; 100_000]))
         };
-        let loans = futures_util::future::try_join_all((0..SENT_AT_ONCE).map(|_| lent.lend(&digest, read())));
+        let loans = futures_util::future::try_join_all(
+            (0..SENT_AT_ONCE).map(|_| lent.lend(&digest, read())),
+        );
         let loans = loans.await.unwrap();
         assert_eq!(reads.load(Ordering::Relaxed), 1);
-        let turn = tokio::time::timeout(std::time::Duration::from_millis(20), lent.lend(&digest, read()));
+        let turn = tokio::time::timeout(
+            std::time::Duration::from_millis(20),
+            lent.lend(&digest, read()),
+        );
         assert!(turn.await.is_err(), "it exceeds the limit of transfers");
         let first = loans.into_iter().next().unwrap();
         let whole: Vec<Bytes> = first.pieces().map(Result::unwrap).collect().await;
         assert_eq!(whole.concat(), [7; 100_000]);
         lent.lend(&digest, read()).await.unwrap();
-        assert_eq!(reads.load(Ordering::Relaxed), 2, "the cache is empty after the last transfer");
+        assert_eq!(
+            reads.load(Ordering::Relaxed),
+            2,
+            "the cache is empty after the last transfer"
+        );
     }
 
     #[tokio::test]
     async fn a_failed_read_is_retried() {
         let (lent, digest) = (ReadCache::default(), Digest::of(b"a"));
-        let failed = lent.lend(&digest, async { Err(Fault::new(Code::ARTIFACT_STORE, "no")) }).await;
+        let failed = lent
+            .lend(&digest, async {
+                Err(Fault::new(Code::ARTIFACT_STORE, "no"))
+            })
+            .await;
         assert_eq!(failed.unwrap_err().code, Code::ARTIFACT_STORE);
-        assert_eq!(lent.lend(&digest, async { Ok(Blob::from("x")) }).await.unwrap().blob.size(), 1);
+        assert_eq!(
+            lent.lend(&digest, async { Ok(Blob::from("x")) })
+                .await
+                .unwrap()
+                .blob
+                .size(),
+            1
+        );
     }
 }

@@ -36,10 +36,14 @@ pub(crate) fn sealed_with(bytes: &[u8]) -> Option<String> {
 /// Seals `plain`. [`open`] needs the same `about`, so data of one plugin cannot pass for that of another.
 pub(crate) fn seal(key: &SealingKey, about: &str, plain: &[u8]) -> Result<Vec<u8>, Fault> {
     let nonce: [u8; NONCE] = rand::random();
-    let payload = Payload { msg: plain, aad: about.as_bytes() };
+    let payload = Payload {
+        msg: plain,
+        aad: about.as_bytes(),
+    };
     let cipher = XChaCha20Poly1305::new((&key.0).into());
     let sealed = cipher.encrypt(XNonce::from_slice(&nonce), payload);
-    let sealed = sealed.map_err(|_| Fault::new(Code::INTERNAL, "cannot seal the saved configurations"))?;
+    let sealed =
+        sealed.map_err(|_| Fault::new(Code::INTERNAL, "cannot seal the saved configurations"))?;
     Ok([MAGIC.as_slice(), &key_id(key), &nonce, &sealed].concat())
 }
 
@@ -55,11 +59,19 @@ pub(crate) fn open(key: &SealingKey, about: &str, bytes: &[u8]) -> Result<Vec<u8
     }
     let (head, sealed) = bytes.split_at(HEAD);
     if head[MAGIC.len()..MAGIC.len() + KEY_ID] != key_id(key) {
-        return Err(lacks_key("this member", &sealed_with(bytes).unwrap_or_default()));
+        return Err(lacks_key(
+            "this member",
+            &sealed_with(bytes).unwrap_or_default(),
+        ));
     }
     let nonce = XNonce::from_slice(&head[MAGIC.len() + KEY_ID..]);
-    let payload = Payload { msg: sealed, aad: about.as_bytes() };
-    XChaCha20Poly1305::new((&key.0).into()).decrypt(nonce, payload).map_err(|_| damaged())
+    let payload = Payload {
+        msg: sealed,
+        aad: about.as_bytes(),
+    };
+    XChaCha20Poly1305::new((&key.0).into())
+        .decrypt(nonce, payload)
+        .map_err(|_| damaged())
 }
 
 pub(crate) fn lacks_key(who: &str, id: &str) -> Fault {
@@ -79,18 +91,34 @@ mod tests {
         let key = SealingKey([7; 32]);
         let sealed = seal(&key, "default/golden", b"secret words").unwrap();
         assert!(is_sealed(&sealed) && !sealed.windows(6).any(|w| w == b"secret"));
-        assert_eq!(open(&key, "default/golden", &sealed).unwrap(), b"secret words");
-        assert_ne!(seal(&key, "default/golden", b"secret words").unwrap(), sealed);
-        let code = |key: &SealingKey, about, bytes: &[u8]| open(key, about, bytes).unwrap_err().code;
-        assert_eq!(code(&SealingKey([8; 32]), "default/golden", &sealed), Code::SEALING_KEY_WRONG);
+        assert_eq!(
+            open(&key, "default/golden", &sealed).unwrap(),
+            b"secret words"
+        );
+        assert_ne!(
+            seal(&key, "default/golden", b"secret words").unwrap(),
+            sealed
+        );
+        let code =
+            |key: &SealingKey, about, bytes: &[u8]| open(key, about, bytes).unwrap_err().code;
+        assert_eq!(
+            code(&SealingKey([8; 32]), "default/golden", &sealed),
+            Code::SEALING_KEY_WRONG
+        );
         assert_eq!(code(&key, "default/other", &sealed), Code::ARTIFACT_STORE);
         for at in (0..sealed.len()).step_by(5) {
             let mut bad = sealed.clone();
             bad[at] ^= 1;
             assert!(open(&key, "default/golden", &bad).is_err(), "{at}");
         }
-        assert_eq!(code(&key, "default/golden", &sealed[..HEAD - 1]), Code::ARTIFACT_STORE);
-        assert_eq!(code(&key, "default/golden", &sealed[..HEAD + 3]), Code::ARTIFACT_STORE);
+        assert_eq!(
+            code(&key, "default/golden", &sealed[..HEAD - 1]),
+            Code::ARTIFACT_STORE
+        );
+        assert_eq!(
+            code(&key, "default/golden", &sealed[..HEAD + 3]),
+            Code::ARTIFACT_STORE
+        );
         assert_eq!(format!("{key:?}"), "SealingKey");
     }
 }

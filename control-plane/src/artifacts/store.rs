@@ -32,7 +32,11 @@ fn name(digest: &Digest, kind: &str) -> String {
 
 pub(super) fn is_sealed(blob: &Blob) -> bool {
     let mut head = Vec::new();
-    blob.reader().take(sealed::HEAD as u64).read_to_end(&mut head).is_ok() && sealed::is_sealed(&head)
+    blob.reader()
+        .take(sealed::HEAD as u64)
+        .read_to_end(&mut head)
+        .is_ok()
+        && sealed::is_sealed(&head)
 }
 
 /// Name of the file with these bytes, in the store and in a backup.
@@ -46,8 +50,11 @@ pub(super) struct FileStore {
 }
 
 fn failed(e: &io::Error) -> Fault {
-    Fault::new(Code::ARTIFACT_STORE, format!("cannot use the artifact store: {e}"))
-        .hint("check the member's disk")
+    Fault::new(
+        Code::ARTIFACT_STORE,
+        format!("cannot use the artifact store: {e}"),
+    )
+    .hint("check the member's disk")
 }
 
 impl FileStore {
@@ -59,7 +66,9 @@ impl FileStore {
                 fs::remove_file(entry.path()).map_err(|e| failed(&e))?;
             }
         }
-        Ok(Self { dir: dir.to_owned() })
+        Ok(Self {
+            dir: dir.to_owned(),
+        })
     }
 
     fn path(&self, digest: &Digest, kind: &str) -> PathBuf {
@@ -82,7 +91,9 @@ impl FileStore {
             return Ok(());
         }
         let path = self.dir.join(file_name(digest, blob));
-        kctl_net::file::replace(&path, 0o600, |file| io::copy(&mut blob.reader(), file).map(drop))
+        kctl_net::file::replace(&path, 0o600, |file| {
+            io::copy(&mut blob.reader(), file).map(drop)
+        })
     }
 
     fn read(&self, digest: &Digest) -> io::Result<Blob> {
@@ -96,7 +107,10 @@ impl FileStore {
         for entry in fs::read_dir(&self.dir)?.flatten() {
             let path = entry.path();
             let sealed = path.extension().is_some_and(|e| e == SEALED);
-            let digest = path.file_stem().and_then(|s| s.to_str()).and_then(|s| s.parse::<Digest>().ok());
+            let digest = path
+                .file_stem()
+                .and_then(|s| s.to_str())
+                .and_then(|s| s.parse::<Digest>().ok());
             let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
             if sealed && age > older && digest.is_some_and(|d| !named.contains(&d)) {
                 fs::remove_file(path)?;
@@ -112,12 +126,19 @@ impl FileStore {
 /// `DIGEST_MISMATCH`, and those of an invalid package.
 pub(crate) fn check(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     if is_sealed(blob) {
-        let same =
-            blob.size() <= MAX_SEALED && Digest::of(&blob.to_bytes().map_err(|e| failed(&e))?) == *digest;
+        let same = blob.size() <= MAX_SEALED
+            && Digest::of(&blob.to_bytes().map_err(|e| failed(&e))?) == *digest;
         let other = || {
-            Fault::new(Code::DIGEST_MISMATCH, format!("the sealed bytes do not match the digest {digest}"))
+            Fault::new(
+                Code::DIGEST_MISMATCH,
+                format!("the sealed bytes do not match the digest {digest}"),
+            )
         };
-        return if same { Ok(()) } else { Err(other().hint("send it again")) };
+        return if same {
+            Ok(())
+        } else {
+            Err(other().hint("send it again"))
+        };
     }
     let package = Package::outline(blob.reader())?;
     if &package.digest() == digest {
@@ -125,7 +146,10 @@ pub(crate) fn check(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     }
     Err(Fault::new(
         Code::DIGEST_MISMATCH,
-        format!("the bytes have the digest {}, not {digest}", package.digest()),
+        format!(
+            "the bytes have the digest {}, not {digest}",
+            package.digest()
+        ),
     )
     .hint("send it again"))
 }
@@ -160,7 +184,8 @@ impl Artifacts {
     /// As [`Self::get`].
     pub async fn get_sealed(&self, digest: &Digest) -> Result<Bytes, Fault> {
         let blob = self.get(digest).await?;
-        self.blocking(move |_| blob.to_bytes().map_err(|e| failed(&e))).await
+        self.blocking(move |_| blob.to_bytes().map_err(|e| failed(&e)))
+            .await
     }
 
     /// # Errors
@@ -168,17 +193,23 @@ impl Artifacts {
     pub async fn get(&self, &digest: &Digest) -> Result<Blob, Fault> {
         self.blocking(move |store| match store.read(&digest) {
             Ok(blob) => Ok(blob),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("this member does not have {digest}")))
-            }
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Err(Fault::new(
+                Code::ARTIFACT_NOT_FOUND,
+                format!("this member does not have {digest}"),
+            )),
             Err(e) => Err(failed(&e)),
         })
         .await
     }
 
     /// Deletes sealed entities that nothing names and that are older than `older`.
-    pub(super) async fn forget_sealed(&self, named: BTreeSet<Digest>, older: Duration) -> Result<(), Fault> {
-        self.blocking(move |store| store.forget_sealed(&named, older).map_err(|e| failed(&e))).await
+    pub(super) async fn forget_sealed(
+        &self,
+        named: BTreeSet<Digest>,
+        older: Duration,
+    ) -> Result<(), Fault> {
+        self.blocking(move |store| store.forget_sealed(&named, older).map_err(|e| failed(&e)))
+            .await
     }
 
     async fn blocking<T: Send + 'static>(

@@ -28,13 +28,19 @@ pub struct VerifiedBackup {
 }
 
 pub(super) fn damaged(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::BACKUP_DAMAGED, format!("{} is damaged: {why}", path.display()))
-        .hint("use another backup; kctl does not restore a damaged one")
+    Fault::new(
+        Code::BACKUP_DAMAGED,
+        format!("{} is damaged: {why}", path.display()),
+    )
+    .hint("use another backup; kctl does not restore a damaged one")
 }
 
 fn foreign(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::BACKUP_INVALID, format!("{} is not a kctl backup: {why}", path.display()))
-        .hint("use a file that kctl cluster backup wrote")
+    Fault::new(
+        Code::BACKUP_INVALID,
+        format!("{} is not a kctl backup: {why}", path.display()),
+    )
+    .hint("use a file that kctl cluster backup wrote")
 }
 
 /// Reads the whole file and verifies every checksum. Calls `artifact` with each artifact that matches its digest. The
@@ -47,8 +53,11 @@ pub fn read(
     mut artifact: impl FnMut(&Digest, &Blob) -> Result<(), Fault>,
 ) -> Result<VerifiedBackup, Fault> {
     let file = File::open(path).map_err(|e| {
-        Fault::new(Code::BACKUP_NOT_FOUND, format!("cannot read {}: {e}", path.display()))
-            .hint("check the path")
+        Fault::new(
+            Code::BACKUP_NOT_FOUND,
+            format!("cannot read {}: {e}", path.display()),
+        )
+        .hint("check the path")
     })?;
     let mut archive = tar::Archive::new(BufReader::new(file));
     let mut entries = archive.entries().map_err(|e| foreign(path, e))?;
@@ -77,7 +86,9 @@ pub fn read(
             return Err(foreign(path, "the first entry is not kctl-backup.json"));
         }
         if entry.size() > limit || sealed {
-            return Err(bad("it has a part that is too large or follows the manifest"));
+            return Err(bad(
+                "it has a part that is too large or follows the manifest",
+            ));
         }
 
         let mut bytes = Vec::new();
@@ -87,14 +98,25 @@ pub fn read(
             return Err(bad("it is truncated"));
         }
 
-        let part = Part { name: name.clone(), size: bytes.len() as u64, sha256: Digest::of(&bytes) };
+        let part = Part {
+            name: name.clone(),
+            size: bytes.len() as u64,
+            sha256: Digest::of(&bytes),
+        };
         match name.as_str() {
             MARK if !marked => {
-                let mark: FormatMarker = serde_json::from_slice(&bytes).map_err(|e| foreign(path, e))?;
+                let mark: FormatMarker =
+                    serde_json::from_slice(&bytes).map_err(|e| foreign(path, e))?;
                 if mark.format != FORMAT {
-                    let message = format!("it has format {}, written by kctl {}", mark.format, mark.kctl);
-                    return Err(Fault::new(Code::BACKUP_FORMAT, format!("{}: {message}", path.display()))
-                        .hint("use the version of kctl that wrote it"));
+                    let message = format!(
+                        "it has format {}, written by kctl {}",
+                        mark.format, mark.kctl
+                    );
+                    return Err(Fault::new(
+                        Code::BACKUP_FORMAT,
+                        format!("{}: {message}", path.display()),
+                    )
+                    .hint("use the version of kctl that wrote it"));
                 }
                 marked = true;
                 continue;
@@ -120,12 +142,17 @@ pub fn read(
             }
             other => {
                 let (file, blob) = (other.strip_prefix(ARTIFACTS), Blob::from(bytes));
-                let digest: Option<Digest> =
-                    file.and_then(|f| f.split_once('.')).and_then(|(digest, _)| digest.parse().ok());
+                let digest: Option<Digest> = file
+                    .and_then(|f| f.split_once('.'))
+                    .and_then(|(digest, _)| digest.parse().ok());
                 let known = digest.filter(|d| file == Some(file_name(d, &blob).as_str()));
                 let digest = known.ok_or_else(|| bad("it has a part of an unknown kind"))?;
-                check(&digest, &blob)
-                    .map_err(|_| damaged(path, format!("the artifact {digest} does not match its digest")))?;
+                check(&digest, &blob).map_err(|_| {
+                    damaged(
+                        path,
+                        format!("the artifact {digest} does not match its digest"),
+                    )
+                })?;
                 present.insert(digest);
                 artifact(&digest, &blob)?;
             }
@@ -134,20 +161,29 @@ pub fn read(
         seen.push(part);
     }
 
-    let manifest =
-        manifest.filter(|_| sealed).ok_or_else(|| bad("it is truncated: the manifest is missing"))?;
+    let manifest = manifest
+        .filter(|_| sealed)
+        .ok_or_else(|| bad("it is truncated: the manifest is missing"))?;
     let manifest: Manifest = serde_json::from_slice(&manifest).map_err(|e| damaged(path, e))?;
     let mut rest = archive.into_inner();
     let mut tail = Vec::new();
-    rest.by_ref().take(64 * 1024).read_to_end(&mut tail).map_err(|e| damaged(path, e))?;
+    rest.by_ref()
+        .take(64 * 1024)
+        .read_to_end(&mut tail)
+        .map_err(|e| damaged(path, e))?;
     if tail.iter().any(|b| *b != 0) {
         return Err(bad("it has data after its end"));
     }
 
     if manifest.parts != seen {
         let differs = manifest.parts.iter().zip(&seen).find(|(a, b)| a != b);
-        let name = differs.map_or("one is missing or extra".to_owned(), |(a, _)| a.name.clone());
-        return Err(damaged(path, format!("its parts do not match the manifest: {name}")));
+        let name = differs.map_or("one is missing or extra".to_owned(), |(a, _)| {
+            a.name.clone()
+        });
+        return Err(damaged(
+            path,
+            format!("its parts do not match the manifest: {name}"),
+        ));
     }
 
     let state = state.ok_or_else(|| bad("the state is missing"))?;

@@ -62,14 +62,23 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
     };
 
     if dir.exists() && fs::read_dir(dir).map_err(failed)?.next().is_some() {
-        return Err(Fault::new(Code::RESTORE_NOT_EMPTY, format!("{} is not empty", dir.display()))
-            .hint("restore into a new directory; kctl did not change this one"));
+        return Err(Fault::new(
+            Code::RESTORE_NOT_EMPTY,
+            format!("{} is not empty", dir.display()),
+        )
+        .hint("restore into a new directory; kctl did not change this one"));
     }
 
-    let parent = dir.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let parent = dir
+        .parent()
+        .filter(|p| !p.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     fs::create_dir_all(parent).map_err(failed)?;
     // Write to a directory beside the final one and rename it, so that it appears complete or not at all.
-    let made = tempfile::Builder::new().prefix(".kctl-restore-").tempdir_in(parent).map_err(failed)?;
+    let made = tempfile::Builder::new()
+        .prefix(".kctl-restore-")
+        .tempdir_in(parent)
+        .map_err(failed)?;
     let artifacts = made.path().join("artifacts");
     fs::create_dir(&artifacts).map_err(failed)?;
 
@@ -85,7 +94,9 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
     let mut state = whole.state;
     let former_epoch = state.epoch;
     let now = Timestamp::now();
-    let epoch = options.epoch.unwrap_or_else(|| (former_epoch + 1).max(now.0 / 1_000));
+    let epoch = options
+        .epoch
+        .unwrap_or_else(|| (former_epoch + 1).max(now.0 / 1_000));
     if epoch <= former_epoch {
         return Err(Fault::new(
             Code::EPOCH_USED,
@@ -96,19 +107,35 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
 
     let index = whole.manifest.index + GAP;
     // Do not use this machine's clock: every member of the new cluster must start with the same state.
-    let at = LogStamp { index, offset: 0, proposed_at: state.clock };
-    let aborted = restored(&mut state, at, epoch, &options.members, whole.manifest.index);
+    let at = LogStamp {
+        index,
+        offset: 0,
+        proposed_at: state.clock,
+    };
+    let aborted = restored(
+        &mut state,
+        at,
+        epoch,
+        &options.members,
+        whole.manifest.index,
+    );
 
     // Sync the content before the rename, and the parent after it, so that a crash cannot expose a partial restore.
-    File::open(&artifacts).and_then(|d| d.sync_all()).map_err(failed)?;
+    File::open(&artifacts)
+        .and_then(|d| d.sync_all())
+        .map_err(failed)?;
     seed(made.path(), options.id, &options.members, index, &state)?;
-    File::open(made.path()).and_then(|d| d.sync_all()).map_err(failed)?;
+    File::open(made.path())
+        .and_then(|d| d.sync_all())
+        .map_err(failed)?;
     let path = made.keep();
     if let Err(e) = fs::rename(&path, dir) {
         drop(fs::remove_dir_all(&path));
         return Err(failed(e));
     }
-    File::open(parent).and_then(|d| d.sync_all()).map_err(failed)?;
+    File::open(parent)
+        .and_then(|d| d.sync_all())
+        .map_err(failed)?;
 
     Ok(RestoreSummary {
         data_dir: dir.clone(),

@@ -17,7 +17,10 @@ use crate::state::model::Release;
 fn package() -> Package {
     let file = |name: &str, text: &str| (name.to_owned(), text.as_bytes().to_vec());
     let files = vec![
-        file("handler.lua", "return { PRIORITY = 1, VERSION = \"1.0.0\" }"),
+        file(
+            "handler.lua",
+            "return { PRIORITY = 1, VERSION = \"1.0.0\" }",
+        ),
         file("schema.lua", "return { name = \"golden\", fields = {} }"),
     ];
     Package::new("golden".parse().unwrap(), files).unwrap()
@@ -45,8 +48,11 @@ fn backup(dir: &Path) -> PathBuf {
         releases: BTreeMap::from([(release.digest, release)]),
         ..ClusterState::default()
     };
-    let (mut writer, mut bytes) = Writer::begin(&StateAtIndex { index: 40, state }, Timestamp(9)).unwrap();
-    let pieces = writer.artifact(package.digest(), package.to_artifact().into()).try_collect::<Vec<_>>();
+    let (mut writer, mut bytes) =
+        Writer::begin(&StateAtIndex { index: 40, state }, Timestamp(9)).unwrap();
+    let pieces = writer
+        .artifact(package.digest(), package.to_artifact().into())
+        .try_collect::<Vec<_>>();
     bytes.extend(pieces.now_or_never().unwrap().unwrap().concat());
     bytes.extend(writer.end().unwrap());
     let path = dir.join("backup");
@@ -56,14 +62,26 @@ fn backup(dir: &Path) -> PathBuf {
 
 fn options(dir: &Path) -> RestoreOptions {
     let members = BTreeMap::from([(5, MemberAddress::default())]);
-    RestoreOptions { id: 5, data_dir: dir.join("data"), members, epoch: None }
+    RestoreOptions {
+        id: 5,
+        data_dir: dir.join("data"),
+        members,
+        epoch: None,
+    }
 }
 
 #[test]
 fn a_backup_can_be_read() {
     let dir = tempfile::tempdir().unwrap();
     let whole = inspect(&backup(dir.path())).unwrap();
-    assert_eq!((whole.manifest.epoch, whole.manifest.index, whole.manifest.parts.len()), (3, 40, 2));
+    assert_eq!(
+        (
+            whole.manifest.epoch,
+            whole.manifest.index,
+            whole.manifest.parts.len()
+        ),
+        (3, 40, 2)
+    );
     assert_eq!(whole.state.releases.len(), 1);
 }
 
@@ -78,13 +96,20 @@ fn a_changed_or_truncated_backup_is_rejected() {
         let known = ["BACKUP_DAMAGED", "BACKUP_INVALID", "BACKUP_FORMAT"];
         assert!(known.contains(&fault.code.as_str()), "{what}: {fault}");
         assert!(!dir.path().join("data").exists(), "{what}");
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "{what}: something was left");
+        assert_eq!(
+            std::fs::read_dir(dir.path()).unwrap().count(),
+            1,
+            "{what}: something was left"
+        );
     };
     for cut in (0..bytes.len() - 1024).step_by(512) {
         refuse(&bytes[..cut], &format!("cut at {cut}"));
     }
     // Padding has no content, and owner and time in tar headers are ignored. Checksums cover everything that is read.
-    for at in (0..bytes.len() - 1024).step_by(97).filter(|at| bytes[*at] != 0) {
+    for at in (0..bytes.len() - 1024)
+        .step_by(97)
+        .filter(|at| bytes[*at] != 0)
+    {
         let mut changed = bytes.clone();
         changed[at] ^= 0x01;
         refuse(&changed, &format!("flipped at {at}"));
@@ -98,10 +123,27 @@ fn a_changed_or_truncated_backup_is_rejected() {
 fn a_restore_needs_an_empty_directory_and_a_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let path = backup(dir.path());
-    let used = restore(&path, &RestoreOptions { epoch: Some(3), ..options(dir.path()) }).unwrap_err();
+    let used = restore(
+        &path,
+        &RestoreOptions {
+            epoch: Some(3),
+            ..options(dir.path())
+        },
+    )
+    .unwrap_err();
     assert_eq!(used.code, Code::EPOCH_USED);
     let done = restore(&path, &options(dir.path())).unwrap();
     assert!(done.epoch > 3 && done.former_epoch == 3 && done.index > 40);
-    assert!(dir.path().join("data/artifacts").read_dir().unwrap().count() == 1);
-    assert_eq!(restore(&path, &options(dir.path())).unwrap_err().code, Code::RESTORE_NOT_EMPTY);
+    assert!(
+        dir.path()
+            .join("data/artifacts")
+            .read_dir()
+            .unwrap()
+            .count()
+            == 1
+    );
+    assert_eq!(
+        restore(&path, &options(dir.path())).unwrap_err().code,
+        Code::RESTORE_NOT_EMPTY
+    );
 }

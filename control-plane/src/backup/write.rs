@@ -24,8 +24,13 @@ pub(super) struct Writer {
 impl Writer {
     /// Starts a backup; returns the bytes of the mark and of the state, which come first.
     pub(super) fn begin(captured: &StateAtIndex, at: Timestamp) -> Result<(Self, Vec<u8>), Fault> {
-        let mut writer = Self { manifest: Manifest::of(&captured.state, captured.index, at) };
-        let mark = FormatMarker { format: FORMAT, kctl: writer.manifest.kctl.clone() };
+        let mut writer = Self {
+            manifest: Manifest::of(&captured.state, captured.index, at),
+        };
+        let mark = FormatMarker {
+            format: FORMAT,
+            kctl: writer.manifest.kctl.clone(),
+        };
         let mut bytes = entry(MARK, &json(&mark)?)?;
         let state = captured
             .state
@@ -57,7 +62,11 @@ impl Writer {
     }
 
     fn part(&mut self, name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
-        let part = Part { name: name.into(), size: bytes.len() as u64, sha256: Digest::of(bytes) };
+        let part = Part {
+            name: name.into(),
+            size: bytes.len() as u64,
+            sha256: Digest::of(bytes),
+        };
         self.manifest.parts.push(part);
         entry(name, bytes)
     }
@@ -99,7 +108,10 @@ fn entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
 ///
 /// # Errors
 /// In the stream: `ARTIFACT_NOT_FOUND` if no reachable member has an artifact. A backup must contain all of them.
-pub fn stream(captured: StateAtIndex, artifacts: Artifacts) -> impl Stream<Item = Result<Bytes, Fault>> {
+pub fn stream(
+    captured: StateAtIndex,
+    artifacts: Artifacts,
+) -> impl Stream<Item = Result<Bytes, Fault>> {
     async_stream::try_stream! {
         let (mut writer, first) = Writer::begin(&captured, Timestamp::now())?;
         yield Bytes::from(first);

@@ -21,7 +21,12 @@ pub(super) async fn serve(
         let fault = Fault::new(Code::INVALID_DIGEST, format!("{digest:?} is not a digest"));
         return refuse(StatusCode::BAD_REQUEST, &fault.hint("kctl plugin list"));
     };
-    match shared.state.reads.artifact(digest, caller.map(|caller| caller.0)).await {
+    match shared
+        .state
+        .reads
+        .artifact(digest, caller.map(|caller| caller.0))
+        .await
+    {
         Ok(loan) => {
             let length = loan.blob.size();
             let headers = [
@@ -30,7 +35,9 @@ pub(super) async fn serve(
             ];
             (headers, Body::from_stream(loan.pieces())).into_response()
         }
-        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => refuse(StatusCode::NOT_FOUND, &fault),
+        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => {
+            refuse(StatusCode::NOT_FOUND, &fault)
+        }
         Err(fault) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &fault),
     }
 }

@@ -34,7 +34,11 @@ pub(super) struct Assets {
 impl Asset {
     fn new(stem: &str, extension: &str, media: &'static str, body: &'static str) -> Self {
         let hash = hex::encode(Sha256::digest(body.as_bytes()));
-        Self { name: format!("{stem}-{}.{extension}", &hash[..HASH_CHARS]), media, body }
+        Self {
+            name: format!("{stem}-{}.{extension}", &hash[..HASH_CHARS]),
+            media,
+            body,
+        }
     }
 
     pub fn path(&self) -> String {
@@ -61,16 +65,33 @@ impl Assets {
     }
 
     fn find(&self, name: &str) -> Option<&Asset> {
-        [&self.script, &self.style, &self.icon].into_iter().find(|a| a.name == name)
+        [&self.script, &self.style, &self.icon]
+            .into_iter()
+            .find(|a| a.name == name)
     }
 }
 
-pub(super) async fn serve(State(shared): Context, Path(name): Path<String>, headers: HeaderMap) -> Response {
-    let Some(asset) = shared.assets.find(&name) else { return no_such_path().await };
+pub(super) async fn serve(
+    State(shared): Context,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    let Some(asset) = shared.assets.find(&name) else {
+        return no_such_path().await;
+    };
     let etag = asset.etag();
-    let caching = [(header::ETAG, etag.clone()), (header::CACHE_CONTROL, FOR_EVER.into())];
-    let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|v| v.to_str().ok());
-    if known.flat_map(|v| v.split(',')).any(|tag| tag.trim().trim_start_matches("W/") == etag) {
+    let caching = [
+        (header::ETAG, etag.clone()),
+        (header::CACHE_CONTROL, FOR_EVER.into()),
+    ];
+    let known = headers
+        .get_all(header::IF_NONE_MATCH)
+        .iter()
+        .filter_map(|v| v.to_str().ok());
+    if known
+        .flat_map(|v| v.split(','))
+        .any(|tag| tag.trim().trim_start_matches("W/") == etag)
+    {
         return (StatusCode::NOT_MODIFIED, caching).into_response();
     }
     (caching, [(header::CONTENT_TYPE, asset.media)], asset.body).into_response()

@@ -33,30 +33,52 @@ struct Session {
 
 impl Sessions {
     pub(super) fn new(vault: Vault) -> Self {
-        Self { vault, ended: Mutex::default() }
+        Self {
+            vault,
+            ended: Mutex::default(),
+        }
     }
 
     /// The cookie for a token.
     pub(super) async fn begin(&self, token: &str) -> Result<String, Fault> {
-        let session = Session { token: token.to_owned(), until: Timestamp::now().plus_ms(LIFETIME_MS) };
-        Ok(hex::encode(self.vault.seal(ABOUT, &serde_json::to_vec(&session).unwrap_or_default()).await?))
+        let session = Session {
+            token: token.to_owned(),
+            until: Timestamp::now().plus_ms(LIFETIME_MS),
+        };
+        Ok(hex::encode(
+            self.vault
+                .seal(ABOUT, &serde_json::to_vec(&session).unwrap_or_default())
+                .await?,
+        ))
     }
 
     fn open(&self, cookie: &str) -> Option<(Digest, Session)> {
         let sealed = hex::decode(cookie).ok()?;
-        Some((Digest::of(&sealed), serde_json::from_slice(&self.vault.unseal(ABOUT, &sealed).ok()?).ok()?))
+        Some((
+            Digest::of(&sealed),
+            serde_json::from_slice(&self.vault.unseal(ABOUT, &sealed).ok()?).ok()?,
+        ))
     }
 
     /// The token of a session that has not ended.
     pub(super) fn token(&self, cookie: &str) -> Option<String> {
         let (id, Session { token, until }) = self.open(cookie)?;
-        let has_ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&id);
+        let has_ended = self
+            .ended
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .contains_key(&id);
         (!has_ended && Timestamp::now() < until).then_some(token)
     }
 
     pub(super) fn end(&self, cookie: &str) {
-        let Some((id, session)) = self.open(cookie) else { return };
-        let (mut ended, now) = (self.ended.lock().unwrap_or_else(PoisonError::into_inner), Timestamp::now());
+        let Some((id, session)) = self.open(cookie) else {
+            return;
+        };
+        let (mut ended, now) = (
+            self.ended.lock().unwrap_or_else(PoisonError::into_inner),
+            Timestamp::now(),
+        );
         ended.retain(|_, until| now < *until);
         if ended.len() < MAX_ENDED {
             ended.insert(id, session.until);

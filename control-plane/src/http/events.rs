@@ -65,7 +65,10 @@ pub(super) fn views(
 }
 
 /// Sends `events` until the client leaves or the member shuts down.
-pub(super) fn answer(shared: &HandlerState, events: impl Stream<Item = Event> + Send + 'static) -> Response {
+pub(super) fn answer(
+    shared: &HandlerState,
+    events: impl Stream<Item = Event> + Send + 'static,
+) -> Response {
     let Ok(permit) = shared.streams.clone().try_acquire_owned() else {
         let fault = Fault::new(
             Code::TOO_MANY_STREAMS,
@@ -75,18 +78,27 @@ pub(super) fn answer(shared: &HandlerState, events: impl Stream<Item = Event> + 
         return refuse(StatusCode::SERVICE_UNAVAILABLE, &fault);
     };
 
-    let events = events.take_until(shared.state.shutdown.clone().cancelled_owned()).enumerate().map(
-        move |(n, event)| {
+    let events = events
+        .take_until(shared.state.shutdown.clone().cancelled_owned())
+        .enumerate()
+        .map(move |(n, event)| {
             // Released when the client disconnects and the stream is dropped.
             let _permit = &permit;
             Ok::<_, Infallible>(if n == 0 { event.retry(RETRY) } else { event })
-        },
-    );
-    let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE).event(heartbeat()));
-    ([(HeaderName::from_static("x-accel-buffering"), "no")], events).into_response()
+        });
+    let events =
+        Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE).event(heartbeat()));
+    (
+        [(HeaderName::from_static("x-accel-buffering"), "no")],
+        events,
+    )
+        .into_response()
 }
 
 /// A comment for proxies, and an event for scripts, which cannot see comments.
 fn heartbeat() -> Event {
-    Event::default().comment("keep-alive").event("heartbeat").data("1")
+    Event::default()
+        .comment("keep-alive")
+        .event("heartbeat")
+        .data("1")
 }

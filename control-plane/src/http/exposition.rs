@@ -29,7 +29,10 @@ pub(super) async fn show(
 ) -> Response {
     let Ok(Query(selection)) = query else {
         let fault = Fault::new(Code::INVALID_REQUEST, "per_node must be true or false");
-        return refuse(StatusCode::BAD_REQUEST, &fault.hint("GET /metrics?per_node=false"));
+        return refuse(
+            StatusCode::BAD_REQUEST,
+            &fault.hint("GET /metrics?per_node=false"),
+        );
     };
 
     let mut registry = Registry::default();
@@ -49,7 +52,11 @@ pub(super) async fn show(
         prometheus_text::encode(&mut text, &registry).map(|()| text)
     });
     match encoded.await {
-        Ok(Ok(text)) => ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response(),
+        Ok(Ok(text)) => (
+            [(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)],
+            text,
+        )
+            .into_response(),
         _ => refuse(
             StatusCode::INTERNAL_SERVER_ERROR,
             &Fault::new(Code::INTERNAL, "cannot encode the metrics"),

@@ -24,8 +24,14 @@ const HEADERS: [(HeaderName, &str); 5] = [
     (header::CONTENT_SECURITY_POLICY, CSP),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::REFERRER_POLICY, "no-referrer"),
-    (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
-    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    (
+        HeaderName::from_static("cross-origin-opener-policy"),
+        "same-origin",
+    ),
+    (
+        HeaderName::from_static("cross-origin-resource-policy"),
+        "same-origin",
+    ),
 ];
 
 /// Sets the headers above, and forbids caching unless the response sets its own `Cache-Control`.
@@ -34,7 +40,9 @@ pub(super) async fn harden(mut response: Response) -> Response {
     for (name, value) in HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    headers
+        .entry(header::CACHE_CONTROL)
+        .or_insert(HeaderValue::from_static("no-store"));
     response
 }
 
@@ -44,7 +52,11 @@ pub fn hosts_for(listen: SocketAddr, own: impl IntoIterator<Item = String>) -> O
     listen.ip().is_loopback().then(|| {
         let mut hosts = vec!["localhost".into(), "127.0.0.1".into(), "[::1]".into()];
         for host in own.into_iter().chain([listen.ip().to_string()]) {
-            let host = if host.contains(':') { format!("[{host}]") } else { host };
+            let host = if host.contains(':') {
+                format!("[{host}]")
+            } else {
+                host
+            };
             if !hosts.contains(&host) {
                 hosts.push(host);
             }
@@ -91,7 +103,16 @@ mod tests {
     #[test]
     fn loopback_listeners_accept_only_loopback_names_and_their_own() {
         let hosts = hosts_for("127.0.0.2:80".parse().unwrap(), ["kctl.example".into()]).unwrap();
-        assert_eq!(hosts, ["localhost", "127.0.0.1", "[::1]", "kctl.example", "127.0.0.2"]);
+        assert_eq!(
+            hosts,
+            [
+                "localhost",
+                "127.0.0.1",
+                "[::1]",
+                "kctl.example",
+                "127.0.0.2"
+            ]
+        );
         assert_eq!(hosts_for("[::1]:80".parse().unwrap(), []).unwrap().len(), 3);
         assert!(hosts_for("0.0.0.0:80".parse().unwrap(), []).is_none());
     }
@@ -107,7 +128,11 @@ mod tests {
             ("a b", None),
         ] {
             let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static(given))]);
-            assert_eq!(addressed_to(&Uri::from_static("/"), &headers).as_deref(), host, "{given}");
+            assert_eq!(
+                addressed_to(&Uri::from_static("/"), &headers).as_deref(),
+                host,
+                "{given}"
+            );
         }
     }
 }

@@ -37,10 +37,17 @@ async fn answer(router: Router, served: AcceptedConnection, shutdown: Cancellati
         router.clone().call(request)
     });
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_HEAD);
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE)
+        .max_buf_size(MAX_HEAD);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(served), service));
     // An error concerns only this client, which has got its status or is gone.
-    if shutdown.run_until_cancelled(connection.as_mut()).await.is_none() {
+    if shutdown
+        .run_until_cancelled(connection.as_mut())
+        .await
+        .is_none()
+    {
         connection.as_mut().graceful_shutdown();
         let _gone = connection.await;
     }

@@ -20,9 +20,18 @@ pub(super) fn operation<'a>(
     id: &str,
 ) -> Result<Cow<'a, OperationView>, Fault> {
     // The view contains what a running operation waits for on every member, the state only on the leader.
-    let running = view.operations.iter().find(|o| o.id == id && o.finished_at.is_none());
-    running.map(Cow::Borrowed).or_else(|| state.reads.operation(id).map(Cow::Owned)).ok_or_else(|| {
-        Fault::new(Code::OPERATION_NOT_FOUND, format!("no operation has the id {id}"))
+    let running = view
+        .operations
+        .iter()
+        .find(|o| o.id == id && o.finished_at.is_none());
+    running
+        .map(Cow::Borrowed)
+        .or_else(|| state.reads.operation(id).map(Cow::Owned))
+        .ok_or_else(|| {
+            Fault::new(
+                Code::OPERATION_NOT_FOUND,
+                format!("no operation has the id {id}"),
+            )
             .hint("kctl operation list")
-    })
+        })
 }

@@ -33,14 +33,27 @@ fn document() -> Value {
     let mut schemas = Schemas::default();
     let mut paths = Map::new();
     for method in method::all() {
-        paths.insert(method.path(), json!({ "post": call(&method, &mut schemas) }));
+        paths.insert(
+            method.path(),
+            json!({ "post": call(&method, &mut schemas) }),
+        );
     }
     for route in READS {
-        paths.insert(route.path.into(), json!({ "get": read(route, &mut schemas) }));
+        paths.insert(
+            route.path.into(),
+            json!({ "get": read(route, &mut schemas) }),
+        );
     }
 
-    let services = POOL.services().filter(|service| service.package_name() == PACKAGE);
-    let tags = services.map(|s| described(json!({ "name": s.name() }), comment(&s.parent_file(), s.path())));
+    let services = POOL
+        .services()
+        .filter(|service| service.package_name() == PACKAGE);
+    let tags = services.map(|s| {
+        described(
+            json!({ "name": s.name() }),
+            comment(&s.parent_file(), s.path()),
+        )
+    });
     let reads = json!({ "name": reads::TAG, "description": "Reads that every member answers, also without a leader." });
     let error = json!({
         "description": "The request failed. 503 means that no leader answered, or an agent, Kong or member that the request needs; a change may have taken effect.",
@@ -66,20 +79,31 @@ fn call(method: &Method, schemas: &mut Schemas) -> Value {
     let descriptor = &method.descriptor;
     let service = descriptor.parent_service();
     let text = comment(&descriptor.parent_file(), descriptor.path());
-    let mut operation =
-        operation(service.name(), descriptor.name(), &text, method.rule, answer(method, schemas));
+    let mut operation = operation(
+        service.name(),
+        descriptor.name(),
+        &text,
+        method.rule,
+        answer(method, schemas),
+    );
 
     let mut input = schemas.request(&descriptor.input());
     if descriptor.is_client_streaming() {
         input = json!({ "type": "array", "items": input });
     }
-    operation["requestBody"] = json!({ "required": true, "content": { JSON: { "schema": input } } });
+    operation["requestBody"] =
+        json!({ "required": true, "content": { JSON: { "schema": input } } });
     if let Some(file) = method.file_field() {
         operation["requestBody"]["description"] =
             format!("JSON, or only the content of `{}`.", file.name()).into();
         operation["requestBody"]["content"][BYTES] = binary();
         let parameters = method.query_fields().into_iter().map(|field| {
-            parameter(field.name(), "query", "string", comment(&field.parent_file(), field.path()))
+            parameter(
+                field.name(),
+                "query",
+                "string",
+                comment(&field.parent_file(), field.path()),
+            )
         });
         operation["parameters"] = parameters.collect();
     }
@@ -114,13 +138,23 @@ fn read(route: &Read, schemas: &mut Schemas) -> Value {
     let rule = table::find(&format!("GET {}", route.path)).expect("every route has a row");
     let message = POOL.get_message_by_name(&format!("{PACKAGE}.{}", route.answer));
     let schema = schemas.answer(&message.expect("every route answers with a message"));
-    let mut operation =
-        operation(reads::TAG, route.name, route.text, rule, json_answer(route.answer, schema));
+    let mut operation = operation(
+        reads::TAG,
+        route.name,
+        route.text,
+        rule,
+        json_answer(route.answer, schema),
+    );
 
-    let in_path = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let in_path = route
+        .path
+        .split('/')
+        .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = in_path.map(|name| parameter(name, "path", "string", String::new()));
-    let in_query =
-        route.query.iter().map(|(name, kind, text)| parameter(name, "query", kind, (*text).into()));
+    let in_query = route
+        .query
+        .iter()
+        .map(|(name, kind, text)| parameter(name, "query", kind, (*text).into()));
     operation["parameters"] = in_path.chain(in_query).collect();
     operation
 }
@@ -128,7 +162,10 @@ fn read(route: &Read, schemas: &mut Schemas) -> Value {
 fn operation(tag: &str, name: &str, text: &str, rule: &AccessRule, answer: Value) -> Value {
     let (access, security) = match rule.role {
         _ if rule.open => ("Needs no credentials.".into(), json!([])),
-        Some(role) => (format!("Needs the role `{role}`."), json!([{ "token": [] }])),
+        Some(role) => (
+            format!("Needs the role `{role}`."),
+            json!([{ "token": [] }]),
+        ),
         None => ("Needs the client certificate of a node.".into(), json!([])),
     };
     let error = json!({ "$ref": "#/components/responses/Error" });

@@ -73,14 +73,23 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
         .route("/", get(|visit| show(visit, overview::render)))
         .route("/problems", get(|visit| show(visit, attention::render)))
         .route("/nodes", get(|visit| show(visit, nodes::render)))
-        .route("/nodes/{id}", get(|visit| show(visit, node::Node::default())))
+        .route(
+            "/nodes/{id}",
+            get(|visit| show(visit, node::Node::default())),
+        )
         .route("/nodes/{id}/{verb}", button::<HoldAction>())
         .route("/plugins", get(|visit| show(visit, catalogue::render)))
-        .route("/plugins/{name}", get(|visit| show(visit, plugin::Plugin::default())))
+        .route(
+            "/plugins/{name}",
+            get(|visit| show(visit, plugin::Plugin::default())),
+        )
         .route("/plugins/{name}/diff", get(diff::show))
         .route("/plugins/{name}/{verb}", button::<PluginAction>())
         .route("/operations", get(|visit| show(visit, operations::render)))
-        .route("/operations/{id}", get(|visit| show(visit, timeline::render)))
+        .route(
+            "/operations/{id}",
+            get(|visit| show(visit, timeline::render)),
+        )
         .route("/operations/{id}/{verb}", button::<OperationAction>())
         .route("/groups", get(|visit| show(visit, groups::render)))
         .route("/groups/{name}/{verb}", button::<HoldAction>())
@@ -171,7 +180,12 @@ impl Content {
     fn new(title: impl Into<String>, main: &impl Template) -> Self {
         let title = title.into();
         // Templates only format strings and numbers into memory, which does not fail.
-        Self { news: title.clone(), title, html: main.render().unwrap_or_default(), status: StatusCode::OK }
+        Self {
+            news: title.clone(),
+            title,
+            html: main.render().unwrap_or_default(),
+            status: StatusCode::OK,
+        }
     }
 
     fn of(rendered: Result<Self, Fault>) -> Self {
@@ -182,11 +196,17 @@ impl Content {
     }
 
     fn main(&self, shared: &HandlerState) -> Main<'_> {
-        Main { edition: shared.assets.edition(), content: self }
+        Main {
+            edition: shared.assets.edition(),
+            content: self,
+        }
     }
 
     fn page(&self, shared: &HandlerState, viewer: &Viewer, path: &str, is_live: bool) -> Response {
-        let section = SECTIONS.iter().rev().find(|(_, address)| path.starts_with(address));
+        let section = SECTIONS
+            .iter()
+            .rev()
+            .find(|(_, address)| path.starts_with(address));
         let frame = Frame {
             assets: &shared.assets,
             member: shared.state.member,
@@ -234,7 +254,10 @@ pub(super) fn refusal(shared: &HandlerState, fault: &Fault) -> Response {
 }
 
 async fn fragment(page: &mut impl Page, visit: &Visit) -> String {
-    Content::of(page.render(visit).await).main(&visit.shared).render().unwrap_or_default()
+    Content::of(page.render(visit).await)
+        .main(&visit.shared)
+        .render()
+        .unwrap_or_default()
 }
 
 /// The main part of the first page.
@@ -245,5 +268,7 @@ pub(super) async fn overview(visit: &Visit) -> String {
 /// The beginning of a text that may be long, such as a stack trace.
 fn clip(text: &str) -> String {
     const CHARS: usize = 600;
-    text.char_indices().nth(CHARS).map_or_else(|| text.to_owned(), |(end, _)| format!("{} …", &text[..end]))
+    text.char_indices()
+        .nth(CHARS)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{} …", &text[..end]))
 }

@@ -63,12 +63,18 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
 
 /// Gives the usual form to the plain text with which axum rejects a path or query.
 async fn rejection_as_fault(response: Response) -> Response {
-    let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
+    let is_json = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind == "application/json");
     if is_json || response.status() != StatusCode::BAD_REQUEST {
         return response;
     }
-    let text = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
-    let fault = Fault::new(Code::INVALID_REQUEST, String::from_utf8_lossy(&text)).hint(openapi::HINT);
+    let text = axum::body::to_bytes(response.into_body(), usize::MAX)
+        .await
+        .unwrap_or_default();
+    let fault =
+        Fault::new(Code::INVALID_REQUEST, String::from_utf8_lossy(&text)).hint(openapi::HINT);
     refuse(StatusCode::BAD_REQUEST, &fault)
 }
 
@@ -84,7 +90,12 @@ async fn cluster(State(shared): Context) -> Response {
 
 async fn nodes(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
-    let nodes = view.nodes.iter().filter(|n| within.covers(&n.group)).cloned().collect();
+    let nodes = view
+        .nodes
+        .iter()
+        .filter(|n| within.covers(&n.group))
+        .cloned()
+        .collect();
     Json(ListNodesResponse { nodes }).into_response()
 }
 
@@ -95,7 +106,12 @@ async fn node(State(shared): Context, Path(id): Path<String>) -> Answer {
 
 async fn plugins(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
-    let plugins = view.plugins.iter().filter(|p| within.covers(&p.group)).cloned().collect();
+    let plugins = view
+        .plugins
+        .iter()
+        .filter(|p| within.covers(&p.group))
+        .cloned()
+        .collect();
     Json(ListPluginsResponse { plugins }).into_response()
 }
 
@@ -105,13 +121,21 @@ async fn plugin(
     Query(within): Query<GroupQuery>,
 ) -> Answer {
     let view = shared.state.views.borrow().clone();
-    let mut found = view.plugins.iter().filter(|p| p.name == name && within.covers(&p.group));
+    let mut found = view
+        .plugins
+        .iter()
+        .filter(|p| p.name == name && within.covers(&p.group));
     match (found.next(), found.next()) {
         (Some(plugin), None) => Ok(Json(plugin).into_response()),
         (None, _) => Err(missing(format!("{name} is not installed"))),
         (Some(one), Some(other)) => {
-            let message = format!("{name} is installed in group {} and in group {}", one.group, other.group);
-            Err(Fault::new(Code::GROUP_AMBIGUOUS, message).hint(format!("add ?group={}", one.group)).into())
+            let message = format!(
+                "{name} is installed in group {} and in group {}",
+                one.group, other.group
+            );
+            Err(Fault::new(Code::GROUP_AMBIGUOUS, message)
+                .hint(format!("add ?group={}", one.group))
+                .into())
         }
     }
 }
@@ -133,15 +157,26 @@ async fn operations(State(shared): Context, Query(within): Query<GroupQuery>) ->
     let mut operations = view.operations.clone();
     // The view and the state are read at different moments: an operation that just ended may be in both.
     let ended = shared.state.reads.ended(LISTED, within.group.as_deref());
-    operations.retain(|running| within.covers(&running.group) && ended.iter().all(|o| o.id != running.id));
+    operations.retain(|running| {
+        within.covers(&running.group) && ended.iter().all(|o| o.id != running.id)
+    });
     operations.extend(ended);
     Json(ListOperationsResponse { operations }).into_response()
 }
 
 /// Audit records that this member has. `?plugin=` and `?operation=` filter them, `?since_ms=` limits their age.
 async fn audit(State(shared): Context, Query(asked): Query<AuditQuery>) -> Response {
-    let AuditQuery { plugin, operation, since_ms } = asked;
-    Json(shared.state.reads.audit(&AuditRequest { plugin, operation, since_ms })).into_response()
+    let AuditQuery {
+        plugin,
+        operation,
+        since_ms,
+    } = asked;
+    Json(shared.state.reads.audit(&AuditRequest {
+        plugin,
+        operation,
+        since_ms,
+    }))
+    .into_response()
 }
 
 async fn operation(State(shared): Context, Path(id): Path<String>) -> Answer {
@@ -150,5 +185,7 @@ async fn operation(State(shared): Context, Path(id): Path<String>) -> Answer {
 }
 
 fn missing(message: String) -> Rejection {
-    Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list").into()
+    Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
+        .hint("kctl plugin list")
+        .into()
 }

@@ -46,7 +46,11 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
     method::all().into_iter().fold(Router::new(), route)
 }
 
-async fn transcode(state: &HttpState, method: &Method, request: Request) -> Result<Response, Rejection> {
+async fn transcode(
+    state: &HttpState,
+    method: &Method,
+    request: Request,
+) -> Result<Response, Rejection> {
     reject_browsers(request.headers())?;
     let credentials = Credentials::of(&request);
 
@@ -55,8 +59,12 @@ async fn transcode(state: &HttpState, method: &Method, request: Request) -> Resu
     let mut messages = request::read(method, request, limit).await?;
     drop(permit);
 
-    let request_id = messages.first_mut().and_then(|message| request::fill_request_id(method, message));
-    let mut response = call(state, method, credentials, messages).await.into_response();
+    let request_id = messages
+        .first_mut()
+        .and_then(|message| request::fill_request_id(method, message));
+    let mut response = call(state, method, credentials, messages)
+        .await
+        .into_response();
     if let Some(id) = request_id.and_then(|id| HeaderValue::try_from(id).ok()) {
         response.headers_mut().insert(REQUEST_ID, id);
     }
@@ -85,8 +93,12 @@ struct Credentials {
 impl Credentials {
     fn of(request: &Request) -> Self {
         let names = [header::AUTHORIZATION, HeaderName::from_static(CLIENT)].into_iter();
-        let headers = names.filter_map(|name| Some((name.clone(), request.headers().get(name)?.clone())));
-        Self { headers: headers.collect(), peer: request.extensions().get().cloned() }
+        let headers =
+            names.filter_map(|name| Some((name.clone(), request.headers().get(name)?.clone())));
+        Self {
+            headers: headers.collect(),
+            peer: request.extensions().get().cloned(),
+        }
     }
 }
 
@@ -96,9 +108,20 @@ async fn admit(
     method: &Method,
     who: &Credentials,
 ) -> Result<(usize, Option<Permit>), Fault> {
-    let Some(authorizer) = &state.authorizer else { return Ok((MAX_BODY, None)) };
-    let (caller, permit) = authorizer.admit(method.rule, who.peer.as_ref(), &who.headers, None).await?;
-    Ok((if caller.right == Privilege::Open { MAX_ANONYMOUS_MESSAGE } else { MAX_BODY }, permit))
+    let Some(authorizer) = &state.authorizer else {
+        return Ok((MAX_BODY, None));
+    };
+    let (caller, permit) = authorizer
+        .admit(method.rule, who.peer.as_ref(), &who.headers, None)
+        .await?;
+    Ok((
+        if caller.right == Privilege::Open {
+            MAX_ANONYMOUS_MESSAGE
+        } else {
+            MAX_BODY
+        },
+        permit,
+    ))
 }
 
 async fn call(
@@ -113,12 +136,16 @@ async fn call(
     }
     let metadata = MetadataMap::from_headers(credentials.headers);
     let request = tonic::Request::from_parts(metadata, extensions, tokio_stream::iter(messages));
-    let path =
-        format!("/{}", method.rule.what).parse().map_err(|_| Status::internal("invalid method name"))?;
+    let path = format!("/{}", method.rule.what)
+        .parse()
+        .map_err(|_| Status::internal("invalid method name"))?;
 
     // The services are always ready. On the wire, every kind of call is a stream in both directions.
-    let mut client = tonic::client::Grpc::new(state.grpc.clone()).max_decoding_message_size(MAX_MESSAGE);
-    let answers = client.streaming(request, path, DynamicCodec(method.descriptor.output())).await?;
+    let mut client =
+        tonic::client::Grpc::new(state.grpc.clone()).max_decoding_message_size(MAX_MESSAGE);
+    let answers = client
+        .streaming(request, path, DynamicCodec(method.descriptor.output()))
+        .await?;
     response::write(method, answers.into_inner()).await
 }
 

@@ -38,17 +38,25 @@ fn token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
 }
 
 fn check_form(headers: &HeaderMap, name: &str, value: &str) -> Result<(), Fault> {
-    viewer::check_form(&cookie(headers, name).map(form_value).unwrap_or_default(), value)
+    viewer::check_form(
+        &cookie(headers, name).map(form_value).unwrap_or_default(),
+        value,
+    )
 }
 
 pub(super) async fn admit(State(shared): Context, mut request: Request, next: Next) -> Response {
-    let (Some(authorizer), Some(path)) =
-        (&shared.state.authorizer, request.extensions().get::<MatchedPath>())
-    else {
+    let (Some(authorizer), Some(path)) = (
+        &shared.state.authorizer,
+        request.extensions().get::<MatchedPath>(),
+    ) else {
         return next.run(request).await;
     };
 
-    let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
+    let method = if request.method() == Method::HEAD {
+        &Method::GET
+    } else {
+        request.method()
+    };
     let row = table::find(&format!("{method} {}", path.as_str()))
         // Another method than the route has: its caller learns that, if it may use the route.
         .or_else(|| table::find(&format!("GET {}", path.as_str())));
@@ -65,7 +73,9 @@ pub(super) async fn admit(State(shared): Context, mut request: Request, next: Ne
     let has_header = request.headers().contains_key(header::AUTHORIZATION);
 
     let headers = request.headers();
-    let admitted = authorizer.admit(row, peer.as_ref(), headers, token.as_deref()).await;
+    let admitted = authorizer
+        .admit(row, peer.as_ref(), headers, token.as_deref())
+        .await;
     match admitted {
         Ok((caller, permit)) => {
             if row.browsers {
@@ -76,8 +86,10 @@ pub(super) async fn admit(State(shared): Context, mut request: Request, next: Ne
             request.extensions_mut().insert(caller.clone());
             let response = next.run(request).await;
 
-            let is_stream =
-                response.headers().get(header::CONTENT_TYPE).is_some_and(|t| t == "text/event-stream");
+            let is_stream = response
+                .headers()
+                .get(header::CONTENT_TYPE)
+                .is_some_and(|t| t == "text/event-stream");
             if !is_stream || permit.is_none() {
                 return response;
             }
@@ -100,8 +112,17 @@ pub(super) async fn admit(State(shared): Context, mut request: Request, next: Ne
                     (None, Some(_)) => "your session has ended".into(),
                     (None, None) => String::new(),
                 };
-                let next = request.uri().path_and_query().map_or("/", |asked| asked.as_str());
-                return login_page(&shared.assets, request.headers(), &why, next, StatusCode::UNAUTHORIZED);
+                let next = request
+                    .uri()
+                    .path_and_query()
+                    .map_or("/", |asked| asked.as_str());
+                return login_page(
+                    &shared.assets,
+                    request.headers(),
+                    &why,
+                    next,
+                    StatusCode::UNAUTHORIZED,
+                );
             }
             if row.browsers && wants_html(request.headers()) {
                 return page::refusal(&shared, &fault);
@@ -141,12 +162,28 @@ fn set(name: &str, value: &str, more: &str) -> HeaderValue {
         .unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 
-fn login_page(assets: &Assets, headers: &HeaderMap, why: &str, next: &str, status: StatusCode) -> Response {
+fn login_page(
+    assets: &Assets,
+    headers: &HeaderMap,
+    why: &str,
+    next: &str,
+    status: StatusCode,
+) -> Response {
     let known = cookie(headers, VISIT).filter(|value| value.len() == 32);
     let visit = known.map_or_else(|| hex::encode(rand::random::<[u8; 16]>()), str::to_owned);
-    let page = LoginPage { assets, form: form_value(&visit), why, next };
+    let page = LoginPage {
+        assets,
+        form: form_value(&visit),
+        why,
+        next,
+    };
     let html = page.render().unwrap_or_default();
-    (status, [(header::SET_COOKIE, set(VISIT, &visit, ""))], Html(html)).into_response()
+    (
+        status,
+        [(header::SET_COOKIE, set(VISIT, &visit, ""))],
+        Html(html),
+    )
+        .into_response()
 }
 
 pub(super) async fn show_login(State(shared): Context, headers: HeaderMap) -> Response {
@@ -164,20 +201,37 @@ pub(super) struct Login {
 
 /// `path` if it leads to a page of this member, else the first page.
 fn own_page(path: &str) -> &str {
-    let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
-    if is_plain && path.starts_with('/') && !path.starts_with("//") { path } else { "/" }
+    let is_plain = path
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    if is_plain && path.starts_with('/') && !path.starts_with("//") {
+        path
+    } else {
+        "/"
+    }
 }
 
-pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given): Form<Login>) -> Response {
-    let authorizer = shared.state.authorizer.as_ref().filter(|authorizer| authorizer.is_closed());
+pub(super) async fn login(
+    State(shared): Context,
+    headers: HeaderMap,
+    Form(given): Form<Login>,
+) -> Response {
+    let authorizer = shared
+        .state
+        .authorizer
+        .as_ref()
+        .filter(|authorizer| authorizer.is_closed());
     let (Some(authorizer), Some(sessions)) = (authorizer, &shared.sessions) else {
         return Redirect::to("/").into_response();
     };
     let token = given.token.trim();
     let begun = async {
         check_form(&headers, VISIT, &given.form)?;
-        let row = table::find("GET /").ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
-        authorizer.admit(row, None, &HeaderMap::new(), Some(token)).await?;
+        let row = table::find("GET /")
+            .ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
+        authorizer
+            .admit(row, None, &HeaderMap::new(), Some(token))
+            .await?;
         sessions.begin(token).await
     };
     match begun.await {
@@ -185,7 +239,13 @@ pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given
             let session = [(header::SET_COOKIE, set(SESSION, &session, ""))];
             (session, Redirect::to(own_page(&given.next))).into_response()
         }
-        Err(fault) => login_page(&shared.assets, &headers, &fault.message, &given.next, status_of(&fault)),
+        Err(fault) => login_page(
+            &shared.assets,
+            &headers,
+            &fault.message,
+            &given.next,
+            status_of(&fault),
+        ),
     }
 }
 
@@ -218,9 +278,13 @@ mod tests {
     #[test]
     fn a_login_leads_only_to_pages_of_this_member() {
         assert_eq!(own_page("/nodes?state=Lost"), "/nodes?state=Lost");
-        for other in
-            ["", "https://other.example/", "//other.example", "/\\other.example", "/\t/other.example"]
-        {
+        for other in [
+            "",
+            "https://other.example/",
+            "//other.example",
+            "/\\other.example",
+            "/\t/other.example",
+        ] {
             assert_eq!(own_page(other), "/");
         }
     }

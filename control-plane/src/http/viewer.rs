@@ -45,18 +45,27 @@ impl Viewer {
             // Without a secret, a page of another site could send the forms.
             _ if secret.is_none() => Changes::None,
             Privilege::All => Changes::All,
-            Privilege::Person { role, group, .. } if *role >= Role::Operator => {
-                group.as_ref().map_or(Changes::All, |group| Changes::Group(group.to_string()))
-            }
+            Privilege::Person { role, group, .. } if *role >= Role::Operator => group
+                .as_ref()
+                .map_or(Changes::All, |group| Changes::Group(group.to_string())),
             _ => Changes::None,
         };
 
-        let authorization = header.map(str::to_owned).or(session.map(|(_, token)| format!("Bearer {token}")));
-        let mut authorization = authorization.and_then(|value| value.parse::<AsciiMetadataValue>().ok());
-        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
+        let authorization = header
+            .map(str::to_owned)
+            .or(session.map(|(_, token)| format!("Bearer {token}")));
+        let mut authorization =
+            authorization.and_then(|value| value.parse::<AsciiMetadataValue>().ok());
+        authorization
+            .iter_mut()
+            .for_each(|value| value.set_sensitive(true));
         let is_person = matches!(caller.right, Privilege::Person { .. });
         Self {
-            name: if is_person { caller.name.clone() } else { String::new() },
+            name: if is_person {
+                caller.name.clone()
+            } else {
+                String::new()
+            },
             form: secret.map(form_value).unwrap_or_default(),
             has_session: session.is_some(),
             changes,
@@ -86,7 +95,10 @@ pub(super) struct Credentials {
 
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (key, value) in [("authorization", &self.authorization), (CLIENT, &self.client)] {
+        for (key, value) in [
+            ("authorization", &self.authorization),
+            (CLIENT, &self.client),
+        ] {
             if let Some(value) = value {
                 request.metadata_mut().insert(key, value.clone());
             }
@@ -106,6 +118,9 @@ pub(super) fn check_form(expected: &str, given: &str) -> Result<(), Fault> {
     if !expected.is_empty() && expected == given {
         return Ok(());
     }
-    Err(Fault::new(Code::FORM_OUTDATED, "this form does not belong to your session")
-        .hint("open the dashboard again, and repeat the action there"))
+    Err(Fault::new(
+        Code::FORM_OUTDATED,
+        "this form does not belong to your session",
+    )
+    .hint("open the dashboard again, and repeat the action there"))
 }

@@ -62,7 +62,9 @@ async fn keep(
         if let Some(change) = with_members(consensus, &holdings, next) {
             tracing::info!(?change, "changing the membership");
             let done = match change {
-                MembershipChange::AddLearner(id, address) => consensus.add_learner(id, address).await,
+                MembershipChange::AddLearner(id, address) => {
+                    consensus.add_learner(id, address).await
+                }
                 MembershipChange::Promote(id) => consensus.promote(id).await,
                 MembershipChange::HandOver(to) => consensus.hand_over(to).await,
                 MembershipChange::TakeOut(id) => consensus.take_out(id).await,
@@ -72,7 +74,11 @@ async fn keep(
             }
         }
         let settled = |m: &Member| matches!(m.standing, MemberState::Voter | MemberState::Removed);
-        let pause = if wanted.values().all(settled) { IDLE } else { SOON };
+        let pause = if wanted.values().all(settled) {
+            IDLE
+        } else {
+            SOON
+        };
         // Wake early if the replicated state names other members.
         let decided = applied.wait_for(|_| consensus.with_state(|s| s.members != wanted));
         let _either = tokio::time::timeout(pause, decided).await;
@@ -86,11 +92,28 @@ pub fn with_members<R>(
     read: impl FnOnce(MembershipView<'_>) -> R,
 ) -> R {
     let (wanted, level) = &consensus.with_state(|s| (s.members.clone(), s.level()));
-    let (me, applied_index, actual) = (consensus.id(), consensus.applied_index(), &consensus.members());
-    read(MembershipView { me, applied_index, level: *level, wanted, actual, holdings })
+    let (me, applied_index, actual) = (
+        consensus.id(),
+        consensus.applied_index(),
+        &consensus.members(),
+    );
+    read(MembershipView {
+        me,
+        applied_index,
+        level: *level,
+        wanted,
+        actual,
+        holdings,
+    })
 }
 
 /// The part that users see. Indexes are left out because they change all the time.
 fn shown((id, holdings): (&u64, &Holdings)) -> (u64, Holdings) {
-    (*id, Holdings { applied_index: 0, ..holdings.clone() })
+    (
+        *id,
+        Holdings {
+            applied_index: 0,
+            ..holdings.clone()
+        },
+    )
 }

@@ -12,8 +12,12 @@ use crate::raft::{Consensus, PEER_TIMEOUTS};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// Rejections that a retry cannot fix.
-const FINAL: &[Code] =
-    &[Code::MEMBER_ID_REUSED, Code::MEMBER_ADDRESS_IN_USE, Code::FEATURE_LEVEL, Code::SEALING_KEY_WRONG];
+const FINAL: &[Code] = &[
+    Code::MEMBER_ID_REUSED,
+    Code::MEMBER_ADDRESS_IN_USE,
+    Code::FEATURE_LEVEL,
+    Code::SEALING_KEY_WRONG,
+];
 
 /// Asks until this member belongs to a cluster, and then idles. `me` is its own gRPC URL, `members` are those of
 /// the members to ask. Without any, it waits until a person runs `kctl cluster join`.
@@ -29,10 +33,15 @@ pub async fn run(
     let mut turn = 0;
     let mut hint = None;
     while consensus.is_waiting() && !members.is_empty() {
-        let url = hint.take().unwrap_or_else(|| members[turn % members.len()].clone());
+        let url = hint
+            .take()
+            .unwrap_or_else(|| members[turn % members.len()].clone());
         turn += 1;
 
-        let request = JoinRequest { address: me.clone(), ..JoinRequest::default() };
+        let request = JoinRequest {
+            address: me.clone(),
+            ..JoinRequest::default()
+        };
         let asked = async {
             let mut client = ClusterServiceClient::new(dialer.channel(&url, PEER_TIMEOUTS)?);
             client.join(request).await.map(drop).map_err(|s| {

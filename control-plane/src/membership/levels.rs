@@ -29,7 +29,10 @@ impl Levels {
     /// # Errors
     /// `FEATURE_LEVEL`, with the member that is in the way; `NO_QUORUM`.
     pub async fn require(&self, needed: Level) -> Result<(), Fault> {
-        let is_allowed = || self.consensus.with_state(|s| !s.is_new() && s.level() >= needed);
+        let is_allowed = || {
+            self.consensus
+                .with_state(|s| !s.is_new() && s.level() >= needed)
+        };
         if is_allowed() {
             return Ok(());
         }
@@ -39,7 +42,8 @@ impl Levels {
         if is_allowed() {
             return Ok(());
         }
-        self.consensus.with_state(|s| supports(s, &holdings, needed))
+        self.consensus
+            .with_state(|s| supports(s, &holdings, needed))
     }
 }
 
@@ -56,8 +60,12 @@ pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) ->
     let Some(level) = due() else { return Ok(()) };
 
     // A rejection means that another task raised it first.
-    let proposed = consensus.propose(vec![Command::RaiseFeatureLevel { level }]).await;
-    proposed.map_err(|error| Fault::new(Code::NO_QUORUM, error.to_string()).hint("kctl cluster status"))?;
+    let proposed = consensus
+        .propose(vec![Command::RaiseFeatureLevel { level }])
+        .await;
+    proposed.map_err(|error| {
+        Fault::new(Code::NO_QUORUM, error.to_string()).hint("kctl cluster status")
+    })?;
     tracing::info!(%level, "all members support a higher feature level");
     Ok(())
 }

@@ -38,15 +38,23 @@ pub struct Recorded {
 
 impl Default for ErrorHistory {
     fn default() -> Self {
-        Self { started: Timestamp::now(), series: Arc::default() }
+        Self {
+            started: Timestamp::now(),
+            series: Arc::default(),
+        }
     }
 }
 
 impl ErrorHistory {
     pub(super) fn add(&self, group: &str, plugin: &str, version: &str, at: Timestamp, errors: u64) {
         let mut all = self.lock();
-        let series = all.entry((group.to_owned(), plugin.to_owned())).or_default();
-        let slot = series.slots.entry((at.0 - at.0 % SLOT_MS, version.to_owned())).or_default();
+        let series = all
+            .entry((group.to_owned(), plugin.to_owned()))
+            .or_default();
+        let slot = series
+            .slots
+            .entry((at.0 - at.0 % SLOT_MS, version.to_owned()))
+            .or_default();
         *slot = slot.saturating_add(errors);
 
         if series.slots.len() > MAX_SLOTS
@@ -61,7 +69,9 @@ impl ErrorHistory {
         let all = self.lock();
         let series = all.get(&(group.to_owned(), plugin.to_owned()));
         let keys = (times.start, String::new())..(times.end, String::new());
-        let slots = series.into_iter().flat_map(|series| series.slots.range(keys.clone()));
+        let slots = series
+            .into_iter()
+            .flat_map(|series| series.slots.range(keys.clone()));
         Recorded {
             since: series.map_or(0, |series| series.since).max(self.started.0),
             slots: slots
@@ -82,17 +92,26 @@ mod tests {
 
     #[test]
     fn dropped_slots_count_as_unknown() {
-        let history = ErrorHistory { started: Timestamp(0), series: Arc::default() };
+        let history = ErrorHistory {
+            started: Timestamp(0),
+            series: Arc::default(),
+        };
         for half in 0..2 * (MAX_SLOTS as u64 + 2) {
             history.add("eu", "moody", "1.0.0", Timestamp(half * SLOT_MS / 2), 3);
         }
 
-        let expected = Recorded { since: 2 * SLOT_MS, slots: vec![(2 * SLOT_MS, 6)] };
+        let expected = Recorded {
+            since: 2 * SLOT_MS,
+            slots: vec![(2 * SLOT_MS, 6)],
+        };
         assert_eq!(history.of("eu", "moody", "1.0.0", 0..3 * SLOT_MS), expected);
         assert_eq!(history.of("eu", "moody", "2.0.0", 0..3 * SLOT_MS).slots, []);
         assert_eq!(
             history.of("us", "moody", "1.0.0", 0..3 * SLOT_MS),
-            Recorded { since: 0, slots: Vec::new() }
+            Recorded {
+                since: 0,
+                slots: Vec::new()
+            }
         );
     }
 }

@@ -24,8 +24,16 @@ pub(super) struct NodeCounters {
 
 impl NodeCounters {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("kctl_reloads", "Reloads and restarts of Kong by agents", self.reloads.clone());
-        registry.register("kctl_plugin_errors", "Uncaught Lua errors of a plugin", self.errors.clone());
+        registry.register(
+            "kctl_reloads",
+            "Reloads and restarts of Kong by agents",
+            self.reloads.clone(),
+        );
+        registry.register(
+            "kctl_plugin_errors",
+            "Uncaught Lua errors of a plugin",
+            self.errors.clone(),
+        );
     }
 }
 
@@ -57,7 +65,12 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn new(counters: NodeCounters) -> Self {
-        Self { counters, nodes: BTreeMap::new(), groups: BTreeSet::new(), plugins: BTreeSet::new() }
+        Self {
+            counters,
+            nodes: BTreeMap::new(),
+            groups: BTreeSet::new(),
+            plugins: BTreeSet::new(),
+        }
     }
 
     pub(super) fn count(&mut self, view: &StatusView) {
@@ -82,7 +95,10 @@ impl Tally {
     fn count_node(&self, node: &NodeView, last: &mut Reported, is_first: bool) {
         let reloads = growth(&mut last.reloads, node.reloads);
         if reloads > 0 && !is_first {
-            self.counters.reloads.get_or_create(&of_group(&node.group)).inc_by(reloads);
+            self.counters
+                .reloads
+                .get_or_create(&of_group(&node.group))
+                .inc_by(reloads);
         }
 
         let mut releases: BTreeMap<_, (u64, bool)> = BTreeMap::new();
@@ -92,11 +108,21 @@ impl Tally {
             *ongoing |= error.ongoing;
         }
         for ((plugin, version), (count, ongoing)) in releases {
-            let errors = growth(last.errors.entry((plugin.clone(), version.clone())).or_default(), count);
+            let errors = growth(
+                last.errors
+                    .entry((plugin.clone(), version.clone()))
+                    .or_default(),
+                count,
+            );
             // An agent that restarts finds old errors in Kong's log again.
             if errors > 0 && ongoing && !is_first {
-                self.counters.history.add(&node.group, plugin, version, Timestamp::now(), errors);
-                self.counters.errors.get_or_create(&of_plugin(&node.group, plugin)).inc_by(errors);
+                self.counters
+                    .history
+                    .add(&node.group, plugin, version, Timestamp::now(), errors);
+                self.counters
+                    .errors
+                    .get_or_create(&of_plugin(&node.group, plugin))
+                    .inc_by(errors);
             }
         }
     }
@@ -104,18 +130,27 @@ impl Tally {
     /// Gives each group and plugin of the view a series, and removes those of others.
     fn update_series(&mut self, view: &StatusView) {
         let mut groups: BTreeSet<_> = view.groups.iter().map(|group| &group.name).collect();
-        let mut plugins: BTreeSet<_> =
-            view.plugins.iter().map(|plugin| (&plugin.group, &plugin.name)).collect();
+        let mut plugins: BTreeSet<_> = view
+            .plugins
+            .iter()
+            .map(|plugin| (&plugin.group, &plugin.name))
+            .collect();
         for node in view.nodes.iter().filter(|node| is_reporting(node)) {
             groups.insert(&node.group);
-            let names =
-                node.found.iter().map(|found| &found.name).chain(node.errors.iter().map(|e| &e.plugin));
+            let names = node
+                .found
+                .iter()
+                .map(|found| &found.name)
+                .chain(node.errors.iter().map(|e| &e.plugin));
             plugins.extend(names.map(|name| (&node.group, name)));
         }
 
         let groups = groups.into_iter().map(|group| of_group(group)).collect();
         replace_series(&self.counters.reloads, &mut self.groups, groups);
-        let plugins = plugins.into_iter().map(|(group, plugin)| of_plugin(group, plugin)).collect();
+        let plugins = plugins
+            .into_iter()
+            .map(|(group, plugin)| of_plugin(group, plugin))
+            .collect();
         replace_series(&self.counters.errors, &mut self.plugins, plugins);
     }
 }
@@ -153,13 +188,27 @@ mod tests {
     use super::*;
 
     fn unreported(id: &str) -> NodeView {
-        NodeView { id: id.into(), group: "eu".into(), kong_state: "unknown".into(), ..NodeView::default() }
+        NodeView {
+            id: id.into(),
+            group: "eu".into(),
+            kong_state: "unknown".into(),
+            ..NodeView::default()
+        }
     }
 
     fn node(id: &str, reloads: u64, errors: u64) -> NodeView {
-        let error =
-            PluginErrorView { plugin: "moody".into(), count: errors, ongoing: true, ..Default::default() };
-        NodeView { observed_generation: 1, reloads, errors: vec![error], ..unreported(id) }
+        let error = PluginErrorView {
+            plugin: "moody".into(),
+            count: errors,
+            ongoing: true,
+            ..Default::default()
+        };
+        NodeView {
+            observed_generation: 1,
+            reloads,
+            errors: vec![error],
+            ..unreported(id)
+        }
     }
 
     #[test]
@@ -169,26 +218,64 @@ mod tests {
         old_errors.errors[0].ongoing = false;
 
         for (what, nodes, expected) in [
-            ("counts from before the member's start", vec![node("a", 5, 100)], (0, 0)),
-            ("growth", vec![node("a", 6, 110), node("pod", 0, 0)], (1, 10)),
-            ("a new leader without reports", vec![unreported("a"), unreported("pod")], (1, 10)),
-            ("reports to the new leader", vec![node("a", 6, 110), node("pod", 1, 3)], (2, 13)),
+            (
+                "counts from before the member's start",
+                vec![node("a", 5, 100)],
+                (0, 0),
+            ),
+            (
+                "growth",
+                vec![node("a", 6, 110), node("pod", 0, 0)],
+                (1, 10),
+            ),
+            (
+                "a new leader without reports",
+                vec![unreported("a"), unreported("pod")],
+                (1, 10),
+            ),
+            (
+                "reports to the new leader",
+                vec![node("a", 6, 110), node("pod", 1, 3)],
+                (2, 13),
+            ),
             ("a node that went", vec![node("a", 6, 110)], (2, 13)),
             ("an agent that restarted", vec![node("a", 0, 0)], (2, 13)),
             ("errors that it read again", vec![old_errors], (3, 13)),
             ("new errors", vec![node("a", 1, 42)], (3, 15)),
         ] {
-            let groups = vec![GroupView { name: "eu".into(), ..Default::default() }];
-            let plugins = vec![PluginView { name: "moody".into(), group: "eu".into(), ..Default::default() }];
-            tally.count(&StatusView { nodes, groups, plugins, ..Default::default() });
-            let reloads = tally.counters.reloads.get(&of_group("eu")).map(|counter| counter.get());
-            let errors = tally.counters.errors.get(&of_plugin("eu", "moody")).map(|counter| counter.get());
+            let groups = vec![GroupView {
+                name: "eu".into(),
+                ..Default::default()
+            }];
+            let plugins = vec![PluginView {
+                name: "moody".into(),
+                group: "eu".into(),
+                ..Default::default()
+            }];
+            tally.count(&StatusView {
+                nodes,
+                groups,
+                plugins,
+                ..Default::default()
+            });
+            let reloads = tally
+                .counters
+                .reloads
+                .get(&of_group("eu"))
+                .map(|counter| counter.get());
+            let errors = tally
+                .counters
+                .errors
+                .get(&of_plugin("eu", "moody"))
+                .map(|counter| counter.get());
             assert_eq!(reloads.zip(errors), Some(expected), "{what}");
         }
 
         tally.count(&StatusView::default());
         assert!(
-            tally.nodes.is_empty() && tally.counters.reloads.is_empty() && tally.counters.errors.is_empty()
+            tally.nodes.is_empty()
+                && tally.counters.reloads.is_empty()
+                && tally.counters.errors.is_empty()
         );
     }
 }

@@ -9,12 +9,20 @@ use prometheus_client::registry::Registry;
 use crate::milestones::{Milestone, rollback_began};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 
-const OUTCOMES: [Phase; 4] = [Phase::Succeeded, Phase::Failed, Phase::Aborted, Phase::Compensated];
+const OUTCOMES: [Phase; 4] = [
+    Phase::Succeeded,
+    Phase::Failed,
+    Phase::Aborted,
+    Phase::Compensated,
+];
 const RELOADING_STEPS: [StepKind; 3] = [StepKind::Enable, StepKind::Disable, StepKind::Restore];
 /// Upper bounds in seconds. An operation may bake for hours, or wait for a person overnight.
-const OPERATION_BUCKETS: [f64; 12] =
-    [2.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1800.0, 3600.0, 14_400.0, 86_400.0];
-const NODE_BUCKETS: [f64; 11] = [0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0];
+const OPERATION_BUCKETS: [f64; 12] = [
+    2.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1800.0, 3600.0, 14_400.0, 86_400.0,
+];
+const NODE_BUCKETS: [f64; 11] = [
+    0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0,
+];
 
 type Labels<const N: usize> = [(&'static str, &'static str); N];
 
@@ -38,18 +46,25 @@ impl Default for OperationCounters {
             node_steps: Family::new_with_constructor(|| Histogram::new(NODE_BUCKETS)),
         };
 
-        for kind in OperationKind::ALL.iter().map(|kind| ("kind", kind.as_str())) {
+        for kind in OperationKind::ALL
+            .iter()
+            .map(|kind| ("kind", kind.as_str()))
+        {
             for outcome in OUTCOMES.map(|phase| ("outcome", phase.as_str())) {
                 counters.ended.get_or_create_owned(&[kind, outcome]);
                 counters.durations.get_or_create_owned(&[kind, outcome]);
             }
             for aborted in [false, true] {
-                counters.rollbacks.get_or_create_owned(&[kind, cause(aborted)]);
+                counters
+                    .rollbacks
+                    .get_or_create_owned(&[kind, cause(aborted)]);
             }
             counters.rollback_durations.get_or_create_owned(&[kind]);
         }
         for step in RELOADING_STEPS {
-            counters.node_steps.get_or_create_owned(&[("step", step.as_str())]);
+            counters
+                .node_steps
+                .get_or_create_owned(&[("step", step.as_str())]);
         }
         counters
     }
@@ -57,13 +72,21 @@ impl Default for OperationCounters {
 
 impl OperationCounters {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("kctl_operations_ended", "Operations that ended", self.ended.clone());
+        registry.register(
+            "kctl_operations_ended",
+            "Operations that ended",
+            self.ended.clone(),
+        );
         registry.register(
             "kctl_operation_duration_seconds",
             "Time from the request of an operation to its end",
             self.durations.clone(),
         );
-        registry.register("kctl_rollbacks", "Operations that began to roll back", self.rollbacks.clone());
+        registry.register(
+            "kctl_rollbacks",
+            "Operations that began to roll back",
+            self.rollbacks.clone(),
+        );
         registry.register(
             "kctl_rollback_duration_seconds",
             "Time from the start of a rollback to the end of its operation",
@@ -83,7 +106,9 @@ impl OperationCounters {
             Milestone::StepOver(_) => {}
             Milestone::RollbackBegan => {
                 let by_person = operation.interventions.aborted && !operation.is_aborted_for_harm();
-                self.rollbacks.get_or_create(&[kind, cause(by_person)]).inc();
+                self.rollbacks
+                    .get_or_create(&[kind, cause(by_person)])
+                    .inc();
             }
             Milestone::Ended => {
                 let labels = [kind, ("outcome", operation.phase.as_str())];
@@ -100,7 +125,9 @@ impl OperationCounters {
     }
 
     fn time_nodes(&self, step: &Step) {
-        let histogram = self.node_steps.get_or_create(&[("step", step.kind.as_str())]);
+        let histogram = self
+            .node_steps
+            .get_or_create(&[("step", step.kind.as_str())]);
         for (_, node) in step.verified_nodes() {
             observe(&histogram, node.started_at, node.finished_at);
         }

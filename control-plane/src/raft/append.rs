@@ -33,14 +33,20 @@ pub(super) async fn stream(
 ) -> Result<BoxStream<'static, Result<AppendResult, Status>>, Status> {
     // A request that cannot be encoded ends the stream, because later ones must not be sent without it.
     let sent = requests
-        .map(move |request| encode(&request).map(|payload| pb::Envelope { payload, ..blank.clone() }))
+        .map(move |request| {
+            encode(&request).map(|payload| pb::Envelope {
+                payload,
+                ..blank.clone()
+            })
+        })
         .take_while(|sent| std::future::ready(sent.is_ok()))
         .filter_map(|sent| std::future::ready(sent.ok()));
     let opened = tokio::time::timeout(timeout, client.append(sent)).await;
-    let opened =
-        opened.map_err(|_| Status::deadline_exceeded("timed out opening a stream for log entries"))?;
+    let opened = opened
+        .map_err(|_| Status::deadline_exceeded("timed out opening a stream for log entries"))?;
     let answers = opened?.into_inner().map(|answer| {
-        decode(&answer?.payload).map_err(|e| Status::internal(format!("cannot decode the answer: {e}")))
+        decode(&answer?.payload)
+            .map_err(|e| Status::internal(format!("cannot decode the answer: {e}")))
     });
     Ok(answers.boxed())
 }
@@ -51,36 +57,47 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
     let refused: Arc<Mutex<Option<Status>>> = Arc::default();
     let raft = rpc.raft.clone();
 
-    let requests = stream::unfold((rpc, incoming, refused.clone()), |(rpc, mut incoming, refused)| async {
-        // Both arms are cancel-safe. The stream is not read again after shutdown.
-        let message = tokio::select! {
-            () = rpc.ended.cancelled() => {
-                // Send an error, so that the leader does not open the next stream at once.
-                let ended = Status::unavailable("this member is shutting down");
-                *refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(ended);
+    let requests = stream::unfold(
+        (rpc, incoming, refused.clone()),
+        |(rpc, mut incoming, refused)| async {
+            // Both arms are cancel-safe. The stream is not read again after shutdown.
+            let message = tokio::select! {
+                () = rpc.ended.cancelled() => {
+                    // Send an error, so that the leader does not open the next stream at once.
+                    let ended = Status::unavailable("this member is shutting down");
+                    *refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(ended);
+                    return None;
+                }
+                message = incoming.message() => message.ok().flatten(),
+            };
+            let Some(message) = message else {
+                rpc.lost.notify_one();
                 return None;
+            };
+            let request = rpc
+                .admit(&message)
+                .await
+                .and_then(|()| open_entries(&message));
+            match request {
+                Ok(request) => Some((request, (rpc, incoming, refused))),
+                Err(status) => {
+                    *refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
+                    None
+                }
             }
-            message = incoming.message() => message.ok().flatten(),
-        };
-        let Some(message) = message else {
-            rpc.lost.notify_one();
-            return None;
-        };
-        let request = rpc.admit(&message).await.and_then(|()| open_entries(&message));
-        match request {
-            Ok(request) => Some((request, (rpc, incoming, refused))),
-            Err(status) => {
-                *refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
-                None
-            }
-        }
-    });
+        },
+    );
 
     let answers = raft.stream_append(requests).map(|appended| {
         let appended = appended.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
         seal(MessageKind::Append, &appended).map(Response::into_inner)
     });
 
-    let last = stream::once(async move { refused.lock().unwrap_or_else(PoisonError::into_inner).take() });
+    let last = stream::once(async move {
+        refused
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
+    });
     Box::pin(answers.chain(last.filter_map(|why| std::future::ready(why.map(Err)))))
 }

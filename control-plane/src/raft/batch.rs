@@ -45,9 +45,19 @@ impl CommandBatch {
     }
 
     fn of(encoded: Vec<u8>, commands: Commands) -> Self {
-        let level = commands.commands.iter().map(Command::level).max().unwrap_or_default();
+        let level = commands
+            .commands
+            .iter()
+            .map(Command::level)
+            .max()
+            .unwrap_or_default();
         let (count, decoded) = (commands.commands.len(), Mutex::new(Some(commands)));
-        Self(Arc::new(Batch { encoded, count, level, decoded }))
+        Self(Arc::new(Batch {
+            encoded,
+            count,
+            level,
+            decoded,
+        }))
     }
 
     /// The highest level that one of the commands needs.
@@ -60,7 +70,13 @@ impl CommandBatch {
     /// # Errors
     /// If they were taken before and cannot be decoded again.
     pub fn take(&self) -> io::Result<Commands> {
-        match self.0.decoded.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match self
+            .0
+            .decoded
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
+        {
             Some(commands) => Ok(commands),
             None => rmp_serde::from_slice(&self.0.encoded).map_err(io::Error::other),
         }
@@ -130,8 +146,15 @@ mod tests {
     use crate::raft::types::{decode, encode};
 
     fn commands() -> Commands {
-        let command = Command::DismissMember { id: 3, reason: "old".into() };
-        Commands { proposed_at: Timestamp(7), commands: vec![command; 2], by: vec!["ada@desk".into(); 2] }
+        let command = Command::DismissMember {
+            id: 3,
+            reason: "old".into(),
+        };
+        Commands {
+            proposed_at: Timestamp(7),
+            commands: vec![command; 2],
+            by: vec!["ada@desk".into(); 2],
+        }
     }
 
     #[test]

@@ -27,7 +27,11 @@ pub(super) struct CatchUp {
 
 impl CatchUp {
     /// `own`: the barrier that answers while this member leads.
-    pub(super) fn start(raft: Raft<TypeConfig, StateMachine>, network: Network, own: ReadBarrier) -> Self {
+    pub(super) fn start(
+        raft: Raft<TypeConfig, StateMachine>,
+        network: Network,
+        own: ReadBarrier,
+    ) -> Self {
         let questions = Counter::default();
         let counted = questions.clone();
         let rounds = ReadBarrier::start(REST, move || {
@@ -38,12 +42,18 @@ impl CatchUp {
     }
 }
 
-async fn ask_leader(raft: Raft<TypeConfig, StateMachine>, network: Network, own: ReadBarrier) -> ReadIndex {
+async fn ask_leader(
+    raft: Raft<TypeConfig, StateMachine>,
+    network: Network,
+    own: ReadBarrier,
+) -> ReadIndex {
     let other = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
-        let leader = metrics.current_leader.filter(|leader| *leader != metrics.id);
+        let leader = metrics
+            .current_leader
+            .filter(|leader| *leader != metrics.id);
         leader.and_then(|leader| Some((leader, members.get_node(&leader)?.clone())))
     };
     match other {
@@ -64,7 +74,11 @@ impl Consensus {
                 Err(fault) => tracing::debug!(%fault, "cannot catch up yet"),
             }
         };
-        self.watch_applied().wait_for(|applied| *applied >= index).await.map(drop).map_err(|_| ended())
+        self.watch_applied()
+            .wait_for(|applied| *applied >= index)
+            .await
+            .map(drop)
+            .map_err(|_| ended())
     }
 
     /// Counts the questions to the leader that [`Self::catch_up`] caused.

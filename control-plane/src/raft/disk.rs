@@ -118,7 +118,10 @@ impl SledDisk {
             .hint("stop the other copy of this member"));
         }
 
-        let config = sled::Config::new().path(path).cache_capacity(CACHE_BYTES).flush_every_ms(None);
+        let config = sled::Config::new()
+            .path(path)
+            .cache_capacity(CACHE_BYTES)
+            .flush_every_ms(None);
         // sled panics on a truncated file.
         let open = || catch_unwind(AssertUnwindSafe(|| config.open()));
         let (mut opened, begun) = (open(), Instant::now());
@@ -136,11 +139,20 @@ impl SledDisk {
             Err(_) => return Err(corrupt(path, "sled cannot read its file")),
         };
 
-        let file = File::options().write(true).open(path.join("db")).map_err(io)?;
+        let file = File::options()
+            .write(true)
+            .open(path.join("db"))
+            .map_err(io)?;
         db.flush().map_err(|e| corrupt(path, e))?;
         file.sync_data().map_err(io)?;
         File::open(path).and_then(|d| d.sync_all()).map_err(io)?;
-        let disk = Self { db, file, path: path.to_owned(), blobs: Mutex::default(), _lock: lock };
+        let disk = Self {
+            db,
+            file,
+            path: path.to_owned(),
+            blobs: Mutex::default(),
+            _lock: lock,
+        };
         disk.sync_blobs().map_err(io)?;
         Ok(disk)
     }
@@ -153,7 +165,9 @@ impl SledDisk {
         let dir = self.path.join("blobs");
         let mut synced = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
         let present: BTreeSet<OsString> = match std::fs::read_dir(&dir) {
-            Ok(entries) => entries.map(|entry| entry.map(|e| e.file_name())).collect::<io::Result<_>>()?,
+            Ok(entries) => entries
+                .map(|entry| entry.map(|e| e.file_name()))
+                .collect::<io::Result<_>>()?,
             // No directory means no such files. If sled needs the directory, sled itself fails.
             Err(gone) if gone.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(other) => return Err(other),
@@ -200,8 +214,12 @@ impl Disk for SledDisk {
         let read = || {
             self.db.scan_prefix(prefix).map(|record| {
                 let (key, record) = record.map_err(io::Error::other)?;
-                let damaged =
-                    || io::Error::new(io::ErrorKind::InvalidData, "a record does not match its checksum");
+                let damaged = || {
+                    io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        "a record does not match its checksum",
+                    )
+                };
                 let (sum, value) = record.split_first_chunk::<4>().ok_or_else(damaged)?;
                 if u32::from_be_bytes(*sum) != crc(&key, value) {
                     return Err(damaged());
@@ -224,7 +242,11 @@ fn crc(key: &[u8], value: &[u8]) -> u32 {
 /// Splits a large value over several keys below `prefix`.
 pub(super) fn put_large(prefix: &[u8], value: &[u8]) -> Vec<DiskWrite> {
     let key = |n: usize| [prefix, &(n as u32).to_be_bytes()].concat();
-    value.chunks(CHUNK).enumerate().map(|(n, chunk)| DiskWrite::Put(key(n), chunk.to_vec())).collect()
+    value
+        .chunks(CHUNK)
+        .enumerate()
+        .map(|(n, chunk)| DiskWrite::Put(key(n), chunk.to_vec()))
+        .collect()
 }
 
 /// Joins a split value.
@@ -241,10 +263,19 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let disk = SledDisk::open(temp.path()).unwrap();
         let large = vec![7; 1 << 20];
-        disk.write(vec![DiskWrite::Put(b"large".to_vec(), large.clone())]).unwrap();
+        disk.write(vec![DiskWrite::Put(b"large".to_vec(), large.clone())])
+            .unwrap();
         let synced = disk.blobs.lock().unwrap().clone();
-        assert!(!synced.is_empty(), "sled did not use a separate file: {:?}", temp.path());
-        assert!(synced.iter().all(|name| temp.path().join("blobs").join(name).exists()));
+        assert!(
+            !synced.is_empty(),
+            "sled did not use a separate file: {:?}",
+            temp.path()
+        );
+        assert!(
+            synced
+                .iter()
+                .all(|name| temp.path().join("blobs").join(name).exists())
+        );
         assert_eq!(disk.scan(b"large").unwrap(), [(b"large".to_vec(), large)]);
     }
 }

@@ -44,7 +44,9 @@ impl Failover {
     pub async fn replace_lost(self) {
         loop {
             self.lost.notified().await;
-            let Some(followed) = self.followed() else { continue };
+            let Some(followed) = self.followed() else {
+                continue;
+            };
             if !self.is_gone(&followed.address).await {
                 continue;
             }
@@ -63,9 +65,17 @@ impl Failover {
         let (me, members) = (metrics.id, metrics.membership_config.membership());
         let leader = metrics.current_leader.filter(|leader| *leader != me)?;
         members.voter_ids().find(|id| *id == me)?;
-        let before = members.voter_ids().filter(|id| *id < me && *id != leader).count();
+        let before = members
+            .voter_ids()
+            .filter(|id| *id < me && *id != leader)
+            .count();
         let address = members.get_node(&leader)?.clone();
-        Some(CurrentLeader { me, vote: metrics.vote, address, turn: u32::try_from(before).ok()? })
+        Some(CurrentLeader {
+            me,
+            vote: metrics.vote,
+            address,
+            turn: u32::try_from(before).ok()?,
+        })
     }
 
     async fn is_gone(&self, leader: &MemberAddress) -> bool {

@@ -42,7 +42,15 @@ impl Introduction {
         self.network.roster.enrol()?;
         if !founders.is_empty() {
             // Every founder proposes the same first entry, so their order does not matter.
-            let first = founders.iter().map(|(id, a)| (*id, MemberAddress { founding: true, ..a.clone() }));
+            let first = founders.iter().map(|(id, a)| {
+                (
+                    *id,
+                    MemberAddress {
+                        founding: true,
+                        ..a.clone()
+                    },
+                )
+            });
             let initialized = self.raft.initialize(first.collect::<Members>()).await;
             initialized.map_err(|e| Fault::new(Code::INTERNAL, format!("raft: {e}")))?;
         }
@@ -83,13 +91,18 @@ impl Introduction {
         let mut has_warned = false;
         loop {
             let others = founders.iter().filter(|(id, _)| **id != me);
-            let answers = others.map(|(id, address)| async move { (*id, self.exchange(*id, address).await) });
+            let answers =
+                others.map(|(id, address)| async move { (*id, self.exchange(*id, address).await) });
             let mut silent = Vec::new();
             for (id, answer) in join_all(answers).await {
                 match answer {
-                    Ok(stores) => stores.get(&me).map_or(Ok(()), |store| roster.check_own(*store))?,
+                    Ok(stores) => stores
+                        .get(&me)
+                        .map_or(Ok(()), |store| roster.check_own(*store))?,
                     // This member was removed from an encrypted cluster.
-                    Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => return Err(roster.reject()),
+                    Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => {
+                        return Err(roster.reject());
+                    }
                     Err(fault) => silent.push(format!("member {id}: {}", fault.message)),
                 }
             }
@@ -119,7 +132,10 @@ impl Introduction {
             due.retain(|id, _| sent.get(id) != Some(&length));
 
             let answers = due.iter().map(|(id, address)| async move {
-                self.exchange(*id, address).await.ok().map(|_| (*id, length))
+                self.exchange(*id, address)
+                    .await
+                    .ok()
+                    .map(|_| (*id, length))
             });
             let confirmed = join_all(answers).await;
             sent.extend(confirmed.into_iter().flatten());
@@ -132,14 +148,22 @@ impl Introduction {
     fn others(&self) -> Members {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let others = metrics.membership_config.membership().nodes().filter(|(id, _)| **id != metrics.id);
+        let others = metrics
+            .membership_config
+            .membership()
+            .nodes()
+            .filter(|(id, _)| **id != metrics.id);
         others.map(|(id, address)| (*id, address.clone())).collect()
     }
 
     /// Sends this member's roster, and learns and returns the other one's.
     async fn exchange(&self, member: u64, address: &MemberAddress) -> Result<StoreIds, Fault> {
         let roster = &self.network.roster;
-        let answer = self.network.peer(member, address).exchange_rosters(&roster.known()).await?;
+        let answer = self
+            .network
+            .peer(member, address)
+            .exchange_rosters(&roster.known())
+            .await?;
         // An older build keeps no roster, so it cannot object.
         let stores = answer.unwrap_or_else(|| StoreIds::from([(member, UNNAMED)]));
         roster.learn(stores.clone())?;

@@ -66,10 +66,11 @@ struct JournalHead {
 
 impl JournalHead {
     fn keep(&mut self, changes: Vec<DiskWrite>) {
-        self.net.extend(changes.into_iter().map(|change| match change {
-            DiskWrite::Put(key, value) => (key, Some(value)),
-            DiskWrite::Delete(key) => (key, None),
-        }));
+        self.net
+            .extend(changes.into_iter().map(|change| match change {
+                DiskWrite::Put(key, value) => (key, Some(value)),
+                DiskWrite::Delete(key) => (key, None),
+            }));
     }
 }
 
@@ -87,8 +88,14 @@ impl Journal {
         let known = sled.scan(PASS).map_err(unusable)?.into_iter().next();
         let mut present = JournalHead::default();
         let file = if let Some((_, id)) = known {
-            let id = id.try_into().map_err(|_| corrupt(path, "the journal's pass is not a number"))?;
-            let file = File::options().read(true).write(true).open(&name).map_err(unusable)?;
+            let id = id
+                .try_into()
+                .map_err(|_| corrupt(path, "the journal's pass is not a number"))?;
+            let file = File::options()
+                .read(true)
+                .write(true)
+                .open(&name)
+                .map_err(unusable)?;
             grow(&file, 2 * half).map_err(unusable)?;
             let mut bytes = vec![0; 2 * half];
             file.read_exact_at(&mut bytes, 0).map_err(unusable)?;
@@ -105,8 +112,17 @@ impl Journal {
             create(&name, path, 2 * half).map_err(unusable)?
         };
         let settler = Checkpointer::start(sled.clone()).map_err(unusable)?;
-        let journal = Self { sled, file, half, present: Mutex::new(present), settler };
-        let mut present = journal.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let journal = Self {
+            sled,
+            file,
+            half,
+            present: Mutex::new(present),
+            settler,
+        };
+        let mut present = journal
+            .present
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         journal.settle(&mut present).map_err(unusable)?;
         drop(present);
         Ok(journal)
@@ -114,13 +130,19 @@ impl Journal {
 
     /// Starts the next pass in the other half. Returns the changes that sled has to store first.
     fn turn(present: &mut JournalHead) -> Vec<DiskWrite> {
-        let net = std::mem::take(&mut present.net).into_iter().map(|(key, value)| match value {
-            Some(value) => DiskWrite::Put(key, value),
-            None => DiskWrite::Delete(key),
-        });
+        let net = std::mem::take(&mut present.net)
+            .into_iter()
+            .map(|(key, value)| match value {
+                Some(value) => DiskWrite::Put(key, value),
+                None => DiskWrite::Delete(key),
+            });
         present.pass = present.pass.wrapping_add(1);
         (present.second, present.end) = (!present.second, 0);
-        net.chain([DiskWrite::Put(PASS.to_vec(), present.pass.to_be_bytes().to_vec())]).collect()
+        net.chain([DiskWrite::Put(
+            PASS.to_vec(),
+            present.pass.to_be_bytes().to_vec(),
+        )])
+        .collect()
     }
 
     /// Writes everything to sled and waits for it.
@@ -150,11 +172,16 @@ impl Disk for Journal {
         }
         seal(&mut record, present.pass, present.number);
         let start = if present.second { self.half } else { 0 };
-        self.file.write_all_at(&record, (start + present.end) as u64)?;
+        self.file
+            .write_all_at(&record, (start + present.end) as u64)?;
         present.number = present.number.wrapping_add(1);
         present.end = (present.end + record.len()).next_multiple_of(GRID);
         present.keep(changes);
-        if Mutant::NoFdatasync.is_planted() { Ok(()) } else { self.file.sync_data() }
+        if Mutant::NoFdatasync.is_planted() {
+            Ok(())
+        } else {
+            self.file.sync_data()
+        }
     }
 
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
@@ -182,7 +209,12 @@ fn grow(file: &File, size: usize) -> io::Result<()> {
 
 /// Creates the file and fills it, so that later writes need no new space on the disk.
 fn create(name: &Path, dir: &Path, size: usize) -> io::Result<File> {
-    let file = File::options().read(true).write(true).create(true).truncate(true).open(name)?;
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(name)?;
     file.write_all_at(&vec![0; size], 0)?;
     file.sync_all()?;
     File::open(dir)?.sync_all()?;
@@ -277,7 +309,10 @@ fn damaged(what: &str) -> io::Error {
 fn read_both(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<DiskWrite>>> {
     let next = pass.wrapping_add(1);
     let begins = |half: &&[u8]| open(half, pass).is_some();
-    let (Some(here), there) = (halves.iter().find(|h| begins(h)), halves.iter().find(|h| !begins(h))) else {
+    let (Some(here), there) = (
+        halves.iter().find(|h| begins(h)),
+        halves.iter().find(|h| !begins(h)),
+    ) else {
         // Neither pass has a record.
         for (half, pass) in halves.iter().flat_map(|half| [(half, pass), (half, next)]) {
             if is_in(half, pass) {
@@ -288,7 +323,9 @@ fn read_both(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<DiskWrite>>> {
     };
     let mut number = open(here, pass).map_or(0, |(number, _)| number);
     let mut all = read(here, pass, &mut number)?;
-    let Some(there) = there else { return Err(damaged("has the same pass in both halves")) };
+    let Some(there) = there else {
+        return Err(damaged("has the same pass in both halves"));
+    };
     if open(there, next).is_some_and(|(first, _)| first != number) {
         return Err(damaged("is damaged between its halves"));
     }
@@ -309,15 +346,24 @@ fn read(bytes: &[u8], pass: u64, number: &mut u32) -> io::Result<Vec<Vec<DiskWri
     }
     // Each record is written after the one before it was synced, so no record can follow an incomplete one.
     let later = is_in(&bytes[at.min(bytes.len())..], pass);
-    if later { Err(damaged("is damaged before its end")) } else { Ok(all) }
+    if later {
+        Err(damaged("is damaged before its end"))
+    } else {
+        Ok(all)
+    }
 }
 
 /// Whether a complete record of `pass` starts anywhere in `bytes`.
 fn is_in(bytes: &[u8], pass: u64) -> bool {
     let mark = pass.to_be_bytes();
     // Compare the pass first: most records belong to another one, and a starting member should not take long.
-    let starts = (0..).step_by(GRID).zip(bytes.chunks_exact(GRID)).filter(|(_, chunk)| chunk[OF] == mark);
-    starts.map(|(at, _)| at).any(|at: usize| open(&bytes[at..], pass).is_some())
+    let starts = (0..)
+        .step_by(GRID)
+        .zip(bytes.chunks_exact(GRID))
+        .filter(|(_, chunk)| chunk[OF] == mark);
+    starts
+        .map(|(at, _)| at)
+        .any(|at: usize| open(&bytes[at..], pass).is_some())
 }
 
 #[cfg(test)]
@@ -341,7 +387,11 @@ mod tests {
     }
 
     fn flip(dir: &Path, at: usize) {
-        let file = File::options().read(true).write(true).open(dir.join("journal")).unwrap();
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .open(dir.join("journal"))
+            .unwrap();
         let mut byte = [0];
         file.read_exact_at(&mut byte, at as u64).unwrap();
         file.write_all_at(&[!byte[0]], at as u64).unwrap();
@@ -349,7 +399,8 @@ mod tests {
 
     fn keys(journal: &Journal) -> Vec<u32> {
         let keys = journal.scan(b"").unwrap().into_iter();
-        keys.map(|(key, _)| u32::from_be_bytes(key.try_into().unwrap())).collect()
+        keys.map(|(key, _)| u32::from_be_bytes(key.try_into().unwrap()))
+            .collect()
     }
 
     #[test]
@@ -358,17 +409,29 @@ mod tests {
         let journal = small(temp.path());
         // Like a log: new entries arrive, and those covered by a snapshot are deleted.
         for n in 0..1_000_u32 {
-            let gone = n.checked_sub(100).map(|old| DiskWrite::Delete(old.to_be_bytes().to_vec()));
-            journal.write([put(n)].into_iter().chain(gone).collect()).unwrap();
+            let gone = n
+                .checked_sub(100)
+                .map(|old| DiskWrite::Delete(old.to_be_bytes().to_vec()));
+            journal
+                .write([put(n)].into_iter().chain(gone).collect())
+                .unwrap();
         }
-        assert!(journal.present.lock().unwrap().net.len() < 200, "there were many passes");
+        assert!(
+            journal.present.lock().unwrap().net.len() < 200,
+            "there were many passes"
+        );
         drop(journal);
         assert_eq!(keys(&small(temp.path())), (900..1_000).collect::<Vec<_>>());
     }
 
     #[test]
     fn an_incomplete_last_record_is_dropped_and_earlier_damage_is_an_error() {
-        for (damage, keeps) in [(None, Some(10)), (Some(9), Some(9)), (Some(4), None), (Some(0), None)] {
+        for (damage, keeps) in [
+            (None, Some(10)),
+            (Some(9), Some(9)),
+            (Some(4), None),
+            (Some(0), None),
+        ] {
             let temp = tempfile::tempdir().unwrap();
             let journal = Journal::open(temp.path()).unwrap();
             let mut starts = Vec::new();
@@ -383,7 +446,11 @@ mod tests {
             let reopened = Journal::open(temp.path());
             match keeps {
                 Some(count) => assert_eq!(keys(&reopened.unwrap()), (0..count).collect::<Vec<_>>()),
-                None => assert_eq!(reopened.err().unwrap().code, Code::STORE_CORRUPT, "{damage:?}"),
+                None => assert_eq!(
+                    reopened.err().unwrap().code,
+                    Code::STORE_CORRUPT,
+                    "{damage:?}"
+                ),
             }
         }
     }
@@ -429,7 +496,10 @@ mod tests {
         assert_eq!(keys(&small(&before)), (0..count).collect::<Vec<_>>());
         assert_eq!(keys(&small(&before)), (0..count).collect::<Vec<_>>());
         flip(&damaged, last + HEADER + 9);
-        assert_eq!(Journal::with_half(&damaged, 16 << 10).err().unwrap().code, Code::STORE_CORRUPT);
+        assert_eq!(
+            Journal::with_half(&damaged, 16 << 10).err().unwrap().code,
+            Code::STORE_CORRUPT
+        );
     }
 
     #[test]
@@ -440,9 +510,14 @@ mod tests {
             journal.write(vec![put(n)]).unwrap();
         }
         assert_eq!(keys(&journal).len(), 10);
-        journal.write(vec![DiskWrite::Delete(3_u32.to_be_bytes().to_vec())]).unwrap();
+        journal
+            .write(vec![DiskWrite::Delete(3_u32.to_be_bytes().to_vec())])
+            .unwrap();
         drop(journal);
-        assert_eq!(keys(&Journal::open(temp.path()).unwrap()), [0, 1, 2, 4, 5, 6, 7, 8, 9]);
+        assert_eq!(
+            keys(&Journal::open(temp.path()).unwrap()),
+            [0, 1, 2, 4, 5, 6, 7, 8, 9]
+        );
     }
 
     #[test]
@@ -450,9 +525,17 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let journal = Journal::open(temp.path()).unwrap();
         let large = DiskWrite::Put(vec![1], vec![5; HALF]);
-        journal.write(vec![DiskWrite::Put(vec![0], vec![1]), large]).unwrap();
+        journal
+            .write(vec![DiskWrite::Put(vec![0], vec![1]), large])
+            .unwrap();
         drop(journal);
         let records = Journal::open(temp.path()).unwrap().scan(b"").unwrap();
-        assert_eq!(records.iter().map(|(_, value)| value.len()).collect::<Vec<_>>(), [1, HALF]);
+        assert_eq!(
+            records
+                .iter()
+                .map(|(_, value)| value.len())
+                .collect::<Vec<_>>(),
+            [1, HALF]
+        );
     }
 }

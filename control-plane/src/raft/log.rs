@@ -75,14 +75,22 @@ impl LogStore {
             std::thread::Builder::new()
                 .name("raft-log".into())
                 .spawn(move || write_loop(&*disk, queue))
-                .map_err(|e| Fault::new(Code::INTERNAL, format!("cannot start the log writer: {e}")))?;
+                .map_err(|e| {
+                    Fault::new(Code::INTERNAL, format!("cannot start the log writer: {e}"))
+                })?;
         }
-        Ok(Self { memory: Arc::new(RwLock::new(memory)), writer })
+        Ok(Self {
+            memory: Arc::new(RwLock::new(memory)),
+            writer,
+        })
     }
 
     /// Index of the last entry; 0 for an empty log.
     pub(super) fn last_index(&self) -> u64 {
-        self.read().entries.last_key_value().map_or(0, |(index, _)| *index)
+        self.read()
+            .entries
+            .last_key_value()
+            .map_or(0, |(index, _)| *index)
     }
 
     /// Whether this log never had an entry or a vote.
@@ -95,7 +103,10 @@ impl LogStore {
     /// committed plugins for new nodes.
     pub(super) async fn keep_committed(self, mut applied: watch::Receiver<u64>) {
         while applied.changed().await.is_ok() {
-            while tokio::time::timeout(REST, applied.changed()).await.is_ok_and(|changed| changed.is_ok()) {}
+            while tokio::time::timeout(REST, applied.changed())
+                .await
+                .is_ok_and(|changed| changed.is_ok())
+            {}
             if self.durable(Vec::new()).await.is_err() {
                 return;
             }
@@ -111,13 +122,16 @@ impl LogStore {
     }
 
     fn submit(&self, changes: Vec<DiskWrite>, done: WriteWaiter) -> io::Result<()> {
-        self.writer.send((changes, done)).map_err(|_| io::Error::other("the log writer has ended"))
+        self.writer
+            .send((changes, done))
+            .map_err(|_| io::Error::other("the log writer has ended"))
     }
 
     async fn durable(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
         self.submit(changes, WriteWaiter::Answer(tx))?;
-        rx.await.map_err(|_| io::Error::other("the log writer has ended"))
+        rx.await
+            .map_err(|_| io::Error::other("the log writer has ended"))
     }
 }
 
@@ -143,7 +157,9 @@ fn load(disk: &dyn Disk) -> io::Result<InMemoryLog> {
         check_level(&entry).map_err(io::Error::other)?;
         let index = entry.index();
         if key != self::key(index) || next.is_some_and(|n| n != index) {
-            return Err(io::Error::other(format!("entries are missing in the log before entry {index}")));
+            return Err(io::Error::other(format!(
+                "entries are missing in the log before entry {index}"
+            )));
         }
         next = Some(index + 1);
         memory.entries.insert(index, entry);
@@ -191,7 +207,8 @@ impl WriteGroup {
         }
         // Writes without a waiting caller are batched with the next durable write; a separate sync would delay that
         // one.
-        self.waiting.retain(|done| !matches!(done, WriteWaiter::Nobody));
+        self.waiting
+            .retain(|done| !matches!(done, WriteWaiter::Nobody));
         !self.waiting.is_empty() || self.changes.len() >= GROUP
     }
 
@@ -216,7 +233,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.read().entries.range(range).map(|(_, e)| e.clone()).collect())
+        Ok(self
+            .read()
+            .entries
+            .range(range)
+            .map(|(_, e)| e.clone())
+            .collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -229,8 +251,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let memory = self.read();
-        let last = memory.entries.values().next_back().map(openraft::entry::RaftEntry::log_id);
-        Ok(LogState { last_purged_log_id: memory.purged, last_log_id: last.or(memory.purged) })
+        let last = memory
+            .entries
+            .values()
+            .next_back()
+            .map(openraft::entry::RaftEntry::log_id);
+        Ok(LogState {
+            last_purged_log_id: memory.purged,
+            last_log_id: last.or(memory.purged),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -239,12 +268,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &alias::VoteOf<TypeConfig>) -> Result<(), io::Error> {
         self.edit().vote = Some(*vote);
-        self.durable(vec![DiskWrite::Put(VOTE.to_vec(), encode(vote)?)]).await
+        self.durable(vec![DiskWrite::Put(VOTE.to_vec(), encode(vote)?)])
+            .await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.edit().committed = committed;
-        let Some(committed) = committed else { return Ok(()) };
+        let Some(committed) = committed else {
+            return Ok(());
+        };
         // Raft does not need it, so it is batched with the next durable write; see also `keep_committed`.
         let change = DiskWrite::Put(COMMITTED.to_vec(), encode(&committed)?);
         self.submit(vec![change], WriteWaiter::Nobody)
@@ -254,7 +286,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(self.read().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -264,7 +300,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in &entries {
             changes.push(DiskWrite::Put(key(entry.index()), encode(entry)?));
         }
-        self.edit().entries.extend(entries.into_iter().map(|e| (e.index(), e)));
+        self.edit()
+            .entries
+            .extend(entries.into_iter().map(|e| (e.index(), e)));
         self.submit(changes, WriteWaiter::Flushed(callback))
     }
 
@@ -272,7 +310,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let from = last.map_or(0, |id| id.index + 1);
         let gone = self.edit().entries.split_off(&from);
         // Delete from the end, so that a partial deletion leaves no gap.
-        self.durable(gone.into_keys().rev().map(|index| DiskWrite::Delete(key(index))).collect()).await
+        self.durable(
+            gone.into_keys()
+                .rev()
+                .map(|index| DiskWrite::Delete(key(index)))
+                .collect(),
+        )
+        .await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
@@ -314,7 +358,9 @@ mod tests {
         let mut log = LogStore::open(Path::new("/"), disk.clone()).unwrap();
         let vote = Vote::new(1, 1);
         for index in 1..4 {
-            log.save_committed(Some(LogId::new(vote.leader_id, index))).await.unwrap();
+            log.save_committed(Some(LogId::new(vote.leader_id, index)))
+                .await
+                .unwrap();
         }
         log.save_vote(&vote).await.unwrap();
         assert_eq!(*disk.0.lock().unwrap(), [4]);

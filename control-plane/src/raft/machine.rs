@@ -63,10 +63,23 @@ pub struct AgentUpdates {
 
 impl AgentUpdates {
     fn new(turn: u64, state: &ClusterState, membership: &StoredMembership) -> Self {
-        let nodes = membership.membership().nodes().map(|(_, node)| node.clone());
+        let nodes = membership
+            .membership()
+            .nodes()
+            .map(|(_, node)| node.clone());
         // The cluster may have been encrypted after its members were configured.
-        let urls = nodes.map(|node| if state.access.required { node.encrypted().grpc } else { node.grpc });
-        Self { turn, members: urls.collect(), trusted: state.access.trusted().into() }
+        let urls = nodes.map(|node| {
+            if state.access.required {
+                node.encrypted().grpc
+            } else {
+                node.grpc
+            }
+        });
+        Self {
+            turn,
+            members: urls.collect(),
+            trusted: state.access.trusted().into(),
+        }
     }
 
     /// Keeps what is the same, because thousands of sessions share it.
@@ -82,7 +95,12 @@ impl AgentUpdates {
 }
 
 /// Applies a command. Also returns whether it may change the spec of an existing node.
-fn apply_one(state: &mut ClusterState, at: LogStamp, who: Option<&str>, command: Command) -> (Outcome, bool) {
+fn apply_one(
+    state: &mut ClusterState,
+    at: LogStamp,
+    who: Option<&str>,
+    command: Command,
+) -> (Outcome, bool) {
     // A new node changes only its own spec.
     let joins = matches!(command, Command::RegisterNode { .. });
     let access = |s: &ClusterState| (s.access.authorities.len(), s.access.required);
@@ -106,7 +124,11 @@ impl EpochReader {
 
 fn epoch(machine: &RwLock<Machine>) -> u64 {
     let machine = machine.read().unwrap_or_else(PoisonError::into_inner);
-    if machine.applied.is_some() { machine.state.epoch } else { 0 }
+    if machine.applied.is_some() {
+        machine.state.epoch
+    } else {
+        0
+    }
 }
 
 /// Names the valid one of the two snapshot slots, and describes its snapshot.
@@ -132,16 +154,31 @@ impl StateMachine {
         let index = machine.applied.map_or(0, |id| id.index);
         let decided = AgentUpdates::new(index, &machine.state, &machine.membership);
         let (applied, decided) = (watch::Sender::new(index), watch::Sender::new(decided));
-        Ok(Self { machine: Arc::new(RwLock::new(machine)), disk, snapshot: Arc::default(), applied, decided })
+        Ok(Self {
+            machine: Arc::new(RwLock::new(machine)),
+            disk,
+            snapshot: Arc::default(),
+            applied,
+            decided,
+        })
     }
 
     pub(super) fn with_state<R>(&self, read: impl FnOnce(&ClusterState) -> R) -> R {
-        read(&self.machine.read().unwrap_or_else(PoisonError::into_inner).state)
+        read(
+            &self
+                .machine
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .state,
+        )
     }
 
     pub(super) fn capture(&self) -> StateAtIndex {
         let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
-        StateAtIndex { index: machine.applied.map_or(0, |id| id.index), state: machine.state.clone() }
+        StateAtIndex {
+            index: machine.applied.map_or(0, |id| id.index),
+            state: machine.state.clone(),
+        }
     }
 
     /// Epoch of the cluster that this member belongs to; 0 if it belongs to none.
@@ -156,13 +193,23 @@ impl StateMachine {
     /// # Errors
     /// `MEMBER_REMOVED`.
     pub(super) fn is_member(&self) -> Result<(), Fault> {
-        let removed = self.disk.scan(REMOVED).map_err(|e| corrupt(Path::new("state"), e))?;
-        if removed.is_empty() { Ok(()) } else { Err(removed_fault()) }
+        let removed = self
+            .disk
+            .scan(REMOVED)
+            .map_err(|e| corrupt(Path::new("state"), e))?;
+        if removed.is_empty() {
+            Ok(())
+        } else {
+            Err(removed_fault())
+        }
     }
 
     /// Records permanently that this member was removed from its cluster.
     pub(super) fn mark_removed(&self) -> Fault {
-        if let Err(error) = self.disk.write(vec![DiskWrite::Put(REMOVED.to_vec(), vec![1])]) {
+        if let Err(error) = self
+            .disk
+            .write(vec![DiskWrite::Put(REMOVED.to_vec(), vec![1])])
+        {
             tracing::warn!(%error, "cannot record that this member was removed; it will find out again after the next start");
         }
         removed_fault()
@@ -184,7 +231,10 @@ impl StateMachine {
     pub(super) fn save(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<()> {
         let _one = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         let before = load_head(&*self.disk)?;
-        if before.as_ref().is_some_and(|head| head.meta.last_log_id > meta.last_log_id) {
+        if before
+            .as_ref()
+            .is_some_and(|head| head.meta.last_log_id > meta.last_log_id)
+        {
             return Ok(());
         }
         let slot = before.as_ref().map_or(0, |h| 1 - h.slot);
@@ -195,13 +245,19 @@ impl StateMachine {
             meta: meta.clone(),
         };
         let stale = |slot: u8| -> io::Result<Vec<DiskWrite>> {
-            Ok(self.disk.scan(&prefix(slot))?.into_iter().map(|(key, _)| DiskWrite::Delete(key)).collect())
+            Ok(self
+                .disk
+                .scan(&prefix(slot))?
+                .into_iter()
+                .map(|(key, _)| DiskWrite::Delete(key))
+                .collect())
         };
         // The new body is complete on disk before the head names it. The old one is deleted last.
         let mut changes = stale(slot)?;
         changes.extend(put_large(&prefix(slot), body));
         self.disk.write(changes)?;
-        self.disk.write(vec![DiskWrite::Put(HEAD.to_vec(), encode(&head)?)])?;
+        self.disk
+            .write(vec![DiskWrite::Put(HEAD.to_vec(), encode(&head)?)])?;
         self.disk.write(stale(1 - slot)?)
     }
 }
@@ -211,11 +267,17 @@ fn prefix(slot: u8) -> Vec<u8> {
 }
 
 fn load_head(disk: &dyn Disk) -> io::Result<Option<SnapshotHead>> {
-    disk.scan(HEAD)?.into_iter().next().map(|(_, value)| decode(&value)).transpose()
+    disk.scan(HEAD)?
+        .into_iter()
+        .next()
+        .map(|(_, value)| decode(&value))
+        .transpose()
 }
 
 fn load(disk: &dyn Disk) -> io::Result<Option<(SnapshotHead, Vec<u8>)>> {
-    let Some(head) = load_head(disk)? else { return Ok(None) };
+    let Some(head) = load_head(disk)? else {
+        return Ok(None);
+    };
     let body = join_large(disk.scan(&prefix(head.slot))?);
     if body.len() as u64 != head.bytes || crc32fast::hash(&body) != head.checksum {
         return Err(io::Error::other("the snapshot does not match its checksum"));
@@ -246,8 +308,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     EntryPayload::Membership(membership) => {
                         // Ignore joint configurations, which are intermediate steps.
                         if membership.get_joint_config().len() == 1 {
-                            let nodes = membership.nodes().map(|(id, n)| (*id, n.clone())).collect();
-                            let at = LogStamp { index, offset: 0, proposed_at: m.state.clock };
+                            let nodes =
+                                membership.nodes().map(|(id, n)| (*id, n.clone())).collect();
+                            let at = LogStamp {
+                                index,
+                                offset: 0,
+                                proposed_at: m.state.clock,
+                            };
                             configured(&mut m.state, at, &nodes, &membership.voter_ids().collect());
                         }
                         m.membership = StoredMembership::new(Some(entry.log_id), membership);
@@ -256,8 +323,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     }
                     EntryPayload::Normal(batch) => {
                         let batch = batch.take()?;
-                        let stamp = |offset| LogStamp { index, offset, proposed_at: batch.proposed_at };
-                        let who = batch.by.into_iter().map(Some).chain(std::iter::repeat(None));
+                        let stamp = |offset| LogStamp {
+                            index,
+                            offset,
+                            proposed_at: batch.proposed_at,
+                        };
+                        let who = batch
+                            .by
+                            .into_iter()
+                            .map(Some)
+                            .chain(std::iter::repeat(None));
                         let commands = batch.commands.into_iter().zip(who).zip(0..);
                         let state = &mut m.state;
                         Outcomes(
@@ -290,11 +365,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> Result<(), io::Error> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: Vec<u8>,
+    ) -> Result<(), io::Error> {
         let state = ClusterState::decoded(&snapshot)?;
         self.save(meta, &snapshot)?;
         self.with(|m| {
-            *m = Machine { state, applied: meta.last_log_id, membership: meta.last_membership.clone() }
+            *m = Machine {
+                state,
+                applied: meta.last_log_id,
+                membership: meta.last_membership.clone(),
+            }
         });
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.applied.send_replace(index);
@@ -305,7 +388,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         let _one = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(load(&*self.disk)?.map(|(head, body)| Snapshot { meta: head.meta, snapshot: body }))
+        Ok(load(&*self.disk)?.map(|(head, body)| Snapshot {
+            meta: head.meta,
+            snapshot: body,
+        }))
     }
 }
 
@@ -316,14 +402,20 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         // The copy shares most of its data with the original, and no lock is held while it is encoded and written.
         let (meta, state) = {
             let m = self.machine.read().unwrap_or_else(PoisonError::into_inner);
-            let meta = SnapshotMeta { last_log_id: m.applied, last_membership: m.membership.clone() };
+            let meta = SnapshotMeta {
+                last_log_id: m.applied,
+                last_membership: m.membership.clone(),
+            };
             (meta, m.state.clone())
         };
         let this = self.clone();
         let built = spawn_blocking(move || {
             let body = state.encoded()?;
             this.save(&meta, &body)?;
-            Ok(Snapshot { meta, snapshot: body })
+            Ok(Snapshot {
+                meta,
+                snapshot: body,
+            })
         });
         built.await.map_err(io::Error::other)?
     }

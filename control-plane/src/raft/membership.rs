@@ -18,13 +18,18 @@ impl Consensus {
     /// # Errors
     /// `MEMBERSHIP_CHANGE` if the change was not committed: not the leader, no quorum, or another change in progress.
     pub async fn add_learner(&self, id: u64, address: MemberAddress) -> Result<(), Fault> {
-        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, address)])), true).await
+        self.change(
+            ChangeMembers::AddNodes(BTreeMap::from([(id, address)])),
+            true,
+        )
+        .await
     }
 
     /// # Errors
     /// As [`Self::add_learner`].
     pub async fn promote(&self, id: u64) -> Result<(), Fault> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
+            .await
     }
 
     /// Removes a voter or learner from the configuration.
@@ -34,13 +39,24 @@ impl Consensus {
     pub async fn take_out(&self, id: u64) -> Result<(), Fault> {
         let ids = BTreeSet::from([id]);
         let voter = self.members().get(&id).is_some_and(|m| m.voter);
-        let change = if voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
+        let change = if voter {
+            ChangeMembers::RemoveVoters(ids)
+        } else {
+            ChangeMembers::RemoveNodes(ids)
+        };
         self.change(change, false).await
     }
 
-    async fn change(&self, change: ChangeMembers<u64, MemberAddress>, retain: bool) -> Result<(), Fault> {
-        let failed = |why: String| Fault::new(Code::MEMBERSHIP_CHANGE, why).hint("kctl cluster members");
-        match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain)).await {
+    async fn change(
+        &self,
+        change: ChangeMembers<u64, MemberAddress>,
+        retain: bool,
+    ) -> Result<(), Fault> {
+        let failed =
+            |why: String| Fault::new(Code::MEMBERSHIP_CHANGE, why).hint("kctl cluster members");
+        match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain))
+            .await
+        {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => Err(failed(e.to_string())),
             Err(_) => Err(failed("no quorum confirmed the change in time".into())),

@@ -34,8 +34,10 @@ const PIECE: usize = 256 * 1024;
 /// Largest message with entries. Entries are small, see `max_payload_entries`.
 pub(super) const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// Timeouts between members: after a partition heals, a dead connection is detected and replaced within two seconds.
-pub(crate) const PEER_TIMEOUTS: Timeouts =
-    Timeouts { connect: Duration::from_secs(1), keepalive: Duration::from_secs(1) };
+pub(crate) const PEER_TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(1),
+    keepalive: Duration::from_secs(1),
+};
 
 /// Pause before the next attempt to open a stream to a peer.
 const REST: Duration = Duration::from_millis(100);
@@ -74,7 +76,13 @@ impl Network {
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE)
         });
-        Peer { member, calls_only: false, client, machine: self.machine.clone(), roster: self.roster.clone() }
+        Peer {
+            member,
+            calls_only: false,
+            client,
+            machine: self.machine.clone(),
+            roster: self.roster.clone(),
+        }
     }
 }
 
@@ -116,7 +124,10 @@ impl Peer {
     }
 
     /// Sends a roster and returns the peer's. `None`: the peer runs an older build, which has none.
-    pub(super) async fn exchange_rosters(&self, stores: &StoreIds) -> Result<Option<StoreIds>, Fault> {
+    pub(super) async fn exchange_rosters(
+        &self,
+        stores: &StoreIds,
+    ) -> Result<Option<StoreIds>, Fault> {
         self.ask(MessageKind::Roster, stores).await
     }
 
@@ -135,7 +146,9 @@ impl Peer {
         let mut client = self.client.clone()?;
         let envelope = self.envelope(kind, encode(question).map_err(unreadable)?);
         match tokio::time::timeout(ASK_TIMEOUT, client.call(envelope)).await {
-            Ok(Ok(answer)) => decode(&answer.into_inner().payload).map(Some).map_err(unreadable),
+            Ok(Ok(answer)) => decode(&answer.into_inner().payload)
+                .map(Some)
+                .map_err(unreadable),
             // An older member answers `Unimplemented` and quotes the kind of message. Other gRPC servers do not quote it.
             Ok(Err(status))
                 if status.code() == tonic::Code::Unimplemented
@@ -160,7 +173,10 @@ impl Peer {
         match tokio::time::timeout(ttl, client.call(envelope)).await {
             Ok(Ok(answer)) => decode(&answer.into_inner().payload).map_err(network),
             Ok(Err(status)) => Err(unreachable(status)),
-            Err(_) => Err(unreachable(format!("no answer to {kind} within {} ms", ttl.as_millis()))),
+            Err(_) => Err(unreachable(format!(
+                "no answer to {kind} within {} ms",
+                ttl.as_millis()
+            ))),
         }
     }
 }
@@ -173,14 +189,18 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(MessageKind::Append, &rpc, option.hard_ttl()).await
+        self.call(MessageKind::Append, &rpc, option.hard_ttl())
+            .await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RPCError<TypeConfig>>>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<AppendResult, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+    >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -188,7 +208,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             if self.calls_only {
                 return stream_append_sequential(self, input, option).await;
             }
-            let (client, blank) = (self.client()?, self.envelope(MessageKind::Append, Vec::new()));
+            let (client, blank) = (
+                self.client()?,
+                self.envelope(MessageKind::Append, Vec::new()),
+            );
             match append::stream(client, blank, input, option.hard_ttl()).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     self.calls_only = true;
@@ -218,7 +241,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(MessageKind::PreVote, &rpc, option.hard_ttl()).await
+        self.call(MessageKind::PreVote, &rpc, option.hard_ttl())
+            .await
     }
 
     async fn transfer_leader(
@@ -226,7 +250,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(MessageKind::Transfer, &rpc, option.hard_ttl()).await
+        self.call(MessageKind::Transfer, &rpc, option.hard_ttl())
+            .await
     }
 
     async fn full_snapshot(
@@ -238,11 +263,22 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let network = |e: std::io::Error| StreamingError::from(NetworkError::new(&e));
         let lost = |e: String| StreamingError::from(Unreachable::new(&AnyError::error(e)));
-        let mut client = self.client.clone().map_err(|fault| lost(fault.to_string()))?;
+        let mut client = self
+            .client
+            .clone()
+            .map_err(|fault| lost(fault.to_string()))?;
         let head = encode(&(vote, snapshot.meta)).map_err(network)?;
         let mut pieces = vec![self.envelope(MessageKind::Head, head)];
-        pieces.extend(snapshot.snapshot.chunks(PIECE).map(|c| self.envelope(MessageKind::Piece, c.to_vec())));
-        let sent = tokio::time::timeout(option.hard_ttl(), client.snapshot(tokio_stream::iter(pieces)));
+        pieces.extend(
+            snapshot
+                .snapshot
+                .chunks(PIECE)
+                .map(|c| self.envelope(MessageKind::Piece, c.to_vec())),
+        );
+        let sent = tokio::time::timeout(
+            option.hard_ttl(),
+            client.snapshot(tokio_stream::iter(pieces)),
+        );
         // Dropping the call cancels the stream at the peer, which discards an incomplete snapshot.
         tokio::select! {
             closed = cancel => Err(closed.into()),

@@ -62,7 +62,10 @@ impl Consensus {
         who: String,
     ) -> Result<Vec<Outcome>, ProposeError> {
         let (tx, rx) = oneshot::channel();
-        self.proposals.send((commands, who, tx)).await.map_err(|_| ProposeError::ShuttingDown)?;
+        self.proposals
+            .send((commands, who, tx))
+            .await
+            .map_err(|_| ProposeError::ShuttingDown)?;
         rx.await.map_err(|_| ProposeError::ShuttingDown)?
     }
 }
@@ -70,7 +73,9 @@ impl Consensus {
 async fn gather(raft: Raft<TypeConfig, StateMachine>, mut waiting: mpsc::Receiver<Proposal>) {
     let slots = Arc::new(Semaphore::new(IN_FLIGHT));
     while let Some((mut commands, who, answer)) = waiting.recv().await {
-        let Ok(slot) = slots.clone().acquire_owned().await else { return };
+        let Ok(slot) = slots.clone().acquire_owned().await else {
+            return;
+        };
 
         let mut by = vec![who; commands.len()];
         let mut answers = vec![(commands.len(), answer)];
@@ -84,7 +89,15 @@ async fn gather(raft: Raft<TypeConfig, StateMachine>, mut waiting: mpsc::Receive
 
         let raft = raft.clone();
         tokio::spawn(async move {
-            let result = write(&raft, Commands { proposed_at: Timestamp::now(), commands, by }).await;
+            let result = write(
+                &raft,
+                Commands {
+                    proposed_at: Timestamp::now(),
+                    commands,
+                    by,
+                },
+            )
+            .await;
             drop(slot);
             match result {
                 Ok(outcomes) => {
@@ -104,7 +117,10 @@ async fn gather(raft: Raft<TypeConfig, StateMachine>, mut waiting: mpsc::Receive
     }
 }
 
-async fn write(raft: &Raft<TypeConfig, StateMachine>, batch: Commands) -> Result<Vec<Outcome>, ProposeError> {
+async fn write(
+    raft: &Raft<TypeConfig, StateMachine>,
+    batch: Commands,
+) -> Result<Vec<Outcome>, ProposeError> {
     let batch = CommandBatch::new(batch).map_err(|e| ProposeError::Unknown(e.to_string()))?;
     Ok(raft.client_write(batch).await.map_err(explain)?.data.0)
 }

@@ -31,7 +31,9 @@ impl ReadBarrier {
         Self::start(Duration::ZERO, move || {
             let (raft, applied) = (raft.clone(), applied.clone());
             async move {
-                raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(unconfirmed)?;
+                raft.ensure_linearizable(ReadPolicy::ReadIndex)
+                    .await
+                    .map_err(unconfirmed)?;
                 Ok(*applied.borrow())
             }
         })
@@ -68,5 +70,8 @@ impl ReadBarrier {
 }
 
 fn unconfirmed(why: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::NOT_LEADER, format!("cannot confirm that this member is the leader: {why}"))
+    Fault::new(
+        Code::NOT_LEADER,
+        format!("cannot confirm that this member is the leader: {why}"),
+    )
 }

@@ -59,14 +59,27 @@ impl Roster {
     ///
     /// # Errors
     /// `MEMBER_ID_REUSED`, `STORE_CORRUPT`, `STORE_WRITE_FAILED`.
-    pub(super) fn open(path: &Path, disk: &Arc<dyn Disk>, member: u64, is_new: bool) -> Result<Self, Fault> {
-        let stored =
-            disk.scan(KEY).and_then(|found| found.first().map(|(_, bytes)| decode(bytes)).transpose());
+    pub(super) fn open(
+        path: &Path,
+        disk: &Arc<dyn Disk>,
+        member: u64,
+        is_new: bool,
+    ) -> Result<Self, Fault> {
+        let stored = disk
+            .scan(KEY)
+            .and_then(|found| found.first().map(|(_, bytes)| decode(bytes)).transpose());
         let record: RosterRecord = match stored.map_err(|e| corrupt(path, e))? {
             Some(record) => record,
             None => {
-                let own = if is_new { rand::random_range(UNNAMED + 1..u64::MAX) } else { UNNAMED };
-                let record = RosterRecord { own, ..RosterRecord::default() };
+                let own = if is_new {
+                    rand::random_range(UNNAMED + 1..u64::MAX)
+                } else {
+                    UNNAMED
+                };
+                let record = RosterRecord {
+                    own,
+                    ..RosterRecord::default()
+                };
                 save(&**disk, &record)?;
                 record
             }
@@ -76,7 +89,13 @@ impl Roster {
         }
 
         let participation = watch::Sender::new(Participation::Pending);
-        Ok(Self { member, is_new, disk: Arc::downgrade(disk), record: Mutex::new(record), participation })
+        Ok(Self {
+            member,
+            is_new,
+            disk: Arc::downgrade(disk),
+            record: Mutex::new(record),
+            participation,
+        })
     }
 
     fn record(&self) -> MutexGuard<'_, RosterRecord> {
@@ -105,7 +124,10 @@ impl Roster {
     /// Adds the stores of other members. A member's first store stays for good.
     pub(super) fn learn(&self, stores: StoreIds) -> Result<(), Fault> {
         self.update(|record| {
-            for (member, store) in stores.into_iter().filter(|(member, _)| *member != self.member) {
+            for (member, store) in stores
+                .into_iter()
+                .filter(|(member, _)| *member != self.member)
+            {
                 record.known.entry(member).or_insert(store);
             }
         })
@@ -120,7 +142,13 @@ impl Roster {
 
     /// The member with its store, if that is known.
     pub(super) fn store_of(&self, member: u64) -> Option<pb::MemberStore> {
-        self.record().known.get(&member).map(|store| pb::MemberStore { member, store: *store })
+        self.record()
+            .known
+            .get(&member)
+            .map(|store| pb::MemberStore {
+                member,
+                store: *store,
+            })
     }
 
     /// Rejects this member if another one knows it by another store.
@@ -177,7 +205,12 @@ impl Roster {
     /// # Errors
     /// The fault of [`Self::ended`].
     pub(super) async fn active(&self) -> Result<(), Fault> {
-        drop(self.participation.subscribe().wait_for(|now| !matches!(now, Participation::Pending)).await);
+        drop(
+            self.participation
+                .subscribe()
+                .wait_for(|now| !matches!(now, Participation::Pending))
+                .await,
+        );
         match &*self.participation.borrow() {
             Participation::Ended(fault) => Err(fault.clone()),
             Participation::Pending | Participation::Active => Ok(()),
@@ -202,10 +235,14 @@ impl Roster {
 }
 
 fn save(disk: &dyn Disk, record: &RosterRecord) -> Result<(), Fault> {
-    let written = encode(record).and_then(|bytes| disk.write(vec![DiskWrite::Put(KEY.to_vec(), bytes)]));
+    let written =
+        encode(record).and_then(|bytes| disk.write(vec![DiskWrite::Put(KEY.to_vec(), bytes)]));
     written.map_err(|e: io::Error| {
-        Fault::new(Code::STORE_WRITE_FAILED, format!("cannot write the ids of the members' stores: {e}"))
-            .hint("check the data directory")
+        Fault::new(
+            Code::STORE_WRITE_FAILED,
+            format!("cannot write the ids of the members' stores: {e}"),
+        )
+        .hint("check the data directory")
     })
 }
 

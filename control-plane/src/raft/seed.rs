@@ -29,21 +29,35 @@ pub fn seed(
     index: u64,
     state: &ClusterState,
 ) -> Result<(), Fault> {
-    let internal = |e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("seeding a store: {e}"));
+    let internal =
+        |e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("seeding a store: {e}"));
     let first = *members
         .keys()
         .next()
         .ok_or_else(|| Fault::new(Code::CONFIG_INVALID, "the list of members is empty"))?;
-    let log_id = LogId::new(LeaderId { term: TERM, node_id: first }, index);
+    let log_id = LogId::new(
+        LeaderId {
+            term: TERM,
+            node_id: first,
+        },
+        index,
+    );
     let voters = vec![members.keys().copied().collect()];
     let membership = Membership::new(voters, members.clone()).map_err(|e| internal(&e))?;
     let last_membership = StoredMembership::new(Some(log_id), membership);
-    let meta = SnapshotMeta { last_log_id: Some(log_id), last_membership };
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id),
+        last_membership,
+    };
     let (log_dir, state_dir) = (data_dir.join("raft-log"), data_dir.join("state"));
     let state_disk: Arc<dyn Disk> = Arc::new(SledDisk::open(&state_dir)?);
     super::claim(&*state_disk, &state_dir, id)?;
     let body = state.encoded().map_err(|e| internal(&e))?;
-    StateMachine::open(&state_dir, state_disk)?.save(&meta, &body).map_err(|e| internal(&e))?;
+    StateMachine::open(&state_dir, state_disk)?
+        .save(&meta, &body)
+        .map_err(|e| internal(&e))?;
     let records = log::begin(log_id, Vote::new(TERM, first)).map_err(|e| internal(&e))?;
-    SledDisk::open(&log_dir)?.write(records).map_err(|e| internal(&e))
+    SledDisk::open(&log_dir)?
+        .write(records)
+        .map_err(|e| internal(&e))
 }

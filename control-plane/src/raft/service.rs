@@ -47,7 +47,9 @@ impl RaftRpc {
         }
 
         let active = self.ended.run_until_cancelled(self.roster.active()).await;
-        active.ok_or_else(|| failed("this member is shutting down"))?.map_err(|fault| fault.to_status(None))
+        active
+            .ok_or_else(|| failed("this member is shutting down"))?
+            .map_err(|fault| fault.to_status(None))
     }
 
     /// Rejects this member if the sender knows it by another store.
@@ -77,7 +79,8 @@ impl RaftRpc {
         if theirs == 0 || ours == 0 || theirs == ours {
             return Ok(());
         }
-        let message = format!("the sender's cluster has epoch {theirs}, this cluster has epoch {ours}");
+        let message =
+            format!("the sender's cluster has epoch {theirs}, this cluster has epoch {ours}");
         Err(Fault::new(Code::CLUSTER_MISMATCH, message)
             .hint("stop the members of the cluster that was replaced")
             .to_status(None))
@@ -91,17 +94,23 @@ impl std::fmt::Debug for RaftRpc {
 }
 
 fn open<T: DeserializeOwned>(envelope: &pb::Envelope) -> Result<T, Status> {
-    decode(&envelope.payload).map_err(|e| Status::invalid_argument(format!("{}: {e}", envelope.kind)))
+    decode(&envelope.payload)
+        .map_err(|e| Status::invalid_argument(format!("{}: {e}", envelope.kind)))
 }
 
 /// Decodes entries, unless they have a feature level that this build does not support.
-pub(super) fn open_entries(envelope: &pb::Envelope) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+pub(super) fn open_entries(
+    envelope: &pb::Envelope,
+) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
     let request: AppendEntriesRequest<TypeConfig> = open(envelope)?;
     request.entries.iter().try_for_each(check_level)?;
     Ok(request)
 }
 
-pub(super) fn seal<T: Serialize>(kind: MessageKind, answer: &T) -> Result<Response<pb::Envelope>, Status> {
+pub(super) fn seal<T: Serialize>(
+    kind: MessageKind,
+    answer: &T,
+) -> Result<Response<pb::Envelope>, Status> {
     let payload = encode(answer).map_err(|e| Status::internal(e.to_string()))?;
     Ok(Response::new(pb::Envelope {
         kind: kind.into(),
@@ -125,31 +134,54 @@ impl RaftService for RaftRpc {
 
         self.admit(&r).await?;
         match MessageKind::parse(&r.kind) {
-            Some(kind @ MessageKind::Append) => {
-                seal(kind, &self.raft.append_entries(open_entries(&r)?).await.map_err(failed)?)
+            Some(kind @ MessageKind::Append) => seal(
+                kind,
+                &self
+                    .raft
+                    .append_entries(open_entries(&r)?)
+                    .await
+                    .map_err(failed)?,
+            ),
+            Some(kind @ MessageKind::Vote) => {
+                seal(kind, &self.raft.vote(open(&r)?).await.map_err(failed)?)
             }
-            Some(kind @ MessageKind::Vote) => seal(kind, &self.raft.vote(open(&r)?).await.map_err(failed)?),
             Some(kind @ MessageKind::PreVote) => {
                 seal(kind, &self.raft.pre_vote(open(&r)?).await.map_err(failed)?)
             }
-            Some(kind @ MessageKind::Transfer) => {
-                seal(kind, &self.raft.handle_transfer_leader(open(&r)?).await.map_err(failed)?)
-            }
+            Some(kind @ MessageKind::Transfer) => seal(
+                kind,
+                &self
+                    .raft
+                    .handle_transfer_leader(open(&r)?)
+                    .await
+                    .map_err(failed)?,
+            ),
             Some(kind @ MessageKind::ReadIndex) => seal(kind, &self.reads.pass().await?),
-            _ => Err(Status::unimplemented(format!("this member does not know messages of kind {}", r.kind))),
+            _ => Err(Status::unimplemented(format!(
+                "this member does not know messages of kind {}",
+                r.kind
+            ))),
         }
     }
 
     type AppendStream = ResponseStream;
 
-    async fn append(&self, r: Request<Streaming<pb::Envelope>>) -> Result<Response<ResponseStream>, Status> {
+    async fn append(
+        &self,
+        r: Request<Streaming<pb::Envelope>>,
+    ) -> Result<Response<ResponseStream>, Status> {
         Ok(Response::new(append::answers(self.clone(), r.into_inner())))
     }
 
-    async fn snapshot(&self, r: Request<Streaming<pb::Envelope>>) -> Result<Response<pb::Envelope>, Status> {
+    async fn snapshot(
+        &self,
+        r: Request<Streaming<pb::Envelope>>,
+    ) -> Result<Response<pb::Envelope>, Status> {
         let mut stream = r.into_inner();
-        let head =
-            stream.message().await?.ok_or_else(|| Status::invalid_argument("the snapshot is empty"))?;
+        let head = stream
+            .message()
+            .await?
+            .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))?;
         self.admit(&head).await?;
         let (vote, meta): (Vote, SnapshotMeta) = open(&head)?;
         let mut body = Vec::new();
@@ -160,7 +192,16 @@ impl RaftService for RaftRpc {
             body.extend_from_slice(&piece.payload);
         }
         ClusterState::check_level(&body)?;
-        let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: body }).await;
+        let installed = self
+            .raft
+            .install_full_snapshot(
+                vote,
+                Snapshot {
+                    meta,
+                    snapshot: body,
+                },
+            )
+            .await;
         seal(MessageKind::Snapshot, &installed.map_err(failed)?)
     }
 }

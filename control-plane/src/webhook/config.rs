@@ -33,7 +33,9 @@ impl fmt::Debug for WebhookConfig {
 pub fn table<'de, D: Deserializer<'de>>(from: D) -> Result<Option<WebhookConfig>, D::Error> {
     match toml::Value::deserialize(from)? {
         toml::Value::Table(table) => table.try_into().map(Some).map_err(D::Error::custom),
-        _ => Err(D::Error::custom("expected a table with `url` or `url_file`")),
+        _ => Err(D::Error::custom(
+            "expected a table with `url` or `url_file`",
+        )),
     }
 }
 
@@ -42,7 +44,8 @@ pub(super) fn invalid(why: impl fmt::Display) -> Fault {
 }
 
 fn read(key: &str, path: &Path) -> Result<String, Fault> {
-    let text = std::fs::read_to_string(path).map_err(|e| invalid(format!("cannot read {key}: {e}")))?;
+    let text =
+        std::fs::read_to_string(path).map_err(|e| invalid(format!("cannot read {key}: {e}")))?;
     Ok(text.trim_start_matches('\u{feff}').into())
 }
 
@@ -58,25 +61,44 @@ impl WebhookConfig {
         let url = text
             .and_then(|text| Url::parse(text).ok())
             .filter(|url| matches!(url.scheme(), "http" | "https"));
-        url.ok_or_else(|| invalid(format!("{key} must hold one URL that starts with https:// or http://")))
+        url.ok_or_else(|| {
+            invalid(format!(
+                "{key} must hold one URL that starts with https:// or http://"
+            ))
+        })
     }
 
     pub(super) fn headers(&self) -> Result<HeaderMap, Fault> {
-        let Some(path) = &self.headers_file else { return Ok(HeaderMap::new()) };
+        let Some(path) = &self.headers_file else {
+            return Ok(HeaderMap::new());
+        };
         let text = read("headers_file", path)?;
 
-        let lines = text.lines().zip(1..).filter(|(line, _)| !line.trim().is_empty());
+        let lines = text
+            .lines()
+            .zip(1..)
+            .filter(|(line, _)| !line.trim().is_empty());
         let headers = lines.map(|(line, number)| {
-            header(line).ok_or_else(|| invalid(format!("line {number} of headers_file is not `Name: value`")))
+            header(line).ok_or_else(|| {
+                invalid(format!(
+                    "line {number} of headers_file is not `Name: value`"
+                ))
+            })
         });
         headers.collect()
     }
 
     pub(super) fn stalled_after(&self) -> Result<Duration, Fault> {
-        let Some(text) = &self.stalled_after else { return Ok(STALLED_AFTER) };
-        let parsed = text.parse::<jiff::SignedDuration>().ok().filter(jiff::SignedDuration::is_positive);
+        let Some(text) = &self.stalled_after else {
+            return Ok(STALLED_AFTER);
+        };
+        let parsed = text
+            .parse::<jiff::SignedDuration>()
+            .ok()
+            .filter(jiff::SignedDuration::is_positive);
         let duration = parsed.map(jiff::SignedDuration::unsigned_abs);
-        duration.ok_or_else(|| invalid("stalled_after must be a positive duration such as 15m or 2h"))
+        duration
+            .ok_or_else(|| invalid("stalled_after must be a positive duration such as 15m or 2h"))
     }
 }
 

@@ -37,14 +37,26 @@ enum Failure {
 impl Receiver {
     pub(super) fn new(url: Url, headers: HeaderMap) -> Result<Self, Fault> {
         // Plain HTTP also works on a machine without a certificate store.
-        let builder = if url.scheme() == "https" { public() } else { direct() };
-        let builder =
-            builder.user_agent(concat!("kctl/", env!("CARGO_PKG_VERSION"))).default_headers(headers);
+        let builder = if url.scheme() == "https" {
+            public()
+        } else {
+            direct()
+        };
+        let builder = builder
+            .user_agent(concat!("kctl/", env!("CARGO_PKG_VERSION")))
+            .default_headers(headers);
         // A redirect would take the headers to another address.
-        let client = builder.redirect(Policy::none()).timeout(TIMEOUT).build().map_err(|e| {
-            invalid(format!("cannot load the certificate authorities of this machine: {}", reason(&e)))
+        let client = builder
+            .redirect(Policy::none())
+            .timeout(TIMEOUT)
+            .build()
+            .map_err(|e| {
+                invalid(format!(
+                    "cannot load the certificate authorities of this machine: {}",
+                    reason(&e)
+                ))
                 .hint("install the package ca-certificates, or set SSL_CERT_FILE")
-        })?;
+            })?;
         Ok(Self { client, url })
     }
 
@@ -56,7 +68,11 @@ impl Receiver {
             match (self.post(event).await, pauses.next()) {
                 (Ok(()), _) => return Ok(()),
                 (Err(Failure::Transient(why)), Some(seconds)) => {
-                    tracing::info!(event = event.id, why, "the webhook failed; retrying in {seconds} s");
+                    tracing::info!(
+                        event = event.id,
+                        why,
+                        "the webhook failed; retrying in {seconds} s"
+                    );
                     tokio::time::sleep(Duration::from_secs(seconds)).await;
                 }
                 (Err(Failure::Transient(why) | Failure::Permanent(why)), _) => return Err(why),
@@ -66,13 +82,17 @@ impl Receiver {
 
     async fn post(&self, event: &Event) -> Result<(), Failure> {
         let answer = self.client.post(self.url.clone()).json(event).send().await;
-        let status = answer.map_err(|e| Failure::Transient(reason(&e.without_url())))?.status();
+        let status = answer
+            .map_err(|e| Failure::Transient(reason(&e.without_url())))?
+            .status();
 
         let why = format!("the receiver answered {status}");
         match status {
             _ if status.is_success() => Ok(()),
             _ if status.is_server_error() => Err(Failure::Transient(why)),
-            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Err(Failure::Transient(why)),
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => {
+                Err(Failure::Transient(why))
+            }
             _ => Err(Failure::Permanent(why)),
         }
     }

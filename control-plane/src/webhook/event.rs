@@ -28,7 +28,12 @@ impl Event {
         if let Some(error) = &operation.error {
             news.push_str(&detail(&error.code, &error.message));
         }
-        Self::new(format!("{}/ended", operation.id), "operation.ended", &news, operation)
+        Self::new(
+            format!("{}/ended", operation.id),
+            "operation.ended",
+            &news,
+            operation,
+        )
     }
 
     pub(super) fn stalled(operation: &OperationView, since: Timestamp, now: Timestamp) -> Self {
@@ -40,31 +45,56 @@ impl Event {
                 news.push_str(&format!(" (and {} more)", others.len()));
             }
         }
-        Self::new(format!("{}/stalled/{}", operation.id, since.0), "operation.stalled", &news, operation)
+        Self::new(
+            format!("{}/stalled/{}", operation.id, since.0),
+            "operation.stalled",
+            &news,
+            operation,
+        )
     }
 
     fn new(id: String, event: &'static str, news: &str, operation: &OperationView) -> Self {
-        let OperationView { kind, plugins, version, group, .. } = operation;
+        let OperationView {
+            kind,
+            plugins,
+            version,
+            group,
+            ..
+        } = operation;
         let text = format!(
             "kctl: {kind} {} {version} in group {group} {news}\nkctl operation status {}",
             plugins.join(", "),
             operation.id
         );
         // Otherwise a plugin's error message could mention a whole channel or hide a link.
-        let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+        let text = text
+            .replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;");
 
-        let mut operation = OperationView { steps: Vec::new(), ..operation.clone() };
+        let mut operation = OperationView {
+            steps: Vec::new(),
+            ..operation.clone()
+        };
         operation.waiting_on.truncate(MAX_ENTRIES);
         operation.excused.truncate(MAX_ENTRIES);
         operation.departed.truncate(MAX_ENTRIES);
         operation.absent.truncate(MAX_ENTRIES);
         operation.refused.truncate(MAX_ENTRIES);
-        Self { id, event, text, operation }
+        Self {
+            id,
+            event,
+            text,
+            operation,
+        }
     }
 }
 
 fn detail(code: &str, message: &str) -> String {
     let mut rest = message.chars();
     let shown: String = rest.by_ref().take(MAX_MESSAGE).collect();
-    format!("\n{code}: {shown}{}", if rest.next().is_some() { "…" } else { "" })
+    format!(
+        "\n{code}: {shown}{}",
+        if rest.next().is_some() { "…" } else { "" }
+    )
 }

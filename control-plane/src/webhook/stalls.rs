@@ -26,7 +26,10 @@ struct Tracked {
 
 impl Stalls {
     pub(super) fn new(limit: Duration) -> Self {
-        Self { limit, running: BTreeMap::new() }
+        Self {
+            limit,
+            running: BTreeMap::new(),
+        }
     }
 
     /// The running operations whose stall has exceeded the limit since the last call, each with its last progress.
@@ -72,13 +75,23 @@ mod tests {
             ("just after it", 201, 60, Some("IN_PROGRESS"), 0),
             ("a second stall", 210, 60, Some("IN_PROGRESS"), 1),
         ] {
-            let step =
-                StepView { started_at: Some(Timestamp(progressed * 1000).to_proto()), ..Default::default() };
-            let wait = reason.map(|reason| WaitingOn { reason: reason.into(), ..Default::default() });
-            let operation =
-                OperationView { steps: vec![step], waiting_on: Vec::from_iter(wait), ..Default::default() };
+            let step = StepView {
+                started_at: Some(Timestamp(progressed * 1000).to_proto()),
+                ..Default::default()
+            };
+            let wait = reason.map(|reason| WaitingOn {
+                reason: reason.into(),
+                ..Default::default()
+            });
+            let operation = OperationView {
+                steps: vec![step],
+                waiting_on: Vec::from_iter(wait),
+                ..Default::default()
+            };
             assert_eq!(
-                stalls.newly_overdue(&[operation], Timestamp(second * 1000)).len(),
+                stalls
+                    .newly_overdue(&[operation], Timestamp(second * 1000))
+                    .len(),
                 expected,
                 "{what}"
             );

@@ -18,7 +18,14 @@ fn linked<'a>(page: &'a str, prefix: &str) -> &'a str {
 async fn every_response_has_security_headers() {
     let server = Server::start(view()).await;
     let page = server.text("/").await;
-    for path in ["/", "/api/v1/status", "/events", "/nope", "/metrics", linked(&page, "/assets/style-")] {
+    for path in [
+        "/",
+        "/api/v1/status",
+        "/events",
+        "/nope",
+        "/metrics",
+        linked(&page, "/assets/style-"),
+    ] {
         let answer = server.get(path).await;
         let csp = answer.headers()[CONTENT_SECURITY_POLICY].to_str().unwrap();
         for part in [
@@ -58,15 +65,28 @@ async fn assets_are_named_after_their_content_and_cached() {
         let path = linked(&page, prefix);
         let answer = server.get(path).await;
         assert_eq!(answer.status(), 200, "{path}");
-        assert!(answer.headers()["content-type"].to_str().unwrap().starts_with(media));
-        assert!(answer.headers()[CACHE_CONTROL].to_str().unwrap().contains("immutable"));
+        assert!(
+            answer.headers()["content-type"]
+                .to_str()
+                .unwrap()
+                .starts_with(media)
+        );
+        assert!(
+            answer.headers()[CACHE_CONTROL]
+                .to_str()
+                .unwrap()
+                .contains("immutable")
+        );
         let etag = answer.headers()[ETAG].clone();
         let again = kctl_net::http::direct()
             .build()
             .unwrap()
             .get(format!("{}{path}", server.url))
             .header(IF_NONE_MATCH, etag);
-        assert_eq!(again.send().await.unwrap().status(), StatusCode::NOT_MODIFIED);
+        assert_eq!(
+            again.send().await.unwrap().status(),
+            StatusCode::NOT_MODIFIED
+        );
     }
     assert_eq!(server.get("/").await.headers()[CACHE_CONTROL], "no-store");
 }
@@ -85,7 +105,12 @@ async fn unknown_host_names_are_rejected_on_loopback() {
         ("10.0.0.1", 403),
     ] {
         for path in ["/", "/api/v1/status", "/metrics"] {
-            let answer = client.get(format!("{}{path}", server.url)).header(HOST, host).send().await.unwrap();
+            let answer = client
+                .get(format!("{}{path}", server.url))
+                .header(HOST, host)
+                .send()
+                .await
+                .unwrap();
             assert_eq!(answer.status(), status, "{host} {path}");
             if status == 403 {
                 assert!(answer.text().await.unwrap().contains("HOST_NOT_ALLOWED"));

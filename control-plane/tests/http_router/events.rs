@@ -29,7 +29,10 @@ impl Reader {
     async fn at(server: &Server, path: &str) -> Self {
         let answer = server.get(path).await;
         assert_eq!(answer.headers()["content-type"], "text/event-stream");
-        Self { answer, text: String::new() }
+        Self {
+            answer,
+            text: String::new(),
+        }
     }
 
     /// The next event, or none when the stream ended.
@@ -37,15 +40,26 @@ impl Reader {
         loop {
             if let Some((block, rest)) = self.text.split_once("\n\n") {
                 let field = |name: &str| {
-                    let lines = block.lines().filter_map(|l| l.strip_prefix(name)?.strip_prefix(':'));
-                    lines.map(|v| v.strip_prefix(' ').unwrap_or(v)).collect::<Vec<_>>().join("\n")
+                    let lines = block
+                        .lines()
+                        .filter_map(|l| l.strip_prefix(name)?.strip_prefix(':'));
+                    lines
+                        .map(|v| v.strip_prefix(' ').unwrap_or(v))
+                        .collect::<Vec<_>>()
+                        .join("\n")
                 };
-                let received = Received { event: field("event"), data: field("data") };
+                let received = Received {
+                    event: field("event"),
+                    data: field("data"),
+                };
                 self.text = rest.to_owned();
                 return Some(received);
             }
-            let chunk = tokio::time::timeout(TIMEOUT, self.answer.chunk()).await.expect("an event in time");
-            self.text.push_str(std::str::from_utf8(&chunk.ok()??).unwrap());
+            let chunk = tokio::time::timeout(TIMEOUT, self.answer.chunk())
+                .await
+                .expect("an event in time");
+            self.text
+                .push_str(std::str::from_utf8(&chunk.ok()??).unwrap());
         }
     }
 
@@ -68,7 +82,10 @@ async fn starts_with_the_current_state() {
     assert_eq!(status.data, server.text("/api/v1/status").await);
     let fragment = reader.next().await.unwrap();
     assert_eq!(fragment.event, "fragment");
-    assert!(server.text("/").await.contains(fragment.data.trim_end()), "the page holds the same fragment");
+    assert!(
+        server.text("/").await.contains(fragment.data.trim_end()),
+        "the page holds the same fragment"
+    );
 }
 
 #[tokio::test]
@@ -100,7 +117,10 @@ async fn merges_rapid_changes_and_sends_the_newest() {
     while reader.status().await.nodes[0].observed_generation != last {
         received += 1;
     }
-    assert!(received < 1_000, "{received} of {last} states were sent one by one");
+    assert!(
+        received < 1_000,
+        "{received} of {last} states were sent one by one"
+    );
 }
 
 #[tokio::test]
@@ -131,7 +151,11 @@ async fn a_page_streams_its_own_part_with_its_filters() {
     let mut reader = Reader::at(&server, "/nodes?state=Lost&live").await;
     let first = reader.next().await.unwrap();
     assert!(
-        first.event == "fragment" && server.text("/nodes?state=Lost").await.contains(first.data.trim_end())
+        first.event == "fragment"
+            && server
+                .text("/nodes?state=Lost")
+                .await
+                .contains(first.data.trim_end())
     );
     assert!(first.data.contains("kong-c3") && !first.data.contains("kong-b2"));
 

@@ -10,8 +10,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
-    AuditRequest, AuditResponse, ClusterView, Condition, ErrorView, MemberView, NodePluginView, NodeStepView,
-    NodeView, OperationView, PluginView, RevisionView, StatusView, StepView, WaitingOn,
+    AuditRequest, AuditResponse, ClusterView, Condition, ErrorView, MemberView, NodePluginView,
+    NodeStepView, NodeView, OperationView, PluginView, RevisionView, StatusView, StepView,
+    WaitingOn,
 };
 use kctl_shared::time::Timestamp;
 use tokio::net::TcpListener;
@@ -48,14 +49,25 @@ impl Server {
             shutdown: shutdown.clone(),
         };
         let token = shutdown.clone();
-        let serving =
-            axum::serve(listener, http::router(state)).with_graceful_shutdown(token.cancelled_owned());
+        let serving = axum::serve(listener, http::router(state))
+            .with_graceful_shutdown(token.cancelled_owned());
         tokio::spawn(async move { serving.await });
-        Self { url: format!("http://{address}"), views, _end: shutdown.clone().drop_guard(), shutdown }
+        Self {
+            url: format!("http://{address}"),
+            views,
+            _end: shutdown.clone().drop_guard(),
+            shutdown,
+        }
     }
 
     pub async fn get(&self, path: &str) -> reqwest::Response {
-        kctl_net::http::direct().build().unwrap().get(format!("{}{path}", self.url)).send().await.unwrap()
+        kctl_net::http::direct()
+            .build()
+            .unwrap()
+            .get(format!("{}{path}", self.url))
+            .send()
+            .await
+            .unwrap()
     }
 
     pub async fn text(&self, path: &str) -> String {
@@ -77,11 +89,19 @@ impl MemberReads for Reads {
     }
 
     fn gauges(&self) -> Gauges {
-        Gauges { term: 7, leads: true, applied_index: 41 }
+        Gauges {
+            term: 7,
+            leads: true,
+            applied_index: 41,
+        }
     }
 
     fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
-        Some(ended()).into_iter().filter(|o| group.is_none_or(|group| o.group == group)).take(limit).collect()
+        Some(ended())
+            .into_iter()
+            .filter(|o| group.is_none_or(|group| o.group == group))
+            .take(limit)
+            .collect()
     }
 
     fn outlines(&self, limit: usize, _: Option<&str>) -> Vec<OperationView> {
@@ -93,7 +113,11 @@ impl MemberReads for Reads {
     }
 
     fn history(&self, group: Option<&str>, name: &str) -> Vec<RevisionView> {
-        let revision = RevisionView { revision: 1, plugin: name.into(), ..RevisionView::default() };
+        let revision = RevisionView {
+            revision: 1,
+            plugin: name.into(),
+            ..RevisionView::default()
+        };
         (group.is_none_or(|g| g == "default") && name == "rate-guard")
             .then_some(revision)
             .into_iter()
@@ -105,7 +129,10 @@ impl MemberReads for Reads {
     }
 
     async fn artifact(&self, digest: Digest, _: Option<Caller>) -> Result<CachedArtifact, Fault> {
-        Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("{digest} is not here")))
+        Err(Fault::new(
+            Code::ARTIFACT_NOT_FOUND,
+            format!("{digest} is not here"),
+        ))
     }
 }
 
@@ -117,7 +144,12 @@ pub fn node(id: &str, state: &str, word: &str) -> NodeView {
     let plugin = NodePluginView {
         name: "rate-guard".into(),
         version: "1.2.0".into(),
-        stage: if word == "healthy" { "Enabled" } else { "Installed" }.into(),
+        stage: if word == "healthy" {
+            "Enabled"
+        } else {
+            "Installed"
+        }
+        .into(),
         state: word.into(),
         ..Default::default()
     };
@@ -139,12 +171,20 @@ fn step(name: &str, wave: u32, phase: &str, nodes: &[(&str, &str)]) -> StepView 
         status: (*status).into(),
         ..Default::default()
     });
-    StepView { name: name.into(), wave, phase: phase.into(), nodes: nodes.collect(), ..Default::default() }
+    StepView {
+        name: name.into(),
+        wave,
+        phase: phase.into(),
+        nodes: nodes.collect(),
+        ..Default::default()
+    }
 }
 
 fn ended() -> OperationView {
-    let error =
-        ErrorView { code: "MISSING_DEPENDENCY".into(), message: "module 'resty.foo' not found".into() };
+    let error = ErrorView {
+        code: "MISSING_DEPENDENCY".into(),
+        message: "module 'resty.foo' not found".into(),
+    };
     OperationView {
         id: "op-ended".into(),
         kind: "install".into(),
@@ -168,12 +208,29 @@ pub fn view() -> StatusView {
         http: format!("http://127.0.0.1:{}", 7000 + id),
         ..Default::default()
     };
-    let members = vec![member(1, "leader"), member(2, "follower"), member(3, "unreachable")];
+    let members = vec![
+        member(1, "leader"),
+        member(2, "follower"),
+        member(3, "unreachable"),
+    ];
     let mut lost = node("kong-c3", "Lost", "unreachable");
-    lost.conditions.push(Condition { code: "DRIFT".into(), message: "kong.conf cannot be parsed".into() });
+    lost.conditions.push(Condition {
+        code: "DRIFT".into(),
+        message: "kong.conf cannot be parsed".into(),
+    });
     let view = StatusView {
-        cluster: Some(ClusterView { leader: Some(1), term: 7, members, epoch: 1, ..ClusterView::default() }),
-        nodes: vec![node("kong-a1", "Live", "healthy"), node("kong-b2", "Suspect", "proving"), lost],
+        cluster: Some(ClusterView {
+            leader: Some(1),
+            term: 7,
+            members,
+            epoch: 1,
+            ..ClusterView::default()
+        }),
+        nodes: vec![
+            node("kong-a1", "Live", "healthy"),
+            node("kong-b2", "Suspect", "proving"),
+            lost,
+        ],
         plugins: vec![PluginView {
             name: "rate-guard".into(),
             version: "1.2.0".into(),
@@ -202,14 +259,26 @@ pub fn view() -> StatusView {
                     "stage",
                     0,
                     "Done",
-                    &[("kong-a1", "verified"), ("kong-b2", "verified"), ("kong-c3", "verified")],
+                    &[
+                        ("kong-a1", "verified"),
+                        ("kong-b2", "verified"),
+                        ("kong-c3", "verified"),
+                    ],
                 ),
                 step("enable", 1, "Done", &[("kong-a1", "verified")]),
-                step("enable", 2, "Running", &[("kong-b2", "proving"), ("kong-c3", "unreachable")]),
+                step(
+                    "enable",
+                    2,
+                    "Running",
+                    &[("kong-b2", "proving"), ("kong-c3", "unreachable")],
+                ),
             ],
             ..Default::default()
         }],
         ..StatusView::default()
     };
-    StatusView { attention: attention::list(&view), ..view }
+    StatusView {
+        attention: attention::list(&view),
+        ..view
+    }
 }

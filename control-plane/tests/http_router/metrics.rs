@@ -25,13 +25,24 @@ fn parse(text: &str) -> BTreeMap<String, f64> {
         } else {
             let (sample, value) = line.rsplit_once(' ').unwrap();
             let name = sample.split('{').next().unwrap();
-            assert!(matches!(name.strip_prefix(family), Some("" | "_bucket" | "_sum" | "_count")), "{line}");
-            assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'), "{line}");
+            assert!(
+                matches!(
+                    name.strip_prefix(family),
+                    Some("" | "_bucket" | "_sum" | "_count")
+                ),
+                "{line}"
+            );
+            assert!(
+                name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'),
+                "{line}"
+            );
             if let Some(labels) = sample.strip_prefix(name).filter(|l| !l.is_empty()) {
                 check_labels(labels);
             }
             assert!(
-                samples.insert(sample.to_owned(), value.parse().unwrap()).is_none(),
+                samples
+                    .insert(sample.to_owned(), value.parse().unwrap())
+                    .is_none(),
                 "{sample} is there twice"
             );
         }
@@ -41,7 +52,10 @@ fn parse(text: &str) -> BTreeMap<String, f64> {
 }
 
 fn check_labels(text: &str) {
-    let inner = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')).unwrap();
+    let inner = text
+        .strip_prefix('{')
+        .and_then(|t| t.strip_suffix('}'))
+        .unwrap();
     let (mut quoted, mut escaped) = (false, false);
     for c in inner.chars() {
         match (escaped, c) {
@@ -50,7 +64,10 @@ fn check_labels(text: &str) {
             (false, '\\') => escaped = quoted,
             (false, '"') => quoted = !quoted,
             (false, c) => {
-                assert!(quoted || c == '_' || c == ',' || c == '=' || c.is_ascii_alphanumeric(), "{text}")
+                assert!(
+                    quoted || c == '_' || c == ',' || c == '=' || c.is_ascii_alphanumeric(),
+                    "{text}"
+                )
             }
         }
     }
@@ -61,7 +78,12 @@ fn check_labels(text: &str) {
 async fn metrics_match_the_view() {
     let server = Server::start(view()).await;
     let answer = server.get("/metrics").await;
-    assert!(answer.headers()["content-type"].to_str().unwrap().starts_with("text/plain; version=0.0.4"));
+    assert!(
+        answer.headers()["content-type"]
+            .to_str()
+            .unwrap()
+            .starts_with("text/plain; version=0.0.4")
+    );
     let samples = parse(&answer.text().await.unwrap());
     for (sample, value) in [
         ("kctl_raft_term", 7.0),
@@ -77,16 +99,37 @@ async fn metrics_match_the_view() {
             "kctl_node_plugin_stage{node=\"kong-a1\",plugin=\"rate-guard\",version=\"1.2.0\",stage=\"Enabled\"}",
             1.0,
         ),
-        ("kctl_plugin_nodes_enabled{group=\"default\",plugin=\"rate-guard\",version=\"1.2.0\"}", 1.0),
-        ("kctl_plugin_nodes{group=\"default\",plugin=\"rate-guard\",version=\"1.2.0\"}", 3.0),
+        (
+            "kctl_plugin_nodes_enabled{group=\"default\",plugin=\"rate-guard\",version=\"1.2.0\"}",
+            1.0,
+        ),
+        (
+            "kctl_plugin_nodes{group=\"default\",plugin=\"rate-guard\",version=\"1.2.0\"}",
+            3.0,
+        ),
         ("kctl_operations{phase=\"Progressing\"}", 1.0),
         ("kctl_operations{phase=\"Paused\"}", 0.0),
-        ("kctl_operation_waiting{operation=\"op-1\",node=\"kong-c3\",reason=\"AGENT_UNREACHABLE\"}", 1.0),
-        ("kctl_node_plugin_errors_total{node=\"kong-a1\",plugin=\"rate-guard\",version=\"1.2.0\"}", 0.0),
+        (
+            "kctl_operation_waiting{operation=\"op-1\",node=\"kong-c3\",reason=\"AGENT_UNREACHABLE\"}",
+            1.0,
+        ),
+        (
+            "kctl_node_plugin_errors_total{node=\"kong-a1\",plugin=\"rate-guard\",version=\"1.2.0\"}",
+            0.0,
+        ),
         ("kctl_problems{severity=\"error\",code=\"NODE_LOST\"}", 1.0),
-        ("kctl_operations_ended_total{kind=\"upgrade\",outcome=\"Failed\"}", 0.0),
-        ("kctl_rollbacks_total{kind=\"install\",cause=\"failure\"}", 0.0),
-        ("kctl_node_step_duration_seconds_bucket{step=\"enable\",le=\"+Inf\"}", 0.0),
+        (
+            "kctl_operations_ended_total{kind=\"upgrade\",outcome=\"Failed\"}",
+            0.0,
+        ),
+        (
+            "kctl_rollbacks_total{kind=\"install\",cause=\"failure\"}",
+            0.0,
+        ),
+        (
+            "kctl_node_step_duration_seconds_bucket{step=\"enable\",le=\"+Inf\"}",
+            0.0,
+        ),
     ] {
         assert_eq!(samples.get(sample), Some(&value), "{sample}");
     }
@@ -100,7 +143,12 @@ async fn special_characters_and_duplicates_do_not_break_a_scrape() {
     let wait = view.operations[0].waiting_on[0].clone();
     view.operations[0].waiting_on.push(wait);
     parse(&Server::start(view).await.text("/metrics").await);
-    parse(&Server::start(StatusView::default()).await.text("/metrics").await);
+    parse(
+        &Server::start(StatusView::default())
+            .await
+            .text("/metrics")
+            .await,
+    );
 }
 
 #[tokio::test]
@@ -108,7 +156,10 @@ async fn counts_open_streams() {
     let server = Server::start(view()).await;
     let mut stream = server.get("/events").await;
     assert!(stream.chunk().await.unwrap().is_some());
-    assert_eq!(parse(&server.text("/metrics").await)["kctl_http_event_streams"], 1.0);
+    assert_eq!(
+        parse(&server.text("/metrics").await)["kctl_http_event_streams"],
+        1.0
+    );
 }
 
 #[tokio::test]
@@ -116,7 +167,10 @@ async fn series_that_name_a_node_can_be_left_out() {
     let server = Server::start(view()).await;
     let mut expected = parse(&server.text("/metrics").await);
     expected.retain(|sample, _| !sample.contains("\"kong-"));
-    assert_eq!(parse(&server.text("/metrics?per_node=false").await), expected);
+    assert_eq!(
+        parse(&server.text("/metrics?per_node=false").await),
+        expected
+    );
 
     assert_eq!(server.get("/metrics?per_node=no").await.status(), 400);
     assert_eq!(server.get("/metrics?other=1").await.status(), 200);

@@ -42,10 +42,17 @@ async fn shows_nodes_states_and_reasons_for_waiting() {
 async fn every_state_has_a_symbol_and_a_word() {
     let server = Server::start(view()).await;
     let page = server.text("/").await;
-    for (symbol, word) in
-        [("✔", "healthy"), ("◐", "proving"), ("✖", "unreachable"), ("▲", "Suspect"), ("★", "leader")]
-    {
-        assert!(page.contains(&format!("{symbol}</span> {word}</span>")), "{symbol} {word}");
+    for (symbol, word) in [
+        ("✔", "healthy"),
+        ("◐", "proving"),
+        ("✖", "unreachable"),
+        ("▲", "Suspect"),
+        ("★", "leader"),
+    ] {
+        assert!(
+            page.contains(&format!("{symbol}</span> {word}</span>")),
+            "{symbol} {word}"
+        );
     }
 }
 
@@ -86,14 +93,22 @@ async fn markup_in_names_is_escaped() {
     let cluster = view.cluster.as_mut().unwrap();
     cluster.members[0].http = "javascript:alert(1)".into();
     cluster.members[1].http = format!("http://x/{hostile}");
-    view.nodes[0].hold = Some(HoldView { reason: hostile.into(), ..HoldView::default() });
-    view.nodes[0].conditions.push(Condition { code: hostile.into(), message: hostile.into() });
+    view.nodes[0].hold = Some(HoldView {
+        reason: hostile.into(),
+        ..HoldView::default()
+    });
+    view.nodes[0].conditions.push(Condition {
+        code: hostile.into(),
+        message: hostile.into(),
+    });
     view.attention = attention::list(&view);
     view.attention[0].fix = format!("kctl node hold {hostile}");
     let server = Server::start(view).await;
 
     let query: String = hostile.bytes().map(|byte| format!("%{byte:02X}")).collect();
-    let filters = ["name", "state", "node", "who", "page"].map(|key| format!("{key}={query}")).join("&");
+    let filters = ["name", "state", "node", "who", "page"]
+        .map(|key| format!("{key}={query}"))
+        .join("&");
     let named = ["nodes", "plugins", "operations"].map(|kind| format!("/{kind}/{query}"));
     let pages = [
         "/",
@@ -107,11 +122,24 @@ async fn markup_in_names_is_escaped() {
         "/members",
     ];
     let filtered = ["/nodes", "/operations/op-1", "/audit"].map(|path| format!("{path}?{filters}"));
-    for path in pages.into_iter().chain(named.iter().chain(&filtered).map(String::as_str)) {
+    for path in pages
+        .into_iter()
+        .chain(named.iter().chain(&filtered).map(String::as_str))
+    {
         let page = server.text(path).await;
-        assert!(!page.contains("<img src=x") && !page.contains("href=\"javascript:"), "{path}");
-        assert_eq!(page.matches("<script").count(), 1, "{path}: only the page's own module");
-        assert!(page.contains("&#60;script&#62;") && !page.contains(" style="), "{path}");
+        assert!(
+            !page.contains("<img src=x") && !page.contains("href=\"javascript:"),
+            "{path}"
+        );
+        assert_eq!(
+            page.matches("<script").count(),
+            1,
+            "{path}: only the page's own module"
+        );
+        assert!(
+            page.contains("&#60;script&#62;") && !page.contains(" style="),
+            "{path}"
+        );
     }
 }
 
@@ -119,15 +147,33 @@ async fn markup_in_names_is_escaped() {
 async fn unknown_states_are_shown_unchanged() {
     let mut view = view();
     view.nodes[0].plugins[0].state = "hibernating".into();
-    assert!(Server::start(view).await.text("/").await.contains("hibernating"));
+    assert!(
+        Server::start(view)
+            .await
+            .text("/")
+            .await
+            .contains("hibernating")
+    );
 }
 
 #[tokio::test]
 async fn a_held_node_is_not_counted_as_live() {
-    let nodes =
-        vec![node("a", "Live", "healthy"), node("b", "Live", "healthy"), node("c", "Held", "healthy")];
-    let page = Server::start(StatusView { nodes, ..StatusView::default() }).await.text("/").await;
-    assert!(page.contains("▲</span> 1 held") && !page.contains("all live"), "{page}");
+    let nodes = vec![
+        node("a", "Live", "healthy"),
+        node("b", "Live", "healthy"),
+        node("c", "Held", "healthy"),
+    ];
+    let page = Server::start(StatusView {
+        nodes,
+        ..StatusView::default()
+    })
+    .await
+    .text("/")
+    .await;
+    assert!(
+        page.contains("▲</span> 1 held") && !page.contains("all live"),
+        "{page}"
+    );
 }
 
 #[tokio::test]
@@ -149,12 +195,23 @@ async fn something_that_does_not_exist_is_a_page_with_its_code() {
 #[tokio::test]
 async fn without_credentials_no_form_changes_anything() {
     let server = Server::start(view()).await;
-    assert!(!server.text("/operations/op-1").await.contains("/operations/op-1/abort"));
+    assert!(
+        !server
+            .text("/operations/op-1")
+            .await
+            .contains("/operations/op-1/abort")
+    );
 
-    let post =
-        kctl_net::http::direct().build().unwrap().post(format!("{}/operations/op-1/abort", server.url));
-    let answer =
-        post.header("content-type", "application/x-www-form-urlencoded").body("form=").send().await.unwrap();
+    let post = kctl_net::http::direct()
+        .build()
+        .unwrap()
+        .post(format!("{}/operations/op-1/abort", server.url));
+    let answer = post
+        .header("content-type", "application/x-www-form-urlencoded")
+        .body("form=")
+        .send()
+        .await
+        .unwrap();
     assert!(answer.text().await.unwrap().contains("FORM_OUTDATED"));
 }
 
@@ -162,16 +219,37 @@ async fn without_credentials_no_form_changes_anything() {
 fn large_fleet() -> StatusView {
     let mut view = view();
     let names: Vec<_> = (0..12).map(|n| format!("plugin-{n}")).collect();
-    view.plugins =
-        names.iter().map(|name| PluginView { name: name.clone(), ..view.plugins[0].clone() }).collect();
+    view.plugins = names
+        .iter()
+        .map(|name| PluginView {
+            name: name.clone(),
+            ..view.plugins[0].clone()
+        })
+        .collect();
     view.nodes = (1..=10_000)
-        .map(|n| node(&format!("kong-{n}"), if n % 1_000 == 0 { "Held" } else { "Live" }, "healthy"))
+        .map(|n| {
+            node(
+                &format!("kong-{n}"),
+                if n % 1_000 == 0 { "Held" } else { "Live" },
+                "healthy",
+            )
+        })
         .collect();
     for (node, n) in view.nodes.iter_mut().zip(1..) {
         let healthy = node.plugins.remove(0);
-        node.plugins =
-            names.iter().map(|name| NodePluginView { name: name.clone(), ..healthy.clone() }).collect();
-        let problem = |code: &str, message: String| vec![Condition { code: code.into(), message }];
+        node.plugins = names
+            .iter()
+            .map(|name| NodePluginView {
+                name: name.clone(),
+                ..healthy.clone()
+            })
+            .collect();
+        let problem = |code: &str, message: String| {
+            vec![Condition {
+                code: code.into(),
+                message,
+            }]
+        };
         node.conditions = match n {
             7_001 | 9_001 => problem("IN_USE_NOT_ENABLED", "x is in use".into()),
             8_001 => problem("DISK_FULL", "no room".into()),
@@ -182,26 +260,49 @@ fn large_fleet() -> StatusView {
     view.nodes.sort_by(|a, b| a.id.cmp(&b.id));
 
     let operation = &mut view.operations[0];
-    let step =
-        |id: &String| NodeStepView { node: id.clone(), status: "proving".into(), ..NodeStepView::default() };
+    let step = |id: &String| NodeStepView {
+        node: id.clone(),
+        status: "proving".into(),
+        ..NodeStepView::default()
+    };
     operation.steps[2].nodes = view.nodes.iter().map(|node| step(&node.id)).collect();
-    let wait =
-        |id: &String| WaitingOn { node: id.clone(), reason: "NODE_HELD".into(), ..WaitingOn::default() };
-    operation.waiting_on = view.nodes.iter().take(5_000).map(|node| wait(&node.id)).collect();
-    StatusView { attention: attention::list(&view), ..view }
+    let wait = |id: &String| WaitingOn {
+        node: id.clone(),
+        reason: "NODE_HELD".into(),
+        ..WaitingOn::default()
+    };
+    operation.waiting_on = view
+        .nodes
+        .iter()
+        .take(5_000)
+        .map(|node| wait(&node.id))
+        .collect();
+    StatusView {
+        attention: attention::list(&view),
+        ..view
+    }
 }
 
 /// The nodes of the table, in their order.
 fn listed(page: &str) -> Vec<&str> {
-    page.split("<tr data-key=\"node-").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
+    page.split("<tr data-key=\"node-")
+        .skip(1)
+        .map(|rest| rest.split('"').next().unwrap())
+        .collect()
 }
 
 #[tokio::test]
 async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
     let server = Server::start(large_fleet()).await;
-    for path in
-        ["/", "/problems", "/nodes", "/nodes/kong-1", "/plugins/plugin-1", "/operations/op-1", "/groups"]
-    {
+    for path in [
+        "/",
+        "/problems",
+        "/nodes",
+        "/nodes/kong-1",
+        "/plugins/plugin-1",
+        "/operations/op-1",
+        "/groups",
+    ] {
         let bytes = server.text(path).await.len();
         assert!(bytes <= 150_000, "{path} has {bytes} bytes");
     }
@@ -212,7 +313,12 @@ async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
         first_problems.contains("IN_USE_NOT_ENABLED") && first_problems.contains("DISK_FULL"),
         "{first_problems}"
     );
-    assert!(page.split("<tr data-key=\"node-").nth(1).unwrap().contains("✖</span> DISK_FULL"));
+    assert!(
+        page.split("<tr data-key=\"node-")
+            .nth(1)
+            .unwrap()
+            .contains("✖</span> DISK_FULL")
+    );
     assert_eq!(listed(&page)[..3], ["kong-8001", "kong-7001", "kong-9001"]);
     assert!(page.contains("Held</span> 10<") && page.contains("Live</span> 9990<"));
 }
@@ -225,18 +331,31 @@ async fn nodes_are_filtered_and_paged_in_natural_order() {
     let server = Server::start(view).await;
 
     let held = server.text("/nodes?state=Held&name=&group=default").await;
-    assert_eq!(listed(&held), (1..=10).map(|n| format!("kong-{n}000")).collect::<Vec<_>>());
-    assert_eq!(listed(&server.text("/nodes?code=IN_USE_NOT_ENABLED").await), ["kong-7001", "kong-9001"]);
-    assert_eq!(listed(&server.text("/nodes?plugin=plugin-3&version=9").await), [""; 0]);
+    assert_eq!(
+        listed(&held),
+        (1..=10).map(|n| format!("kong-{n}000")).collect::<Vec<_>>()
+    );
+    assert_eq!(
+        listed(&server.text("/nodes?code=IN_USE_NOT_ENABLED").await),
+        ["kong-7001", "kong-9001"]
+    );
+    assert_eq!(
+        listed(&server.text("/nodes?plugin=plugin-3&version=9").await),
+        [""; 0]
+    );
 
     let first = server.text("/nodes?state=Live&name=kong-2").await;
     assert_eq!(listed(&first)[..3], ["kong-2", "kong-20", "kong-21"]);
     assert!(
-        first.contains("1–50 of 1110") && first.contains("/nodes?state=Live&#38;name=kong-2&#38;page=2"),
+        first.contains("1–50 of 1110")
+            && first.contains("/nodes?state=Live&#38;name=kong-2&#38;page=2"),
         "{first}"
     );
     let last = server.text("/nodes?state=Live&name=kong-2&page=99").await;
-    assert_eq!((listed(&last).len(), listed(&last).last()), (10, Some(&"kong-2999")));
+    assert_eq!(
+        (listed(&last).len(), listed(&last).last()),
+        (10, Some(&"kong-2999"))
+    );
 }
 
 #[tokio::test]
@@ -251,9 +370,17 @@ async fn no_plugin_gets_a_tick_where_kong_is_down_or_nothing_is_known() {
     down.nodes[1].kong_state = "down".into();
     let server = Server::start(down).await;
     let page = server.text("/plugins/rate-guard").await;
-    assert!(page.contains("2/3 enabled, 1 down") && !page.contains("✔</span> Enabled"), "{page}");
+    assert!(
+        page.contains("2/3 enabled, 1 down") && !page.contains("✔</span> Enabled"),
+        "{page}"
+    );
     assert!(!server.text("/nodes/b").await.contains("✔</span> healthy"));
-    assert!(server.text("/").await.contains("1 not loaded on every node"));
+    assert!(
+        server
+            .text("/")
+            .await
+            .contains("1 not loaded on every node")
+    );
 
     // As a member without a leader knows it.
     (view.plugins[0].stage, view.plugins[0].nodes_enabled) = ("Installed".into(), 0);
@@ -267,7 +394,9 @@ async fn no_plugin_gets_a_tick_where_kong_is_down_or_nothing_is_known() {
     }
     let page = Server::start(view).await.text("/").await;
     assert!(
-        page.contains("unknown on all 3") && !page.contains("not loaded") && !page.contains("</span> absent"),
+        page.contains("unknown on all 3")
+            && !page.contains("not loaded")
+            && !page.contains("</span> absent"),
         "{page}"
     );
 }

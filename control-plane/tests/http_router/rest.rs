@@ -11,19 +11,39 @@ async fn reads_return_parts_of_the_status_message() {
     assert_eq!(status, serde_json::to_value(view()).unwrap());
     assert_eq!(server.json("/api/v1/cluster").await, status["cluster"]);
     assert_eq!(server.json("/api/v1/nodes").await["nodes"], status["nodes"]);
-    assert_eq!(server.json("/api/v1/nodes/kong-b2").await, status["nodes"][1]);
-    assert_eq!(server.json("/api/v1/plugins").await["plugins"], status["plugins"]);
-    assert_eq!(server.json("/api/v1/plugins/rate-guard").await, status["plugins"][0]);
-    assert_eq!(server.json("/api/v1/operations/op-1").await, status["operations"][0]);
+    assert_eq!(
+        server.json("/api/v1/nodes/kong-b2").await,
+        status["nodes"][1]
+    );
+    assert_eq!(
+        server.json("/api/v1/plugins").await["plugins"],
+        status["plugins"]
+    );
+    assert_eq!(
+        server.json("/api/v1/plugins/rate-guard").await,
+        status["plugins"][0]
+    );
+    assert_eq!(
+        server.json("/api/v1/operations/op-1").await,
+        status["operations"][0]
+    );
 }
 
 #[tokio::test]
 async fn ended_operations_are_included() {
     let server = Server::start(view()).await;
     let listed = server.json("/api/v1/operations").await;
-    let ids: Vec<_> = listed["operations"].as_array().unwrap().iter().map(|o| o["id"].clone()).collect();
+    let ids: Vec<_> = listed["operations"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|o| o["id"].clone())
+        .collect();
     assert_eq!(ids, ["op-1", "op-ended"]);
-    assert_eq!(server.json("/api/v1/operations/op-ended").await["phase"], "Failed");
+    assert_eq!(
+        server.json("/api/v1/operations/op-ended").await["phase"],
+        "Failed"
+    );
 }
 
 #[tokio::test]
@@ -32,11 +52,17 @@ async fn missing_resources_return_404_with_a_code() {
     for (path, code) in [
         ("/api/v1/nodes/nope", "NODE_NOT_FOUND"),
         ("/api/v1/plugins/nope", "PLUGIN_NOT_INSTALLED"),
-        ("/api/v1/plugins/rate-guard?group=nope", "PLUGIN_NOT_INSTALLED"),
+        (
+            "/api/v1/plugins/rate-guard?group=nope",
+            "PLUGIN_NOT_INSTALLED",
+        ),
         ("/api/v1/operations/nope", "OPERATION_NOT_FOUND"),
         ("/api/v1/nope", "NOT_FOUND"),
         ("/nope", "NOT_FOUND"),
-        ("/artifacts/0000000000000000000000000000000000000000000000000000000000000000", "ARTIFACT_NOT_FOUND"),
+        (
+            "/artifacts/0000000000000000000000000000000000000000000000000000000000000000",
+            "ARTIFACT_NOT_FOUND",
+        ),
         ("/assets/nope.js", "NOT_FOUND"),
         ("/assets/..%2flive.js", "NOT_FOUND"),
     ] {
@@ -54,8 +80,14 @@ async fn a_plugin_in_two_groups_needs_a_group() {
     view.plugins.push(view.plugins[0].clone());
     view.plugins[1].group = "edge".into();
     let server = Server::start(view).await;
-    assert_eq!(server.json("/api/v1/plugins/rate-guard").await["code"], "GROUP_AMBIGUOUS");
-    assert_eq!(server.json("/api/v1/plugins/rate-guard?group=edge").await["group"], "edge");
+    assert_eq!(
+        server.json("/api/v1/plugins/rate-guard").await["code"],
+        "GROUP_AMBIGUOUS"
+    );
+    assert_eq!(
+        server.json("/api/v1/plugins/rate-guard?group=edge").await["group"],
+        "edge"
+    );
 }
 
 #[tokio::test]
@@ -65,7 +97,10 @@ async fn a_member_without_a_leader_is_alive_but_not_ready() {
     let answer = server.get("/readyz").await;
     assert_eq!(answer.status(), 503);
     assert_eq!(answer.json::<Value>().await.unwrap()["code"], "NO_QUORUM");
-    assert_eq!(Server::start(view()).await.get("/readyz").await.status(), 200);
+    assert_eq!(
+        Server::start(view()).await.get("/readyz").await.status(),
+        200
+    );
 }
 
 #[tokio::test]
@@ -77,6 +112,10 @@ async fn only_get_and_head_are_allowed() {
         let head = client.head(&url).send().await.unwrap();
         assert_eq!(head.status(), 200, "{path}");
         assert!(head.bytes().await.unwrap().is_empty());
-        assert_eq!(client.post(&url).send().await.unwrap().status(), 405, "{path}");
+        assert_eq!(
+            client.post(&url).send().await.unwrap().status(),
+            405,
+            "{path}"
+        );
     }
 }

@@ -11,18 +11,27 @@ async fn the_document_has_every_method_and_read_and_no_other() {
     let document = server.json("/api/v1/openapi.json").await;
     assert_eq!(document["openapi"], "3.1.0");
 
-    let methods = kctl_shared::proto::METHODS.iter().filter_map(|method| method.strip_prefix("kctl.v1."));
+    let methods = kctl_shared::proto::METHODS
+        .iter()
+        .filter_map(|method| method.strip_prefix("kctl.v1."));
     for method in methods.clone() {
         let operation = &document["paths"][format!("/api/v1/{method}")]["post"];
         assert_eq!(operation["operationId"], method.replace('/', "_"));
-        assert!(operation["description"].as_str().unwrap().contains("\n\n"), "{method} has no comment");
+        assert!(
+            operation["description"].as_str().unwrap().contains("\n\n"),
+            "{method} has no comment"
+        );
     }
     let reads = TABLE.iter().filter_map(|row| row.what.strip_prefix("GET "));
-    let reads = reads.filter(|path| path.starts_with("/api/v1/") && !path.ends_with("openapi.json"));
+    let reads =
+        reads.filter(|path| path.starts_with("/api/v1/") && !path.ends_with("openapi.json"));
     for path in reads.clone() {
         assert!(document["paths"][path]["get"].is_object(), "{path}");
     }
-    assert_eq!(document["paths"].as_object().unwrap().len(), methods.count() + reads.count());
+    assert_eq!(
+        document["paths"].as_object().unwrap().len(),
+        methods.count() + reads.count()
+    );
 
     for reference in document.to_string().split("\"$ref\":\"#").skip(1) {
         let pointer = reference.split('"').next().unwrap();
@@ -34,15 +43,27 @@ async fn the_document_has_every_method_and_read_and_no_other() {
 async fn the_document_has_the_comments_the_roles_and_the_fields_of_answers() {
     let server = Server::start(view()).await;
     let document = server.json("/api/v1/openapi.json").await;
-    let pin = document["paths"]["/api/v1/PluginService/Pin"]["post"]["description"].as_str().unwrap();
-    assert!(pin.starts_with("Pins a plugin") && pin.ends_with("Needs the role `operator`."), "{pin}");
+    let pin = document["paths"]["/api/v1/PluginService/Pin"]["post"]["description"]
+        .as_str()
+        .unwrap();
+    assert!(
+        pin.starts_with("Pins a plugin") && pin.ends_with("Needs the role `operator`."),
+        "{pin}"
+    );
     let schemas = &document["components"]["schemas"];
-    assert_eq!(schemas["PinRequest"]["properties"]["unpin"]["description"], "Remove the pin instead.");
+    assert_eq!(
+        schemas["PinRequest"]["properties"]["unpin"]["description"],
+        "Remove the pin instead."
+    );
 
     let status = server.json("/api/v1/status").await;
-    for (name, answer) in [("NodeView", &status["nodes"][0]), ("OperationView", &status["operations"][0])] {
+    for (name, answer) in [
+        ("NodeView", &status["nodes"][0]),
+        ("OperationView", &status["operations"][0]),
+    ] {
         let mut fields: Vec<&String> = answer.as_object().unwrap().keys().collect();
-        let mut required: Vec<String> = serde_json::from_value(schemas[name]["required"].clone()).unwrap();
+        let mut required: Vec<String> =
+            serde_json::from_value(schemas[name]["required"].clone()).unwrap();
         fields.sort();
         required.sort();
         assert_eq!(json!(required), json!(fields), "{name}");
@@ -54,21 +75,48 @@ async fn bad_requests_get_a_fault_and_reach_no_service() {
     let server = Server::start(view()).await;
     let client = kctl_net::http::direct().build().unwrap();
     let post = |path: &str, kind: &str, body: &'static str| {
-        client.post(format!("{}/api/v1/{path}", server.url)).header("content-type", kind).body(body)
+        client
+            .post(format!("{}/api/v1/{path}", server.url))
+            .header("content-type", kind)
+            .body(body)
     };
     let json = |path, body| post(path, "application/json", body);
-    let (pin, import, invalid) = ("PluginService/Pin", "ArtifactService/Import", "INVALID_REQUEST");
+    let (pin, import, invalid) = (
+        "PluginService/Pin",
+        "ArtifactService/Import",
+        "INVALID_REQUEST",
+    );
 
     for (request, status, code) in [
         // This member has no services, so a request that passes gets this answer.
-        (post(pin, "application/json; charset=utf-8", r#"{"name":"x"}"#), 501, "INTERNAL"),
+        (
+            post(pin, "application/json; charset=utf-8", r#"{"name":"x"}"#),
+            501,
+            "INTERNAL",
+        ),
         (post(import, "text/plain", "x"), 501, "INTERNAL"),
-        (post(import, "text/plain", "x").header("origin", "https://site.example"), 403, "NOT_ALLOWED"),
+        (
+            post(import, "text/plain", "x").header("origin", "https://site.example"),
+            403,
+            "NOT_ALLOWED",
+        ),
         (json(pin, "{}").header("origin", "null"), 403, "NOT_ALLOWED"),
-        (json(pin, "{}").header("host", "site.example"), 403, "HOST_NOT_ALLOWED"),
+        (
+            json(pin, "{}").header("host", "site.example"),
+            403,
+            "HOST_NOT_ALLOWED",
+        ),
         (post(pin, "text/plain", "{}"), 415, invalid),
-        (post(pin, "application/x-www-form-urlencoded", ""), 415, invalid),
-        (post(import, "multipart/form-data; boundary=x", "x"), 415, invalid),
+        (
+            post(pin, "application/x-www-form-urlencoded", ""),
+            415,
+            invalid,
+        ),
+        (
+            post(import, "multipart/form-data; boundary=x", "x"),
+            415,
+            invalid,
+        ),
         (json(pin, r#"{"dryrun":true}"#), 400, invalid),
         (json(pin, r#"{"name":1}"#), 400, invalid),
         (json(pin, "{} {}"), 400, invalid),
@@ -76,13 +124,25 @@ async fn bad_requests_get_a_fault_and_reach_no_service() {
         (json("ArtifactService/Upload", "{}"), 400, invalid),
         (json("PluginService/Nope", "{}"), 404, "NOT_FOUND"),
         (json("AgentService/Session", "{}"), 404, "NOT_FOUND"),
-        (client.get(format!("{}/api/v1/{pin}", server.url)), 405, "METHOD_NOT_ALLOWED"),
-        (client.get(format!("{}/api/v1/audit?since_ms=x", server.url)), 400, invalid),
+        (
+            client.get(format!("{}/api/v1/{pin}", server.url)),
+            405,
+            "METHOD_NOT_ALLOWED",
+        ),
+        (
+            client.get(format!("{}/api/v1/audit?since_ms=x", server.url)),
+            400,
+            invalid,
+        ),
     ] {
         let shown = format!("{request:?}");
         let answer = request.send().await.unwrap();
         assert_eq!(answer.status(), status, "{shown}");
-        assert_eq!(answer.json::<Value>().await.unwrap()["code"], code, "{shown}");
+        assert_eq!(
+            answer.json::<Value>().await.unwrap()["code"],
+            code,
+            "{shown}"
+        );
     }
 }
 
@@ -91,7 +151,14 @@ async fn a_chosen_request_id_is_returned_even_with_an_error() {
     let server = Server::start(view()).await;
     for (body, is_chosen) in [(json!({}), true), (json!({ "request_id": "mine" }), false)] {
         let url = format!("{}/api/v1/PluginService/Install", server.url);
-        let answer = kctl_net::http::direct().build().unwrap().post(url).json(&body).send().await.unwrap();
+        let answer = kctl_net::http::direct()
+            .build()
+            .unwrap()
+            .post(url)
+            .json(&body)
+            .send()
+            .await
+            .unwrap();
         assert_eq!(answer.headers().contains_key("kctl-request-id"), is_chosen);
     }
 }

@@ -12,8 +12,11 @@ impl Cluster {
     async fn start_waiting(&mut self, id: u64) -> MemberAddress {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let raft = format!("http://{}", listener.local_addr().unwrap());
-        let address =
-            MemberAddress { raft, grpc: format!("http://127.0.0.1:{id}"), ..MemberAddress::default() };
+        let address = MemberAddress {
+            raft,
+            grpc: format!("http://127.0.0.1:{id}"),
+            ..MemberAddress::default()
+        };
         self.members.insert(id, address.clone());
         self.run_as(id, listener, BTreeMap::new()).await;
         assert!(self.running[&id].consensus.is_waiting());
@@ -23,18 +26,36 @@ impl Cluster {
     async fn decide(&self, command: Command) -> Result<(), String> {
         until("a decision", || async {
             let leader = self.leader().await;
-            let outcome = self.running[&leader].consensus.propose(vec![command.clone()]).await.ok()?.pop()?;
-            Some(outcome.map(drop).map_err(|rejection| rejection.code.to_string()))
+            let outcome = self.running[&leader]
+                .consensus
+                .propose(vec![command.clone()])
+                .await
+                .ok()?
+                .pop()?;
+            Some(
+                outcome
+                    .map(drop)
+                    .map_err(|rejection| rejection.code.to_string()),
+            )
         })
         .await
     }
 
     async fn admit(&self, id: u64, address: MemberAddress) -> Result<(), String> {
-        self.decide(Command::AdmitMember { id, address, reason: String::new() }).await
+        self.decide(Command::AdmitMember {
+            id,
+            address,
+            reason: String::new(),
+        })
+        .await
     }
 
     async fn dismiss(&self, id: u64) -> Result<(), String> {
-        self.decide(Command::DismissMember { id, reason: String::new() }).await
+        self.decide(Command::DismissMember {
+            id,
+            reason: String::new(),
+        })
+        .await
     }
 
     /// Adds member `id` and makes it a voter, like the leader's membership controller.
@@ -42,7 +63,11 @@ impl Cluster {
         self.admit(id, address.clone()).await.unwrap();
         until("the joiner to be a learner", || async {
             let leader = self.leader().await;
-            self.running[&leader].consensus.add_learner(id, address.clone()).await.ok()
+            self.running[&leader]
+                .consensus
+                .add_learner(id, address.clone())
+                .await
+                .ok()
         })
         .await;
         until("the joiner to have the log", || async {
@@ -52,7 +77,11 @@ impl Cluster {
         })
         .await;
         until("the joiner to vote", || async {
-            self.running[&self.leader().await].consensus.promote(id).await.ok()
+            self.running[&self.leader().await]
+                .consensus
+                .promote(id)
+                .await
+                .ok()
         })
         .await;
     }
@@ -60,21 +89,36 @@ impl Cluster {
     /// Stops the member and deletes its store.
     async fn wipe(&mut self, id: u64) {
         self.stop(id).await;
-        until("the store to be deleted", || async { std::fs::remove_dir_all(self.path(id)).ok() }).await;
+        until("the store to be deleted", || async {
+            std::fs::remove_dir_all(self.path(id)).ok()
+        })
+        .await;
     }
 
     /// Waits until the member is rejected, and checks that it took no entry.
     async fn assert_rejected(&self, id: u64) {
         let member = &self.running[&id].consensus;
-        let fault = tokio::time::timeout(crate::wait::deadline(), member.rejected()).await.unwrap();
+        let fault = tokio::time::timeout(crate::wait::deadline(), member.rejected())
+            .await
+            .unwrap();
         assert_eq!(fault.code, Code::MEMBER_ID_REUSED);
-        assert!(fault.hint.contains(&format!("kctl cluster remove {id}")), "{fault}");
+        assert!(
+            fault.hint.contains(&format!("kctl cluster remove {id}")),
+            "{fault}"
+        );
         assert_eq!(count(member), 0);
     }
 
     async fn until_all_have(&self, nodes: usize) {
-        let have = || self.running.values().all(|member| count(&member.consensus) == nodes);
-        until("every member to catch up", || async { have().then_some(()) }).await;
+        let have = || {
+            self.running
+                .values()
+                .all(|member| count(&member.consensus) == nodes)
+        };
+        until("every member to catch up", || async {
+            have().then_some(())
+        })
+        .await;
     }
 
     async fn take_out(&self, id: u64) {
@@ -107,7 +151,10 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
     let address = cluster.start_waiting(4).await;
     cluster.join(4, address).await;
     let fresh = cluster.running[&4].consensus.clone();
-    until("the state to be there", || async { (count(&fresh) == 7).then_some(()) }).await;
+    until("the state to be there", || async {
+        (count(&fresh) == 7).then_some(())
+    })
+    .await;
     let old = cluster.leader().await;
     cluster.take_out(old).await;
     assert_ne!(cluster.leader().await, old, "leadership moved first");
@@ -116,7 +163,10 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
     let leader = cluster.running[&cluster.leader().await].consensus.clone();
     assert_eq!(leader.members().keys().filter(|id| **id != old).count(), 3);
     until("all to agree", || async {
-        let all = cluster.running.values().map(|m| m.consensus.with_state(Clone::clone));
+        let all = cluster
+            .running
+            .values()
+            .map(|m| m.consensus.with_state(Clone::clone));
         let mut all = all.collect::<Vec<_>>().into_iter();
         let first = all.next()?;
         all.all(|state| state == first).then_some(())
@@ -130,25 +180,41 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
 async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
     let mut cluster = Cluster::start(1, 1_000).await;
     let address = cluster.start_waiting(2).await;
-    assert_eq!(cluster.admit(1, address.clone()).await.unwrap_err(), "MEMBER_ID_REUSED");
+    assert_eq!(
+        cluster.admit(1, address.clone()).await.unwrap_err(),
+        "MEMBER_ID_REUSED"
+    );
     assert_eq!(cluster.dismiss(1).await.unwrap_err(), "LAST_MEMBER");
     assert_eq!(cluster.dismiss(9).await.unwrap_err(), "MEMBER_NOT_FOUND");
     cluster.join(2, address.clone()).await;
     cluster.admit(2, address.clone()).await.unwrap();
-    assert_eq!(cluster.admit(3, address.clone()).await.unwrap_err(), "MEMBER_ADDRESS_IN_USE");
+    assert_eq!(
+        cluster.admit(3, address.clone()).await.unwrap_err(),
+        "MEMBER_ADDRESS_IN_USE"
+    );
     cluster.take_out(2).await;
-    assert_eq!(cluster.admit(2, address.clone()).await.unwrap_err(), "MEMBER_ID_REUSED");
+    assert_eq!(
+        cluster.admit(2, address.clone()).await.unwrap_err(),
+        "MEMBER_ID_REUSED"
+    );
     cluster.dismiss(2).await.unwrap();
     // A member that was dismissed before it joined does not block its address.
     let [raft, grpc] = ["http://127.0.0.1:1", "http://127.0.0.1:2"].map(str::to_owned);
-    let elsewhere = MemberAddress { raft, grpc, ..MemberAddress::default() };
+    let elsewhere = MemberAddress {
+        raft,
+        grpc,
+        ..MemberAddress::default()
+    };
     cluster.admit(7, elsewhere.clone()).await.unwrap();
     cluster.dismiss(7).await.unwrap();
     cluster.admit(8, elsewhere).await.unwrap();
     // The removed id is still known after a restart.
     cluster.stop(1).await;
     cluster.restart(1).await;
-    assert_eq!(cluster.admit(2, address).await.unwrap_err(), "MEMBER_ID_REUSED");
+    assert_eq!(
+        cluster.admit(2, address).await.unwrap_err(),
+        "MEMBER_ID_REUSED"
+    );
     let removed = cluster.running[&2].consensus.clone();
     assert_eq!(removed.mark_removed().code, Code::MEMBER_REMOVED);
     cluster.stop(2).await;
@@ -182,7 +248,10 @@ async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
     cluster.stop(1).await;
     cluster.stop(3).await;
     cluster.restart(2).await;
-    assert!(!cluster.running[&2].consensus.is_waiting(), "no other cluster may take it");
+    assert!(
+        !cluster.running[&2].consensus.is_waiting(),
+        "no other cluster may take it"
+    );
     cluster.restart(3).await;
     cluster.assert_rejected(2).await;
     assert_eq!(cluster.running[&2].consensus.term(), 0);
@@ -245,7 +314,12 @@ async fn leadership_can_be_transferred() {
             if consensus.watch_leadership().borrow().is_leader {
                 consensus.hand_over(to).await.unwrap();
             }
-            cluster.running[&to].consensus.watch_leadership().borrow().is_leader.then_some(())
+            cluster.running[&to]
+                .consensus
+                .watch_leadership()
+                .borrow()
+                .is_leader
+                .then_some(())
         })
         .await;
         cluster.write(1).await;
@@ -272,7 +346,10 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     seed(&cluster.path(1), 1, &only, at.index, &state).unwrap();
     cluster.restart(1).await;
     let alone = cluster.running[&1].consensus.clone();
-    until("it to lead itself", || async { alone.watch_leadership().borrow().is_leader.then_some(()) }).await;
+    until("it to lead itself", || async {
+        alone.watch_leadership().borrow().is_leader.then_some(())
+    })
+    .await;
     let outcome = alone.propose(vec![register(77)]).await.unwrap();
     assert!(outcome[0].is_ok());
     assert!(alone.applied_index() > at.index && alone.epoch() == 9);
@@ -286,10 +363,18 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
             .unwrap();
     }
     let others = [2, 3].map(|id| cluster.running[&id].consensus.clone());
-    let other = others.iter().find(|c| c.watch_leadership().borrow().is_leader);
+    let other = others
+        .iter()
+        .find(|c| c.watch_leadership().borrow().is_leader);
     if let Some(other) = other {
         other.propose(vec![register(88)]).await.unwrap();
     }
-    assert!(alone.with_state(|s| s.nodes.contains_key(&node(77)) && !s.nodes.contains_key(&node(88))));
-    assert!(others.iter().all(|c| c.with_state(|s| !s.nodes.contains_key(&node(77)) && s.epoch == 1)));
+    assert!(
+        alone.with_state(|s| s.nodes.contains_key(&node(77)) && !s.nodes.contains_key(&node(88)))
+    );
+    assert!(
+        others
+            .iter()
+            .all(|c| c.with_state(|s| !s.nodes.contains_key(&node(77)) && s.epoch == 1))
+    );
 }

@@ -38,7 +38,11 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// # Errors
 /// `BUILD_NEEDS_SOURCES`, `LUAROCKS_NOT_FOUND`, `BUILD_FAILED` with LuaRocks's output, `BUILD_HANGS`,
 /// `NATIVE_NOT_ALLOWED`, `ARCHIVE_TOO_LARGE`, and those of loading.
-pub fn built(reference: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<LoadedPackage, Fault> {
+pub fn built(
+    reference: &Path,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<LoadedPackage, Fault> {
     let (sources, version) = read_built(reference, options, lua)?;
     let mut loaded = sources.pack(options)?;
     if loaded.package.version.starts_with("0.0.0-")
@@ -59,7 +63,10 @@ pub fn read_built(
     let (sources, rockspec) = sources(reference, lua)?;
     let luarocks = luarocks()?;
 
-    let scratch = tempfile::Builder::new().prefix("kctl-build-").tempdir().map_err(failed)?;
+    let scratch = tempfile::Builder::new()
+        .prefix("kctl-build-")
+        .tempdir()
+        .map_err(failed)?;
     let at = |name: &str| scratch.path().join(name);
     copy(&sources, &at("sources"), &mut Budget::default())?;
     let rockspec = match rockspec.strip_prefix(&sources) {
@@ -75,14 +82,24 @@ pub fn read_built(
     run(&luarocks, scratch.path(), &rockspec)?;
 
     let version = arrange(&at("tree"), &at("rock")).map_err(failed)?;
-    let native = fs::read_dir(at("tree/lib/lua/5.1")).into_iter().flatten().flatten().next();
+    let native = fs::read_dir(at("tree/lib/lua/5.1"))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .next();
     if let Some(library) = native {
-        let message = format!("the build produced {:?}, a native library", library.file_name());
+        let message = format!(
+            "the build produced {:?}, a native library",
+            library.file_name()
+        );
         return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
     }
 
     // Read the built files. The rockspec says how to build them, which is done.
-    let built = LoadOptions { ignore_rockspec: true, ..options.clone() };
+    let built = LoadOptions {
+        ignore_rockspec: true,
+        ..options.clone()
+    };
     Ok((read(&at("rock"), &built, lua)?, version))
 }
 
@@ -95,22 +112,37 @@ fn sources(reference: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, PathBuf), 
     let real = fs::canonicalize(reference).map_err(failed)?;
     if real.is_file() {
         if !is_rockspec(&real) {
-            return Err(needs(format!("{} is neither a directory nor a rockspec", reference.display())));
+            return Err(needs(format!(
+                "{} is neither a directory nor a rockspec",
+                reference.display()
+            )));
         }
         return Ok((sources_of(&real, lua)?, real));
     }
     let entries = fs::read_dir(&real).map_err(failed)?;
-    let mut specs: Vec<PathBuf> = entries.flatten().map(|e| e.path()).filter(|p| is_rockspec(p)).collect();
+    let mut specs: Vec<PathBuf> = entries
+        .flatten()
+        .map(|e| e.path())
+        .filter(|p| is_rockspec(p))
+        .collect();
     match (specs.pop(), specs.is_empty()) {
         (Some(one), true) => Ok((real, one)),
-        (None, _) => Err(needs(format!("no rockspec directly in {}", reference.display()))),
-        (Some(_), false) => Err(needs(format!("several rockspecs in {}", reference.display()))),
+        (None, _) => Err(needs(format!(
+            "no rockspec directly in {}",
+            reference.display()
+        ))),
+        (Some(_), false) => Err(needs(format!(
+            "several rockspecs in {}",
+            reference.display()
+        ))),
     }
 }
 
 fn luarocks() -> Result<PathBuf, Fault> {
     let path = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
-    let found = std::env::split_paths(&path).map(|dir| dir.join("luarocks")).find(|bin| bin.is_file());
+    let found = std::env::split_paths(&path)
+        .map(|dir| dir.join("luarocks"))
+        .find(|bin| bin.is_file());
     found.ok_or_else(|| {
         Fault::new(
             Code::LUAROCKS_NOT_FOUND,
@@ -135,11 +167,13 @@ fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), Fault> {
         let found = entry.metadata().map_err(failed)?;
         (spent.files, spent.bytes) = (spent.files + 1, spent.bytes + found.len());
         if spent.files > MAX_FILES || spent.bytes > MAX_BYTES {
-            let message = format!("the sources have more than {MAX_FILES} files or {MAX_BYTES} bytes");
+            let message =
+                format!("the sources have more than {MAX_FILES} files or {MAX_BYTES} bytes");
             return Err(refused(Code::ARCHIVE_TOO_LARGE, message));
         }
         if found.is_symlink() {
-            let linked = fs::read_link(&path).and_then(|target| std::os::unix::fs::symlink(target, &there));
+            let linked =
+                fs::read_link(&path).and_then(|target| std::os::unix::fs::symlink(target, &there));
             linked.map_err(failed)?;
         } else if found.is_dir() && entry.file_name() != ".git" {
             copy(&path, &there, spent)?;
@@ -161,7 +195,10 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), Fault> {
         .args(["make", "--deps-mode=none"])
         .arg(rockspec)
         .env_clear()
-        .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH.into()))
+        .env(
+            "PATH",
+            std::env::var_os("PATH").unwrap_or_else(|| PATH.into()),
+        )
         .env("HOME", scratch)
         .env("LUAROCKS_CONFIG", scratch.join("config.lua"))
         .current_dir(scratch.join("sources"))
@@ -185,8 +222,11 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), Fault> {
     // The reason is at the end of the output.
     let skipped = words.trim().chars().count().saturating_sub(MAX_WORDS);
     let words: String = words.trim().chars().skip(skipped).collect();
-    Err(Fault::new(Code::BUILD_FAILED, format!("`luarocks make {}` failed: {words}", rockspec.display()))
-        .hint("run that command in the plugin's directory and fix what it reports"))
+    Err(Fault::new(
+        Code::BUILD_FAILED,
+        format!("`luarocks make {}` failed: {words}", rockspec.display()),
+    )
+    .hint("run that command in the plugin's directory and fix what it reports"))
 }
 
 /// Waits for the build to end. `None`: it timed out and was killed with everything it started.
@@ -209,7 +249,10 @@ fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
 /// Turns a LuaRocks tree that has one rock into the layout of a rock. Returns the version with its revision.
 fn arrange(tree: &Path, rock: &Path) -> io::Result<String> {
     let only = |dir: PathBuf| {
-        let found = fs::read_dir(dir)?.flatten().find(|e| e.path().is_dir()).map(|e| e.path());
+        let found = fs::read_dir(dir)?
+            .flatten()
+            .find(|e| e.path().is_dir())
+            .map(|e| e.path());
         found.ok_or_else(|| io::Error::other("LuaRocks reported success but installed nothing"))
     };
     let place = only(only(tree.join("lib/luarocks/rocks-5.1"))?)?;
@@ -219,9 +262,16 @@ fn arrange(tree: &Path, rock: &Path) -> io::Result<String> {
     if lua.is_dir() {
         fs::rename(lua, rock.join("lua"))?;
     }
-    Ok(place.file_name().unwrap_or_default().to_string_lossy().into_owned())
+    Ok(place
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned())
 }
 
 fn failed(error: io::Error) -> Fault {
-    refused(Code::BUILD_FAILED, format!("cannot build the plugin here: {error}"))
+    refused(
+        Code::BUILD_FAILED,
+        format!("cannot build the plugin here: {error}"),
+    )
 }

@@ -46,7 +46,10 @@ pub struct Answer {
 
 impl Downloader {
     pub fn new(credentials: Credentials) -> Self {
-        Self { credentials, client: OnceCell::new() }
+        Self {
+            credentials,
+            client: OnceCell::new(),
+        }
     }
 
     /// Downloads a file of at most `limit` bytes.
@@ -55,17 +58,29 @@ impl Downloader {
     /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`.
     pub async fn file(&self, url: &Url, limit: u64) -> Result<Answer, Fault> {
         let answer = self.get(url, HeaderMap::new(), limit).await?;
-        if answer.status.is_success() { Ok(answer) } else { Err(refused(url, answer.status)) }
+        if answer.status.is_success() {
+            Ok(answer)
+        } else {
+            Err(refused(url, answer.status))
+        }
     }
 
     /// Like [`Self::file`], but every status is an answer.
     pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Failure> {
         let mut response = self.follow(url, headers).await?;
         let (status, headers) = (response.status(), response.headers().clone());
-        let mut answer = Answer { url: response.url().clone(), status, headers, body: Vec::new() };
+        let mut answer = Answer {
+            url: response.url().clone(),
+            status,
+            headers,
+            body: Vec::new(),
+        };
 
         while status.is_success()
-            && let Some(chunk) = response.chunk().await.map_err(|e| failed(url, &reason(e)))?
+            && let Some(chunk) = response
+                .chunk()
+                .await
+                .map_err(|e| failed(url, &reason(e)))?
         {
             answer.body.extend_from_slice(&chunk);
             if answer.body.len() as u64 > limit {
@@ -79,15 +94,31 @@ impl Downloader {
     async fn follow(&self, first: &Url, headers: HeaderMap) -> Result<Response, Failure> {
         let mut url = first.clone();
         for redirects in 0..=MAX_REDIRECTS {
-            let unanswered = |fault| if redirects == 0 { Kind::Down } else { Kind::Refused }.of(fault);
-            let mut request =
-                self.client(&url).map_err(unanswered)?.get(url.clone()).headers(headers.clone());
+            let unanswered = |fault| {
+                if redirects == 0 {
+                    Kind::Down
+                } else {
+                    Kind::Refused
+                }
+                .of(fault)
+            };
+            let mut request = self
+                .client(&url)
+                .map_err(unanswered)?
+                .get(url.clone())
+                .headers(headers.clone());
             if let Some(authorization) = self.credentials.of(&url)? {
                 request = request.header(AUTHORIZATION, authorization);
             }
-            let response = request.send().await.map_err(|e| unanswered(failed(first, &reason(e))))?;
+            let response = request
+                .send()
+                .await
+                .map_err(|e| unanswered(failed(first, &reason(e))))?;
 
-            let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
+            let location = response
+                .headers()
+                .get(LOCATION)
+                .filter(|_| response.status().is_redirection());
             let Some(mut next) = location.and_then(|to| url.join(to.to_str().ok()?).ok()) else {
                 return Ok(response);
             };
@@ -95,11 +126,18 @@ impl Downloader {
                 return Err(failed(first, "it redirects from https to http").into());
             }
             if next.origin() == url.origin() && next.username().is_empty() {
-                let _has_host = (next.set_username(url.username()), next.set_password(url.password()));
+                let _has_host = (
+                    next.set_username(url.username()),
+                    next.set_password(url.password()),
+                );
             }
             url = next;
         }
-        Err(failed(first, &format!("it redirects more than {MAX_REDIRECTS} times")).into())
+        Err(failed(
+            first,
+            &format!("it redirects more than {MAX_REDIRECTS} times"),
+        )
+        .into())
     }
 
     fn client(&self, url: &Url) -> Result<&Client, Fault> {
@@ -126,7 +164,11 @@ fn build_client(url: &Url) -> Result<(Client, Option<String>), Fault> {
             .connect_timeout(CONNECT)
             .read_timeout(READ)
             .timeout(TIMEOUT);
-        proxies.iter().cloned().fold(builder, ClientBuilder::proxy).build()
+        proxies
+            .iter()
+            .cloned()
+            .fold(builder, ClientBuilder::proxy)
+            .build()
     };
 
     // Plain HTTP also works on a machine without a certificate store.
@@ -143,8 +185,16 @@ pub fn url(text: &str) -> Option<Url> {
 
 /// The URL without user, password and query, which may be secrets.
 pub fn shown(url: &Url) -> String {
-    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
-    format!("{}://{}{port}{}", url.scheme(), url.host_str().unwrap_or_default(), url.path())
+    let port = url
+        .port()
+        .map(|port| format!(":{port}"))
+        .unwrap_or_default();
+    format!(
+        "{}://{}{port}{}",
+        url.scheme(),
+        url.host_str().unwrap_or_default(),
+        url.path()
+    )
 }
 
 /// The error for an answer that is no success.
@@ -164,8 +214,11 @@ pub fn credentials_hint(url: &Url) -> String {
 }
 
 pub fn too_large(file: &str, limit: u64) -> Fault {
-    Fault::new(Code::ARCHIVE_TOO_LARGE, format!("{file}: the file exceeds the limit of {limit} bytes"))
-        .hint("pass a .rock, .tar.gz or .zip of one plugin")
+    Fault::new(
+        Code::ARCHIVE_TOO_LARGE,
+        format!("{file}: the file exceeds the limit of {limit} bytes"),
+    )
+    .hint("pass a .rock, .tar.gz or .zip of one plugin")
 }
 
 fn reason(error: reqwest::Error) -> String {
@@ -180,9 +233,12 @@ pub fn failed(url: &Url, why: &str) -> Fault {
 /// The file name at the end of the URL's path. It is needed because a rock's name contains its version.
 pub fn file_name(url: &Url) -> Option<String> {
     let last = url.path().rsplit('/').next()?;
-    let name = percent_encoding::percent_decode_str(last).decode_utf8().ok()?;
-    let known =
-        [".rock", ".rockspec", ".tar.gz", ".tgz", ".tar", ".zip"].iter().any(|end| name.ends_with(end));
+    let name = percent_encoding::percent_decode_str(last)
+        .decode_utf8()
+        .ok()?;
+    let known = [".rock", ".rockspec", ".tar.gz", ".tgz", ".tar", ".zip"]
+        .iter()
+        .any(|end| name.ends_with(end));
     (known && !name.contains(['/', '\0'])).then(|| name.into_owned())
 }
 
@@ -192,7 +248,11 @@ pub fn check(path: &Path, wanted: Digest) -> Result<(), Fault> {
         Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()))
             .hint("--sha256 works only with one file: a rock or an archive")
     })?;
-    compare(&path.file_name().unwrap_or_default().to_string_lossy(), Digest::of(&bytes), wanted)
+    compare(
+        &path.file_name().unwrap_or_default().to_string_lossy(),
+        Digest::of(&bytes),
+        wanted,
+    )
 }
 
 pub fn compare(file: &str, found: Digest, wanted: Digest) -> Result<(), Fault> {
@@ -216,12 +276,27 @@ mod tests {
                 Some("a-1.0-1.all.rock"),
                 "http://repo.lan/rocks/a-1.0-1.all.rock",
             ),
-            ("https://me:secret@repo.lan:8443/a%2B1.zip", Some("a+1.zip"), "https://repo.lan:8443/a%2B1.zip"),
-            ("https://repo.lan/archive/v1", None, "https://repo.lan/archive/v1"),
-            ("http://repo.lan/..%2Fa.zip", None, "http://repo.lan/..%2Fa.zip"),
+            (
+                "https://me:secret@repo.lan:8443/a%2B1.zip",
+                Some("a+1.zip"),
+                "https://repo.lan:8443/a%2B1.zip",
+            ),
+            (
+                "https://repo.lan/archive/v1",
+                None,
+                "https://repo.lan/archive/v1",
+            ),
+            (
+                "http://repo.lan/..%2Fa.zip",
+                None,
+                "http://repo.lan/..%2Fa.zip",
+            ),
         ] {
             let url = url(text).unwrap();
-            assert_eq!((file_name(&url).as_deref(), shown(&url).as_str()), (name, seen));
+            assert_eq!(
+                (file_name(&url).as_deref(), shown(&url).as_str()),
+                (name, seen)
+            );
         }
         assert!(url("./http/x.rock").is_none() && url("ftp://a/b.rock").is_none());
     }

@@ -49,7 +49,11 @@ impl From<Fault> for FetchError {
 
 impl Fetched {
     pub async fn new(request: Request, host: &'static dyn Host) -> Result<Self, FetchError> {
-        let Request { options, references, origins } = request;
+        let Request {
+            options,
+            references,
+            origins,
+        } = request;
         let mut fetched = Self {
             catalog: Catalog::new(Servers::open(&options.servers, host)?),
             origins,
@@ -61,7 +65,10 @@ impl Fetched {
             libraries: Vec::new(),
         };
         fetched.origins.aim_at(&fetched.options.choice);
-        fetched.lock.provided.extend(fetched.options.provided.iter().cloned());
+        fetched
+            .lock
+            .provided
+            .extend(fetched.options.provided.iter().cloned());
         fetched.read_lock(&references)?;
 
         let several = references.len() > 1;
@@ -73,7 +80,11 @@ impl Fetched {
             match reference {
                 Reference::Path(path) => fetched.add_file(path, None).await?,
                 Reference::Url(url) => fetched.add_url(&url).await?,
-                Reference::Rock(wanted) => fetched.add_rock(wanted, several && choices.is_empty()).await?,
+                Reference::Rock(wanted) => {
+                    fetched
+                        .add_rock(wanted, several && choices.is_empty())
+                        .await?
+                }
             }
             if let Some(last) = fetched.sources.last_mut() {
                 last.choices.extend(choices);
@@ -96,7 +107,11 @@ impl Fetched {
             let second = others.next();
             self.sources.extend(others.chain(second));
         }
-        for (before, _) in self.libraries.iter_mut().filter(|(before, _)| before.is_none()) {
+        for (before, _) in self
+            .libraries
+            .iter_mut()
+            .filter(|(before, _)| before.is_none())
+        {
             *before = self.sources.first().map(|source| source.path.clone());
         }
         Ok(())
@@ -112,32 +127,52 @@ impl Fetched {
         lock.rocks = self.rocks.iter().map(|rock| rock.entry.clone()).collect();
         lock.rocks.sort_by(|a, b| a.name.cmp(&b.name));
         // The nodes may have a library that the command names.
-        lock.requested.retain(|name| self.rocks.iter().any(|rock| rock.entry.name == *name));
+        lock.requested
+            .retain(|name| self.rocks.iter().any(|rock| rock.entry.name == *name));
         lock
     }
 
     fn read_lock(&mut self, references: &[(Reference, Vec<PluginChoice>)]) -> Result<(), Fault> {
-        let Some(path) = self.lock_path.as_ref().filter(|path| path.exists()) else { return Ok(()) };
+        let Some(path) = self.lock_path.as_ref().filter(|path| path.exists()) else {
+            return Ok(());
+        };
         let label = format!("the lock {}", path.display());
         let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
         self.lock.provided.extend(lock.provided.iter().cloned());
         if self.options.renews_lock {
-            self.origins.others.extend(lock.rocks.iter().map(rocks::origin));
+            self.origins
+                .others
+                .extend(lock.rocks.iter().map(rocks::origin));
             let is_named = |name: &&String| {
-                references.iter().any(|(r, _)| matches!(r, Reference::Rock(rock) if rock.name == **name))
+                references
+                    .iter()
+                    .any(|(r, _)| matches!(r, Reference::Rock(rock) if rock.name == **name))
             };
             let Some(other) = lock.requested.iter().find(|name| !is_named(name)).cloned() else {
                 return Ok(());
             };
-            return Err(LockFile { label, lock, is_bundled: false }
-                .mismatch(&format!("its command also named {other}")));
+            return Err(LockFile {
+                label,
+                lock,
+                is_bundled: false,
+            }
+            .mismatch(&format!("its command also named {other}")));
         }
 
         if !self.catalog.servers.is_named() && !lock.rocks.is_empty() {
-            let servers = lock.rocks.iter().map(|rock| Server::parse(&rock.server, Path::new("")));
-            self.catalog.servers.replace(servers.collect::<Result<_, _>>()?);
+            let servers = lock
+                .rocks
+                .iter()
+                .map(|rock| Server::parse(&rock.server, Path::new("")));
+            self.catalog
+                .servers
+                .replace(servers.collect::<Result<_, _>>()?);
         }
-        self.catalog.lock = Some(LockFile { label, lock, is_bundled: false });
+        self.catalog.lock = Some(LockFile {
+            label,
+            lock,
+            is_bundled: false,
+        });
         self.lock_path = None;
         Ok(())
     }
@@ -153,15 +188,24 @@ impl Fetched {
 
         let sha256 = Digest::of(&answer.body);
         if let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) {
-            let locked = file.lock.downloads.iter().find(|download| download.url == shown);
-            let locked = locked.ok_or_else(|| file.mismatch(&format!("it does not have {shown}")))?;
+            let locked = file
+                .lock
+                .downloads
+                .iter()
+                .find(|download| download.url == shown);
+            let locked =
+                locked.ok_or_else(|| file.mismatch(&format!("it does not have {shown}")))?;
             file.check(&format!("the digest of {shown}"), &sha256, &locked.sha256)?;
         }
-        self.lock.downloads.push(LockedDownload { url: shown, sha256 });
+        self.lock
+            .downloads
+            .push(LockedDownload { url: shown, sha256 });
 
         // If the URL names no file, the last redirect may.
         let name = download::file_name(url).or_else(|| download::file_name(&answer.url));
-        let path = self.catalog.store(name.as_deref().unwrap_or("plugin"), &answer.body)?;
+        let path = self
+            .catalog
+            .store(name.as_deref().unwrap_or("plugin"), &answer.body)?;
         self.add_file(path, Some(Server::around(url))).await
     }
 
@@ -178,11 +222,18 @@ impl Fetched {
             return Ok(self.add_rockspec(&path, server).await?);
         }
         // Packing reports a path that cannot be read.
-        let file = Some(&path).filter(|path| path.is_file()).and_then(|path| File::open(path).ok());
-        let bundled = file.map_or(Ok(None), |file| bundle::read(BufReader::new(file))).map_err(|e| {
-            Fault::new(Code::ARCHIVE_CORRUPT, format!("the bundle {} is damaged: {e}", path.display()))
+        let file = Some(&path)
+            .filter(|path| path.is_file())
+            .and_then(|path| File::open(path).ok());
+        let bundled = file
+            .map_or(Ok(None), |file| bundle::read(BufReader::new(file)))
+            .map_err(|e| {
+                Fault::new(
+                    Code::ARCHIVE_CORRUPT,
+                    format!("the bundle {} is damaged: {e}", path.display()),
+                )
                 .hint("copy it again")
-        })?;
+            })?;
         match bundled {
             Some(files) => self.add_bundle(&path, files).await?,
             None => self.sources.push(source),
@@ -193,22 +244,36 @@ impl Fetched {
     /// Whether none of the files that a rockspec lists is beside it. If only some are missing, that is an error of packing.
     fn lacks_sources(&self, source: &Source) -> bool {
         let (rockspec, lua) = (&source.path, self.catalog.lua());
-        let (Ok(info), Ok(home)) = (rocks::describe(rockspec, lua), sources_of(rockspec, lua)) else {
+        let (Ok(info), Ok(home)) = (rocks::describe(rockspec, lua), sources_of(rockspec, lua))
+        else {
             return false;
         };
-        if self.options.load.ignore_rockspec || (info.needs_build.is_some() && self.options.allow_build) {
+        if self.options.load.ignore_rockspec
+            || (info.needs_build.is_some() && self.options.allow_build)
+        {
             return false;
         }
         if info.files.is_empty() {
-            return source.load(&LoadOptions::default()).is_err_and(|e| e.code == Code::NO_PLUGIN_FOUND);
+            return source
+                .load(&LoadOptions::default())
+                .is_err_and(|e| e.code == Code::NO_PLUGIN_FOUND);
         }
 
         // An unpacked source rock has its sources in a directory beside the rockspec. Other projects may be there too.
         let is_remote = info.source.url.contains("://") && !info.source.url.starts_with("file://");
         let is_own = |directory: &PathBuf| {
-            let name = directory.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-            let named =
-                [Some(&info.source.url), info.source.dir.as_ref(), Some(&info.name)].into_iter().flatten();
+            let name = directory
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .to_lowercase();
+            let named = [
+                Some(&info.source.url),
+                info.source.dir.as_ref(),
+                Some(&info.name),
+            ]
+            .into_iter()
+            .flatten();
             let mut words = named
                 .flat_map(|text| text.split('/'))
                 .map(|word| word.trim_end_matches(".git").to_lowercase());
@@ -219,45 +284,90 @@ impl Fetched {
                         || name.starts_with(&format!("{word}-"))
                 })
         };
-        let below = std::fs::read_dir(&home).into_iter().flatten().flatten().map(|entry| entry.path());
+        let below = std::fs::read_dir(&home)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
         let mut bases = std::iter::once(home.clone()).chain(below.filter(is_own));
         !bases.any(|base| info.files.iter().any(|file| base.join(file).exists()))
     }
 
     async fn add_rockspec(&mut self, path: &Path, server: Server) -> Result<(), Fault> {
         let info = rocks::describe(path, self.catalog.lua())?;
-        let file = RockFile::parse(&format!("{}-{}.rockspec", info.name, info.version)).ok_or_else(|| {
-            Fault::new(Code::ROCKSPEC_INVALID, format!("{:?} is not the name of a rock", info.name))
-        })?;
+        let file = RockFile::parse(&format!("{}-{}.rockspec", info.name, info.version))
+            .ok_or_else(|| {
+                Fault::new(
+                    Code::ROCKSPEC_INVALID,
+                    format!("{:?} is not the name of a rock", info.name),
+                )
+            })?;
         let (name, version) = (file.name.clone(), file.version.clone());
-        self.catalog.add(&name, Offer { server, file }, &std::fs::read(path).map_err(io)?)?;
+        self.catalog.add(
+            &name,
+            Offer { server, file },
+            &std::fs::read(path).map_err(io)?,
+        )?;
 
         let rock = self.catalog.complete(&name, &version, "").await?;
         let is_plugin = self.sources.is_empty() || self.has_plugin(&rock);
-        let published = is_plugin.then(|| Published { origin: None, ..rock.published() });
+        let published = is_plugin.then(|| Published {
+            origin: None,
+            ..rock.published()
+        });
         self.push_rock(rock, published);
         Ok(())
     }
 
-    async fn add_bundle(&mut self, path: &Path, mut files: bundle::Files) -> Result<(), FetchError> {
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    async fn add_bundle(
+        &mut self,
+        path: &Path,
+        mut files: bundle::Files,
+    ) -> Result<(), FetchError> {
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         if !self.sources.is_empty() {
-            let message = format!("{name} is a bundle, and has to be the first source of its command");
+            let message =
+                format!("{name} is a bundle, and has to be the first source of its command");
             let hint = "install each bundle with a command of its own";
-            return Err(FetchError::Usage(Fault::new(Code::SEVERAL_PLUGINS, message).hint(hint)));
+            return Err(FetchError::Usage(
+                Fault::new(Code::SEVERAL_PLUGINS, message).hint(hint),
+            ));
         }
         let label = format!("the lock in {name}");
         let lock = parse_lock(&label, Ok(files.remove(bundle::LOCK).unwrap_or_default()))?;
-        let requested: Vec<Requirement> = lock.requested.iter().map(|name| Requirement::any(name)).collect();
+        let requested: Vec<Requirement> = lock
+            .requested
+            .iter()
+            .map(|name| Requirement::any(name))
+            .collect();
         if requested.is_empty() {
-            return Err(LockFile { label, lock, is_bundled: true }.mismatch("it names no plugin").into());
+            return Err(LockFile {
+                label,
+                lock,
+                is_bundled: true,
+            }
+            .mismatch("it names no plugin")
+            .into());
         }
 
         let directory = self.catalog.new_directory()?;
-        files.iter().try_for_each(|(file, bytes)| std::fs::write(directory.join(file), bytes)).map_err(io)?;
-        self.catalog.servers.replace(vec![Server::bundle(name, directory)]);
+        files
+            .iter()
+            .try_for_each(|(file, bytes)| std::fs::write(directory.join(file), bytes))
+            .map_err(io)?;
+        self.catalog
+            .servers
+            .replace(vec![Server::bundle(name, directory)]);
         self.lock.provided.extend(lock.provided.iter().cloned());
-        self.catalog.lock.get_or_insert(LockFile { label, lock, is_bundled: true });
+        self.catalog.lock.get_or_insert(LockFile {
+            label,
+            lock,
+            is_bundled: true,
+        });
 
         for wanted in requested {
             self.add_rock(wanted, true).await?;
@@ -265,11 +375,17 @@ impl Fetched {
         Ok(self.begin_with_plugin().await?)
     }
 
-    async fn add_rock(&mut self, wanted: Requirement, may_be_library: bool) -> Result<(), FetchError> {
+    async fn add_rock(
+        &mut self,
+        wanted: Requirement,
+        may_be_library: bool,
+    ) -> Result<(), FetchError> {
         if self.rocks.iter().any(|rock| rock.entry.name == wanted.name) {
             let message = format!("the command names {} twice", wanted.name);
             let hint = "a node can have only one version of a rock";
-            return Err(FetchError::Usage(Fault::new(Code::PLUGIN_TWICE, message).hint(hint)));
+            return Err(FetchError::Usage(
+                Fault::new(Code::PLUGIN_TWICE, message).hint(hint),
+            ));
         }
         self.lock.requested.push(wanted.name.clone());
         if self.catalog.lock.is_none() {
@@ -278,7 +394,10 @@ impl Fetched {
 
         if may_be_library && !self.is_plugin(&wanted).await? {
             // The solver chooses its version.
-            self.libraries.push((self.sources.last().map(|source| source.path.clone()), wanted));
+            self.libraries.push((
+                self.sources.last().map(|source| source.path.clone()),
+                wanted,
+            ));
             return Ok(());
         }
         Ok(self.add_plugin(&wanted).await?)
@@ -286,9 +405,16 @@ impl Fetched {
 
     async fn add_plugin(&mut self, wanted: &Requirement) -> Result<(), Fault> {
         let version = self.choose(wanted).await?;
-        let rock = self.catalog.complete(&wanted.full_name(), &version, "").await?;
+        let rock = self
+            .catalog
+            .complete(&wanted.full_name(), &version, "")
+            .await?;
         let is_bundled = rock.server.is_bundle();
-        if let Some(sha256) = self.options.sha256.filter(|_| self.sources.is_empty() && !is_bundled) {
+        if let Some(sha256) = self
+            .options
+            .sha256
+            .filter(|_| self.sources.is_empty() && !is_bundled)
+        {
             download::compare(&rock.entry.file, rock.entry.sha256, sha256)?;
         }
         let published = rock.published();
@@ -298,32 +424,60 @@ impl Fetched {
 
     async fn choose(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
         // A typing mistake in a path must not fetch a stranger's rock from the default server.
-        let (name, is_unasked) = (wanted.full_name(), wanted.is_any() && !self.catalog.servers.is_named());
-        if is_unasked && wanted.namespace.as_ref().is_some_and(|user| Path::new(user).is_dir()) {
-            let hint = format!("correct the path; for the rock of that name, add --rocks-server {PUBLIC}");
-            return Err(
-                Fault::new(Code::SOURCE_UNREADABLE, format!("{name}: no such file or directory")).hint(hint)
-            );
+        let (name, is_unasked) = (
+            wanted.full_name(),
+            wanted.is_any() && !self.catalog.servers.is_named(),
+        );
+        if is_unasked
+            && wanted
+                .namespace
+                .as_ref()
+                .is_some_and(|user| Path::new(user).is_dir())
+        {
+            let hint =
+                format!("correct the path; for the rock of that name, add --rocks-server {PUBLIC}");
+            return Err(Fault::new(
+                Code::SOURCE_UNREADABLE,
+                format!("{name}: no such file or directory"),
+            )
+            .hint(hint));
         }
 
-        self.catalog.choose(wanted).await.map_err(|fault| match fault.code {
-            // The user may have meant a path, and not expect a download at all.
-            Code::DOWNLOAD_FAILED if is_unasked => {
-                let message =
-                    format!("{name} is no file here, and the rocks server failed: {}", fault.message);
-                Fault::new(fault.code, message)
-                    .hint("correct the path, or name another server with --rocks-server")
-            }
-            _ => fault,
-        })
+        self.catalog
+            .choose(wanted)
+            .await
+            .map_err(|fault| match fault.code {
+                // The user may have meant a path, and not expect a download at all.
+                Code::DOWNLOAD_FAILED if is_unasked => {
+                    let message = format!(
+                        "{name} is no file here, and the rocks server failed: {}",
+                        fault.message
+                    );
+                    Fault::new(fault.code, message)
+                        .hint("correct the path, or name another server with --rocks-server")
+                }
+                _ => fault,
+            })
     }
 
     async fn is_plugin(&mut self, wanted: &Requirement) -> Result<bool, Fault> {
-        if self.catalog.lock.as_ref().is_some_and(|file| file.lock.rock(&wanted.name).is_none()) {
+        if self
+            .catalog
+            .lock
+            .as_ref()
+            .is_some_and(|file| file.lock.rock(&wanted.name).is_none())
+        {
             return Ok(false);
         }
         let (name, version) = (wanted.full_name(), self.choose(wanted).await?);
-        if self.catalog.fetch(&name, &version).await?.info.needs_build.is_some() {
+        if self
+            .catalog
+            .fetch(&name, &version)
+            .await?
+            .info
+            .needs_build
+            .is_some()
+        {
             return Ok(false);
         }
         let rock = self.catalog.complete(&name, &version, "").await?;
@@ -338,7 +492,8 @@ impl Fetched {
     }
 
     fn has_plugin(&self, rock: &Rock) -> bool {
-        rock.contents(self.catalog.lua()).is_ok_and(|contents| !contents.plugins().is_empty())
+        rock.contents(self.catalog.lua())
+            .is_ok_and(|contents| !contents.plugins().is_empty())
     }
 }
 
@@ -347,8 +502,13 @@ fn io(error: std::io::Error) -> Fault {
 }
 
 fn parse_lock(label: &str, bytes: Result<Vec<u8>, String>) -> Result<Lock, Fault> {
-    bytes.and_then(|bytes| Lock::parse(&String::from_utf8_lossy(&bytes))).map_err(|why| {
-        Fault::new(Code::LOCK_MISMATCH, format!("{label} cannot be read: {why}"))
+    bytes
+        .and_then(|bytes| Lock::parse(&String::from_utf8_lossy(&bytes)))
+        .map_err(|why| {
+            Fault::new(
+                Code::LOCK_MISMATCH,
+                format!("{label} cannot be read: {why}"),
+            )
             .hint("restore it, or name a file that does not exist yet")
-    })
+        })
 }

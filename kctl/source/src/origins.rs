@@ -9,9 +9,18 @@ use crate::{PluginChoice, Servers};
 /// Finds a plugin by its own name, else by the name of its rock.
 pub fn find_installed<'a>(plugins: &'a [PluginView], name: &str) -> Option<&'a PluginView> {
     let rock = Requirement::any(name);
-    let by_rock =
-        || plugins.iter().find(|plugin| plugin.origin.iter().any(|origin| rock.accepts(&origin.rock)));
-    plugins.iter().find(|plugin| plugin.name == name).or_else(by_rock)
+    let by_rock = || {
+        plugins.iter().find(|plugin| {
+            plugin
+                .origin
+                .iter()
+                .any(|origin| rock.accepts(&origin.rock))
+        })
+    };
+    plugins
+        .iter()
+        .find(|plugin| plugin.name == name)
+        .or_else(by_rock)
 }
 
 /// What is known about the servers of earlier installs.
@@ -42,7 +51,10 @@ impl Origins {
         // Instances of one rock may come from different servers.
         let mut plugins: Vec<&PluginView> = self.installed.iter().collect();
         plugins.sort_by_key(|plugin| {
-            (Some(&plugin.name) != self.target.as_ref(), !wanted.name.ends_with(&plugin.name))
+            (
+                Some(&plugin.name) != self.target.as_ref(),
+                !wanted.name.ends_with(&plugin.name),
+            )
         });
         let is_wanted = |origin: &&RockOrigin| wanted.accepts(&origin.rock);
         for plugin in &plugins {
@@ -50,13 +62,25 @@ impl Origins {
                 return servers.follow(origin, &plugin.libraries);
             }
         }
-        let mut known = plugins.iter().flat_map(|plugin| &plugin.libraries).chain(&self.others);
-        known.find(is_wanted).map_or(Ok(()), |origin| servers.remember(origin))
+        let mut known = plugins
+            .iter()
+            .flat_map(|plugin| &plugin.libraries)
+            .chain(&self.others);
+        known
+            .find(is_wanted)
+            .map_or(Ok(()), |origin| servers.remember(origin))
     }
 
     /// Binds the libraries of the plugins that the command replaces.
-    pub fn bind_libraries(&self, replaced: &[PluginView], servers: &mut Servers) -> Result<(), Fault> {
-        let mut known = replaced.iter().flat_map(|plugin| &plugin.libraries).chain(&self.others);
+    pub fn bind_libraries(
+        &self,
+        replaced: &[PluginView],
+        servers: &mut Servers,
+    ) -> Result<(), Fault> {
+        let mut known = replaced
+            .iter()
+            .flat_map(|plugin| &plugin.libraries)
+            .chain(&self.others);
         known.try_for_each(|origin| servers.remember(origin))
     }
 }

@@ -57,8 +57,11 @@ impl Fetched {
             return !self.sources.is_empty();
         }
 
-        let mut sources: Vec<(Source, bool)> =
-            self.sources.iter().map(|source| (source.clone(), is_library(source))).collect();
+        let mut sources: Vec<(Source, bool)> = self
+            .sources
+            .iter()
+            .map(|source| (source.clone(), is_library(source)))
+            .collect();
         sources[0].0.published = None;
         for run in sources.split_inclusive_mut(|(_, is_library)| !is_library) {
             if run.last().is_some_and(|(_, is_library)| !is_library) {
@@ -79,13 +82,17 @@ impl Fetched {
 
         // A library may have a `handler.lua` or `schema.lua` too.
         let is_listed = |modules: &[(String, Vec<u8>)]| match &loaded {
-            Ok(loaded) => {
-                loaded.package.files.iter().any(|file| modules.iter().any(|(_, bytes)| *bytes == file.bytes))
-            }
+            Ok(loaded) => loaded
+                .package
+                .files
+                .iter()
+                .any(|file| modules.iter().any(|(_, bytes)| *bytes == file.bytes)),
             Err(error) => error.code == Code::NAME_UNKNOWN,
         };
         if !self.options.load.ignore_rockspec
-            && self.library_modules(source).is_some_and(|modules| is_listed(&modules))
+            && self
+                .library_modules(source)
+                .is_some_and(|modules| is_listed(&modules))
         {
             return Some(Code::NO_PLUGIN_FOUND);
         }
@@ -94,7 +101,9 @@ impl Fetched {
 
     /// The modules of a rock that is no plugin, neither by its name nor by the modules that LuaRocks would install.
     fn library_modules(&self, Source { path, .. }: &Source) -> Option<Vec<(String, Vec<u8>)>> {
-        rocks::describe(path, self.catalog.lua()).ok().filter(|info| !info.name.contains("kong"))?;
+        rocks::describe(path, self.catalog.lua())
+            .ok()
+            .filter(|info| !info.name.contains("kong"))?;
         let contents = RockContents::read(path, self.catalog.lua()).ok()?;
         contents.plugins().is_empty().then_some(contents.modules)
     }

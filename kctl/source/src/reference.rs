@@ -11,8 +11,20 @@ use reqwest::Url;
 use crate::download;
 
 /// A word with one of these endings is a path, even if there is no such file.
-const ENDINGS: [&str; 12] =
-    [".rock", ".rockspec", ".tar", ".gz", ".tgz", ".zip", ".bz2", ".xz", ".zst", ".7z", ".minisig", ".lock"];
+const ENDINGS: [&str; 12] = [
+    ".rock",
+    ".rockspec",
+    ".tar",
+    ".gz",
+    ".tgz",
+    ".zip",
+    ".bz2",
+    ".xz",
+    ".zst",
+    ".7z",
+    ".minisig",
+    ".lock",
+];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reference {
@@ -31,9 +43,12 @@ impl Reference {
         if let Some(url) = download::url(text) {
             return Ok(Self::Url(url));
         }
-        let has_ending = ENDINGS.iter().any(|ending| text.to_lowercase().ends_with(ending));
+        let has_ending = ENDINGS
+            .iter()
+            .any(|ending| text.to_lowercase().ends_with(ending));
         // A path may exist below a directory that the user cannot enter.
-        let is_hidden = |e: std::io::Error| e.kind() == ErrorKind::PermissionDenied && text.contains('/');
+        let is_hidden =
+            |e: std::io::Error| e.kind() == ErrorKind::PermissionDenied && text.contains('/');
         if has_ending || path.symlink_metadata().err().is_none_or(is_hidden) {
             return Ok(Self::Path(path));
         }
@@ -68,12 +83,15 @@ impl Reference {
     /// # Errors
     /// `VERSION_INVALID`.
     pub fn rock(text: &str) -> Result<Option<Requirement>, Fault> {
-        let (name, version) =
-            text.split_once('@').map_or((text, None), |(name, version)| (name, Some(version)));
+        let (name, version) = text
+            .split_once('@')
+            .map_or((text, None), |(name, version)| (name, Some(version)));
         if !is_full_name(name) || version.is_some_and(|version| version.contains('/')) {
             return Ok(None);
         }
-        let Some(version) = version else { return Ok(Some(Requirement::any(name))) };
+        let Some(version) = version else {
+            return Ok(Some(Requirement::any(name)));
+        };
         let parsed = RockVersion::parse(version).ok_or_else(|| {
             Fault::new(
                 Code::VERSION_INVALID,
@@ -90,8 +108,10 @@ fn version(word: &str) -> Option<RockVersion> {
     let first = word.split(['.', '-']).next()?;
     let number = first.strip_prefix('v').unwrap_or(first);
     let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
-    let is_branch =
-        matches!(word.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-'), "scm" | "dev" | "cvs");
+    let is_branch = matches!(
+        word.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-'),
+        "scm" | "dev" | "cvs"
+    );
     let is_file = ENDINGS.iter().any(|ending| word.ends_with(ending));
     RockVersion::parse(word).filter(|_| (is_number || is_branch) && !is_file)
 }
@@ -135,14 +155,23 @@ mod tests {
 
         for (line, expected) in [
             ("Kong-Plugin-X", "kong-plugin-x"),
-            ("x 1.5.0 y@2-1 30log z scm", "x == 1.5.0; y == 2-1; 30log; z == scm"),
+            (
+                "x 1.5.0 y@2-1 30log z scm",
+                "x == 1.5.0; y == 2-1; 30log; z == scm",
+            ),
             ("here here@1.0 https://a.lan/x", "path; here == 1.0; url"),
             (
                 "./x x/ a/b/c x.rock X.TAR.GZ x.rockspec .x ~x",
                 "path; path; path; path; path; path; path; path",
             ),
-            ("Al/X al/y@1 al/z 2 here/x", "al/x; al/y == 1; al/z == 2; here/x"),
-            ("here/too ../x /x al/x.rock al/x/ x@1/y", "path; path; path; path; path; path"),
+            (
+                "Al/X al/y@1 al/z 2 here/x",
+                "al/x; al/y == 1; al/z == 2; here/x",
+            ),
+            (
+                "here/too ../x /x al/x.rock al/x/ x@1/y",
+                "path; path; path; path; path; path",
+            ),
             ("x 1.0.zip", "x; path"),
             ("x@^1.2", "VERSION_INVALID"),
             ("x@", "VERSION_INVALID"),

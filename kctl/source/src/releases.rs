@@ -25,7 +25,10 @@ impl Releases {
         Self {
             earlier,
             staying: staying.iter().map(OtherRelease::from).collect(),
-            group: staying.first().map(|plugin| plugin.group.clone()).unwrap_or_default(),
+            group: staying
+                .first()
+                .map(|plugin| plugin.group.clone())
+                .unwrap_or_default(),
             in_the_way: BTreeSet::new(),
         }
     }
@@ -40,10 +43,16 @@ impl Releases {
         };
         let why = |other: &OtherRelease| {
             let (path, _) = other.modules.iter().find(differs)?;
-            Some(format!("{path} differs from that of {} {} in the cluster", other.plugin, other.version))
+            Some(format!(
+                "{path} differs from that of {} {} in the cluster",
+                other.plugin, other.version
+            ))
         };
         self.in_the_way.extend(
-            self.staying.iter().filter(|other| why(other).is_some()).map(|other| other.plugin.clone()),
+            self.staying
+                .iter()
+                .filter(|other| why(other).is_some())
+                .map(|other| other.plugin.clone()),
         );
         self.earlier.iter().chain(&self.staying).find_map(why)
     }
@@ -53,7 +62,10 @@ impl Releases {
         if fault.code != Code::DEPENDENCY_CONFLICT || self.in_the_way.is_empty() {
             return fault;
         }
-        let all = replaced.iter().map(|plugin| &plugin.name).chain(&self.in_the_way);
+        let all = replaced
+            .iter()
+            .map(|plugin| &plugin.name)
+            .chain(&self.in_the_way);
         let names = all.map(String::as_str).collect::<Vec<_>>().join(" ");
         fault.hint(format!(
             "plugins that share a library change it together: name all their sources in one install, or run kctl plugin upgrade {names}{}",

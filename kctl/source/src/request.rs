@@ -52,15 +52,28 @@ pub struct PluginChoice {
 
 impl Request {
     pub fn new(options: Options, references: Vec<Reference>) -> Self {
-        let references = references.into_iter().map(|reference| (reference, Vec::new())).collect();
-        Self { options, references, origins: Origins::default() }
+        let references = references
+            .into_iter()
+            .map(|reference| (reference, Vec::new()))
+            .collect();
+        Self {
+            options,
+            references,
+            origins: Origins::default(),
+        }
     }
 
     /// Adds a source; with a `choice`, as a plugin. Several plugins may have the same source.
     pub fn add(&mut self, reference: Reference, choice: Option<PluginChoice>) {
-        match self.references.iter_mut().find(|(known, choices)| *known == reference && !choices.is_empty()) {
+        match self
+            .references
+            .iter_mut()
+            .find(|(known, choices)| *known == reference && !choices.is_empty())
+        {
             Some((_, choices)) if choice.is_some() => choices.extend(choice),
-            _ => self.references.push((reference, choice.into_iter().collect())),
+            _ => self
+                .references
+                .push((reference, choice.into_iter().collect())),
         }
     }
 
@@ -71,7 +84,11 @@ impl Request {
 
     /// Reads where the installed rocks came from, if the command names a rock.
     pub async fn replacing(mut self, destination: &impl Destination) -> Result<Self, Fault> {
-        if self.references.iter().any(|(reference, _)| matches!(reference, Reference::Rock(_))) {
+        if self
+            .references
+            .iter()
+            .any(|(reference, _)| matches!(reference, Reference::Rock(_)))
+        {
             self.origins.installed = destination.plugins().await?;
         }
         Ok(self)

@@ -14,6 +14,8 @@ mod rockspec;
 mod server;
 mod servers;
 
-pub use catalog::{Catalog, LockFile, Published, Rock, describe, is_rockspec, origin, requirements};
+pub use catalog::{
+    Catalog, LockFile, Published, Rock, describe, is_rockspec, origin, requirements,
+};
 pub use server::Server;
 pub use servers::{Config, Offer, PUBLIC, Servers};

@@ -71,7 +71,11 @@ impl Source {
     pub fn load_options(&self) -> Result<LoadOptions, Fault> {
         let Options { choice, load, .. } = &self.options;
         let name = choice.name.as_deref().map(PluginName::parse).transpose()?;
-        Ok(LoadOptions { name, version: choice.as_version.clone(), ..load.clone() })
+        Ok(LoadOptions {
+            name,
+            version: choice.as_version.clone(),
+            ..load.clone()
+        })
     }
 
     /// Packs the plugin with the modules of its dependencies and its settings for nginx. Builds it first if the rockspec needs that
@@ -97,7 +101,9 @@ impl Source {
     /// The names of the plugins, after [`Self::pack`] has failed with `MULTIPLE_PLUGINS`.
     pub fn several(&self, options: &LoadOptions) -> Result<Vec<String>, Fault> {
         let sources = match self.read(options) {
-            Err(e) if self.may_build(&e) => build::read_built(&self.path, options, self.host.lua())?.0,
+            Err(e) if self.may_build(&e) => {
+                build::read_built(&self.path, options, self.host.lua())?.0
+            }
             sources => sources?,
         };
         Ok(sources.several().unwrap_or_default().to_vec())
@@ -106,7 +112,10 @@ impl Source {
     /// Packs the plugin alone, and never builds it.
     pub(crate) fn load(&self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
         let Published { version, origin } = self.published.clone().unwrap_or_default();
-        let options = LoadOptions { version: options.version.clone().or(version), ..options.clone() };
+        let options = LoadOptions {
+            version: options.version.clone().or(version),
+            ..options.clone()
+        };
         options.check()?;
 
         let mut loaded = match self.read(&options) {
@@ -118,26 +127,45 @@ impl Source {
     }
 
     fn read(&self, options: &LoadOptions) -> Result<Sources, Fault> {
-        let LoadOptions { name, allow_native, ignore_rockspec, .. } = options.clone();
+        let LoadOptions {
+            name,
+            allow_native,
+            ignore_rockspec,
+            ..
+        } = options.clone();
         let is_published = self.published.is_some();
         let read = if is_published { read_published } else { read };
 
-        let reading = Reading { name, allow_native, ignore_rockspec, is_published };
+        let reading = Reading {
+            name,
+            allow_native,
+            ignore_rockspec,
+            is_published,
+        };
         let mut known = self.read.borrow_mut();
-        known.entry(reading).or_insert_with(|| read(&self.path, options, self.host.lua())).clone()
+        known
+            .entry(reading)
+            .or_insert_with(|| read(&self.path, options, self.host.lua()))
+            .clone()
     }
 
     /// Looks for executables where the search for Lua has ended with `error`.
     fn in_go(&self, error: &Fault, options: &LoadOptions) -> InGo {
-        let has_no_lua =
-            [Code::NO_PLUGIN_FOUND, Code::NOT_AN_ARCHIVE, Code::ARCHIVE_TOO_LARGE, Code::TOO_MANY_ENTRIES];
+        let has_no_lua = [
+            Code::NO_PLUGIN_FOUND,
+            Code::NOT_AN_ARCHIVE,
+            Code::ARCHIVE_TOO_LARGE,
+            Code::TOO_MANY_ENTRIES,
+        ];
         if self.published.is_some() || !has_no_lua.contains(&error.code) {
             return Ok(None);
         }
 
         let mut known = self.executables.borrow_mut();
-        let mut loaded =
-            known.entry(options.name.clone()).or_insert_with(|| go::load(&self.path, options)).clone()?;
+        let mut loaded = known
+            .entry(options.name.clone())
+            .or_insert_with(|| go::load(&self.path, options))
+            .clone()?;
         if let Some((loaded, version)) = loaded.as_mut().zip(options.version.as_ref()) {
             loaded.package.version.clone_from(version);
         }

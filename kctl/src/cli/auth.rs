@@ -147,6 +147,8 @@ pub enum ContextCommand {
 fn uses(text: &str) -> Result<u32, String> {
     match text {
         "unlimited" => Ok(kctl_shared::certificate::UNLIMITED_USES),
-        number => number.parse().map_err(|_| "give a number, or unlimited".to_owned()),
+        number => number
+            .parse()
+            .map_err(|_| "give a number, or unlimited".to_owned()),
     }
 }

@@ -64,7 +64,13 @@ impl std::fmt::Display for TargetArgs {
         let all = (self.all_nodes || self.local).then(|| "--all-nodes".to_owned());
         let group = self.group.iter().map(|group| format!("--group {group}"));
         let nodes = self.nodes.iter().map(|node| format!("--node {node}"));
-        f.write_str(&all.into_iter().chain(group).chain(nodes).collect::<Vec<_>>().join(" "))
+        f.write_str(
+            &all.into_iter()
+                .chain(group)
+                .chain(nodes)
+                .collect::<Vec<_>>()
+                .join(" "),
+        )
     }
 }
 
@@ -196,7 +202,13 @@ pub struct FlowArgs {
     #[arg(short, long)]
     pub yes: bool,
     /// Format of the progress on standard error.
-    #[arg(long, value_enum, value_name = "STYLE", default_value = "auto", help_heading = "Output")]
+    #[arg(
+        long,
+        value_enum,
+        value_name = "STYLE",
+        default_value = "auto",
+        help_heading = "Output"
+    )]
     pub progress: ProgressStyle,
 }
 
@@ -210,7 +222,8 @@ pub fn word(value: Option<impl ValueEnum>) -> String {
 
 /// `30s`, `5m`, `1h30m`, `250ms`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let span: jiff::SignedDuration =
-        text.parse().map_err(|_| format!("{text:?} is not a duration such as 30s or 1h30m"))?;
+    let span: jiff::SignedDuration = text
+        .parse()
+        .map_err(|_| format!("{text:?} is not a duration such as 30s or 1h30m"))?;
     Duration::try_from(span).map_err(|_| "a duration is not negative".to_owned())
 }

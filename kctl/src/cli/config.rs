@@ -154,8 +154,16 @@ pub struct FilesArgs {
 impl FilesArgs {
     /// These files for a group, with no other option.
     pub fn only(files: &[PathBuf], group: Option<&str>) -> Self {
-        let group = ConfigGroupArgs { group: group.unwrap_or_default().to_owned() };
-        Self { files: files.to_vec(), prune: false, adopt: false, show_env_values: false, group }
+        let group = ConfigGroupArgs {
+            group: group.unwrap_or_default().to_owned(),
+        };
+        Self {
+            files: files.to_vec(),
+            prune: false,
+            adopt: false,
+            show_env_values: false,
+            group,
+        }
     }
 }
 

@@ -39,8 +39,16 @@ pub enum ConfigDrift {
 
 fn secret_fields(text: &str) -> Result<SecretFields, String> {
     let (plugin, paths) = text.split_once('=').ok_or("expected PLUGIN=FIELD,FIELD")?;
-    let paths = paths.split(',').map(str::trim).filter(|path| !path.is_empty()).map(str::to_owned).collect();
-    Ok(SecretFields { plugin: plugin.trim().to_owned(), paths })
+    let paths = paths
+        .split(',')
+        .map(str::trim)
+        .filter(|path| !path.is_empty())
+        .map(str::to_owned)
+        .collect();
+    Ok(SecretFields {
+        plugin: plugin.trim().to_owned(),
+        paths,
+    })
 }
 
 /// Reads a key from a file, or the text as a key.
@@ -60,7 +68,12 @@ pub struct SetGroupArgs {
     ///
     /// Examples: `Mon-Fri 22:00-04:00`, `daily 01:30-05:00 +02:00`. Times are in UTC unless they have an offset. The new
     /// windows replace all existing ones.
-    #[arg(long = "window", value_name = "WINDOW", group = "what", conflicts_with = "no_windows")]
+    #[arg(
+        long = "window",
+        value_name = "WINDOW",
+        group = "what",
+        conflicts_with = "no_windows"
+    )]
     pub windows: Vec<String>,
     /// Remove all maintenance windows; changes are allowed at any time.
     #[arg(long, group = "what")]

@@ -39,5 +39,7 @@ pub(super) fn source_unless_installed(arg: Arg) -> Arg {
     if arg.get_id() != "reference" {
         return arg;
     }
-    arg.required(false).required_unless_present("installed").default_value_if("installed", "true", ".")
+    arg.required(false)
+        .required_unless_present("installed")
+        .default_value_if("installed", "true", ".")
 }

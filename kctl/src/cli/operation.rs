@@ -96,6 +96,12 @@ pub struct FollowArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub timeout: Option<Duration>,
     /// Format of the progress on standard error.
-    #[arg(long, value_enum, value_name = "STYLE", default_value = "auto", help_heading = "Output")]
+    #[arg(
+        long,
+        value_enum,
+        value_name = "STYLE",
+        default_value = "auto",
+        help_heading = "Output"
+    )]
     pub progress: ProgressStyle,
 }

@@ -83,9 +83,10 @@ pub struct OutdatedArgs {
 fn rock_name(text: &str) -> Result<String, String> {
     match kctl_rocks::is_full_name(text) {
         true => Ok(text.to_lowercase()),
-        false => {
-            Err("the name of a rock has only letters, digits, `.`, `-` and `_`, and may follow USER/".into())
-        }
+        false => Err(
+            "the name of a rock has only letters, digits, `.`, `-` and `_`, and may follow USER/"
+                .into(),
+        ),
     }
 }
 

@@ -3,7 +3,9 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{CollectRequest, CollectResponse, InstallRequest, OperationAccepted, Target};
+use kctl_shared::proto::v1::{
+    CollectRequest, CollectResponse, InstallRequest, OperationAccepted, Target,
+};
 
 use super::CommandContext;
 use super::change::{finish, install_request, took};
@@ -17,7 +19,12 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let node = get_node(ctx, &id).await?;
     let mut plugins = args.plugins.clone();
     if plugins.is_empty() {
-        plugins.extend(node.found.iter().filter(|f| !f.digest.is_empty()).map(|f| f.name.clone()));
+        plugins.extend(
+            node.found
+                .iter()
+                .filter(|f| !f.digest.is_empty())
+                .map(|f| f.name.clone()),
+        );
     }
     if plugins.is_empty() {
         return Err(Fault::new(
@@ -36,7 +43,10 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
 async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
     let (collected, accepted) = start(&ctx.client, &args.node, &plugin, &args.flow).await?;
 
-    let (count, version) = (plural::count(collected.nodes.len(), "node"), collected.version);
+    let (count, version) = (
+        plural::count(collected.nodes.len(), "node"),
+        collected.version,
+    );
     finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view| match view {
         Some(view) => format!(
             "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
@@ -55,21 +65,42 @@ pub async fn start(
     plugin: &str,
     flow: &FlowArgs,
 ) -> Outcome<(CollectResponse, OperationAccepted)> {
-    let request = CollectRequest { node: node.to_owned(), plugin: plugin.to_owned() };
+    let request = CollectRequest {
+        node: node.to_owned(),
+        plugin: plugin.to_owned(),
+    };
     let collected = client.unary(NodeApi::collect, request).await?;
 
-    let (count, version) = (plural::count(collected.nodes.len(), "node"), &collected.version);
-    eprintln!("✔ found      {plugin} {version} on {count}   {}", collected.digest);
+    let (count, version) = (
+        plural::count(collected.nodes.len(), "node"),
+        &collected.version,
+    );
+    eprintln!(
+        "✔ found      {plugin} {version} on {count}   {}",
+        collected.digest
+    );
 
     // A plugin that kctl placed keeps its placement and its settings.
-    let CollectResponse { digest, version, group, nodes, everywhere, method, place, make, set_nginx } =
-        collected.clone();
+    let CollectResponse {
+        digest,
+        version,
+        group,
+        nodes,
+        everywhere,
+        method,
+        place,
+        make,
+        set_nginx,
+    } = collected.clone();
     let placed = !method.is_empty();
     let request = InstallRequest {
         plugin: plugin.to_owned(),
         digest,
         version,
-        target: Some(Target { all_nodes: everywhere, nodes: if everywhere { Vec::new() } else { nodes } }),
+        target: Some(Target {
+            all_nodes: everywhere,
+            nodes: if everywhere { Vec::new() } else { nodes },
+        }),
         method: if placed { method } else { "path".into() },
         place,
         make,

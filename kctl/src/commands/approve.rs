@@ -22,9 +22,17 @@ pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
         dry_run: args.dry_run,
     };
     let done = ctx.client.unary(NodeApi::approve, request).await?;
-    let says = if args.dry_run { "would be accepted by this cluster" } else { "is accepted by this cluster" };
-    ctx.printer.one(&done, "nodes", || match done.nodes.as_slice() {
-        [] => "✔ no node waits for approval\n".into(),
-        nodes => nodes.iter().map(|n| format!("✔ {n} {says}; nothing on the node changes\n")).collect(),
-    })
+    let says = if args.dry_run {
+        "would be accepted by this cluster"
+    } else {
+        "is accepted by this cluster"
+    };
+    ctx.printer
+        .one(&done, "nodes", || match done.nodes.as_slice() {
+            [] => "✔ no node waits for approval\n".into(),
+            nodes => nodes
+                .iter()
+                .map(|n| format!("✔ {n} {says}; nothing on the node changes\n"))
+                .collect(),
+        })
 }

@@ -39,13 +39,23 @@ pub async fn run(
 
     let client = ctx()?.client;
     if let Some(AuditCommand::Verify { .. }) = args.command {
-        let answer = client.unary(ClusterApi::audit, AuditRequest::default()).await?;
+        let answer = client
+            .unary(ClusterApi::audit, AuditRequest::default())
+            .await?;
         return prove(printer, answer.records, Some((answer.count, answer.head)));
     }
     let since_ms = args.since.map_or(0, millis);
-    let asked = AuditRequest { plugin: args.plugin, operation: args.operation, since_ms };
+    let asked = AuditRequest {
+        plugin: args.plugin,
+        operation: args.operation,
+        since_ms,
+    };
     let records = client.unary(ClusterApi::audit, asked).await?.records;
-    printer.many(&records, |r| format!("record/{}", r.seq), |wide| table(&records, wide))
+    printer.many(
+        &records,
+        |r| format!("record/{}", r.seq),
+        |wide| table(&records, wide),
+    )
 }
 
 fn read(path: &Path) -> Outcome<Vec<AuditRecord>> {
@@ -64,30 +74,51 @@ fn read(path: &Path) -> Outcome<Vec<AuditRecord>> {
 
 /// Verifies `records`. `newest` is the number of records that the control plane has, and the hash of the last.
 fn prove(printer: &Printer, records: Vec<AuditRecord>, newest: Option<(u64, String)>) -> Outcome {
-    let records = records.into_iter().map(Record::try_from).collect::<Result<Vec<_>, _>>()?;
+    let records = records
+        .into_iter()
+        .map(Record::try_from)
+        .collect::<Result<Vec<_>, _>>()?;
     let broken = |why: String| {
         Fault::new(Code::AUDIT_BROKEN, why)
             .hint("compare with an archive or another member: kctl audit verify --file FILE")
     };
     let head = verify(&records).map_err(|e| broken(e.to_string()))?;
-    let (first, last) = (records.first().map_or(0, |r| r.seq), records.last().map_or(0, |r| r.seq));
+    let (first, last) = (
+        records.first().map_or(0, |r| r.seq),
+        records.last().map_or(0, |r| r.seq),
+    );
     let head = head.map(|h| h.to_string()).unwrap_or_default();
     if let Some((count, newest)) = newest
         && (count != last || (count > 0 && newest != head))
     {
-        return Err(broken(format!("record {last} is not the control plane's newest record, {count}")).into());
+        return Err(broken(format!(
+            "record {last} is not the control plane's newest record, {count}"
+        ))
+        .into());
     }
-    let holds = VerifyOutput { records: records.len(), first, last, head };
+    let holds = VerifyOutput {
+        records: records.len(),
+        first,
+        last,
+        head,
+    };
     printer.one(&holds, &format!("record/{last}"), || {
         let records = plural::count(holds.records, "record");
-        format!("✔ {records} verified, {first} to {last}\n  head {}\n", holds.head)
+        format!(
+            "✔ {records} verified, {first} to {last}\n  head {}\n",
+            holds.head
+        )
     })
 }
 
 fn table(records: &[AuditRecord], wide: bool) -> Table {
     let row = |r: &AuditRecord| {
         let on = [&r.plugin, &r.node, &r.operation, &r.member];
-        let on: Vec<_> = on.into_iter().filter(|s| !s.is_empty()).map(String::as_str).collect();
+        let on: Vec<_> = on
+            .into_iter()
+            .filter(|s| !s.is_empty())
+            .map(String::as_str)
+            .collect();
         vec![
             r.seq.to_string(),
             time(r.created_at.as_ref()),

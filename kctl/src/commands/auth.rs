@@ -9,8 +9,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
-    CallerView, CreateTokenRequest, EncryptRequest, ListTokensRequest, LoginRequest, LogoutRequest, NewToken,
-    RevokeTokenRequest, RotateAuthorityRequest, TokenView, WhoAmIRequest,
+    CallerView, CreateTokenRequest, EncryptRequest, ListTokensRequest, LoginRequest, LogoutRequest,
+    NewToken, RevokeTokenRequest, RotateAuthorityRequest, TokenView, WhoAmIRequest,
 };
 use kctl_shared::time::millis;
 use serde_json::json;
@@ -18,7 +18,9 @@ use serde_json::json;
 use super::read::get_cluster;
 use super::setup::join_command;
 use super::{CommandContext, consent};
-use crate::cli::{AuthCommand, CaCommand, Global, JoinTokenArgs, LoginArgs, RotateArgs, TokenCommand};
+use crate::cli::{
+    AuthCommand, CaCommand, Global, JoinTokenArgs, LoginArgs, RotateArgs, TokenCommand,
+};
 use crate::client::{AuthApi, Client};
 use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
@@ -35,16 +37,29 @@ pub async fn run(
         AuthCommand::WhoAmI => {
             let ctx = ctx()?;
             let caller = who_am_i(&ctx.client).await?;
-            ctx.printer.one(&caller, &caller.name, || format!("{}\n", describe(&caller)))
+            ctx.printer
+                .one(&caller, &caller.name, || format!("{}\n", describe(&caller)))
         }
         AuthCommand::Token(command) => token(&ctx()?, command).await,
     }
 }
 
 fn describe(caller: &CallerView) -> String {
-    let CallerView { name, role, group, expires_at, .. } = caller;
-    let limit = if group.is_empty() { String::new() } else { format!(" of group {group}") };
-    let until = expires_at.map(|at| format!(", until {}", time(Some(&at)))).unwrap_or_default();
+    let CallerView {
+        name,
+        role,
+        group,
+        expires_at,
+        ..
+    } = caller;
+    let limit = if group.is_empty() {
+        String::new()
+    } else {
+        format!(" of group {group}")
+    };
+    let until = expires_at
+        .map(|at| format!(", until {}", time(Some(&at))))
+        .unwrap_or_default();
     format!("{name}: {role}{limit}{until}")
 }
 
@@ -82,9 +97,18 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let token = given(args.token)?;
     // Tells a mistyped token without asking the control plane.
     let parsed = token.parse()?;
-    let name = if names_cluster { context::name_for_login(global, &endpoints[0], &parsed)? } else { name };
+    let name = if names_cluster {
+        context::name_for_login(global, &endpoints[0], &parsed)?
+    } else {
+        name
+    };
     let ca = args.ca_file.map(std::fs::read_to_string).transpose()?;
-    let mut context = Context { endpoints, insecure: global.insecure, ca, token: Some(token) };
+    let mut context = Context {
+        endpoints,
+        insecure: global.insecure,
+        ca,
+        token: Some(token),
+    };
 
     let client = Client::new(context.clone())?;
     let new: NewToken = client.unary(AuthApi::login, LoginRequest {}).await?;
@@ -99,13 +123,22 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     if !caller.trusted.is_empty() {
         context.ca = Some(caller.trusted.clone());
     }
-    let others = get_cluster(&client).await?.members.into_iter().map(|member| member.address);
-    let others: Vec<String> =
-        others.filter(|url| !url.is_empty() && !context.endpoints.contains(url)).collect();
+    let others = get_cluster(&client)
+        .await?
+        .members
+        .into_iter()
+        .map(|member| member.address);
+    let others: Vec<String> = others
+        .filter(|url| !url.is_empty() && !context.endpoints.contains(url))
+        .collect();
     context.endpoints.extend(others);
 
     let path = context::store(&name, &context)?;
-    eprintln!("✔ logged in as {}\n  context {name} in {}", describe(&caller), path.display());
+    eprintln!(
+        "✔ logged in as {}\n  context {name} in {}",
+        describe(&caller),
+        path.display()
+    );
     Ok(())
 }
 
@@ -113,7 +146,11 @@ async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
     let revoked = ctx.client.unary(AuthApi::logout, LogoutRequest {}).await;
     let name = context::name(global)?;
     context::edit(|document| {
-        drop(context::table(document, &name).as_table_like_mut().and_then(|table| table.remove("token")));
+        drop(
+            context::table(document, &name)
+                .as_table_like_mut()
+                .and_then(|table| table.remove("token")),
+        );
     })?;
     revoked?;
     eprintln!("✔ logged out of context {name}");
@@ -137,11 +174,21 @@ async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
                 reason: args.life.reason.text,
             };
             let new = create(&ctx.client, request).await?;
-            ctx.printer.one(&new, &format!("token/{}", new.id), || format!("{}\n", new.token))
+            ctx.printer.one(&new, &format!("token/{}", new.id), || {
+                format!("{}\n", new.token)
+            })
         }
         TokenCommand::List => {
-            let tokens = ctx.client.unary(AuthApi::list_tokens, ListTokensRequest {}).await?.tokens;
-            ctx.printer.many(&tokens, |token| format!("token/{}", token.id), |_| table(&tokens))
+            let tokens = ctx
+                .client
+                .unary(AuthApi::list_tokens, ListTokensRequest {})
+                .await?
+                .tokens;
+            ctx.printer.many(
+                &tokens,
+                |token| format!("token/{}", token.id),
+                |_| table(&tokens),
+            )
         }
         TokenCommand::Revoke { id, reason } => {
             let request = RevokeTokenRequest {
@@ -149,7 +196,9 @@ async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
                 reason: reason.text,
             };
             let token = ctx.client.unary(AuthApi::revoke_token, request).await?;
-            ctx.printer.one(&token, &format!("token/{}", token.id), || format!("✔ revoked {}\n", token.id))
+            ctx.printer.one(&token, &format!("token/{}", token.id), || {
+                format!("✔ revoked {}\n", token.id)
+            })
         }
     }
 }
@@ -161,7 +210,11 @@ fn table(tokens: &[TokenView]) -> Table {
             kctl_shared::certificate::UNLIMITED_USES => t.used.to_string(),
             uses => format!("{} of {uses}", t.used),
         };
-        let group = if t.group.is_empty() { "all".into() } else { t.group.clone() };
+        let group = if t.group.is_empty() {
+            "all".into()
+        } else {
+            t.group.clone()
+        };
         vec![
             t.id.clone(),
             t.name.clone(),
@@ -172,7 +225,10 @@ fn table(tokens: &[TokenView]) -> Table {
             time(t.expires_at.as_ref()),
         ]
     };
-    titled(&["ID", "NAME", "ROLE", "GROUP", "STATE", "USED", "EXPIRES"], tokens.iter().map(row))
+    titled(
+        &["ID", "NAME", "ROLE", "GROUP", "STATE", "USED", "EXPIRES"],
+        tokens.iter().map(row),
+    )
 }
 
 /// Prints the command that lets machines join.
@@ -186,23 +242,40 @@ pub async fn join_token(ctx: &CommandContext, role: JoinRole, args: JoinTokenArg
         reason: args.life.reason.text,
     };
     let new = create(&ctx.client, request).await?;
-    ctx.printer.one(&new, &format!("token/{}", new.id), || join_command(role, &args.group, &new.token) + "\n")
+    ctx.printer.one(&new, &format!("token/{}", new.id), || {
+        join_command(role, &args.group, &new.token) + "\n"
+    })
 }
 
 pub async fn ca(ctx: &CommandContext, command: CaCommand) -> Outcome {
-    let RotateArgs { retire, ca_file, ca_key_file, force, reason } = match command {
+    let RotateArgs {
+        retire,
+        ca_file,
+        ca_key_file,
+        force,
+        reason,
+    } = match command {
         CaCommand::Show => return ctx.printer.text(&who_am_i(&ctx.client).await?.trusted),
         CaCommand::Rotate(args) => args,
     };
-    let text =
-        |file: Option<PathBuf>| file.map(std::fs::read_to_string).transpose().map(Option::unwrap_or_default);
+    let text = |file: Option<PathBuf>| {
+        file.map(std::fs::read_to_string)
+            .transpose()
+            .map(Option::unwrap_or_default)
+    };
     let (certificate, key) = (text(ca_file.clone())?, text(ca_key_file)?);
     if ca_file.is_some() {
         Authority::given(&certificate, key.clone())?;
         ctx.client.require_level(Level::THREE, "--ca-file").await?;
     }
 
-    let request = RotateAuthorityRequest { retire, force, reason: reason.text, certificate, key };
+    let request = RotateAuthorityRequest {
+        retire,
+        force,
+        reason: reason.text,
+        certificate,
+        key,
+    };
     let authorities = ctx.client.unary(AuthApi::rotate_authority, request).await?;
     ctx.printer.one(&authorities, "ca", || {
         if retire {
@@ -228,7 +301,10 @@ pub async fn encrypt(
     let mut told = Vec::new();
 
     loop {
-        let request = EncryptRequest { reason: reason.clone(), force };
+        let request = EncryptRequest {
+            reason: reason.clone(),
+            force,
+        };
         let answer = ctx.client.unary(AuthApi::encrypt, request).await?;
 
         if !answer.token.is_empty() {
@@ -240,14 +316,17 @@ pub async fn encrypt(
                 insecure: false,
             };
             let path = context::store(&name, &context)?;
-            eprintln!("✔ you are the first administrator: context {name} in {}", path.display());
+            eprintln!(
+                "✔ you are the first administrator: context {name} in {}",
+                path.display()
+            );
         }
 
         if answer.token.is_empty() && answer.plain.is_empty() {
             let done = json!({ "encrypted": true });
-            return ctx
-                .printer
-                .one(&done, "cluster", || "✔ all connections are encrypted and need credentials\n".into());
+            return ctx.printer.one(&done, "cluster", || {
+                "✔ all connections are encrypted and need credentials\n".into()
+            });
         }
 
         if answer.plain != told && !answer.plain.is_empty() {
@@ -255,7 +334,9 @@ pub async fn encrypt(
             told.clone_from(&answer.plain);
         }
         if tokio::time::Instant::now() > deadline {
-            eprintln!("plain connections are still accepted; to continue: kctl cluster encrypt [--force]");
+            eprintln!(
+                "plain connections are still accepted; to continue: kctl cluster encrypt [--force]"
+            );
             return Err(CliError::Unfinished);
         }
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;

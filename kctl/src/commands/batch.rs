@@ -26,7 +26,11 @@ pub async fn finish(
     line: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> Outcome {
     warn(accepted.operations.iter().flat_map(|part| &part.warnings));
-    let name = plugins.iter().map(|p| format!("plugin/{p}")).collect::<Vec<_>>().join("\n");
+    let name = plugins
+        .iter()
+        .map(|p| format!("plugin/{p}"))
+        .collect::<Vec<_>>()
+        .join("\n");
     if flow.dry_run {
         return plan(ctx, &accepted, plugins, &name, line);
     }
@@ -36,8 +40,15 @@ pub async fn finish(
         .iter()
         .filter_map(|a| Some((a.operation.as_ref()?.id.clone(), a.note.clone())))
         .collect();
-    let views: Vec<Option<OperationView>> = accepted.operations.into_iter().map(|a| a.operation).collect();
-    let named = plugins.iter().zip(&views).filter_map(|(p, v)| Some((p.clone(), v.as_ref()?.id.clone())));
+    let views: Vec<Option<OperationView>> = accepted
+        .operations
+        .into_iter()
+        .map(|a| a.operation)
+        .collect();
+    let named = plugins
+        .iter()
+        .zip(&views)
+        .filter_map(|(p, v)| Some((p.clone(), v.as_ref()?.id.clone())));
     let begun: Vec<(String, String)> = named.collect();
     let ids: Vec<&str> = begun.iter().map(|(_, id)| id.as_str()).collect();
 
@@ -47,25 +58,38 @@ pub async fn finish(
         return ctx.printer.one(&shown, &ids.join("\n"), || lines("", &ids));
     }
 
-    let ended =
-        progress::follow_all(&ctx.client, &begun, flow.progress, flow.timeout, progress::is_done).await?;
+    let ended = progress::follow_all(
+        &ctx.client,
+        &begun,
+        flow.progress,
+        flow.timeout,
+        progress::is_done,
+    )
+    .await?;
     super::change::warn_of_next_start(ctx, &ended).await;
 
-    let satisfied = plugins.iter().zip(&views).filter(|(_, view)| view.is_none());
-    ctx.printer.one(&json!({"batch": accepted.batch, "operations": ended}), &name, || {
-        let results = ended.iter().filter_map(|v| {
-            if progress::has_stopped(v) {
-                return Some(super::change::stopped(v));
-            }
-            let note = notes.get(&v.id).map_or("", String::as_str);
-            (v.phase == Phase::Succeeded).then(|| line(&v.plugins.join(" "), Some(v), note))
-        });
-        satisfied
-            .map(|(plugin, _)| line(plugin, None, ""))
-            .chain(results)
-            .map(|text| ctx.client.advice(text))
-            .collect()
-    })?;
+    let satisfied = plugins
+        .iter()
+        .zip(&views)
+        .filter(|(_, view)| view.is_none());
+    ctx.printer.one(
+        &json!({"batch": accepted.batch, "operations": ended}),
+        &name,
+        || {
+            let results = ended.iter().filter_map(|v| {
+                if progress::has_stopped(v) {
+                    return Some(super::change::stopped(v));
+                }
+                let note = notes.get(&v.id).map_or("", String::as_str);
+                (v.phase == Phase::Succeeded).then(|| line(&v.plugins.join(" "), Some(v), note))
+            });
+            satisfied
+                .map(|(plugin, _)| line(plugin, None, ""))
+                .chain(results)
+                .map(|text| ctx.client.advice(text))
+                .collect()
+        },
+    )?;
     progress::verdicts(&ctx.client, &ended)
 }
 
@@ -84,14 +108,20 @@ fn plan(
         shown
     };
     let shown: Vec<_> = accepted.operations.iter().map(json).collect();
-    ctx.printer.one(&json!({"batch": accepted.batch, "operations": shown}), name, || {
-        let text = |(plugin, part): (&String, &OperationAccepted)| match &part.operation {
-            Some(view) => {
-                let before = part.preview.as_ref().map(preview::plan).unwrap_or_default();
-                before + &super::operation::describe(&ctx.printer, view) + &super::change::below(&part.note)
-            }
-            None => line(plugin, None, ""),
-        };
-        plugins.iter().zip(&accepted.operations).map(text).collect()
-    })
+    ctx.printer.one(
+        &json!({"batch": accepted.batch, "operations": shown}),
+        name,
+        || {
+            let text = |(plugin, part): (&String, &OperationAccepted)| match &part.operation {
+                Some(view) => {
+                    let before = part.preview.as_ref().map(preview::plan).unwrap_or_default();
+                    before
+                        + &super::operation::describe(&ctx.printer, view)
+                        + &super::change::below(&part.note)
+                }
+                None => line(plugin, None, ""),
+            };
+            plugins.iter().zip(&accepted.operations).map(text).collect()
+        },
+    )
 }

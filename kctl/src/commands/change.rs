@@ -29,8 +29,20 @@ pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
         args.all_nodes || args.local || (args.group.is_some() && args.nodes.is_empty()),
         args.nodes.is_empty(),
     ) {
-        (true, true) => Ok((Target { all_nodes: true, nodes: Vec::new() }, group)),
-        (false, false) => Ok((Target { all_nodes: false, nodes: args.nodes.clone() }, group)),
+        (true, true) => Ok((
+            Target {
+                all_nodes: true,
+                nodes: Vec::new(),
+            },
+            group,
+        )),
+        (false, false) => Ok((
+            Target {
+                all_nodes: false,
+                nodes: args.nodes.clone(),
+            },
+            group,
+        )),
         _ => Err(CliError::usage(
             Code::TARGET_REQUIRED,
             "a change needs one target: --all-nodes, --group GROUP or --node NODE; without a cluster, --local",
@@ -62,7 +74,11 @@ pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutP
     };
     Ok(RolloutPolicy {
         no_traffic_check: args.watch.no_traffic_check,
-        accept: args.accept.iter().map(|effect| word(Some(*effect))).collect(),
+        accept: args
+            .accept
+            .iter()
+            .map(|effect| word(Some(*effect)))
+            .collect(),
         probes: args.probe.iter().map(probe).collect(),
         canary: args.canary.clone().unwrap_or_default(),
         waves: args.waves.clone(),
@@ -112,22 +128,39 @@ pub async fn finish(
     text: impl Fn(Option<&OperationView>) -> String,
 ) -> Outcome {
     let text = |view: Option<&OperationView>| ctx.client.advice(text(view));
-    warn(accepted.warnings.iter().map(|warning| ctx.client.advice(warning)));
+    warn(
+        accepted
+            .warnings
+            .iter()
+            .map(|warning| ctx.client.advice(warning)),
+    );
     let Some(view) = accepted.operation else {
-        return ctx.printer.one(&serde_json::json!({"started": false}), name, || text(None));
-    };
-    if flow.dry_run {
         return ctx
             .printer
-            .one(&view, name, || super::operation::describe(&ctx.printer, &view) + &below(&accepted.note));
+            .one(&serde_json::json!({"started": false}), name, || text(None));
+    };
+    if flow.dry_run {
+        return ctx.printer.one(&view, name, || {
+            super::operation::describe(&ctx.printer, &view) + &below(&accepted.note)
+        });
     }
     if flow.detach {
-        return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));
+        return ctx
+            .printer
+            .one(&view, &view.id, || format!("{}\n", view.id));
     }
-    let view =
-        progress::follow(&ctx.client, &view.id, flow.progress, flow.timeout, progress::is_done).await?;
+    let view = progress::follow(
+        &ctx.client,
+        &view.id,
+        flow.progress,
+        flow.timeout,
+        progress::is_done,
+    )
+    .await?;
     if progress::has_stopped(&view) {
-        return ctx.printer.one(&view, name, || ctx.client.advice(stopped(&view)));
+        return ctx
+            .printer
+            .one(&view, name, || ctx.client.advice(stopped(&view)));
     }
     if view.phase != Phase::Succeeded && ctx.printer.is_table() {
         return progress::verdict(&ctx.client, &view);
@@ -145,8 +178,14 @@ pub async fn follow_rollback(
     name: &str,
     text: impl Fn(&OperationView) -> String,
 ) -> Outcome {
-    let view =
-        progress::follow(&ctx.client, id, flow.progress, flow.timeout, OperationView::has_ended).await?;
+    let view = progress::follow(
+        &ctx.client,
+        id,
+        flow.progress,
+        flow.timeout,
+        OperationView::has_ended,
+    )
+    .await?;
     let is_restored = view.phase == Phase::Aborted
         || view.phase == Phase::Compensated
         || evidence::rolled_back(&view).is_some();
@@ -172,9 +211,15 @@ pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
         Code::NODE_ALREADY_BROKEN,
         Code::MIGRATIONS_NOT_OURS,
     ];
-    let steps = ended.iter().filter(|view| view.phase == Phase::Succeeded).flat_map(|view| &view.steps);
-    let changed: BTreeSet<_> =
-        steps.filter(|s| s.name == StepKind::Enable).flat_map(|s| &s.nodes).map(|n| &n.node).collect();
+    let steps = ended
+        .iter()
+        .filter(|view| view.phase == Phase::Succeeded)
+        .flat_map(|view| &view.steps);
+    let changed: BTreeSet<_> = steps
+        .filter(|s| s.name == StepKind::Enable)
+        .flat_map(|s| &s.nodes)
+        .map(|n| &n.node)
+        .collect();
     if changed.is_empty() {
         return;
     }
@@ -183,8 +228,15 @@ pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
     let nodes = all_nodes(ctx).await.unwrap_or_default();
     let mut warnings: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| changed.contains(&node.id)) {
-        for condition in node.conditions.iter().filter(|c| CODES.contains(&Code::parse(&c.code))) {
-            warnings.entry(&condition.message).or_default().push(&node.id);
+        for condition in node
+            .conditions
+            .iter()
+            .filter(|c| CODES.contains(&Code::parse(&c.code)))
+        {
+            warnings
+                .entry(&condition.message)
+                .or_default()
+                .push(&node.id);
         }
     }
     for (message, nodes) in warnings {
@@ -194,12 +246,18 @@ pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
 
 /// The sentence about what was checked on traffic, with a space before it.
 pub fn checked(view: &OperationView) -> String {
-    if view.checked.is_empty() { String::new() } else { format!(" Traffic: {}.", view.checked) }
+    if view.checked.is_empty() {
+        String::new()
+    } else {
+        format!(" Traffic: {}.", view.checked)
+    }
 }
 
 /// The result of an install. `note` says what the user has to do before the plugin can be used.
 pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> String {
-    let Some(view) = view else { return format!("✔ {plugin} is already installed; nothing to do.\n") };
+    let Some(view) = view else {
+        return format!("✔ {plugin} is already installed; nothing to do.\n");
+    };
     let (loaded, all) = reached(view);
     let mark = if view.partial { "▲" } else { "✔" };
     let next = match note {
@@ -224,9 +282,13 @@ fn reached(view: &OperationView) -> (usize, usize) {
     let entries = || view.steps_of(StepKind::Enable).flat_map(|s| &s.nodes);
     let named = view.steps.iter().flat_map(|s| &s.nodes).map(|n| &n.node);
     let all: BTreeSet<_> = named.filter(|node| !view.departed.contains(node)).collect();
-    let verified = entries().filter(|n| n.status == NodeResult::Verified).map(|n| &n.node);
+    let verified = entries()
+        .filter(|n| n.status == NodeResult::Verified)
+        .map(|n| &n.node);
     let loaded: BTreeSet<_> = verified.filter(|node| all.contains(node)).collect();
-    let done = view.steps_of(StepKind::Enable).filter(|s| s.phase == StepPhase::Done);
+    let done = view
+        .steps_of(StepKind::Enable)
+        .filter(|s| s.phase == StepPhase::Done);
     let forgotten: usize = done.map(|s| s.forgotten as usize).sum();
     (loaded.len() + forgotten, all.len() + forgotten)
 }
@@ -241,12 +303,20 @@ pub fn took(view: &OperationView) -> String {
 
 /// The note on its own line.
 pub fn below(note: &str) -> String {
-    if note.is_empty() { String::new() } else { format!("  {note}\n") }
+    if note.is_empty() {
+        String::new()
+    } else {
+        format!("  {note}\n")
+    }
 }
 
 /// The state of a removal that stopped after `--step`, and the commands that continue or abort it.
 pub fn stopped(view: &OperationView) -> String {
-    let step = view.policy.as_ref().map(|p| p.stop_after.as_str()).unwrap_or_default();
+    let step = view
+        .policy
+        .as_ref()
+        .map(|p| p.stop_after.as_str())
+        .unwrap_or_default();
     format!(
         "⏸ {step} is done and {} stays as it is (operation {1}).   continue: kctl operation resume {1}, or roll back: kctl operation abort {1}\n",
         view.plugins.join(" "),
@@ -257,7 +327,11 @@ pub fn stopped(view: &OperationView) -> String {
 /// Lines about what the operation did not check.
 pub fn unchecked(view: &OperationView) -> String {
     let mut lines = String::new();
-    if view.policy.as_ref().is_some_and(|policy| policy.configs_gone) {
+    if view
+        .policy
+        .as_ref()
+        .is_some_and(|policy| policy.configs_gone)
+    {
         lines += &below(
             "kctl did not check the control plane for configurations of the plugin: it relied on --configs-gone.",
         );

@@ -25,14 +25,18 @@ pub async fn run(
         ClusterCommand::Status => read::cluster(&ctx()?).await,
         ClusterCommand::Members => members::list(&ctx()?).await,
         ClusterCommand::Join { address, change } => members::join(&ctx()?, address, change).await,
-        ClusterCommand::Remove { id, change, yes } => members::remove(&ctx()?, id, change, yes).await,
+        ClusterCommand::Remove { id, change, yes } => {
+            members::remove(&ctx()?, id, change, yes).await
+        }
         ClusterCommand::Token(JoinTokenCommand::Create(args)) => {
             auth::join_token(&ctx()?, JoinRole::Member, args).await
         }
         ClusterCommand::Ca(command) => auth::ca(&ctx()?, command).await,
-        ClusterCommand::Encrypt { force, reason, timeout } => {
-            auth::encrypt(global, &ctx()?, reason.text, force, timeout).await
-        }
+        ClusterCommand::Encrypt {
+            force,
+            reason,
+            timeout,
+        } => auth::encrypt(global, &ctx()?, reason.text, force, timeout).await,
         ClusterCommand::TransferLeader { id } => members::transfer(&ctx()?, id).await,
         ClusterCommand::Backup { file, force } => backup::write(&ctx()?, &file, force).await,
     }

@@ -22,12 +22,18 @@ const OTHER_NAME: &str = "kong-kctl";
 /// would do nothing.
 fn zsh_autoload(program: &str) -> String {
     let function = program.replace('-', "_");
-    format!("if [[ $funcstack[1] == _{program} ]]; then _clap_dynamic_completer_{function} \"$@\"; fi\n")
+    format!(
+        "if [[ $funcstack[1] == _{program} ]]; then _clap_dynamic_completer_{function} \"$@\"; fi\n"
+    )
 }
 
 pub fn run(shell: Shell) -> Outcome {
     let called = std::env::args_os().next().unwrap_or_default();
-    let program = if Path::new(&called).ends_with(OTHER_NAME) { OTHER_NAME } else { "kctl" };
+    let program = if Path::new(&called).ends_with(OTHER_NAME) {
+        OTHER_NAME
+    } else {
+        "kctl"
+    };
     let autoload = zsh_autoload(program);
     let (completer, ending): (&dyn EnvCompleter, _) = match shell {
         Shell::Zsh => (&Zsh, autoload.as_str()),
@@ -47,7 +53,10 @@ pub fn run(shell: Shell) -> Outcome {
 /// Prints the candidates if the script called; `None` otherwise.
 pub fn answer(args: &[OsString]) -> Option<ExitCode> {
     let directory = std::env::current_dir().ok();
-    match CompleteEnv::with_factory(Cli::command).var(VARIABLE).try_complete(args, directory.as_deref()) {
+    match CompleteEnv::with_factory(Cli::command)
+        .var(VARIABLE)
+        .try_complete(args, directory.as_deref())
+    {
         Ok(asked) => asked.then_some(ExitCode::SUCCESS),
         // A message would land in the middle of the user's line.
         Err(_) => Some(ExitCode::FAILURE),

@@ -46,12 +46,24 @@ struct ConfEditOutput {
 pub fn run(printer: &Printer, command: &ConfCommand) -> Outcome {
     match command {
         ConfCommand::Get { file } => get(printer, file),
-        ConfCommand::Add(args) => {
-            edit(printer, args, ConfChange { add: names::checked("add", args)?, ..ConfChange::default() })
-        }
+        ConfCommand::Add(args) => edit(
+            printer,
+            args,
+            ConfChange {
+                add: names::checked("add", args)?,
+                ..ConfChange::default()
+            },
+        ),
         ConfCommand::Remove(args) => {
             let remove = names::checked("remove", args)?;
-            edit(printer, args, ConfChange { remove, ..ConfChange::default() })
+            edit(
+                printer,
+                args,
+                ConfChange {
+                    remove,
+                    ..ConfChange::default()
+                },
+            )
         }
     }
 }
@@ -61,8 +73,12 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
     let file = read(args, grammar, "get")?;
     let plugins = file.conf.plugins().map_err(|e| fault(e, &args.conf))?;
     let warnings = ignored_lines::warnings(&file.conf, key(grammar));
-    let listed =
-        ConfListOutput { conf: args.conf.display().to_string(), key: key(grammar), plugins, warnings };
+    let listed = ConfListOutput {
+        conf: args.conf.display().to_string(),
+        key: key(grammar),
+        plugins,
+        warnings,
+    };
     warn(&listed.warnings);
     let names = listed.plugins.join("\n");
     printer.one(&listed, &names, || lines("", &listed.plugins))
@@ -72,14 +88,21 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     let (args, dry_run) = (&edit.file, edit.dry_run);
     let grammar = grammar(args)?;
     let failed = |e: Failure| fault(e, &args.conf);
-    let verb = if change.remove.is_empty() { "add" } else { "remove" };
+    let verb = if change.remove.is_empty() {
+        "add"
+    } else {
+        "remove"
+    };
     let file = read(args, grammar, &format!("{verb} {}", edit.names.join(" ")))?;
     ignored_lines::refuse(args, &file.conf, key(grammar))?;
     names::refuse_bundled(args, &file.conf, &change.remove)?;
 
     let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
     // Keep the agent's entry in the Lua path.
-    let change = ConfChange { generation: file.conf.generation(&ours), ..change };
+    let change = ConfChange {
+        generation: file.conf.generation(&ours),
+        ..change
+    };
     let text = file.conf.edit(&change, &ours).map_err(failed)?;
     let changed = text != file.text;
     if changed && !dry_run {
@@ -96,7 +119,10 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
         plugins: after.plugins().map_err(failed)?,
         changed,
         written: changed && !dry_run,
-        diff: diff(&String::from_utf8_lossy(&file.text), &String::from_utf8_lossy(&text)),
+        diff: diff(
+            &String::from_utf8_lossy(&file.text),
+            &String::from_utf8_lossy(&text),
+        ),
         warnings,
     };
 
@@ -104,7 +130,9 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     printer.one(&edited, &edited.conf, || {
         let what = match (edited.changed, edited.written) {
             (false, _) => "needs no change",
-            (true, true) => "was edited; Kong loads it with the next `kong prepare` and `kong reload`",
+            (true, true) => {
+                "was edited; Kong loads it with the next `kong prepare` and `kong reload`"
+            }
             (true, false) => "would be edited (nothing was written)",
         };
         format!("{}✔ {} {what}\n", lines("", &edited.diff), edited.conf)
@@ -121,7 +149,10 @@ fn grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
             )
         });
     }
-    let yaml = args.conf.extension().is_some_and(|end| end == "yml" || end == "yaml");
+    let yaml = args
+        .conf
+        .extension()
+        .is_some_and(|end| end == "yml" || end == "yaml");
     if yaml {
         return Err(CliError::usage(
             Code::KONG_VERSION_NEEDED,
@@ -142,7 +173,9 @@ fn key(grammar: Grammar) -> &'static str {
 /// Reads the file. Fails if Kong takes no settings from it. `what` is the subcommand, for the hint.
 fn read(args: &ConfFileArgs, grammar: Grammar, what: &str) -> Outcome<ConfFile> {
     let file = ConfFile::read(&args.conf, grammar).map_err(|e| fault(e, &args.conf))?;
-    let Some(other) = file.is_other() else { return Ok(file) };
+    let Some(other) = file.is_other() else {
+        return Ok(file);
+    };
     let error = other.error(&args.conf);
     let conf = args.conf.display();
     let hint = match other {
@@ -154,7 +187,11 @@ fn read(args: &ConfFileArgs, grammar: Grammar, what: &str) -> Outcome<ConfFile> 
 
 /// `--conf FILE`, and `--kong` if it was given, for the commands in hints.
 fn flags(args: &ConfFileArgs) -> String {
-    let version = args.kong.as_ref().map(|version| format!(" --kong '{version}'")).unwrap_or_default();
+    let version = args
+        .kong
+        .as_ref()
+        .map(|version| format!(" --kong '{version}'"))
+        .unwrap_or_default();
     format!("--conf {}{version}", args.conf.display())
 }
 
@@ -178,9 +215,13 @@ fn diff(old: &str, new: &str) -> Vec<String> {
             (i, j) = (i + 1, j + 1);
             continue;
         }
-        let same = |(a, b): &(usize, usize)| old.get(i + a).is_some() && old.get(i + a) == new.get(j + b);
+        let same =
+            |(a, b): &(usize, usize)| old.get(i + a).is_some() && old.get(i + a) == new.get(j + b);
         let steps = (1..AHEAD).flat_map(|sum| (0..=sum).map(move |a| (a, sum - a)));
-        let (removed, added) = steps.into_iter().find(same).unwrap_or((old.len() - i, new.len() - j));
+        let (removed, added) = steps
+            .into_iter()
+            .find(same)
+            .unwrap_or((old.len() - i, new.len() - j));
         lines.extend((i..i + removed).map(|n| format!("{:>5} - {}", n + 1, old[n])));
         lines.extend((j..j + added).map(|n| format!("{:>5} + {}", n + 1, new[n])));
         (i, j) = (i + removed, j + added);
@@ -194,7 +235,12 @@ mod tests {
 
     #[test]
     fn only_lines_that_differ_are_shown() {
-        let shown = |old, new| diff(old, new).iter().map(|l| l.trim().to_owned()).collect::<Vec<_>>();
+        let shown = |old, new| {
+            diff(old, new)
+                .iter()
+                .map(|l| l.trim().to_owned())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(shown("a\nb\nc\n", "a\nx\nc\n"), ["2 - b", "2 + x"]);
         assert_eq!(shown("a\nc\n", "a\nb\nc\n"), ["2 + b"]);
         assert_eq!(shown("a\nb\n", "a\n"), ["2 - b"]);

@@ -17,7 +17,9 @@ use kctl_source::Request;
 
 use super::change::request_id;
 use super::{CommandContext, consent, install};
-use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs, WatchArgs};
+use crate::cli::{
+    ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs, WatchArgs,
+};
 use crate::client::ConfigApi;
 use crate::fail::{CliError, Outcome};
 use files::Files;
@@ -50,27 +52,41 @@ pub async fn apply(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
 
 /// Prints an error to standard output too, as a problem like those in files, because scripts read it there.
 fn with_error(ctx: &CommandContext, outcome: Outcome) -> Outcome {
-    let is_data = !matches!(ctx.printer.format, Format::Table | Format::Wide | Format::Name);
+    let is_data = !matches!(
+        ctx.printer.format,
+        Format::Table | Format::Wide | Format::Name
+    );
     if let Err(CliError::Fault(fault) | CliError::Usage(fault)) = &outcome
         && is_data
     {
         let report = DiffOutput::of_problems(vec![fault.clone().into()]);
-        ctx.printer.one(&inline_json(&report), "config", String::new)?;
+        ctx.printer
+            .one(&inline_json(&report), "config", String::new)?;
     }
     outcome
 }
 
 async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     if args.files.files.is_empty() {
-        return Err(CliError::usage(Code::TARGET_REQUIRED, "diff needs a file", "kctl diff -f kong.yaml"));
+        return Err(CliError::usage(
+            Code::TARGET_REQUIRED,
+            "diff needs a file",
+            "kctl diff -f kong.yaml",
+        ));
     }
-    let files = Files { outcome: "", ..Files::read(ctx, &args.files)? };
+    let files = Files {
+        outcome: "",
+        ..Files::read(ctx, &args.files)?
+    };
     let (installs, _) = plugins::missing(ctx, &files, &args.servers).await?;
     let (files, after_installs) = without_installs(ctx, &files, &installs).await?;
     let comparison = compare(ctx, &files.request).await?;
     if let Some(path) = &args.plan_out {
         if let Some(install) = installs.first() {
-            let message = format!("a plan cannot install plugins, and {} is missing", install.plugin);
+            let message = format!(
+                "a plan cannot install plugins, and {} is missing",
+                install.plugin
+            );
             return Err(CliError::usage(
                 Code::CONFIG_PLAN_INVALID,
                 message,
@@ -79,10 +95,18 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         }
         plan::save(path, &files, &comparison)?;
     }
-    let report = DiffOutput { installs, after_installs, ..DiffOutput::new(comparison, Some(&files)) };
+    let report = DiffOutput {
+        installs,
+        after_installs,
+        ..DiffOutput::new(comparison, Some(&files))
+    };
     let differs = !report.changes.is_empty() || !report.installs.is_empty();
     report.print(ctx)?;
-    if args.exit_code && differs { Err(CliError::Found { errors: false }) } else { Ok(()) }
+    if args.exit_code && differs {
+        Err(CliError::Found { errors: false })
+    } else {
+        Ok(())
+    }
 }
 
 async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
@@ -94,14 +118,26 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
             outcome: report::UNCHANGED,
             ..Files::default()
         };
-        return change(ctx, plan.request, Some(&files), &args.flow, args.watch, Some(plan.fingerprint)).await;
+        return change(
+            ctx,
+            plan.request,
+            Some(&files),
+            &args.flow,
+            args.watch,
+            Some(plan.fingerprint),
+        )
+        .await;
     }
     let mut files = Files::read(ctx, &args.files)?;
     let (installs, resolved) = plugins::missing(ctx, &files, &args.servers).await?;
     if !installs.is_empty() {
         let (now, after_installs) = without_installs(ctx, &files, &installs).await?;
         let comparison = compare(ctx, &now.request).await?;
-        let report = DiffOutput { installs, after_installs, ..DiffOutput::new(comparison, Some(&now)) };
+        let report = DiffOutput {
+            installs,
+            after_installs,
+            ..DiffOutput::new(comparison, Some(&now))
+        };
         if args.flow.dry_run || !report.problems.is_empty() {
             return report.print(ctx);
         }
@@ -109,7 +145,15 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
         plugins::install(ctx, &files, &report.installs, resolved, &args).await?;
         files.outcome = report::ONLY_INSTALLED;
     }
-    change(ctx, files.request.clone(), Some(&files), &args.flow, args.watch, None).await
+    change(
+        ctx,
+        files.request.clone(),
+        Some(&files),
+        &args.flow,
+        args.watch,
+        None,
+    )
+    .await
 }
 
 /// Checks the configurations that have to wait for `installs`. Returns the files without them, and their number.
@@ -121,7 +165,10 @@ async fn without_installs(
     let waits = |plugin: &str| installs.iter().any(|install| install.plugin == plugin);
     let later = files.only(waits);
     check_ahead(ctx, &later).await?;
-    Ok((files.only(|plugin| !waits(plugin)), later.request.configs.len()))
+    Ok((
+        files.only(|plugin| !waits(plugin)),
+        later.request.configs.len(),
+    ))
 }
 
 /// Checks configurations of plugins that are not installed yet, as far as that is possible without their schemas.
@@ -136,28 +183,52 @@ async fn check_ahead(ctx: &CommandContext, files: &Files) -> Outcome {
     if files.request.configs.is_empty() {
         return Ok(());
     }
-    let request = ConfigsRequest { prune: false, ..files.request.clone() };
+    let request = ConfigsRequest {
+        prune: false,
+        ..files.request.clone()
+    };
     let mut report = DiffOutput::new(compare(ctx, &request).await?, Some(files));
-    report.problems.retain(|problem| POSSIBLE.contains(&problem.code));
-    if report.problems.is_empty() { Ok(()) } else { report.print(ctx) }
+    report
+        .problems
+        .retain(|problem| POSSIBLE.contains(&problem.code));
+    if report.problems.is_empty() {
+        Ok(())
+    } else {
+        report.print(ctx)
+    }
 }
 
 /// `kctl plugin install --config`: applies the files once every node has the plugin.
-pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs, sources: Request) -> Outcome {
+pub async fn install_and_apply(
+    ctx: &CommandContext,
+    args: InstallArgs,
+    sources: Request,
+) -> Outcome {
     if args.config.is_empty() {
         return install::run(ctx, args, sources).await;
     }
-    let files = Files::read(ctx, &FilesArgs::only(&args.config, args.target.group.as_deref()))?;
+    let files = Files::read(
+        ctx,
+        &FilesArgs::only(&args.config, args.target.group.as_deref()),
+    )?;
     check_ahead(ctx, &files).await?;
 
-    let flow = FlowArgs { timeout: None, request_id: None, yes: true, ..args.flow.clone() };
+    let flow = FlowArgs {
+        timeout: None,
+        request_id: None,
+        yes: true,
+        ..args.flow.clone()
+    };
     let watch = args.rollout.watch;
     install::run(ctx, args, sources).await?;
     if files.request.configs.is_empty() || flow.dry_run || flow.detach {
         return Ok(());
     }
 
-    let files = Files { outcome: report::ONLY_INSTALLED, ..files };
+    let files = Files {
+        outcome: report::ONLY_INSTALLED,
+        ..files
+    };
     change(ctx, files.request.clone(), Some(&files), &flow, watch, None).await
 }
 
@@ -171,7 +242,10 @@ fn agree(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     consent::typed("yes", "yes")
 }
 
-async fn compare(ctx: &CommandContext, request: &ConfigsRequest) -> Result<ConfigComparison, Fault> {
+async fn compare(
+    ctx: &CommandContext,
+    request: &ConfigsRequest,
+) -> Result<ConfigComparison, Fault> {
     ctx.client.unary(ConfigApi::compare, request.clone()).await
 }
 
@@ -198,7 +272,11 @@ async fn change(
 
     // Only who has seen the differences can insist on them. Others get a merge with what changed in the meantime.
     let seen = !flow.yes || planned;
-    let fingerprint = if seen { comparison.fingerprint.clone() } else { String::new() };
+    let fingerprint = if seen {
+        comparison.fingerprint.clone()
+    } else {
+        String::new()
+    };
     let report = DiffOutput::new(comparison, files);
     if flow.dry_run || !report.problems.is_empty() {
         return report.print(ctx);

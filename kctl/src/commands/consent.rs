@@ -13,7 +13,11 @@ pub fn can_ask(what: &str) -> Outcome {
         return Ok(());
     }
     let message = format!("{what} needs confirmation, but there is no terminal");
-    Err(CliError::usage(Code::CONSENT_REQUIRED, message, "add --yes"))
+    Err(CliError::usage(
+        Code::CONSENT_REQUIRED,
+        message,
+        "add --yes",
+    ))
 }
 
 /// Asks the user to type `word`, which the prompt calls `name`.
@@ -36,7 +40,10 @@ pub fn agrees(question: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(false);
     }
-    Ok(matches!(ask(&format!("{question} [y/N] "))?.to_lowercase().as_str(), "y" | "yes"))
+    Ok(matches!(
+        ask(&format!("{question} [y/N] "))?.to_lowercase().as_str(),
+        "y" | "yes"
+    ))
 }
 
 pub fn ask(prompt: &str) -> io::Result<String> {

@@ -16,21 +16,38 @@ pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
         ContextCommand::List => list(printer),
         ContextCommand::Use { name } => {
             if !context::file()?.contexts.contains_key(&name) {
-                return Err(Fault::new(Code::CONTEXT_NOT_FOUND, format!("there is no context {name:?}"))
-                    .hint("kctl context list")
-                    .into());
+                return Err(Fault::new(
+                    Code::CONTEXT_NOT_FOUND,
+                    format!("there is no context {name:?}"),
+                )
+                .hint("kctl context list")
+                .into());
             }
             context::edit(|document| document["current"] = value(&name))?;
             eprintln!("✔ {name} is the current context");
             Ok(())
         }
-        ContextCommand::Set { name, endpoints, ca_file } => {
+        ContextCommand::Set {
+            name,
+            endpoints,
+            ca_file,
+        } => {
             let known = context::file()?.contexts.remove(&name).unwrap_or_default();
             for url in &endpoints {
                 endpoint::check_dial(url, known.insecure)?;
             }
-            let ca = ca_file.map(std::fs::read_to_string).transpose()?.or(known.ca);
-            let path = context::store(&name, &Context { endpoints, ca, ..known })?;
+            let ca = ca_file
+                .map(std::fs::read_to_string)
+                .transpose()?
+                .or(known.ca);
+            let path = context::store(
+                &name,
+                &Context {
+                    endpoints,
+                    ca,
+                    ..known
+                },
+            )?;
             eprintln!("✔ {name} is the current context, in {}", path.display());
             Ok(())
         }
@@ -47,8 +64,20 @@ fn list(printer: &Printer) -> Outcome {
     let row = |(name, c): (&String, &Context)| {
         let mark = if *name == current { "✔" } else { "" };
         let login = if c.token.is_some() { "yes" } else { "no" };
-        vec![mark.into(), name.clone(), login.into(), c.endpoints.join(", ")]
+        vec![
+            mark.into(),
+            name.clone(),
+            login.into(),
+            c.endpoints.join(", "),
+        ]
     };
-    let table = titled(&["CURRENT", "NAME", "LOGGED IN", "ENDPOINTS"], file.contexts.iter().map(row));
-    printer.many(&rows, |row| format!("context/{}", row["name"].as_str().unwrap_or_default()), |_| table)
+    let table = titled(
+        &["CURRENT", "NAME", "LOGGED IN", "ENDPOINTS"],
+        file.contexts.iter().map(row),
+    );
+    printer.many(
+        &rows,
+        |row| format!("context/{}", row["name"].as_str().unwrap_or_default()),
+        |_| table,
+    )
 }

@@ -29,8 +29,11 @@ pub async fn run(ctx: &CommandContext, args: DashboardArgs) -> Outcome {
 
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    eprintln!("✔ serving the dashboard with your credentials until Ctrl-C; this link logs in one browser:");
-    ctx.printer.one(&json!({ "url": link }), &link, || format!("{link}\n"))?;
+    eprintln!(
+        "✔ serving the dashboard with your credentials until Ctrl-C; this link logs in one browser:"
+    );
+    ctx.printer
+        .one(&json!({ "url": link }), &link, || format!("{link}\n"))?;
     if !args.no_open {
         tokio::spawn(browser::open(link, address.port()));
     }
@@ -44,9 +47,15 @@ pub async fn run(ctx: &CommandContext, args: DashboardArgs) -> Outcome {
 }
 
 async fn listen(port: u16) -> Result<TcpListener, Fault> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|e| {
-        let code = if e.kind() == std::io::ErrorKind::AddrInUse { Code::ADDRESS_IN_USE } else { Code::IO };
-        Fault::new(code, format!("cannot listen on 127.0.0.1:{port}: {e}"))
-            .hint("choose another --port, or leave it out for a free one")
-    })
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+        .await
+        .map_err(|e| {
+            let code = if e.kind() == std::io::ErrorKind::AddrInUse {
+                Code::ADDRESS_IN_USE
+            } else {
+                Code::IO
+            };
+            Fault::new(code, format!("cannot listen on 127.0.0.1:{port}: {e}"))
+                .hint("choose another --port, or leave it out for a free one")
+        })
 }

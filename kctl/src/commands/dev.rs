@@ -18,8 +18,14 @@ use crate::fail::{CliError, Outcome};
 
 const SAMPLE: &str = "hello-kctl";
 const SAMPLE_FILES: [(&str, &str); 2] = [
-    ("handler.lua", include_str!("../../../sandbox/sample/kong/plugins/hello-kctl/handler.lua")),
-    ("schema.lua", include_str!("../../../sandbox/sample/kong/plugins/hello-kctl/schema.lua")),
+    (
+        "handler.lua",
+        include_str!("../../../sandbox/sample/kong/plugins/hello-kctl/handler.lua"),
+    ),
+    (
+        "schema.lua",
+        include_str!("../../../sandbox/sample/kong/plugins/hello-kctl/schema.lua"),
+    ),
 ];
 /// How long the start of all processes may take.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
@@ -38,7 +44,9 @@ pub async fn run(args: DevArgs) -> Outcome {
 
 async fn plan(args: &DevArgs, dir: PathBuf) -> Outcome<Plan> {
     let kong = match (&args.kong, &args.pg) {
-        (Some(bin), Some(server)) => Some((std::fs::canonicalize(bin)?, Database::create(server).await?)),
+        (Some(bin), Some(server)) => {
+            Some((std::fs::canonicalize(bin)?, Database::create(server).await?))
+        }
         _ => None,
     };
     std::fs::create_dir_all(&dir)?;
@@ -74,18 +82,36 @@ async fn supervise_here(dir: &Path) -> Outcome {
 async fn detach(args: &DevArgs) -> Outcome {
     let dir = match &args.dir {
         Some(dir) => dir.clone(),
-        None => tempfile::Builder::new().prefix("kctl-dev-").tempdir()?.keep(),
+        None => tempfile::Builder::new()
+            .prefix("kctl-dev-")
+            .tempdir()?
+            .keep(),
     };
     let plan = plan(args, dir).await?;
-    let log = std::fs::File::options().create(true).append(true).open(plan.dir.join("log/supervisor.log"))?;
+    let log = std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(plan.dir.join("log/supervisor.log"))?;
     let mut command = Command::new(current_exe()?);
-    command.args(["dev", "supervise", "--dir"]).arg(&plan.dir).process_group(0);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
+    command
+        .args(["dev", "supervise", "--dir"])
+        .arg(&plan.dir)
+        .process_group(0);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(log)
+        .spawn()?;
     if let Err(fault) = health::wait(&plan, START_TIMEOUT).await {
         // The logs go with the directory.
-        eprint!("{}", std::fs::read_to_string(plan.dir.join("log/supervisor.log")).unwrap_or_default());
+        eprint!(
+            "{}",
+            std::fs::read_to_string(plan.dir.join("log/supervisor.log")).unwrap_or_default()
+        );
         drop(down(&plan.dir).await);
-        return Err(fault.hint("to read the logs while it starts, run it without --detach").into());
+        return Err(fault
+            .hint("to read the logs while it starts, run it without --detach")
+            .into());
     }
     say_up(&plan);
     hints(&plan);
@@ -95,7 +121,9 @@ async fn detach(args: &DevArgs) -> Outcome {
 
 async fn down(dir: &Path) -> Outcome {
     let plan = Plan::load(dir)?;
-    let pid = std::fs::read_to_string(dir.join("dev.pid")).ok().and_then(|t| t.trim().parse().ok());
+    let pid = std::fs::read_to_string(dir.join("dev.pid"))
+        .ok()
+        .and_then(|t| t.trim().parse().ok());
     if let Some(pid) = pid.and_then(rustix::process::Pid::from_raw)
         && rustix::process::kill_process(pid, rustix::process::Signal::TERM).is_ok()
     {
@@ -106,9 +134,12 @@ async fn down(dir: &Path) -> Outcome {
             }
         });
         if ended.await.is_err() {
-            return Err(Fault::new(Code::DEV_STUCK, "the supervisor did not stop within 60 seconds")
-                .hint(format!("see {}", dir.join("log").display()))
-                .into());
+            return Err(Fault::new(
+                Code::DEV_STUCK,
+                "the supervisor did not stop within 60 seconds",
+            )
+            .hint(format!("see {}", dir.join("log").display()))
+            .into());
         }
     }
     plan.clean_up()?;
@@ -121,8 +152,11 @@ async fn foreground(args: &DevArgs) -> Outcome {
         Some(_) => None,
         None => Some(tempfile::Builder::new().prefix("kctl-dev-").tempdir()?),
     };
-    let dir =
-        args.dir.clone().or_else(|| temporary.as_ref().map(|t| t.path().to_owned())).unwrap_or_default();
+    let dir = args
+        .dir
+        .clone()
+        .or_else(|| temporary.as_ref().map(|t| t.path().to_owned()))
+        .unwrap_or_default();
     let plan = plan(args, dir).await?;
 
     eprintln!(
@@ -134,7 +168,11 @@ async fn foreground(args: &DevArgs) -> Outcome {
     );
 
     let shutdown = CancellationToken::new();
-    let supervisor = tokio::spawn(supervise::run(plan.clone(), current_exe()?, shutdown.clone()));
+    let supervisor = tokio::spawn(supervise::run(
+        plan.clone(),
+        current_exe()?,
+        shutdown.clone(),
+    ));
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let once = args.once;
     let outcome = tokio::select! {
@@ -145,7 +183,9 @@ async fn foreground(args: &DevArgs) -> Outcome {
 
     eprintln!("stopping");
     shutdown.cancel();
-    let ended = supervisor.await.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    let ended = supervisor
+        .await
+        .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     if args.dir.is_some() {
         plan.clean_up()?;
     }
@@ -161,7 +201,12 @@ fn hints(plan: &Plan) {
     let kctl = format!("KCTL_CONFIG={}/kctl.toml kctl", plan.dir.display());
     eprintln!("  dashboard:  {kctl} dashboard");
     for node in &plan.nodes {
-        eprintln!("  {:<11} proxy {}   Admin API {}", format!("{}:", node.id), node.proxy, node.admin);
+        eprintln!(
+            "  {:<11} proxy {}   Admin API {}",
+            format!("{}:", node.id),
+            node.proxy,
+            node.admin
+        );
     }
     eprintln!("  status:     {kctl} status");
     eprintln!("  install:    {kctl} plugin install ./my-plugin --all-nodes");
@@ -203,45 +248,76 @@ async fn use_it(plan: &Plan, once: bool) -> Outcome {
             return Err(unproven(format!("{} still runs {SAMPLE}", node.id)));
         }
     }
-    eprintln!("✔ {SAMPLE} is gone from {}", plural::count(plan.nodes.len(), "node"));
+    eprintln!(
+        "✔ {SAMPLE} is gone from {}",
+        plural::count(plan.nodes.len(), "node")
+    );
     Ok(())
 }
 
 fn say_up(plan: &Plan) {
     let (members, nodes) = (plan.members.len(), plan.nodes.len());
-    eprintln!("✔ up: {}, {}", plural::count(members, "member"), plural::count(nodes, "node"));
+    eprintln!(
+        "✔ up: {}, {}",
+        plural::count(members, "member"),
+        plural::count(nodes, "node")
+    );
 }
 
 fn unproven(what: String) -> CliError {
-    Fault::new(Code::NOT_PROVEN, what).hint("see the log directory").into()
+    Fault::new(Code::NOT_PROVEN, what)
+        .hint("see the log directory")
+        .into()
 }
 
 /// Enables the sample on a route and waits until every node's proxy answers with its header.
 async fn configure(plan: &Plan, http: &reqwest::Client) -> Outcome {
-    let Some(first) = plan.nodes.first() else { return Ok(()) };
+    let Some(first) = plan.nodes.first() else {
+        return Ok(());
+    };
     let post = async |path: &str, body: Value| -> Outcome {
         let url = format!("{}{path}", first.admin);
-        let answer = http.post(&url).json(&body).send().await.map_err(|e| unproven(format!("{url}: {e}")))?;
+        let answer = http
+            .post(&url)
+            .json(&body)
+            .send()
+            .await
+            .map_err(|e| unproven(format!("{url}: {e}")))?;
         if answer.status().as_u16() == 201 {
             return Ok(());
         }
-        Err(unproven(format!("{url}: {}", answer.text().await.unwrap_or_default())))
+        Err(unproven(format!(
+            "{url}: {}",
+            answer.text().await.unwrap_or_default()
+        )))
     };
 
     let upstream = format!("{}/status", first.status);
     post("/services", json!({"name": "sample", "url": upstream})).await?;
-    post("/services/sample/routes", json!({"name": "sample", "paths": ["/sample"]})).await?;
+    post(
+        "/services/sample/routes",
+        json!({"name": "sample", "paths": ["/sample"]}),
+    )
+    .await?;
     post("/routes/sample/plugins", json!({"name": SAMPLE})).await?;
 
     for node in &plan.nodes {
         let url = format!("{}/sample", node.proxy);
         let effect = tokio::time::timeout(EFFECT, async {
-            while !http.get(&url).send().await.is_ok_and(|answer| answer.headers().contains_key("x-hello")) {
+            while !http
+                .get(&url)
+                .send()
+                .await
+                .is_ok_and(|answer| answer.headers().contains_key("x-hello"))
+            {
                 tokio::time::sleep(PAUSE).await;
             }
         });
         if effect.await.is_err() {
-            return Err(unproven(format!("{} does not show the plugin's header on {url}", node.id)));
+            return Err(unproven(format!(
+                "{} does not show the plugin's header on {url}",
+                node.id
+            )));
         }
         eprintln!("✔ {} answers with the plugin's header", node.id);
     }
@@ -251,6 +327,13 @@ async fn configure(plan: &Plan, http: &reqwest::Client) -> Outcome {
 async fn kctl(plan: &Plan, args: &[&str]) -> Outcome {
     eprintln!("\n$ kctl {}", args.join(" "));
     let mut command = Command::new(current_exe()?);
-    command.args(args).env("KCTL_CONFIG", plan.dir.join("kctl.toml")).stdin(Stdio::null());
-    if command.kill_on_drop(true).status().await?.success() { Ok(()) } else { Err(CliError::Operation) }
+    command
+        .args(args)
+        .env("KCTL_CONFIG", plan.dir.join("kctl.toml"))
+        .stdin(Stdio::null());
+    if command.kill_on_drop(true).status().await?.success() {
+        Ok(())
+    } else {
+        Err(CliError::Operation)
+    }
 }

@@ -45,12 +45,21 @@ pub async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
     let found = catalogue::find(ctx, &args.installed).await?;
     let old = release::download(&ctx.client, &found.digest, &found.version).await?;
     let group = group_name(args.installed.group.as_deref().unwrap_or_default());
-    let destination = Destination { cluster: Some((ctx, group)), kong: None, may_ask: false };
+    let destination = Destination {
+        cluster: Some((ctx, group)),
+        kong: None,
+        may_ask: false,
+    };
     let new = read(args.source, &destination, &old).await?;
 
     let diff = compare(&old.into(), &new)?;
-    ctx.printer.one(&diff, &format!("plugin/{}", diff.plugin), || diff.text())?;
-    if args.exit_code && diff.differs { Err(CliError::Found { errors: false }) } else { Ok(()) }
+    ctx.printer
+        .one(&diff, &format!("plugin/{}", diff.plugin), || diff.text())?;
+    if args.exit_code && diff.differs {
+        Err(CliError::Found { errors: false })
+    } else {
+        Ok(())
+    }
 }
 
 /// Packs the source as an upgrade of `old` would.
@@ -75,7 +84,10 @@ async fn read(
         plugins => plugins?.remove(0),
     };
     if plugin.loaded.package.plugin != old.plugin {
-        let message = format!("the source is the plugin {}, not {name}", plugin.loaded.package.plugin);
+        let message = format!(
+            "the source is the plugin {}, not {name}",
+            plugin.loaded.package.plugin
+        );
         return Err(Fault::new(Code::NAME_MISMATCH, message).hint(hint).into());
     }
     Ok(keep_priority(&plugin.source, plugin.loaded, old)?)
@@ -86,9 +98,9 @@ fn compare(old: &LoadedPackage, new: &LoadedPackage) -> Outcome<PluginDiff> {
     let mut describe = |loaded: &LoadedPackage, which: &str| -> Outcome<_> {
         let inspection = inspect(loaded)?;
         match &inspection.schema {
-            Err(why) => {
-                warnings.push(format!("cannot compare fields: the schema of {which} does not load: {why}"))
-            }
+            Err(why) => warnings.push(format!(
+                "cannot compare fields: the schema of {which} does not load: {why}"
+            )),
             Ok(schema) if !schema.simulated.is_empty() => warnings.push(format!(
                 "cannot compare what {which} takes from Kong or the node: {}",
                 schema.simulated.join(", ")
@@ -113,22 +125,33 @@ fn compare(old: &LoadedPackage, new: &LoadedPackage) -> Outcome<PluginDiff> {
         new: new_side,
         differs,
         files: diff::changes(&old.package, &new.package),
-        fields: schemas.map(|(old, new)| fields::changes(&old.fields, &new.fields)).unwrap_or_default(),
+        fields: schemas
+            .map(|(old, new)| fields::changes(&old.fields, &new.fields))
+            .unwrap_or_default(),
         warnings: if differs { warnings } else { Vec::new() },
     })
 }
 
 impl PluginDiff {
     fn text(&self) -> String {
-        let Self { plugin, old, new, .. } = self;
+        let Self {
+            plugin, old, new, ..
+        } = self;
         if !self.differs {
-            return format!("no differences: the source is {plugin} {}   {}\n", old.version, old.digest);
+            return format!(
+                "no differences: the source is {plugin} {}   {}\n",
+                old.version, old.digest
+            );
         }
 
         let mut text: String = self.files.iter().map(|file| file.diff.as_str()).collect();
         text += &format!("\n{plugin} {} → {}\nfiles\n", old.version, new.version);
         text.extend(self.files.iter().map(FileChange::line));
-        if let Some((old, new)) = old.priority.zip(new.priority).filter(|(old, new)| old != new) {
+        if let Some((old, new)) = old
+            .priority
+            .zip(new.priority)
+            .filter(|(old, new)| old != new)
+        {
             text += &format!("priority\n  ~ {old} → {new}\n");
         }
         if !self.fields.is_empty() {
@@ -139,6 +162,9 @@ impl PluginDiff {
         text.extend(self.fields.iter().map(FieldChange::line));
         text.extend(self.warnings.iter().map(|warning| format!("▲ {warning}\n")));
         // The files are foreign text, which must not steer the terminal.
-        text.replace("\r\n", "\n").replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}")
+        text.replace("\r\n", "\n").replace(
+            |c: char| c.is_control() && !matches!(c, '\n' | '\t'),
+            "\u{fffd}",
+        )
     }
 }

@@ -16,7 +16,9 @@ use crate::fail::{CliError, Outcome};
 fn verdict(findings: &[Finding]) -> Outcome {
     match findings.iter().map(|f| f.severity).min() {
         None => Ok(()),
-        Some(worst) => Err(CliError::Found { errors: worst == Severity::Error }),
+        Some(worst) => Err(CliError::Found {
+            errors: worst == Severity::Error,
+        }),
     }
 }
 
@@ -36,9 +38,14 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
     }
 
     if !io::stdin().is_terminal() {
-        let codes = asking.iter().map(|f| f.code.as_str()).collect::<Vec<_>>().join(", ");
-        let message =
-            format!("fixing {codes} removes something or may not be what you want; nothing was changed");
+        let codes = asking
+            .iter()
+            .map(|f| f.code.as_str())
+            .collect::<Vec<_>>()
+            .join(", ");
+        let message = format!(
+            "fixing {codes} removes something or may not be what you want; nothing was changed"
+        );
         return Err(CliError::usage(
             Code::CONSENT_REQUIRED,
             message,
@@ -48,8 +55,10 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
 
     let mut kept = Vec::new();
     for finding in findings {
-        let prompt =
-            format!("{}: {}\n  {}\n  apply this fix? [y/N] ", finding.code, finding.message, finding.fix);
+        let prompt = format!(
+            "{}: {}\n  {}\n  apply this fix? [y/N] ",
+            finding.code, finding.message, finding.fix
+        );
         if !finding.asks || matches!(consent::ask(&prompt)?.as_str(), "y" | "Y" | "yes") {
             kept.push(finding);
         }

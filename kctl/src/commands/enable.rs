@@ -6,7 +6,9 @@ use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::OperationKind;
-use kctl_shared::proto::v1::{InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target};
+use kctl_shared::proto::v1::{
+    InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target,
+};
 
 use super::CommandContext;
 use super::change::{finish, follow_rollback, install_request, is_loaded, request_id};
@@ -18,7 +20,13 @@ use crate::fail::Outcome;
 use crate::progress;
 
 pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
-    let EnableArgs { name, group, all_nodes, nodes, flow } = args;
+    let EnableArgs {
+        name,
+        group,
+        all_nodes,
+        nodes,
+        flow,
+    } = args;
     let plugin = get_plugin(ctx, &name, &group).await?;
     let shown = format!("plugin/{name}");
 
@@ -27,7 +35,9 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     }
     if plugin.operation.is_empty() {
         let nothing = serde_json::json!({"started": false});
-        return ctx.printer.one(&nothing, &shown, || format!("✔ {name} is not disabled; nothing to do.\n"));
+        return ctx.printer.one(&nothing, &shown, || {
+            format!("✔ {name} is not disabled; nothing to do.\n")
+        });
     }
 
     let removal = disabled(get(ctx, &plugin.operation).await?)?;
@@ -40,14 +50,21 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let view = ctx.client.unary(OperationApi::abort, request).await?;
 
     if flow.dry_run {
-        return ctx.printer.one(&view, &shown, || describe(&ctx.printer, &view));
+        return ctx
+            .printer
+            .one(&view, &shown, || describe(&ctx.printer, &view));
     }
     if flow.detach {
-        return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));
+        return ctx
+            .printer
+            .one(&view, &view.id, || format!("{}\n", view.id));
     }
 
     let line = |view: &OperationView| {
-        format!("✔ {name} {} is enabled again on every node that had disabled it.\n", view.version)
+        format!(
+            "✔ {name} {} is enabled again on every node that had disabled it.\n",
+            view.version
+        )
     };
     follow_rollback(ctx, &view.id, &flow, &shown, line).await
 }
@@ -64,15 +81,32 @@ async fn extend(
         let has = |node: &NodeView| {
             node.group == plugin.group && node.plugins.iter().any(|p| p.digest == plugin.digest)
         };
-        let having: BTreeSet<String> =
-            all_nodes_of(ctx).await?.into_iter().filter(has).map(|node| node.id).collect();
+        let having: BTreeSet<String> = all_nodes_of(ctx)
+            .await?
+            .into_iter()
+            .filter(has)
+            .map(|node| node.id)
+            .collect();
         if nodes.iter().all(|node| having.contains(node)) {
             let nothing = serde_json::json!({"started": false});
-            let line = || format!("✔ {} has {} already; nothing to do.\n", names(&nodes), plugin.name);
-            return ctx.printer.one(&nothing, &format!("plugin/{}", plugin.name), line);
+            let line = || {
+                format!(
+                    "✔ {} has {} already; nothing to do.\n",
+                    names(&nodes),
+                    plugin.name
+                )
+            };
+            return ctx
+                .printer
+                .one(&nothing, &format!("plugin/{}", plugin.name), line);
         }
         // The target includes the nodes that already have it, so that they keep it.
-        nodes = having.into_iter().chain(nodes).collect::<BTreeSet<_>>().into_iter().collect();
+        nodes = having
+            .into_iter()
+            .chain(nodes)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect();
     }
 
     let request = InstallRequest {
@@ -85,23 +119,36 @@ async fn extend(
     };
 
     let accepted = ctx.client.unary(PluginApi::install, request).await?;
-    let (shown, note) = (format!("{} {}", plugin.name, plugin.version), accepted.note.clone());
-    finish(ctx, accepted, flow, &format!("plugin/{}", plugin.name), |view| is_loaded(&shown, view, &note))
-        .await
+    let (shown, note) = (
+        format!("{} {}", plugin.name, plugin.version),
+        accepted.note.clone(),
+    );
+    finish(
+        ctx,
+        accepted,
+        flow,
+        &format!("plugin/{}", plugin.name),
+        |view| is_loaded(&shown, view, &note),
+    )
+    .await
 }
 
 /// Returns `view` if it is a removal that stopped at a step from which `enable` can undo it.
 fn disabled(view: OperationView) -> Outcome<OperationView> {
     let (id, plugins) = (&view.id, view.plugins.join(" "));
     if view.kind != OperationKind::Remove || !progress::has_stopped(&view) {
-        let message = format!("{} {id} is changing {plugins}, which is not disabled", view.kind);
+        let message = format!(
+            "{} {id} is changing {plugins}, which is not disabled",
+            view.kind
+        );
         return Err(Fault::new(Code::PLUGIN_BUSY, message)
             .hint(format!("kctl operation status {id} -w"))
             .into());
     }
     if !view.batch.is_empty() {
-        let message =
-            format!("{plugins} was disabled together with other plugins and can only be enabled with them");
+        let message = format!(
+            "{plugins} was disabled together with other plugins and can only be enabled with them"
+        );
         let hint = format!("kctl operation abort {}", view.batch);
         return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(hint).into());
     }

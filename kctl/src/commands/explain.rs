@@ -13,7 +13,10 @@ pub fn run(printer: &Printer, code: Option<&str>) -> Outcome {
     };
     let entry = codes::find(code).ok_or_else(|| unknown(code))?;
     printer.one(&entry, entry.code.as_str(), || {
-        format!("{}\n\n{}\n\nwhy    {}\nto do  {}\n", entry.code, entry.means, entry.why, entry.todo)
+        format!(
+            "{}\n\n{}\n\nwhy    {}\nto do  {}\n",
+            entry.code, entry.means, entry.why, entry.todo
+        )
     })
 }
 

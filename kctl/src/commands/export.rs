@@ -71,8 +71,10 @@ impl Destination for Image {
     }
 
     fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault> {
-        let message =
-            format!("the export lacks the rocks that its plugins depend on: {}", missing.join(", "));
+        let message = format!(
+            "the export lacks the rocks that its plugins depend on: {}",
+            missing.join(", ")
+        );
         Err(Fault::new(Code::MISSING_DEPENDENCY, message).hint(format!(
             "name their files after the plugin, or add --rocks-server {PUBLIC}; if the image has them: --provided {}",
             missing.join(",")
@@ -84,31 +86,55 @@ pub async fn sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     let target = Target::of(args)?;
     let kong = LocalKong::find(args.judge.kong).await;
     let image = Image(vec![
-        check::known(kong.as_ref(), args.judge.kong).unwrap_or(KnownKong::of_line(KnownKong::NEWEST)),
+        check::known(kong.as_ref(), args.judge.kong)
+            .unwrap_or(KnownKong::of_line(KnownKong::NEWEST)),
     ]);
 
     let (mut releases, mut new_lock) = (Vec::new(), None);
-    let resolved = install::resolve(args.source.request()?, &image, args.source.for_one_plugin()).await?;
-    for ResolvedPlugin { source, loaded, lock } in resolved {
+    let resolved =
+        install::resolve(args.source.request()?, &image, args.source.for_one_plugin()).await?;
+    for ResolvedPlugin {
+        source,
+        loaded,
+        lock,
+    } in resolved
+    {
         install::print_contents("packed", &loaded.package);
         let signature = sign::find(None, &source, &loaded.package)?;
         let signatures = BTreeSet::from_iter(Some(signature).filter(|text| !text.is_empty()));
-        releases.push(Release { set_nginx: !loaded.package.nginx()?.is_empty(), loaded, signatures });
+        releases.push(Release {
+            set_nginx: !loaded.package.nginx()?.is_empty(),
+            loaded,
+            signatures,
+        });
         new_lock = new_lock.or(lock);
     }
 
-    let has_provided =
-        !args.source.rocks.provided.is_empty() || new_lock.as_ref().is_some_and(NewLock::has_provided);
+    let has_provided = !args.source.rocks.provided.is_empty()
+        || new_lock.as_ref().is_some_and(NewLock::has_provided);
     check::releases(&releases, &args.judge, &image.0, has_provided)?;
-    write(printer, args, &target, &releases, kong.as_ref(), new_lock.as_ref()).await
+    write(
+        printer,
+        args,
+        &target,
+        &releases,
+        kong.as_ref(),
+        new_lock.as_ref(),
+    )
+    .await
 }
 
 pub async fn installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
     let (target, group) = (Target::of(args)?, group_name(&args.group));
-    let (plugins, nodes) = (group_plugins(ctx, group).await?, group_nodes(ctx, group).await?);
+    let (plugins, nodes) = (
+        group_plugins(ctx, group).await?,
+        group_nodes(ctx, group).await?,
+    );
     if plugins.is_empty() && nodes.is_empty() && !args.group.is_empty() {
         let message = format!("there is no group {group} with nodes or plugins");
-        return Err(Fault::new(Code::GROUP_NOT_FOUND, message).hint("kctl group list").into());
+        return Err(Fault::new(Code::GROUP_NOT_FOUND, message)
+            .hint("kctl group list")
+            .into());
     }
 
     let mut releases = Vec::new();
@@ -117,14 +143,28 @@ pub async fn installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
         let package = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
         install::print_contents("pulled", &package);
         if !plugin.target_nodes.is_empty() {
-            eprintln!("▲ {} is installed only on {}", plugin.name, names(&plugin.target_nodes));
+            eprintln!(
+                "▲ {} is installed only on {}",
+                plugin.name,
+                names(&plugin.target_nodes)
+            );
         }
         let known = catalogue::with_version(ctx, &plugin.name, &plugin.version).await;
-        let signatures = known.into_iter().flat_map(|release| release.signatures).collect();
-        releases.push(Release { loaded: package.into(), signatures, set_nginx: plugin.set_nginx });
+        let signatures = known
+            .into_iter()
+            .flat_map(|release| release.signatures)
+            .collect();
+        releases.push(Release {
+            loaded: package.into(),
+            signatures,
+            set_nginx: plugin.set_nginx,
+        });
     }
-    let others: BTreeSet<_> =
-        nodes.iter().flat_map(|node| &node.found).map(|found| found.name.as_str()).collect();
+    let others: BTreeSet<_> = nodes
+        .iter()
+        .flat_map(|node| &node.found)
+        .map(|found| found.name.as_str())
+        .collect();
     if !others.is_empty() {
         eprintln!(
             "▲ left out   {}, which kctl does not manage; Kong needs them in KONG_PLUGINS too",
@@ -162,7 +202,9 @@ async fn write(
         None => None,
     };
     if tested_with.is_none() {
-        eprintln!("▲ no Kong has loaded these plugins; to test them, run this command in Kong's image");
+        eprintln!(
+            "▲ no Kong has loaded these plugins; to test them, run this command in Kong's image"
+        );
     }
 
     for plugin in tree.in_go() {
@@ -176,16 +218,30 @@ async fn write(
     target.write(&tree, &environment)?;
     lock.map_or(Ok(()), NewLock::save)?;
 
-    let describe = |Release { loaded: LoadedPackage { package, .. }, .. }: &Release| PluginOutput {
+    let describe = |Release {
+                        loaded: LoadedPackage { package, .. },
+                        ..
+                    }: &Release| PluginOutput {
         name: package.plugin.to_string(),
         version: package.version.clone(),
         digest: package.digest().to_string(),
     };
     let plugins = releases.iter().map(describe).collect();
-    let output = ExportOutput { directory: &args.to, plugins, environment: &environment, tested_with };
+    let output = ExportOutput {
+        directory: &args.to,
+        plugins,
+        environment: &environment,
+        tested_with,
+    };
     printer.one(&output, &args.to.display().to_string(), || {
-        let (count, file) = (plural::count(releases.len(), "plugin"), args.to.join(tree::ENVIRONMENT));
+        let (count, file) = (
+            plural::count(releases.len(), "plugin"),
+            args.to.join(tree::ENVIRONMENT),
+        );
         let variables = lines("  ", tree::assignments(&environment));
-        format!("✔ exported   {count}. Start Kong with the variables of {}:\n{variables}", file.display())
+        format!(
+            "✔ exported   {count}. Start Kong with the variables of {}:\n{variables}",
+            file.display()
+        )
     })
 }

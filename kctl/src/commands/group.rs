@@ -45,8 +45,15 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
 }
 
 async fn list(ctx: &CommandContext) -> Outcome {
-    let answer = ctx.client.unary(GroupApi::list, ListGroupsRequest::default()).await?;
-    ctx.printer.many(&answer.groups, |g| format!("group/{}", g.name), |_| table(&answer.groups))
+    let answer = ctx
+        .client
+        .unary(GroupApi::list, ListGroupsRequest::default())
+        .await?;
+    ctx.printer.many(
+        &answer.groups,
+        |g| format!("group/{}", g.name),
+        |_| table(&answer.groups),
+    )
 }
 
 async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
@@ -68,7 +75,11 @@ fn table(groups: &[GroupView]) -> Table {
             (None, true, _) => "✔ now".into(),
             (None, false, opens) => format!("◷ from {}", time(opens.as_ref())),
         };
-        let windows = if g.windows.is_empty() { "always".into() } else { g.windows.join("; ") };
+        let windows = if g.windows.is_empty() {
+            "always".into()
+        } else {
+            g.windows.join("; ")
+        };
         let nodes = match g.expected_nodes {
             0 => g.nodes.to_string(),
             expected if expected == g.nodes => format!("{expected} as expected"),
@@ -78,8 +89,29 @@ fn table(groups: &[GroupView]) -> Table {
             0 => "0".into(),
             count => format!("{count}, drift: {}", g.config_drift),
         };
-        let configs = if g.own_config { format!("{configs}, in files") } else { configs };
-        vec![g.name.clone(), nodes, g.plugins.to_string(), configs, changes, windows]
+        let configs = if g.own_config {
+            format!("{configs}, in files")
+        } else {
+            configs
+        };
+        vec![
+            g.name.clone(),
+            nodes,
+            g.plugins.to_string(),
+            configs,
+            changes,
+            windows,
+        ]
     };
-    titled(&["GROUP", "NODES", "PLUGINS", "CONFIGURATIONS", "CHANGES", "WINDOWS"], groups.iter().map(row))
+    titled(
+        &[
+            "GROUP",
+            "NODES",
+            "PLUGINS",
+            "CONFIGURATIONS",
+            "CHANGES",
+            "WINDOWS",
+        ],
+        groups.iter().map(row),
+    )
 }

@@ -20,7 +20,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted};
+use kctl_shared::proto::v1::{
+    BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted,
+};
 use kctl_source::Request;
 
 use super::change::{finish, group_name, is_loaded};
@@ -65,10 +67,19 @@ pub async fn roll_out(
     if !options.flow.dry_run {
         lock.as_ref().map_or(Ok(()), NewLock::check)?;
         // An upload binds the version to its executables, so a missing architecture must be found before it.
-        if plugins.iter().any(|plugin| !plugin.package.runtime().is_lua()) {
-            ctx.client.require_level(Level::FOUR, "a plugin in Go").await?;
+        if plugins
+            .iter()
+            .any(|plugin| !plugin.package.runtime().is_lua())
+        {
+            ctx.client
+                .require_level(Level::FOUR, "a plugin in Go")
+                .await?;
             let lacks_build = |fault: &Fault| fault.code == Code::ARCHITECTURE_MISSING;
-            start(ctx, &plugins, options, true).await.err().filter(lacks_build).map_or(Ok(()), Err)?;
+            start(ctx, &plugins, options, true)
+                .await
+                .err()
+                .filter(lacks_build)
+                .map_or(Ok(()), Err)?;
         }
         upload(ctx, &plugins).await?;
     }
@@ -76,8 +87,12 @@ pub async fn roll_out(
     let outcome = follow(ctx, accepted, &plugins, &options.flow).await;
 
     // The lock names what the group has, or what an operation still brings. A partial success has this error too.
-    let Some(lock) = lock.filter(|_| !options.flow.dry_run) else { return outcome };
-    if !matches!(outcome, Err(CliError::Operation)) || has_all(ctx, &options.request.group, &plugins).await {
+    let Some(lock) = lock.filter(|_| !options.flow.dry_run) else {
+        return outcome;
+    };
+    if !matches!(outcome, Err(CliError::Operation))
+        || has_all(ctx, &options.request.group, &plugins).await
+    {
         lock.save()?;
     }
     outcome
@@ -85,10 +100,14 @@ pub async fn roll_out(
 
 /// Whether the group is known to have these releases.
 async fn has_all(ctx: &CommandContext, group: &str, plugins: &[CheckedPlugin]) -> bool {
-    let installed = group_plugins(ctx, group_name(group)).await.unwrap_or_default();
-    plugins
-        .iter()
-        .all(|plugin| installed.iter().any(|view| view.digest == plugin.package.digest().to_string()))
+    let installed = group_plugins(ctx, group_name(group))
+        .await
+        .unwrap_or_default();
+    plugins.iter().all(|plugin| {
+        installed
+            .iter()
+            .any(|view| view.digest == plugin.package.digest().to_string())
+    })
 }
 
 async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
@@ -96,9 +115,17 @@ async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), F
         let artifact = Bytes::from(package.to_artifact());
         let stored = ctx.client.call(|channel| {
             let messages = tokio_stream::iter(messages(package, &artifact, signature));
-            async move { Ok(ArtifactApi::over(channel).upload(messages).await?.into_inner()) }
+            async move {
+                Ok(ArtifactApi::over(channel)
+                    .upload(messages)
+                    .await?
+                    .into_inner())
+            }
         });
-        eprintln!("✔ uploaded   {}", plural::count(stored.await?.copies, "copy"));
+        eprintln!(
+            "✔ uploaded   {}",
+            plural::count(stored.await?.copies, "copy")
+        );
     }
     Ok(())
 }
@@ -111,21 +138,33 @@ async fn start(
 ) -> Result<Accepted, Fault> {
     // A check before the real request must not look like a retry of it.
     let is_check = dry_run && !options.flow.dry_run;
-    let request_id =
-        if is_check { uuid::Uuid::now_v7().to_string() } else { options.request.request_id.clone() };
+    let request_id = if is_check {
+        uuid::Uuid::now_v7().to_string()
+    } else {
+        options.request.request_id.clone()
+    };
     let request = |CheckedPlugin { package, signature }: &CheckedPlugin| InstallRequest {
         plugin: package.plugin.to_string(),
         digest: package.digest().to_string(),
         version: package.version.clone(),
         signature: signature.clone(),
         set_nginx: options.sets_nginx(package.plugin.as_str()),
-        architectures: package.architectures().into_iter().filter(|_| dry_run).map(Into::into).collect(),
+        architectures: package
+            .architectures()
+            .into_iter()
+            .filter(|_| dry_run)
+            .map(Into::into)
+            .collect(),
         request_id: request_id.clone(),
         dry_run,
         ..options.request.clone()
     };
     if let [plugin] = plugins {
-        return Ok(Accepted::One(Box::new(ctx.client.unary(PluginApi::install, request(plugin)).await?)));
+        return Ok(Accepted::One(Box::new(
+            ctx.client
+                .unary(PluginApi::install, request(plugin))
+                .await?,
+        )));
     }
 
     let batch = InstallBatchRequest {
@@ -133,7 +172,9 @@ async fn start(
         installs: plugins.iter().map(request).collect(),
         dry_run,
     };
-    Ok(Accepted::Batch(ctx.client.unary(PluginApi::install_batch, batch).await?))
+    Ok(Accepted::Batch(
+        ctx.client.unary(PluginApi::install_batch, batch).await?,
+    ))
 }
 
 async fn follow(
@@ -142,14 +183,19 @@ async fn follow(
     plugins: &[CheckedPlugin],
     flow: &FlowArgs,
 ) -> Outcome {
-    let names: Vec<String> = plugins.iter().map(|plugin| plugin.package.plugin.to_string()).collect();
+    let names: Vec<String> = plugins
+        .iter()
+        .map(|plugin| plugin.package.plugin.to_string())
+        .collect();
     match accepted {
         Accepted::Batch(accepted) => batch::finish(ctx, accepted, flow, &names, is_loaded).await,
         Accepted::One(accepted) => {
             let (name, note) = (&names[0], accepted.note.clone());
             let release = format!("{name} {}", plugins[0].package.version);
-            finish(ctx, *accepted, flow, &format!("plugin/{name}"), |view| is_loaded(&release, view, &note))
-                .await
+            finish(ctx, *accepted, flow, &format!("plugin/{name}"), |view| {
+                is_loaded(&release, view, &note)
+            })
+            .await
         }
     }
 }

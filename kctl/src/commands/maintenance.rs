@@ -6,7 +6,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::node_state::{HoldChange, NodeState};
-use kctl_shared::proto::v1::{DecommissionRequest, HoldNodesRequest, NodesResponse, ReconcileRequest};
+use kctl_shared::proto::v1::{
+    DecommissionRequest, HoldNodesRequest, NodesResponse, ReconcileRequest,
+};
 
 use super::read::get_node;
 use super::{CommandContext, consent};
@@ -24,7 +26,12 @@ const KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but
 
 fn told(ctx: &CommandContext, done: &NodesResponse, dry_run: bool, says: &str) -> Outcome {
     let would = if dry_run { "would be: " } else { "" };
-    ctx.printer.one(done, "nodes", || done.nodes.iter().map(|n| format!("✔ {n} {would}{says}\n")).collect())
+    ctx.printer.one(done, "nodes", || {
+        done.nodes
+            .iter()
+            .map(|n| format!("✔ {n} {would}{says}\n"))
+            .collect()
+    })
 }
 
 pub async fn hold(ctx: &CommandContext, args: NodesArgs, what: HoldChange, says: &str) -> Outcome {
@@ -35,7 +42,13 @@ pub async fn hold(ctx: &CommandContext, args: NodesArgs, what: HoldChange, says:
 /// Holds nodes and prints the results of their agents' drain commands.
 pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     if args.why.dry_run {
-        return hold(ctx, args, HoldChange::Drain, "held, and drained by its agent's command").await;
+        return hold(
+            ctx,
+            args,
+            HoldChange::Drain,
+            "held, and drained by its agent's command",
+        )
+        .await;
     }
     let done = held(ctx, args, HoldChange::Drain).await?;
     let mut lines = String::new();
@@ -51,14 +64,19 @@ async fn drained(ctx: &CommandContext, node: &str) -> Outcome<String> {
         let view = get_node(ctx, node).await?;
         let told = |code: Code| view.conditions.iter().find(|c| c.code == code);
         if let Some(failed) = told(Code::DRAIN_FAILED) {
-            return Ok(format!("▲ {node} is held, but still in its load balancer: {}\n", failed.message));
+            return Ok(format!(
+                "▲ {node} is held, but still in its load balancer: {}\n",
+                failed.message
+            ));
         }
         if told(Code::NO_DRAIN_HOOK).is_some() {
             let then = "its agent has no drain command ([hooks]), so take the node out of its load balancer yourself";
             return Ok(format!("▲ {node} is held; {then}\n"));
         }
         if view.drained {
-            return Ok(format!("✔ {node} is held, and taken out of its load balancer\n"));
+            return Ok(format!(
+                "✔ {node} is held, and taken out of its load balancer\n"
+            ));
         }
         if begun.elapsed() > DRAINING {
             return Ok(format!(
@@ -69,7 +87,11 @@ async fn drained(ctx: &CommandContext, node: &str) -> Outcome<String> {
     }
 }
 
-async fn held(ctx: &CommandContext, args: NodesArgs, what: HoldChange) -> Result<NodesResponse, Fault> {
+async fn held(
+    ctx: &CommandContext,
+    args: NodesArgs,
+    what: HoldChange,
+) -> Result<NodesResponse, Fault> {
     let request = HoldNodesRequest {
         nodes: args.nodes,
         what: what.into(),
@@ -80,10 +102,18 @@ async fn held(ctx: &CommandContext, args: NodesArgs, what: HoldChange) -> Result
 }
 
 pub async fn reconcile(ctx: &CommandContext, args: NodesArgs) -> Outcome {
-    let request =
-        ReconcileRequest { nodes: args.nodes, reason: args.why.reason.text, dry_run: args.why.dry_run };
+    let request = ReconcileRequest {
+        nodes: args.nodes,
+        reason: args.why.reason.text,
+        dry_run: args.why.dry_run,
+    };
     let done = ctx.client.unary(NodeApi::reconcile, request).await?;
-    told(ctx, &done, args.why.dry_run, "asked to retry what failed; kctl node get shows the result")
+    told(
+        ctx,
+        &done,
+        args.why.dry_run,
+        "asked to retry what failed; kctl node get shows the result",
+    )
 }
 
 pub async fn decommission(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
@@ -95,12 +125,22 @@ pub async fn decommission(ctx: &CommandContext, args: DecommissionArgs) -> Outco
             (_, true) => "will keep its plugins, but kctl will no longer manage them",
             _ => "will lose every plugin that kctl installed",
         };
-        eprintln!("{} {what}. Its agent will be rejected until you approve it.", args.node);
+        eprintln!(
+            "{} {what}. Its agent will be rejected until you approve it.",
+            args.node
+        );
         consent::typed("the node's name", &args.node)?;
     }
     if args.keep_plugins || args.cancel {
         ctx.client
-            .require_level(Level::THREE, if args.cancel { "--cancel" } else { "--keep-plugins" })
+            .require_level(
+                Level::THREE,
+                if args.cancel {
+                    "--cancel"
+                } else {
+                    "--keep-plugins"
+                },
+            )
             .await?;
     }
 
@@ -115,9 +155,15 @@ pub async fn decommission(ctx: &CommandContext, args: DecommissionArgs) -> Outco
     let done = ctx.client.unary(NodeApi::decommission, request).await?;
 
     let says = match args {
-        DecommissionArgs { attest: true, .. } => "decommissioned; its agent is rejected from now on",
-        DecommissionArgs { cancel: true, .. } => "kept in the cluster; it gets its group's plugins again",
-        DecommissionArgs { keep_plugins: true, .. } if dry_run => "decommissioned, and keep its plugins",
+        DecommissionArgs { attest: true, .. } => {
+            "decommissioned; its agent is rejected from now on"
+        }
+        DecommissionArgs { cancel: true, .. } => {
+            "kept in the cluster; it gets its group's plugins again"
+        }
+        DecommissionArgs {
+            keep_plugins: true, ..
+        } if dry_run => "decommissioned, and keep its plugins",
         _ if dry_run => "decommissioned once it runs no plugin of kctl",
         DecommissionArgs { detach: true, .. } => {
             "is being decommissioned; kctl node get shows what it waits for"
@@ -146,15 +192,26 @@ async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
         };
 
         // Its agent registered again and was rejected.
-        if view.leaving.is_none() && view.conditions.iter().any(|c| c.code == Code::NODE_DECOMMISSIONED) {
+        if view.leaving.is_none()
+            && view
+                .conditions
+                .iter()
+                .any(|c| c.code == Code::NODE_DECOMMISSIONED)
+        {
             return Ok(());
         }
         if view.leaving.is_none() && view.state == NodeState::Live && !view.group.is_empty() {
             let message = format!("the decommission of node {} was cancelled", args.node);
-            return Err(Fault::new(Code::SUPERSEDED, message).hint("kctl audit").into());
+            return Err(Fault::new(Code::SUPERSEDED, message)
+                .hint("kctl audit")
+                .into());
         }
 
-        let waits = view.conditions.iter().find(|c| c.code == Code::LEAVING).map(|c| c.message.clone());
+        let waits = view
+            .conditions
+            .iter()
+            .find(|c| c.code == Code::LEAVING)
+            .map(|c| c.message.clone());
         let waits = waits.filter(|w| said.is_due(w, &Code::IN_PROGRESS, ""));
         if let Some(waits) = waits {
             eprintln!("… {}: {waits}", args.node);

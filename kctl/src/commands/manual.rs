@@ -14,7 +14,11 @@ use crate::fail::Outcome;
 
 pub fn run(dir: &Path) -> Outcome {
     std::fs::create_dir_all(dir)?;
-    for command in [Cli::command(), kctl_control_plane::DAEMON.command(), kctl_node_agent::entry::command()] {
+    for command in [
+        Cli::command(),
+        kctl_control_plane::DAEMON.command(),
+        kctl_node_agent::entry::command(),
+    ] {
         clap_mangen::generate_to(command, dir)?;
     }
     Ok(())
@@ -31,12 +35,18 @@ pub fn markdown(dir: &Path) -> Outcome {
 
 /// File name and text of each generated page.
 fn pages() -> [(&'static str, String); 2] {
-    [("cli.md", cli_page::page()), ("errors.md", errors_page::page())]
+    [
+        ("cli.md", cli_page::page()),
+        ("errors.md", errors_page::page()),
+    ]
 }
 
 /// Text for a cell of a Markdown table, where a bar and a line break would end it.
 fn cell(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|")
+    text.split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
+        .replace('|', "\\|")
 }
 
 /// The anchor of a heading without special characters.

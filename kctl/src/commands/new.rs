@@ -52,20 +52,36 @@ struct NewPluginOutput {
 
 pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     let name = PluginName::parse(&args.name)?;
-    KongTarget::default().allows(&name).map_err(|e| e.hint("give the plugin another name"))?;
-    let root = args.directory.clone().unwrap_or_else(|| name.as_str().into());
-    if root.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+    KongTarget::default()
+        .allows(&name)
+        .map_err(|e| e.hint("give the plugin another name"))?;
+    let root = args
+        .directory
+        .clone()
+        .unwrap_or_else(|| name.as_str().into());
+    if root
+        .read_dir()
+        .is_ok_and(|mut entries| entries.next().is_some())
+    {
         let message = format!("{} is not empty", root.display());
         return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message)
             .hint("choose another with --directory")
             .into());
     }
 
-    let sources =
-        [("handler.lua", HANDLER.to_owned()), ("schema.lua", SCHEMA.replace("NAME", name.as_str()))];
-    let files = sources.iter().map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())).collect();
+    let sources = [
+        ("handler.lua", HANDLER.to_owned()),
+        ("schema.lua", SCHEMA.replace("NAME", name.as_str())),
+    ];
+    let files = sources
+        .iter()
+        .map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes()))
+        .collect();
     let package = Package::new(name.clone(), files)?;
-    let mut written = vec![(format!("{}.rockspec", rock::stem(&package)), rock::rockspec(&package))];
+    let mut written = vec![(
+        format!("{}.rockspec", rock::stem(&package)),
+        rock::rockspec(&package),
+    )];
     written.extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));
 
     for (path, text) in &written {
@@ -74,7 +90,9 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
             Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", path.display()))
                 .hint("choose another --directory")
         };
-        path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
+        path.parent()
+            .map_or(Ok(()), fs::create_dir_all)
+            .map_err(failed)?;
         fs::write(&path, text).map_err(failed)?;
     }
 

@@ -25,13 +25,18 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
 
     match command {
         OperationCommand::List { limit, running } => list(ctx, limit, running).await,
-        OperationCommand::Status { id, watch: false, .. } => {
-            batches::show(ctx, &id, &batches::find(ctx, &id).await?)
-        }
-        OperationCommand::Status { id, watch: true, timeout } => {
+        OperationCommand::Status {
+            id, watch: false, ..
+        } => batches::show(ctx, &id, &batches::find(ctx, &id).await?),
+        OperationCommand::Status {
+            id,
+            watch: true,
+            timeout,
+        } => {
             let views = batches::find(ctx, &id).await?;
             let style = ProgressStyle::Auto;
-            let views = batches::follow(ctx, &views, style, timeout, OperationView::has_ended).await?;
+            let views =
+                batches::follow(ctx, &views, style, timeout, OperationView::has_ended).await?;
             batches::show(ctx, &id, &views)?;
             progress::verdicts(&ctx.client, &views)
         }
@@ -39,10 +44,13 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
         OperationCommand::Pause(args) => intervention::pause(ctx, args).await,
         OperationCommand::Resume(args) => intervention::follow(ctx, args, Action::Resume).await,
         OperationCommand::Promote(args) => intervention::follow(ctx, args, Action::Promote).await,
-        OperationCommand::Retry { follow, failed_only } => {
-            intervention::follow(ctx, follow, Action::Retry { failed_only }).await
+        OperationCommand::Retry {
+            follow,
+            failed_only,
+        } => intervention::follow(ctx, follow, Action::Retry { failed_only }).await,
+        OperationCommand::Excuse { step_in, node } => {
+            intervention::excuse(ctx, step_in, node).await
         }
-        OperationCommand::Excuse { step_in, node } => intervention::excuse(ctx, step_in, node).await,
         OperationCommand::Abort(args) => intervention::follow(ctx, args, Action::Abort).await,
     }
 }
@@ -51,7 +59,9 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
 fn target(command: &mut OperationCommand) -> Option<(&mut String, Purpose)> {
     match command {
         OperationCommand::List { .. } => None,
-        OperationCommand::Status { id, .. } | OperationCommand::Logs { id, .. } => Some((id, Purpose::Read)),
+        OperationCommand::Status { id, .. } | OperationCommand::Logs { id, .. } => {
+            Some((id, Purpose::Read))
+        }
         OperationCommand::Pause(step_in) | OperationCommand::Excuse { step_in, .. } => {
             Some((&mut step_in.id, Purpose::Change))
         }
@@ -67,13 +77,32 @@ pub async fn get(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
     Ok(ctx.client.unary(OperationApi::get, request).await?)
 }
 
-pub async fn listed(ctx: &CommandContext, request: ListOperationsRequest) -> Outcome<Vec<OperationView>> {
-    Ok(ctx.client.unary(OperationApi::list, request).await?.operations)
+pub async fn listed(
+    ctx: &CommandContext,
+    request: ListOperationsRequest,
+) -> Outcome<Vec<OperationView>> {
+    Ok(ctx
+        .client
+        .unary(OperationApi::list, request)
+        .await?
+        .operations)
 }
 
 async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
-    let operations = listed(ctx, ListOperationsRequest { limit, running, batch: String::new() }).await?;
-    ctx.printer.many(&operations, |o| o.id.clone(), |wide| table(&operations, wide))
+    let operations = listed(
+        ctx,
+        ListOperationsRequest {
+            limit,
+            running,
+            batch: String::new(),
+        },
+    )
+    .await?;
+    ctx.printer.many(
+        &operations,
+        |o| o.id.clone(),
+        |wide| table(&operations, wide),
+    )
 }
 
 fn table(operations: &[OperationView], wide: bool) -> Table {

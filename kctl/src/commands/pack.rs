@@ -35,16 +35,29 @@ struct PackOutput {
 
 pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
     let loaded = source::take(source)?;
-    source::check(&loaded, &args.judge, &[args.judge.kong.unwrap_or_default().into()])?;
+    source::check(
+        &loaded,
+        &args.judge,
+        &[args.judge.kong.unwrap_or_default().into()],
+    )?;
     let package = loaded.package;
     let (bytes, name) = to_file(&package, args.format)?;
     let file = args.file.clone().unwrap_or(name);
     file::write(&file, &bytes, "--file")?;
     let packed = describe(&package, file, bytes.len());
     printer.one(&packed, &packed.file.display().to_string(), || {
-        let with = packed.modules.iter().map(|path| format!("  with       {path}\n"));
-        let needs = packed.nginx.iter().map(|setting| format!("  needs      {setting}\n"));
-        let left = packed.left_out.iter().map(|path| format!("  left out   {path}\n"));
+        let with = packed
+            .modules
+            .iter()
+            .map(|path| format!("  with       {path}\n"));
+        let needs = packed
+            .nginx
+            .iter()
+            .map(|setting| format!("  needs      {setting}\n"));
+        let left = packed
+            .left_out
+            .iter()
+            .map(|path| format!("  left out   {path}\n"));
         format!(
             "✔ packed     {} {}   {}, {:.1} KiB   {}\n{}  {}\n",
             packed.plugin,
@@ -61,15 +74,23 @@ pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
 /// The content of the file and its usual name. A rock cannot hold a plugin in Go, so that always gets a tar.
 pub fn to_file(package: &Package, format: PackFormat) -> Result<(Vec<u8>, PathBuf), Fault> {
     let (bytes, name) = match (package.runtime(), format) {
-        (Runtime::Go, _) => (go::archive(package), format!("{}.tar.gz", go::stem(package))),
-        (Runtime::Lua, PackFormat::Rock) => {
-            (rock::rock(package), format!("{}.all.rock", rock::stem(package)))
-        }
-        (Runtime::Lua, PackFormat::TarGz) => {
-            (rock::archive(package), format!("{}.tar.gz", rock::stem(package)))
-        }
+        (Runtime::Go, _) => (
+            go::archive(package),
+            format!("{}.tar.gz", go::stem(package)),
+        ),
+        (Runtime::Lua, PackFormat::Rock) => (
+            rock::rock(package),
+            format!("{}.all.rock", rock::stem(package)),
+        ),
+        (Runtime::Lua, PackFormat::TarGz) => (
+            rock::archive(package),
+            format!("{}.tar.gz", rock::stem(package)),
+        ),
     };
-    Ok((bytes.map_err(|e| Fault::new(Code::PACK_FAILED, e.to_string()))?, name.into()))
+    Ok((
+        bytes.map_err(|e| Fault::new(Code::PACK_FAILED, e.to_string()))?,
+        name.into(),
+    ))
 }
 
 fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {
@@ -80,8 +101,17 @@ fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {
         file,
         size: size as u64,
         files: package.files.iter().map(|f| f.entry.path.clone()).collect(),
-        modules: package.extras.iter().map(|f| f.entry.path.clone()).collect(),
+        modules: package
+            .extras
+            .iter()
+            .map(|f| f.entry.path.clone())
+            .collect(),
         left_out: package.left_out.clone(),
-        nginx: package.nginx().unwrap_or_default().iter().map(ToString::to_string).collect(),
+        nginx: package
+            .nginx()
+            .unwrap_or_default()
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
     }
 }

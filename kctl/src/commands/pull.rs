@@ -41,36 +41,71 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
     let signatures = write_signatures(&file, &found.signatures, &package)?;
 
     let (plugin, version, digest) = (found.plugin, found.version, found.digest);
-    let pulled = PullOutput { plugin, version, digest, file, signatures, install_options };
-    ctx.printer.one(&pulled, &pulled.file.display().to_string(), || {
-        let PullOutput { plugin, version, digest, file, signatures, install_options } = &pulled;
-        let mut text = format!("✔ pulled     {plugin} {version}   {digest}\n");
-        text.extend(std::iter::once(file).chain(signatures).map(|path| format!("  {}\n", path.display())));
-        if !install_options.is_empty() {
-            text += &format!("  for the same release, install it with {}\n", install_options.join(" "));
-        }
-        text
-    })
+    let pulled = PullOutput {
+        plugin,
+        version,
+        digest,
+        file,
+        signatures,
+        install_options,
+    };
+    ctx.printer
+        .one(&pulled, &pulled.file.display().to_string(), || {
+            let PullOutput {
+                plugin,
+                version,
+                digest,
+                file,
+                signatures,
+                install_options,
+            } = &pulled;
+            let mut text = format!("✔ pulled     {plugin} {version}   {digest}\n");
+            text.extend(
+                std::iter::once(file)
+                    .chain(signatures)
+                    .map(|path| format!("  {}\n", path.display())),
+            );
+            if !install_options.is_empty() {
+                text += &format!(
+                    "  for the same release, install it with {}\n",
+                    install_options.join(" ")
+                );
+            }
+            text
+        })
 }
 
 /// Reads the rock back as an install would, and returns the options with which it is the same release.
 fn install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
     if let Some(dump) = Dump::of(package) {
-        let is_own = [dump.version(), &package.generated_version()].contains(&package.version.as_str());
-        return Ok(Vec::from_iter((!is_own).then(|| format!("--as-version {}", package.version))));
+        let is_own =
+            [dump.version(), &package.generated_version()].contains(&package.version.as_str());
+        return Ok(Vec::from_iter(
+            (!is_own).then(|| format!("--as-version {}", package.version)),
+        ));
     }
 
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
-    let allow_shadow = package.extras.iter().any(|extra| KnownKong::any_has(&module_name(&extra.entry.path)));
+    let allow_shadow = package
+        .extras
+        .iter()
+        .any(|extra| KnownKong::any_has(&module_name(&extra.entry.path)));
     let read = |allow_native| {
-        let options = LoadOptions { allow_native, allow_shadow, ..LoadOptions::default() };
+        let options = LoadOptions {
+            allow_native,
+            allow_shadow,
+            ..LoadOptions::default()
+        };
         load(file.path(), &options, &SandboxEvaluator).map(|read| (read, allow_native))
     };
 
     let (read, allow_native) = read(false).or_else(|_| read(true))?;
     if read.digest() != package.digest() {
-        let message = format!("a rock of {} would have another digest than the release", package.plugin);
+        let message = format!(
+            "a rock of {} would have another digest than the release",
+            package.plugin
+        );
         return Err(Fault::new(Code::PACK_FAILED, message)
             .hint("to install the release in another group: kctl plugin promote")
             .into());
@@ -85,14 +120,22 @@ fn install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
 }
 
 /// Writes `ROCK.minisig`, `ROCK.2.minisig` and so on.
-fn write_signatures(rock: &Path, signatures: &[String], package: &Package) -> Outcome<Vec<PathBuf>> {
+fn write_signatures(
+    rock: &Path,
+    signatures: &[String],
+    package: &Package,
+) -> Outcome<Vec<PathBuf>> {
     let usual = sign::with_suffix(rock, ".minisig");
-    let fitting =
-        signatures.iter().filter(|text| check_subject(text, &package.plugin, &package.digest()).is_ok());
+    let fitting = signatures
+        .iter()
+        .filter(|text| check_subject(text, &package.plugin, &package.digest()).is_ok());
     let mut files = Vec::new();
     for (text, number) in fitting.zip(1..) {
-        let file =
-            if number == 1 { usual.clone() } else { sign::with_suffix(rock, &format!(".{number}.minisig")) };
+        let file = if number == 1 {
+            usual.clone()
+        } else {
+            sign::with_suffix(rock, &format!(".{number}.minisig"))
+        };
         file::write(&file, text.as_bytes(), "--file")?;
         files.push(file);
     }

@@ -14,7 +14,11 @@ use crate::fail::Outcome;
 use crate::output::warn;
 
 pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
-    let verb = if matches!(step, RemoveStep::Disable) { "disable" } else { "remove" };
+    let verb = if matches!(step, RemoveStep::Disable) {
+        "disable"
+    } else {
+        "remove"
+    };
     let example = format!("kctl plugin {verb} {} --all-nodes", args.names.join(" "));
     let (target, group) = target(&args.target, &example)?;
 
@@ -25,7 +29,9 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
     }
 
     if args.configs_gone {
-        ctx.client.require_level(Level::FOUR, "--configs-gone").await?;
+        ctx.client
+            .require_level(Level::FOUR, "--configs-gone")
+            .await?;
     }
 
     let id = request_id(&args.flow.request_id)?;
@@ -48,11 +54,19 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
     }
 
     let [request] = &requests[..] else {
-        let batch = RemoveBatchRequest { request_id: id, removals: requests, dry_run: args.flow.dry_run };
+        let batch = RemoveBatchRequest {
+            request_id: id,
+            removals: requests,
+            dry_run: args.flow.dry_run,
+        };
         let accepted = ctx.client.unary(PluginApi::remove_batch, batch).await?;
-        return batch::finish(ctx, accepted, &args.flow, &args.names, |name, view, note| {
-            removed(name, &args.target, view, note)
-        })
+        return batch::finish(
+            ctx,
+            accepted,
+            &args.flow,
+            &args.names,
+            |name, view, note| removed(name, &args.target, view, note),
+        )
         .await;
     };
 
@@ -63,9 +77,13 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         return show(ctx, preview, accepted.operation.as_ref());
     }
     let (name, note) = (&request.plugin, accepted.note.clone());
-    finish(ctx, accepted, &args.flow, &format!("plugin/{name}"), |view| {
-        removed(name, &args.target, view, &note)
-    })
+    finish(
+        ctx,
+        accepted,
+        &args.flow,
+        &format!("plugin/{name}"),
+        |view| removed(name, &args.target, view, &note),
+    )
     .await
 }
 
@@ -73,7 +91,10 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
 fn removed(name: &str, target: &TargetArgs, view: Option<&OperationView>, note: &str) -> String {
     let told = match view {
         Some(view) if view.partial => {
-            format!("▲ removed {name}, but not from every node{}.\n", took(view).replace(',', ", in"))
+            format!(
+                "▲ removed {name}, but not from every node{}.\n",
+                took(view).replace(',', ", in")
+            )
         }
         Some(view) => format!(
             "✔ removed {name}{}.{}   undo: kctl plugin undo {name} {target}\n",
@@ -86,19 +107,27 @@ fn removed(name: &str, target: &TargetArgs, view: Option<&OperationView>, note: 
 }
 
 /// Prints a dry run: the steps, and what refers to the plugin now.
-fn show(ctx: &CommandContext, preview: &RemovePreview, operation: Option<&OperationView>) -> Outcome {
+fn show(
+    ctx: &CommandContext,
+    preview: &RemovePreview,
+    operation: Option<&OperationView>,
+) -> Outcome {
     let mut shown = serde_json::to_value(operation).unwrap_or_default();
     shown["preview"] = serde_json::to_value(preview).unwrap_or_default();
-    ctx.printer.one(&shown, &format!("plugin/{}", preview.plugin), || {
-        let steps = operation.map(|view| super::operation::describe(&ctx.printer, view));
-        preview::plan(preview) + &steps.unwrap_or_default()
-    })
+    ctx.printer
+        .one(&shown, &format!("plugin/{}", preview.plugin), || {
+            let steps = operation.map(|view| super::operation::describe(&ctx.printer, view));
+            preview::plan(preview) + &steps.unwrap_or_default()
+        })
 }
 
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
 async fn ask(ctx: &CommandContext, requests: &[RemoveRequest], step: RemoveStep) -> Outcome {
     for request in requests {
-        let preview = ctx.client.unary(PluginApi::preview_remove, request.clone()).await?;
+        let preview = ctx
+            .client
+            .unary(PluginApi::preview_remove, request.clone())
+            .await?;
         write!(io::stderr(), "{}", preview::plan(&preview))?;
         if step != RemoveStep::Purge {
             writeln!(
@@ -109,6 +138,10 @@ async fn ask(ctx: &CommandContext, requests: &[RemoveRequest], step: RemoveStep)
         }
     }
     let names: Vec<&str> = requests.iter().map(|r| r.plugin.as_str()).collect();
-    let what = if names.len() == 1 { "the plugin name" } else { "the plugin names (separated by spaces)" };
+    let what = if names.len() == 1 {
+        "the plugin name"
+    } else {
+        "the plugin names (separated by spaces)"
+    };
     consent::typed(what, &names.join(" "))
 }

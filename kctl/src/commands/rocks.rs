@@ -33,13 +33,21 @@ pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
     let part = Requirement::any(&args.word);
     let mut rocks = servers.search(&part).await?;
     rocks.sort_by_key(|rock| !rock.name.contains("kong"));
-    let found: Vec<Listed> =
-        rocks.iter().filter_map(|rock| listed(servers.offers(rock)).into_iter().next()).collect();
+    let found: Vec<Listed> = rocks
+        .iter()
+        .filter_map(|rock| listed(servers.offers(rock)).into_iter().next())
+        .collect();
 
     if found.is_empty() && printer.is_table() {
-        let (word, near) = (part.full_name(), Manifest::near(servers.names(&part).into_iter(), &part.name));
-        let near =
-            if near.is_empty() { String::new() } else { format!("; did you mean {}?", near.join(" or ")) };
+        let (word, near) = (
+            part.full_name(),
+            Manifest::near(servers.names(&part).into_iter(), &part.name),
+        );
+        let near = if near.is_empty() {
+            String::new()
+        } else {
+            format!("; did you mean {}?", near.join(" or "))
+        };
         eprintln!("no rock has {word:?} in its name{near}");
         return Ok(());
     }
@@ -47,13 +55,19 @@ pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
 }
 
 pub async fn versions(printer: &Printer, args: &VersionsArgs) -> Outcome {
-    let (mut servers, wanted) =
-        (Servers::open(&args.servers.rocks_servers, &Terminal)?, Requirement::any(&args.name));
+    let (mut servers, wanted) = (
+        Servers::open(&args.servers.rocks_servers, &Terminal)?,
+        Requirement::any(&args.name),
+    );
     let found = listed(servers.find_all(&wanted).await?);
     if found.is_empty() {
         return Err(servers.not_found(&wanted).into());
     }
-    printer.many(&found, |rock| format!("{}@{}", rock.rock, rock.version), |_| table(&found))
+    printer.many(
+        &found,
+        |rock| format!("{}@{}", rock.rock, rock.version),
+        |_| table(&found),
+    )
 }
 
 /// Joins the files of each version.
@@ -69,7 +83,16 @@ fn listed(offers: Vec<Offer>) -> Vec<Listed> {
 }
 
 fn table(rocks: &[Listed]) -> Table {
-    let head = ["ROCK", "VERSION", "FILES", "SERVER"].map(str::to_owned).to_vec();
-    let row = |r: &Listed| vec![r.rock.clone(), r.version.clone(), r.files.join(","), r.server.clone()];
+    let head = ["ROCK", "VERSION", "FILES", "SERVER"]
+        .map(str::to_owned)
+        .to_vec();
+    let row = |r: &Listed| {
+        vec![
+            r.rock.clone(),
+            r.version.clone(),
+            r.files.join(","),
+            r.server.clone(),
+        ]
+    };
     std::iter::once(head).chain(rocks.iter().map(row)).collect()
 }

@@ -29,9 +29,16 @@ use plan::Plan;
 
 /// The command with which a machine joins. The token is its last word, and scripts rely on that.
 pub fn join_command(role: JoinRole, group: &str, token: &str) -> String {
-    let noun = if role == JoinRole::Node { "node" } else { "cluster" };
-    let group =
-        if role == JoinRole::Node && !group.is_empty() { format!(" --group {group}") } else { String::new() };
+    let noun = if role == JoinRole::Node {
+        "node"
+    } else {
+        "cluster"
+    };
+    let group = if role == JoinRole::Node && !group.is_empty() {
+        format!(" --group {group}")
+    } else {
+        String::new()
+    };
     format!("kctl {noun} init{group} --join-token {token}")
 }
 
@@ -61,15 +68,26 @@ fn report(
     name: &str,
     done: Option<String>,
 ) -> Outcome {
-    let view = |step: &plan::Step| StepView { action: step.action(), description: step.to_string() };
+    let view = |step: &plan::Step| StepView {
+        action: step.action(),
+        description: step.to_string(),
+    };
     let steps = plan.steps.iter().map(view).collect();
-    let report = Report { subject, dry_run: done.is_none(), steps, warnings: &plan.warnings };
+    let report = Report {
+        subject,
+        dry_run: done.is_none(),
+        steps,
+        warnings: &plan.warnings,
+    };
 
     printer.one(&report, name, || {
         let warnings = lines("▲ ", &plan.warnings);
         match done {
             Some(done) => warnings + &done,
-            None => format!("Without --dry-run, kctl will:\n{}{warnings}", lines("  ", &plan.steps)),
+            None => format!(
+                "Without --dry-run, kctl will:\n{}{warnings}",
+                lines("  ", &plan.steps)
+            ),
         }
     })
 }

@@ -45,19 +45,34 @@ fn failed(what: impl Display, why: impl Display) -> Fault {
 pub fn keygen(printer: &Printer, args: &KeygenArgs) -> Outcome {
     let made = || {
         let keys = match std::env::var(PASSWORD) {
-            Ok(password) if !password.is_empty() => KeyPair::generate_encrypted_keypair(Some(password))?,
+            Ok(password) if !password.is_empty() => {
+                KeyPair::generate_encrypted_keypair(Some(password))?
+            }
             _ => KeyPair::generate_unencrypted_keypair()?,
         };
-        Ok::<_, minisign::PError>((keys.sk.to_box(None)?.into_string(), keys.pk.to_box()?.into_string()))
+        Ok::<_, minisign::PError>((
+            keys.sk.to_box(None)?.into_string(),
+            keys.pk.to_box()?.into_string(),
+        ))
     };
     let (secret, public) = made().map_err(|e| failed("cannot make a key", e))?;
-    let (secret_key, public_key_file) = (with_suffix(&args.file, ".key"), with_suffix(&args.file, ".pub"));
-    for (path, mode, text) in [(&secret_key, 0o600, &secret), (&public_key_file, 0o644, &public)] {
+    let (secret_key, public_key_file) = (
+        with_suffix(&args.file, ".key"),
+        with_suffix(&args.file, ".pub"),
+    );
+    for (path, mode, text) in [
+        (&secret_key, 0o600, &secret),
+        (&public_key_file, 0o644, &public),
+    ] {
         let created = file::create(path, mode, text.as_bytes());
         created.map_err(|e| failed(path.display(), e).hint("choose another name with --file"))?;
     }
 
-    let keys = KeygenOutput { secret_key, public_key_file, public_key: signature::public_key(&public)? };
+    let keys = KeygenOutput {
+        secret_key,
+        public_key_file,
+        public_key: signature::public_key(&public)?,
+    };
     printer.one(&keys, &keys.public_key, || {
         format!(
             "✔ secret key {}   keep it where you sign; nodes do not need it\n✔ public key {}   {}\n  \
@@ -74,9 +89,18 @@ pub fn sign(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
     let package = source::take(source)?.package;
     let key = secret_key(&args.key)?;
     let statement = signature::statement(&package.plugin, &package.digest());
-    let made = minisign::sign(None, &key, statement.as_bytes(), Some(statement.trim()), None);
+    let made = minisign::sign(
+        None,
+        &key,
+        statement.as_bytes(),
+        Some(statement.trim()),
+        None,
+    );
     let made = made.map_err(|e| failed("cannot sign", e))?;
-    let file = args.file.clone().unwrap_or_else(|| beside(source, &package));
+    let file = args
+        .file
+        .clone()
+        .unwrap_or_else(|| beside(source, &package));
     fs::write(&file, made.into_string()).map_err(|e| failed(file.display(), e))?;
     let signed = SignOutput {
         plugin: package.plugin.to_string(),
@@ -85,8 +109,16 @@ pub fn sign(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
         signature: file,
     };
     printer.one(&signed, &signed.signature.display().to_string(), || {
-        let SignOutput { plugin, version, digest, signature } = &signed;
-        format!("✔ signed     {plugin} {version}   {digest}\n  {}\n", signature.display())
+        let SignOutput {
+            plugin,
+            version,
+            digest,
+            signature,
+        } = &signed;
+        format!(
+            "✔ signed     {plugin} {version}   {digest}\n  {}\n",
+            signature.display()
+        )
     })
 }
 
@@ -99,10 +131,13 @@ fn secret_key(path: &Path) -> Result<SecretKey, Fault> {
 
     let read = || SecretKeyBox::from_string(&text);
     let plain = read().and_then(SecretKeyBox::into_unencrypted_secret_key);
-    plain.or_else(|_| read()?.into_secret_key(std::env::var(PASSWORD).ok())).map_err(|e| {
-        failed(path.display(), e)
-            .hint(format!("name a secret key of minisign; {PASSWORD} can hold its password"))
-    })
+    plain
+        .or_else(|_| read()?.into_secret_key(std::env::var(PASSWORD).ok()))
+        .map_err(|e| {
+            failed(path.display(), e).hint(format!(
+                "name a secret key of minisign; {PASSWORD} can hold its password"
+            ))
+        })
 }
 
 /// Reads a key of `minisign -G -W`. It has neither a key derivation nor a checksum, and the library insists on the checksum.
@@ -114,14 +149,31 @@ fn without_checksum(text: &str) -> Option<SecretKey> {
 
 /// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`, or `rate-guard.NAME.minisig` with
 /// `--as NAME`. That of a download is in the working directory.
-fn beside(Source { path, is_download, options, .. }: &Source, package: &Package) -> PathBuf {
+fn beside(
+    Source {
+        path,
+        is_download,
+        options,
+        ..
+    }: &Source,
+    package: &Package,
+) -> PathBuf {
     if *is_download {
         return format!("{}-{}.minisig", package.plugin, package.version).into();
     }
     let clean: PathBuf = path.components().collect();
     // `.` and `..` have no name.
-    let named = if clean.file_name().is_some() { clean } else { path.join(package.plugin.as_str()) };
-    let instance = options.choice.instance.as_ref().map(|name| format!(".{name}")).unwrap_or_default();
+    let named = if clean.file_name().is_some() {
+        clean
+    } else {
+        path.join(package.plugin.as_str())
+    };
+    let instance = options
+        .choice
+        .instance
+        .as_ref()
+        .map(|name| format!(".{name}"))
+        .unwrap_or_default();
     with_suffix(&named, &format!("{instance}.minisig"))
 }
 
@@ -151,7 +203,9 @@ pub fn find(given: Option<&Path>, source: &Source, package: &Package) -> Result<
 /// `SIGNING_FAILED`; `SIGNATURE_INVALID` if it was made for other files.
 pub fn read(path: &Path, package: &Package) -> Result<String, Fault> {
     let text = fs::read_to_string(path).map_err(|e| failed(path.display(), e))?;
-    signature::check_subject(&text, &package.plugin, &package.digest())
-        .map_err(|fault| Fault { message: format!("{}: {}", path.display(), fault.message), ..fault })?;
+    signature::check_subject(&text, &package.plugin, &package.digest()).map_err(|fault| Fault {
+        message: format!("{}: {}", path.display(), fault.message),
+        ..fault
+    })?;
     Ok(text)
 }

@@ -40,23 +40,66 @@ impl Host for Terminal {
 
 impl RocksArgs {
     pub fn options(self) -> Options {
-        let Self { servers, lock, provided } = self;
-        Options { servers: servers.rocks_servers, lock, provided, ..Options::default() }
+        let Self {
+            servers,
+            lock,
+            provided,
+        } = self;
+        Options {
+            servers: servers.rocks_servers,
+            lock,
+            provided,
+            ..Options::default()
+        }
     }
 }
 
 impl SourceArgs {
     pub fn options(&self) -> Options {
-        let Self { name, instance, priority, as_version, nginx, rocks, .. } = self.clone();
-        let Self { allow_native, ignore_rockspec, allow_shadow, allow_build, sha256, .. } = *self;
-        let choice = PluginChoice { name, instance, priority, as_version };
-        let load = LoadOptions { allow_native, ignore_rockspec, allow_shadow, ..LoadOptions::default() };
-        Options { choice, load, allow_build, nginx, sha256, ..rocks.options() }
+        let Self {
+            name,
+            instance,
+            priority,
+            as_version,
+            nginx,
+            rocks,
+            ..
+        } = self.clone();
+        let Self {
+            allow_native,
+            ignore_rockspec,
+            allow_shadow,
+            allow_build,
+            sha256,
+            ..
+        } = *self;
+        let choice = PluginChoice {
+            name,
+            instance,
+            priority,
+            as_version,
+        };
+        let load = LoadOptions {
+            allow_native,
+            ignore_rockspec,
+            allow_shadow,
+            ..LoadOptions::default()
+        };
+        Options {
+            choice,
+            load,
+            allow_build,
+            nginx,
+            sha256,
+            ..rocks.options()
+        }
     }
 
     /// The paths, URLs, names and versions of the command line.
     pub fn words(&self) -> impl Iterator<Item = &Path> {
-        std::iter::once(&self.reference).chain(&self.dependencies).map(AsRef::as_ref)
+        std::iter::once(&self.reference)
+            .chain(&self.dependencies)
+            .map(AsRef::as_ref)
     }
 
     /// The first of the given options that fits only one plugin.
@@ -68,11 +111,14 @@ impl SourceArgs {
             (self.priority.is_some(), "--priority"),
             (!self.nginx.is_empty(), "--nginx"),
         ];
-        about_one.into_iter().find_map(|(given, option)| given.then_some(option))
+        about_one
+            .into_iter()
+            .find_map(|(given, option)| given.then_some(option))
     }
 
     pub fn request(&self) -> Result<Request, Fault> {
-        let references = Reference::parse_all(self.words(), |word| Reference::parse(word, Path::new("")))?;
+        let references =
+            Reference::parse_all(self.words(), |word| Reference::parse(word, Path::new("")))?;
         Ok(Request::new(self.options(), references))
     }
 }
@@ -85,7 +131,11 @@ pub async fn locally(
 ) -> Outcome {
     let mut fetched = Fetched::new(args.request()?, &Terminal).await?;
     let mut plugins = fetched.one_plugin();
-    let destination = Destination { cluster: None, kong, may_ask: false };
+    let destination = Destination {
+        cluster: None,
+        kong,
+        may_ask: false,
+    };
     let lock = add_dependencies(&mut fetched, &mut plugins, &destination).await?;
 
     command(&plugins[0]).await?;
@@ -100,7 +150,10 @@ pub async fn add_dependencies(
 ) -> Result<Option<NewLock>, Fault> {
     let resolution = fetched.add_dependencies(plugins, destination).await?;
     plan::print(fetched, &resolution);
-    Ok(fetched.lock_path.clone().map(|path| NewLock { path, lock: fetched.lock() }))
+    Ok(fetched.lock_path.clone().map(|path| NewLock {
+        path,
+        lock: fetched.lock(),
+    }))
 }
 
 /// Packs the chosen plugin.
@@ -110,7 +163,9 @@ pub fn take(source: &Source) -> Result<LoadedPackage, Fault> {
 
 /// Packs a plugin, then applies `--as` and `--priority`.
 pub fn pack(source: &Source, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
-    let PluginChoice { instance, priority, .. } = &source.options.choice;
+    let PluginChoice {
+        instance, priority, ..
+    } = &source.options.choice;
     instance::make(source.pack(options)?, instance.as_deref(), *priority)
 }
 
@@ -118,7 +173,11 @@ pub fn pack(source: &Source, options: &LoadOptions) -> Result<LoadedPackage, Fau
 ///
 /// # Errors
 /// The first error that the linter finds, with the code of its rule.
-pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KnownKong]) -> Outcome<Vec<LintReport>> {
+pub fn check(
+    loaded: &LoadedPackage,
+    args: &LintPolicyArgs,
+    kongs: &[KnownKong],
+) -> Outcome<Vec<LintReport>> {
     let mut reports = Vec::new();
     for kong in kongs.iter().filter(|_| !args.no_lint) {
         KongTarget::from(kong).allows(&loaded.package.plugin)?;
@@ -135,10 +194,16 @@ pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KnownKong])
         };
         let message = error.message.strip_prefix(&place).unwrap_or(&error.message);
         let (others, version) = (report.errors - 1, &report.kong);
-        let more = if others > 0 { format!(" (and {others} more)") } else { String::new() };
+        let more = if others > 0 {
+            format!(" (and {others} more)")
+        } else {
+            String::new()
+        };
         let message = format!("Kong {version} would reject it: {place}{message}{more}");
-        let hint =
-            format!("{}; for all findings: kctl plugin lint; to skip the linter: --no-lint", error.help);
+        let hint = format!(
+            "{}; for all findings: kctl plugin lint; to skip the linter: --no-lint",
+            error.help
+        );
         return Err(Fault::new(error.rule.clone(), message).hint(hint).into());
     }
     Ok(reports)

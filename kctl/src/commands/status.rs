@@ -14,7 +14,10 @@ pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
         return print(ctx, &ctx.client.status().await?);
     }
     loop {
-        let mut stream = ctx.client.unary(ClusterApi::watch_status, StatusRequest {}).await?;
+        let mut stream = ctx
+            .client
+            .unary(ClusterApi::watch_status, StatusRequest {})
+            .await?;
         loop {
             // tonic keeps a partly read message when the other arm wins.
             tokio::select! {
@@ -30,8 +33,15 @@ pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
 
 fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
     // Older control planes leave the list out.
-    let mut view = StatusView { attention: attention::list(view), ..view.clone() };
-    view.attention.iter_mut().for_each(|item| item.fix = ctx.client.advice(&item.fix));
+    let mut view = StatusView {
+        attention: attention::list(view),
+        ..view.clone()
+    };
+    view.attention
+        .iter_mut()
+        .for_each(|item| item.fix = ctx.client.advice(&item.fix));
     view.cluster.take_if(|_| ctx.client.is_local);
-    ctx.printer.one(&view, "status", || ctx.client.advice(text::describe(&ctx.printer, &view)))
+    ctx.printer.one(&view, "status", || {
+        ctx.client.advice(text::describe(&ctx.printer, &view))
+    })
 }

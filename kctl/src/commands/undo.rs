@@ -2,7 +2,9 @@
 
 use kctl_shared::level::Level;
 use kctl_shared::operation::StepKind;
-use kctl_shared::proto::v1::{HistoryRequest, OperationView, PinRequest, RevisionView, UndoRequest};
+use kctl_shared::proto::v1::{
+    HistoryRequest, OperationView, PinRequest, RevisionView, UndoRequest,
+};
 
 use super::CommandContext;
 use super::change::{checked, finish, follow_rollback, policy, request_id, target, took};
@@ -12,14 +14,29 @@ use crate::fail::Outcome;
 use crate::output::{Table, time, widened};
 
 pub async fn history(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
-    let request = HistoryRequest { name: args.name, group: args.group };
-    let revisions = ctx.client.unary(PluginApi::history, request).await?.revisions;
-    ctx.printer.many(&revisions, |r| r.revision.to_string(), |wide| table(&revisions, wide))
+    let request = HistoryRequest {
+        name: args.name,
+        group: args.group,
+    };
+    let revisions = ctx
+        .client
+        .unary(PluginApi::history, request)
+        .await?
+        .revisions;
+    ctx.printer.many(
+        &revisions,
+        |r| r.revision.to_string(),
+        |wide| table(&revisions, wide),
+    )
 }
 
 fn table(revisions: &[RevisionView], wide: bool) -> Table {
     let row = |r: &RevisionView| {
-        let what = if r.undo_to > 0 { format!("{} to {}", r.what, r.undo_to) } else { r.what.clone() };
+        let what = if r.undo_to > 0 {
+            format!("{} to {}", r.what, r.undo_to)
+        } else {
+            r.what.clone()
+        };
         vec![
             r.revision.to_string(),
             what,
@@ -41,9 +58,14 @@ fn table(revisions: &[RevisionView], wide: bool) -> Table {
 }
 
 pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
-    let (target, group) = target(&args.target, &format!("kctl plugin undo {} --all-nodes", args.name))?;
+    let (target, group) = target(
+        &args.target,
+        &format!("kctl plugin undo {} --all-nodes", args.name),
+    )?;
     if args.force_config {
-        ctx.client.require_level(Level::FIVE, "--force-config for an undo").await?;
+        ctx.client
+            .require_level(Level::FIVE, "--force-config for an undo")
+            .await?;
     }
     let request = UndoRequest {
         force_config: args.force_config,
@@ -63,31 +85,64 @@ pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     if let Some(aborted) = accepted.operation.as_ref().filter(|view| view.undo_to == 0)
         && !args.flow.detach
     {
-        eprintln!("… aborting   {} {}, which harms clients", aborted.kind, args.name);
-        let line = |view: &OperationView| format!("✔ {} is as before operation {}.\n", args.name, view.id);
-        return follow_rollback(ctx, &aborted.id, &args.flow, &format!("plugin/{}", args.name), line).await;
+        eprintln!(
+            "… aborting   {} {}, which harms clients",
+            aborted.kind, args.name
+        );
+        let line =
+            |view: &OperationView| format!("✔ {} is as before operation {}.\n", args.name, view.id);
+        return follow_rollback(
+            ctx,
+            &aborted.id,
+            &args.flow,
+            &format!("plugin/{}", args.name),
+            line,
+        )
+        .await;
     }
-    let note = if accepted.note.is_empty() { String::new() } else { format!(" {}", accepted.note) };
-    finish(ctx, accepted, &args.flow, &format!("plugin/{}", args.name), |view| match view {
-        Some(view) => {
-            let attached = view.steps_of(StepKind::Attach).next().map(|s| format!("; {}", s.summary));
-            let mark = if view.partial || !view.refused.is_empty() { "▲" } else { "✔" };
-            format!(
-                "{mark} {} is {} again (operation {}{}){}.{note}{}\n",
-                args.name,
-                view.version,
-                view.id,
-                took(view),
-                attached.unwrap_or_default(),
-                checked(view)
-            )
-        }
-        None => format!("✔ {} is already in that state; nothing to do.\n", args.name),
-    })
+    let note = if accepted.note.is_empty() {
+        String::new()
+    } else {
+        format!(" {}", accepted.note)
+    };
+    finish(
+        ctx,
+        accepted,
+        &args.flow,
+        &format!("plugin/{}", args.name),
+        |view| match view {
+            Some(view) => {
+                let attached = view
+                    .steps_of(StepKind::Attach)
+                    .next()
+                    .map(|s| format!("; {}", s.summary));
+                let mark = if view.partial || !view.refused.is_empty() {
+                    "▲"
+                } else {
+                    "✔"
+                };
+                format!(
+                    "{mark} {} is {} again (operation {}{}){}.{note}{}\n",
+                    args.name,
+                    view.version,
+                    view.id,
+                    took(view),
+                    attached.unwrap_or_default(),
+                    checked(view)
+                )
+            }
+            None => format!("✔ {} is already in that state; nothing to do.\n", args.name),
+        },
+    )
     .await
 }
 
-pub async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>, unpin: bool) -> Outcome {
+pub async fn pin(
+    ctx: &CommandContext,
+    args: PinArgs,
+    version: Option<String>,
+    unpin: bool,
+) -> Outcome {
     let request = PinRequest {
         name: args.plugin.name,
         group: args.plugin.group,
@@ -96,12 +151,13 @@ pub async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>, u
         dry_run: args.dry_run,
     };
     let view = ctx.client.unary(PluginApi::pin, request).await?;
-    ctx.printer.one(&view, &format!("plugin/{}", view.name), || {
-        let would = if args.dry_run { "would be" } else { "is" };
-        if view.pinned.is_empty() {
-            format!("✔ {} {would} unpinned.\n", view.name)
-        } else {
-            format!("✔ {} {would} pinned to {}.\n", view.name, view.pinned)
-        }
-    })
+    ctx.printer
+        .one(&view, &format!("plugin/{}", view.name), || {
+            let would = if args.dry_run { "would be" } else { "is" };
+            if view.pinned.is_empty() {
+                format!("✔ {} {would} unpinned.\n", view.name)
+            } else {
+                format!("✔ {} {would} pinned to {}.\n", view.name, view.pinned)
+            }
+        })
 }

@@ -30,7 +30,10 @@ pub async fn run(global: &Global, printer: &Printer) -> Outcome {
         }
         Err(_) => None,
     };
-    let versions = Versions { client: env!("CARGO_PKG_VERSION"), server };
+    let versions = Versions {
+        client: env!("CARGO_PKG_VERSION"),
+        server,
+    };
     printer.one(&versions, versions.client, || {
         format!(
             "kctl {}\ncontrol plane {}\n",

@@ -63,7 +63,9 @@ impl<'a> Reader<'a, '_> {
             value.extend(term);
             match self.token(next) {
                 Some(Token::Concat) => at = next + 1,
-                Some(Token::Name("or")) if value == [Piece::FromModuleName] => return (value, next),
+                Some(Token::Name("or")) if value == [Piece::FromModuleName] => {
+                    return (value, next);
+                }
                 Some(Token::Name("and" | "or")) => return (vec![Piece::Unknown], next),
                 _ => return (value, next),
             }
@@ -85,14 +87,19 @@ impl<'a> Reader<'a, '_> {
             }
             at = self.after(at);
         }
-        starts.into_iter().map(|start| (self.value(start, depth + 1).0, start)).collect()
+        starts
+            .into_iter()
+            .map(|start| (self.value(start, depth + 1).0, start))
+            .collect()
     }
 
     /// An operand of `..`, with its fields and calls.
     fn term(&self, at: usize, depth: usize) -> (Value<'a>, usize) {
         let mut at_next = self.after(at);
         let (mut value, mut name) = match self.token(at) {
-            Some(Token::Text(text)) => return (vec![Piece::Literal(text, self.place_of_text(at))], at_next),
+            Some(Token::Text(text)) => {
+                return (vec![Piece::Literal(text, self.place_of_text(at))], at_next);
+            }
             Some(Token::Sign(b'{')) if self.is_module_name(at + 1) => {
                 return (vec![Piece::FromModuleName], at_next);
             }
@@ -108,15 +115,28 @@ impl<'a> Reader<'a, '_> {
             match (self.token(at_next), self.token(at_next + 1)) {
                 (Some(Token::Sign(sign @ (b'.' | b':'))), Some(Token::Name(key))) => {
                     (name, is_method) = (key, *sign == b':');
-                    value = if is_method { value } else { self.field(&value, key) };
+                    value = if is_method {
+                        value
+                    } else {
+                        self.field(&value, key)
+                    };
                     at_next += 1;
                 }
-                (Some(Token::Sign(b'[')), Some(Token::Text(key))) => value = self.field(&value, key),
+                (Some(Token::Sign(b'[')), Some(Token::Text(key))) => {
+                    value = self.field(&value, key)
+                }
                 (Some(Token::Sign(b'[' | b'{')), _) => value = derived([&value]),
                 (Some(Token::Sign(b'(') | Token::Text(_)), _) => {
-                    let arguments = self.arguments(at_next, depth).into_iter().map(|(argument, _)| argument);
+                    let arguments = self
+                        .arguments(at_next, depth)
+                        .into_iter()
+                        .map(|(argument, _)| argument);
                     let receiver = is_method.then(|| value.clone());
-                    value = self.result(&value, name, receiver.into_iter().chain(arguments).collect());
+                    value = self.result(
+                        &value,
+                        name,
+                        receiver.into_iter().chain(arguments).collect(),
+                    );
                     (name, is_method) = ("", false);
                 }
                 _ => return (value, at_next),
@@ -128,9 +148,11 @@ impl<'a> Reader<'a, '_> {
     fn field(&self, table: &Value<'a>, key: &'a str) -> Value<'a> {
         match table.as_slice() {
             _ if key == "load_module_if_exists" => vec![Piece::Loader],
-            [Piece::Table(file)] => {
-                self.fields.get(&(*file, key)).cloned().unwrap_or_else(|| vec![Piece::Unknown])
-            }
+            [Piece::Table(file)] => self
+                .fields
+                .get(&(*file, key))
+                .cloned()
+                .unwrap_or_else(|| vec![Piece::Unknown]),
             _ => derived([table]),
         }
     }
@@ -154,8 +176,14 @@ impl<'a> Reader<'a, '_> {
 
 /// The result of an unknown operation on these values.
 fn derived<'v, 'a: 'v>(values: impl IntoIterator<Item = &'v Value<'a>>) -> Value<'a> {
-    let is_derived = values.into_iter().any(|value| value.contains(&Piece::FromModuleName));
-    vec![if is_derived { Piece::FromModuleName } else { Piece::Unknown }]
+    let is_derived = values
+        .into_iter()
+        .any(|value| value.contains(&Piece::FromModuleName));
+    vec![if is_derived {
+        Piece::FromModuleName
+    } else {
+        Piece::Unknown
+    }]
 }
 
 /// `string.format`, up to the first directive other than `%s`.
@@ -164,10 +192,18 @@ fn formatted<'a>(pattern: &'a str, place: Option<Place>, values: &[Value<'a>]) -
     loop {
         let rest = &pattern[offset..];
         let text = rest.split('%').next().unwrap_or(rest);
-        result.push(Piece::Literal(text, place.map(|place| Place { byte: place.byte + offset, ..place })));
+        result.push(Piece::Literal(
+            text,
+            place.map(|place| Place {
+                byte: place.byte + offset,
+                ..place
+            }),
+        ));
         match (&rest[text.len()..], values.next()) {
             ("", _) => return result,
-            (directive, Some(value)) if directive.starts_with("%s") && result.len() < MOST_PIECES => {
+            (directive, Some(value))
+                if directive.starts_with("%s") && result.len() < MOST_PIECES =>
+            {
                 result.extend(value.iter().cloned());
             }
             _ => return [result, vec![Piece::Unknown]].concat(),

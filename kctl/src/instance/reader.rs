@@ -20,16 +20,28 @@ pub(super) struct Chunk<'a> {
 
 impl<'a> Chunk<'a> {
     pub fn new((path, source): &'a (String, Vec<u8>)) -> Self {
-        let (tokens, spans) = if path.ends_with(".lua") { tokens(source) } else { Default::default() };
+        let (tokens, spans) = if path.ends_with(".lua") {
+            tokens(source)
+        } else {
+            Default::default()
+        };
         let (mut open, mut ends) = (Vec::new(), BTreeMap::new());
         for (at, token) in tokens.iter().enumerate() {
             match token {
                 Token::Sign(b'(' | b'[' | b'{') => open.push(at),
-                Token::Sign(b')' | b']' | b'}') => ends.extend(open.pop().map(|open| (open, at + 1))),
+                Token::Sign(b')' | b']' | b'}') => {
+                    ends.extend(open.pop().map(|open| (open, at + 1)))
+                }
                 _ => {}
             }
         }
-        Self { path, source, tokens, spans, ends }
+        Self {
+            path,
+            source,
+            tokens,
+            spans,
+            ends,
+        }
     }
 }
 
@@ -37,7 +49,9 @@ impl<'a> Chunk<'a> {
 pub(super) fn file_of(chunks: &[Chunk<'_>], module: &str) -> Option<usize> {
     let path = module.replace('.', "/");
     let paths = [format!("{path}.lua"), format!("{path}/init.lua")];
-    paths.iter().find_map(|path| chunks.iter().position(|chunk| chunk.path == path))
+    paths
+        .iter()
+        .find_map(|path| chunks.iter().position(|chunk| chunk.path == path))
 }
 
 /// An expression, and the number of its first token.
@@ -60,7 +74,9 @@ pub(super) struct Names<'a> {
 /// Reads all files; the result has their order.
 pub(super) fn read<'a>(chunks: &'a [Chunk<'a>]) -> Vec<Names<'a>> {
     let pass = |fields: &TableFields<'a>| -> (Vec<Names<'a>>, Vec<TableFields<'a>>) {
-        (0..chunks.len()).map(|file| Reader::new(chunks, file, fields).run()).unzip()
+        (0..chunks.len())
+            .map(|file| Reader::new(chunks, file, fields).run())
+            .unzip()
     };
     // The first pass finds the constants that files take from each other.
     let fields = pass(&TableFields::new()).1.into_iter().flatten().collect();
@@ -95,9 +111,21 @@ pub(super) struct Reader<'a, 'f> {
 
 impl<'a, 'f> Reader<'a, 'f> {
     fn new(chunks: &'a [Chunk<'a>], file: usize, fields: &'f TableFields<'a>) -> Self {
-        let scopes = vec![Scope { kind: ScopeKind::Block, values: BTreeMap::new() }];
+        let scopes = vec![Scope {
+            kind: ScopeKind::Block,
+            values: BTreeMap::new(),
+        }];
         let (pending, loop_variables, names, own_fields) = Default::default();
-        Self { chunks, file, fields, scopes, pending, loop_variables, names, own_fields }
+        Self {
+            chunks,
+            file,
+            fields,
+            scopes,
+            pending,
+            loop_variables,
+            names,
+            own_fields,
+        }
     }
 
     fn run(mut self) -> (Names<'a>, TableFields<'a>) {
@@ -134,7 +162,11 @@ impl<'a, 'f> Reader<'a, 'f> {
 
     /// The token after this one, or after the brackets that it opens.
     pub fn after(&self, at: usize) -> usize {
-        self.chunks[self.file].ends.get(&at).copied().unwrap_or(at + 1)
+        self.chunks[self.file]
+            .ends
+            .get(&at)
+            .copied()
+            .unwrap_or(at + 1)
     }
 
     pub fn file_of(&self, module: &str) -> Option<usize> {
@@ -143,33 +175,54 @@ impl<'a, 'f> Reader<'a, 'f> {
 
     /// Where the source has the text of a string.
     pub fn place_of_text(&self, at: usize) -> Option<Place> {
-        let (chunk, Some(Token::Text(text))) = (&self.chunks[self.file], self.token(at)) else { return None };
+        let (chunk, Some(Token::Text(text))) = (&self.chunks[self.file], self.token(at)) else {
+            return None;
+        };
         let bytes = chunk.spans[at].bytes.clone();
         let raw = &chunk.source[bytes.clone()];
-        let quote = if raw.starts_with(b"[") { raw[1..].iter().position(|b| *b == b'[')? + 2 } else { 1 };
-        raw[quote..]
-            .starts_with(text.as_bytes())
-            .then_some(Place { file: self.file, byte: bytes.start + quote })
+        let quote = if raw.starts_with(b"[") {
+            raw[1..].iter().position(|b| *b == b'[')? + 2
+        } else {
+            1
+        };
+        raw[quote..].starts_with(text.as_bytes()).then_some(Place {
+            file: self.file,
+            byte: bytes.start + quote,
+        })
     }
 
     /// Whether the token is the `...` of the file, and not that of a function.
     pub fn is_module_name(&self, at: usize) -> bool {
         let chunk = &self.chunks[self.file];
-        chunk.spans.get(at).is_some_and(|span| &chunk.source[span.bytes.clone()] == b"...")
-            && self.scopes.iter().all(|scope| scope.kind != ScopeKind::Function)
+        chunk
+            .spans
+            .get(at)
+            .is_some_and(|span| &chunk.source[span.bytes.clone()] == b"...")
+            && self
+                .scopes
+                .iter()
+                .all(|scope| scope.kind != ScopeKind::Function)
     }
 
     pub fn variable(&self, name: &str) -> Value<'a> {
         if name == "require" {
             return vec![Piece::Loader];
         }
-        let mut blocks = self.scopes.iter().rev().filter(|scope| scope.kind != ScopeKind::Table);
-        blocks.find_map(|scope| scope.values.get(name)).cloned().unwrap_or_else(|| vec![Piece::Unknown])
+        let mut blocks = self
+            .scopes
+            .iter()
+            .rev()
+            .filter(|scope| scope.kind != ScopeKind::Table);
+        blocks
+            .find_map(|scope| scope.values.get(name))
+            .cloned()
+            .unwrap_or_else(|| vec![Piece::Unknown])
     }
 
     fn bind(&mut self, name: &'a str, is_new: bool, value: Value<'a>) {
-        let owns =
-            |scope: &Scope<'_>| scope.kind != ScopeKind::Table && (is_new || scope.values.contains_key(name));
+        let owns = |scope: &Scope<'_>| {
+            scope.kind != ScopeKind::Table && (is_new || scope.values.contains_key(name))
+        };
         let owner = self.scopes.iter().rposition(owns).unwrap_or(0);
         self.scopes[owner].values.insert(name, value);
     }
@@ -178,14 +231,21 @@ impl<'a, 'f> Reader<'a, 'f> {
         /// Lua rejects deeper nesting.
         const MOST_SCOPES: usize = 200;
         if self.scopes.len() < MOST_SCOPES {
-            let values = unknown.into_iter().map(|name| (name, vec![Piece::Unknown])).collect();
+            let values = unknown
+                .into_iter()
+                .map(|name| (name, vec![Piece::Unknown]))
+                .collect();
             self.scopes.push(Scope { kind, values });
         }
     }
 
     fn close(&mut self) {
         let is_nested = self.scopes.len() > 1;
-        let Some(Scope { kind: ScopeKind::Table, mut values }) = self.scopes.pop_if(|_| is_nested) else {
+        let Some(Scope {
+            kind: ScopeKind::Table,
+            mut values,
+        }) = self.scopes.pop_if(|_| is_nested)
+        else {
             return;
         };
         if values.contains_key("fields") {
@@ -207,7 +267,12 @@ impl<'a, 'f> Reader<'a, 'f> {
     }
 
     fn function(&mut self, at: usize) {
-        let is_name = |at: &usize| matches!(self.token(*at), Some(Token::Name(_) | Token::Sign(b'.' | b':')));
+        let is_name = |at: &usize| {
+            matches!(
+                self.token(*at),
+                Some(Token::Name(_) | Token::Sign(b'.' | b':'))
+            )
+        };
         let open = at + 1 + (at + 1..).take(16).take_while(is_name).count();
         let parameters = self.list(open + 1);
         let name = match (self.before(at, 3), self.before(at, 2), self.token(at + 1)) {
@@ -233,14 +298,23 @@ impl<'a, 'f> Reader<'a, 'f> {
     }
 
     fn assignment(&mut self, at: usize) {
-        let Some(Token::Name(key)) = self.before(at, 1) else { return };
+        let Some(Token::Name(key)) = self.before(at, 1) else {
+            return;
+        };
         let (value, end) = self.value(at + 1, 0);
-        if key.replace('_', "").eq_ignore_ascii_case("pluginname") || key.trim_start_matches('_') == "NAME" {
+        if key.replace('_', "").eq_ignore_ascii_case("pluginname")
+            || key.trim_start_matches('_') == "NAME"
+        {
             self.names.plugin.push(value.clone());
         }
 
         let before = self.before(at, 2);
-        match (self.scopes.last_mut().filter(|scope| scope.kind == ScopeKind::Table), before) {
+        match (
+            self.scopes
+                .last_mut()
+                .filter(|scope| scope.kind == ScopeKind::Table),
+            before,
+        ) {
             (Some(table), _) => {
                 table.values.insert(key, value.clone());
                 self.note_field(key, value);
@@ -248,14 +322,19 @@ impl<'a, 'f> Reader<'a, 'f> {
             (None, Some(Token::Sign(b'.'))) => self.note_field(key, value),
             // In `a, b = …` the first value is not b's.
             (None, Some(Token::Sign(b',') | Token::Name("for"))) => {}
-            (None, _) => self.pending.push((end, key, before == Some(&Token::Name("local")), value)),
+            (None, _) => {
+                self.pending
+                    .push((end, key, before == Some(&Token::Name("local")), value))
+            }
         }
     }
 
     /// A key that a file assigns twice has no known value.
     fn note_field(&mut self, key: &'a str, value: Value<'a>) {
         let field = self.own_fields.entry((self.file, key));
-        field.and_modify(|known| *known = vec![Piece::Unknown]).or_insert(value);
+        field
+            .and_modify(|known| *known = vec![Piece::Unknown])
+            .or_insert(value);
     }
 
     fn usage(&mut self, at: usize, name: &'a str) {
@@ -266,7 +345,10 @@ impl<'a, 'f> Reader<'a, 'f> {
             _ => "_G",
         };
         if (owner, name, self.token(at + 1)) == ("ngx", "shared", Some(&Token::Sign(b'['))) {
-            self.names.dicts.push(Argument { value: self.value(at + 2, 0).0, at });
+            self.names.dicts.push(Argument {
+                value: self.value(at + 2, 0).0,
+                at,
+            });
         }
 
         let is_loader = |value: &Value<'_>| *value == [Piece::Loader];
@@ -278,10 +360,16 @@ impl<'a, 'f> Reader<'a, 'f> {
             _ => return,
         };
         let arguments = self.arguments(at + 1, 0);
-        if position > 0 && !arguments.first().is_some_and(|(function, _)| is_loader(function)) {
+        if position > 0
+            && !arguments
+                .first()
+                .is_some_and(|(function, _)| is_loader(function))
+        {
             return;
         }
-        let Some((value, at)) = arguments.into_iter().nth(position) else { return };
+        let Some((value, at)) = arguments.into_iter().nth(position) else {
+            return;
+        };
         match value.as_slice() {
             // The calls of that function name the modules.
             [Piece::Parameter(function)] => self.bind(function, false, vec![Piece::Loader]),

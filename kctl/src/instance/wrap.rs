@@ -9,8 +9,7 @@ use super::Changes;
 
 /// Goes on the first line of the source, so that line numbers stay.
 const HEAD: &str = "local as_written = function(...) ";
-const PRIORITY: &str =
-    "\nend\n\n-- Added by kctl for --priority.\nlocal handler = as_written(...)\nhandler.PRIORITY = ";
+const PRIORITY: &str = "\nend\n\n-- Added by kctl for --priority.\nlocal handler = as_written(...)\nhandler.PRIORITY = ";
 const PRIORITY_END: &str = "\nreturn handler\n";
 /// It copies the table, which may belong to a module that other plugins use too.
 const NAME: &str = "\nend\n\n-- Added by kctl for --as.\nlocal schema = {}\n\
@@ -19,7 +18,11 @@ const NAME_END: &str = "\"\nreturn schema\n";
 const ORIGINAL: &str = "\n-- Added by kctl for --as: this is an instance of ";
 
 pub(super) fn handler(source: &[u8], changes: &Changes) -> Vec<u8> {
-    let note = changes.original.as_ref().map(|name| format!("{ORIGINAL}{name}\n")).unwrap_or_default();
+    let note = changes
+        .original
+        .as_ref()
+        .map(|name| format!("{ORIGINAL}{name}\n"))
+        .unwrap_or_default();
     let source = [source, note.as_bytes()].concat();
     match changes.priority {
         Some(priority) => wrapped(&source, &format!("{PRIORITY}{priority}{PRIORITY_END}")),
@@ -34,8 +37,20 @@ pub(super) fn handler_parts(source: &[u8]) -> (Vec<u8>, Changes) {
         None => (source.to_vec(), None),
     };
     match last_value::<PluginName>(&source, ORIGINAL, "\n") {
-        Some((rest, name)) => (rest.to_vec(), Changes { original: Some(name.to_string()), priority }),
-        None => (source, Changes { original: None, priority }),
+        Some((rest, name)) => (
+            rest.to_vec(),
+            Changes {
+                original: Some(name.to_string()),
+                priority,
+            },
+        ),
+        None => (
+            source,
+            Changes {
+                original: None,
+                priority,
+            },
+        ),
     }
 }
 
@@ -45,7 +60,8 @@ pub(super) fn schema(source: &[u8], name: &PluginName) -> Vec<u8> {
 
 /// The source without what [`schema`] added.
 pub(super) fn schema_as_written(source: &[u8]) -> Vec<u8> {
-    unwrapped::<PluginName>(source, NAME, NAME_END).map_or_else(|| source.to_vec(), |(inner, _)| inner)
+    unwrapped::<PluginName>(source, NAME, NAME_END)
+        .map_or_else(|| source.to_vec(), |(inner, _)| inner)
 }
 
 fn wrapped(source: &[u8], tail: &str) -> Vec<u8> {
@@ -56,20 +72,35 @@ fn wrapped(source: &[u8], tail: &str) -> Vec<u8> {
 fn unwrapped<T: std::str::FromStr>(source: &[u8], open: &str, close: &str) -> Option<(Vec<u8>, T)> {
     let (source, value) = last_value(source, open, close)?;
     let (before, code) = source.split_at(start_of_code(source));
-    Some(([before, code.strip_prefix(HEAD.as_bytes())?].concat(), value))
+    Some((
+        [before, code.strip_prefix(HEAD.as_bytes())?].concat(),
+        value,
+    ))
 }
 
 /// Splits a source that ends with `open`, a value and `close`.
-fn last_value<'s, T: std::str::FromStr>(source: &'s [u8], open: &str, close: &str) -> Option<(&'s [u8], T)> {
+fn last_value<'s, T: std::str::FromStr>(
+    source: &'s [u8],
+    open: &str,
+    close: &str,
+) -> Option<(&'s [u8], T)> {
     let source = source.strip_suffix(close.as_bytes())?;
-    let at = source.windows(open.len()).rposition(|window| window == open.as_bytes())?;
-    let value = std::str::from_utf8(&source[at + open.len()..]).ok()?.parse().ok()?;
+    let at = source
+        .windows(open.len())
+        .rposition(|window| window == open.as_bytes())?;
+    let value = std::str::from_utf8(&source[at + open.len()..])
+        .ok()?
+        .parse()
+        .ok()?;
     Some((&source[..at], value))
 }
 
 /// Lua skips a byte order mark and a line with `#`, but only at the very start.
 fn start_of_code(source: &[u8]) -> usize {
     let code = source.strip_prefix("\u{feff}".as_bytes()).unwrap_or(source);
-    let shebang = code.iter().position(|b| *b == b'\n').filter(|_| code.starts_with(b"#"));
+    let shebang = code
+        .iter()
+        .position(|b| *b == b'\n')
+        .filter(|_| code.starts_with(b"#"));
     source.len() - code.len() + shebang.map_or(0, |end| end + 1)
 }

@@ -41,7 +41,9 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
 
     let mut input = serde_json::to_vec(job)?;
     input.push(b'\n');
-    files.iter().for_each(|bytes| input.extend_from_slice(bytes));
+    files
+        .iter()
+        .for_each(|bytes| input.extend_from_slice(bytes));
     let stdin = child.stdin.take();
     let stdout = child.stdout.take();
 
@@ -61,9 +63,17 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     let _closed = writer.join();
 
     let text = String::from_utf8_lossy(&text);
-    let mut lines: Vec<ChildMessage> = text.lines().filter_map(|l| serde_json::from_str(l).ok()).collect();
-    let whole = lines.pop_if(|last| matches!(last, ChildMessage::Done)).is_some();
-    Ok(ChildOutput { lines, death: (!whole).then_some(death) })
+    let mut lines: Vec<ChildMessage> = text
+        .lines()
+        .filter_map(|l| serde_json::from_str(l).ok())
+        .collect();
+    let whole = lines
+        .pop_if(|last| matches!(last, ChildMessage::Done))
+        .is_some();
+    Ok(ChildOutput {
+        lines,
+        death: (!whole).then_some(death),
+    })
 }
 
 /// Waits for the child, or kills it if it is late, and describes its end. Only used if the output is incomplete.

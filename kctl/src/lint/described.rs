@@ -10,21 +10,36 @@ pub(super) fn as_lua(loaded: &LoadedPackage) -> Option<LoadedPackage> {
     let dump = Dump::of(&loaded.package)?;
     let (plugin, described) = (&loaded.package.plugin, dump.plugin());
     let phases = described["Phases"].as_array().into_iter().flatten();
-    let phases: String = phases.map(|phase| format!("[{}] = function() end, ", literal(phase))).collect();
+    let phases: String = phases
+        .map(|phase| format!("[{}] = function() end, ", literal(phase)))
+        .collect();
 
-    let (priority, version) = (literal(&described["Priority"]), literal(&described["Version"]));
+    let (priority, version) = (
+        literal(&described["Priority"]),
+        literal(&described["Version"]),
+    );
     let handler = format!("return {{ PRIORITY = {priority}, VERSION = {version}, {phases}}}");
-    let files =
-        [("handler.lua", handler), ("schema.lua", format!("return {}", literal(&described["Schema"])))];
+    let files = [
+        ("handler.lua", handler),
+        (
+            "schema.lua",
+            format!("return {}", literal(&described["Schema"])),
+        ),
+    ];
 
-    let origins =
-        files.iter().map(|(file, _)| (format!("kong/plugins/{plugin}/{file}"), DUMP.to_owned())).collect();
+    let origins = files
+        .iter()
+        .map(|(file, _)| (format!("kong/plugins/{plugin}/{file}"), DUMP.to_owned()))
+        .collect();
     let files = files.map(|(file, text)| (file.to_owned(), text.into_bytes()));
     let package = Package {
         version: loaded.package.version.clone(),
         ..Package::new(plugin.clone(), files.into()).ok()?
     };
-    Some(LoadedPackage { origins, ..package.into() })
+    Some(LoadedPackage {
+        origins,
+        ..package.into()
+    })
 }
 
 fn literal(value: &Value) -> String {
@@ -42,8 +57,11 @@ fn literal(value: &Value) -> String {
         Value::Bool(_) | Value::Number(_) => value.to_string(),
         Value::String(string) => text(string),
         Value::Array(items) => table(items.iter().map(literal).collect()),
-        Value::Object(fields) => {
-            table(fields.iter().map(|(key, value)| format!("[{}] = {}", text(key), literal(value))).collect())
-        }
+        Value::Object(fields) => table(
+            fields
+                .iter()
+                .map(|(key, value)| format!("[{}] = {}", text(key), literal(value)))
+                .collect(),
+        ),
     }
 }

@@ -31,7 +31,9 @@ const NOW: u32 = u32::MAX;
 
 /// Whether that version of Kong has the dictionary.
 pub fn provides(name: &str, kong: KongTarget) -> bool {
-    DICTS.iter().any(|(n, from, to)| *n == name && (*from..=*to).contains(&kong.number()))
+    DICTS
+        .iter()
+        .any(|(n, from, to)| *n == name && (*from..=*to).contains(&kong.number()))
 }
 
 #[cfg(test)]

@@ -45,11 +45,19 @@ pub struct Schema {
 
 impl Inspection {
     fn failed(why: String) -> Self {
-        Self { handler: Err(why.clone()), schema: Err(why), foreign: Vec::new() }
+        Self {
+            handler: Err(why.clone()),
+            schema: Err(why),
+            foreign: Vec::new(),
+        }
     }
 
     fn errors(&self) -> impl Iterator<Item = &String> {
-        self.handler.as_ref().err().into_iter().chain(self.schema.as_ref().err())
+        self.handler
+            .as_ref()
+            .err()
+            .into_iter()
+            .chain(self.schema.as_ref().err())
     }
 }
 
@@ -63,7 +71,10 @@ pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
     }
     let [newest, older @ ..] = KONGS.map(|(major, minor)| KongTarget { major, minor });
     let first = for_kong(loaded, newest)?;
-    if first.errors().any(|error| error.contains("not found") || error.contains("typedef")) {
+    if first
+        .errors()
+        .any(|error| error.contains("not found") || error.contains("typedef"))
+    {
         for kong in older {
             let inspection = for_kong(loaded, kong)?;
             if inspection.errors().count() < first.errors().count() {
@@ -78,10 +89,19 @@ fn for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result<Inspect
     let (job, files) = report::job(loaded, &kong.into());
     let output = child::run(&Job::Inspect(job), &files)?;
     let answer = output.lines.into_iter().find_map(|line| match line {
-        ChildMessage::Inspected(json) => Some(serde_json::from_str(&json).map_err(|e| e.to_string())),
+        ChildMessage::Inspected(json) => {
+            Some(serde_json::from_str(&json).map_err(|e| e.to_string()))
+        }
         ChildMessage::Found(failure) => Some(Err(failure.message)),
         _ => None,
     });
-    let stopped = || Err(format!("loading was stopped: {}", output.death.unwrap_or_default()));
-    Ok(answer.unwrap_or_else(stopped).unwrap_or_else(Inspection::failed))
+    let stopped = || {
+        Err(format!(
+            "loading was stopped: {}",
+            output.death.unwrap_or_default()
+        ))
+    };
+    Ok(answer
+        .unwrap_or_else(stopped)
+        .unwrap_or_else(Inspection::failed))
 }

@@ -72,6 +72,11 @@ pub struct RawFinding {
 impl RawFinding {
     /// A finding without a line.
     pub fn new(rule: Code, file: &str, message: String) -> Self {
-        Self { rule, file: file.to_owned(), line: 0, message }
+        Self {
+            rule,
+            file: file.to_owned(),
+            line: 0,
+            message,
+        }
     }
 }

@@ -32,12 +32,20 @@ pub struct Finding {
 impl Finding {
     /// The module that the plugin requires, but that neither it nor Kong has.
     pub fn missing_module(&self) -> Option<&str> {
-        matches!(self.rule, Code::DEPENDENCY | Code::OTHER_PLUGIN).then(|| self.message.split(' ').next())?
+        matches!(self.rule, Code::DEPENDENCY | Code::OTHER_PLUGIN)
+            .then(|| self.message.split(' ').next())?
     }
 
     /// A finding about the whole plugin.
     pub(super) fn of_plugin(rule: Code, severity: Severity, message: String, help: String) -> Self {
-        Self { rule, severity, file: String::new(), line: 0, message, help }
+        Self {
+            rule,
+            severity,
+            file: String::new(),
+            line: 0,
+            message,
+            help,
+        }
     }
 }
 
@@ -61,8 +69,13 @@ pub struct LintReport {
 }
 
 /// The rules for findings that arise while a module loads.
-const LOAD_RULES: [Code; 5] =
-    [Code::LOAD_CRASHED, Code::LOAD_ENDLESS, Code::LOAD_ERROR, Code::LOAD_NEEDS_NODE, Code::LOAD_UNCERTAIN];
+const LOAD_RULES: [Code; 5] = [
+    Code::LOAD_CRASHED,
+    Code::LOAD_ENDLESS,
+    Code::LOAD_ERROR,
+    Code::LOAD_NEEDS_NODE,
+    Code::LOAD_UNCERTAIN,
+];
 
 word_enum! {
     #[derive(Default, Serialize)]
@@ -81,7 +94,12 @@ word_enum! {
 impl LintReport {
     /// A report without findings.
     pub(super) fn new(plugin: &str, version: &str, kong: KongTarget) -> Self {
-        Self { plugin: plugin.into(), version: version.into(), kong: kong.to_string(), ..Self::default() }
+        Self {
+            plugin: plugin.into(),
+            version: version.into(),
+            kong: kong.to_string(),
+            ..Self::default()
+        }
     }
 
     /// Replaces the findings, and derives the counts and the verdict from them.
@@ -89,19 +107,31 @@ impl LintReport {
         findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
         let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
         let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
-        let doubt = findings.iter().any(|f| matches!(f.rule, Code::LOAD_UNCERTAIN | Code::LOAD_NEEDS_NODE));
+        let doubt = findings
+            .iter()
+            .any(|f| matches!(f.rule, Code::LOAD_UNCERTAIN | Code::LOAD_NEEDS_NODE));
         let verdict = match (errors, self.needs.is_empty(), doubt) {
             (1.., ..) => Verdict::Refused,
             (0, _, true) => Verdict::Uncertain,
             (0, false, _) => Verdict::LoadsWithNeeds,
             (0, true, _) => Verdict::Loads,
         };
-        Self { verdict, errors, warnings, findings, ..self }
+        Self {
+            verdict,
+            errors,
+            warnings,
+            findings,
+            ..self
+        }
     }
 
     /// The report for a plugin that could not be packed.
     pub fn refused(error: &Fault, name: &str, kong: KongTarget) -> Self {
-        let Fault { code, message, hint } = error.clone();
+        let Fault {
+            code,
+            message,
+            hint,
+        } = error.clone();
         Self::new(name, "", kong).with_findings(vec![Finding::of_plugin(
             code,
             Severity::Error,
@@ -113,14 +143,25 @@ impl LintReport {
     /// The report for a plugin that is refused only for its rockspec or name: that error and the findings in its files.
     pub fn unpacked(error: &Fault, judged: Self) -> Self {
         let refused = Self::refused(error, &judged.plugin, KongTarget::default());
-        let findings = refused.findings.into_iter().chain(judged.findings).collect();
+        let findings = refused
+            .findings
+            .into_iter()
+            .chain(judged.findings)
+            .collect();
         let (verdict, errors) = (refused.verdict, judged.errors + 1);
-        Self { findings, verdict, errors, digest: String::new(), ..judged }
+        Self {
+            findings,
+            verdict,
+            errors,
+            digest: String::new(),
+            ..judged
+        }
     }
 
     /// Adds what was found by comparing with other releases.
     pub fn with_clashes(mut self, clashes: &[Clash], policies: &[Policy]) -> Self {
-        let raw = |clash: &Clash| RawFinding::new(Code::MODULE_CLASH, &clash.path, clash.to_string());
+        let raw =
+            |clash: &Clash| RawFinding::new(Code::MODULE_CLASH, &clash.path, clash.to_string());
         let mut all = std::mem::take(&mut self.findings);
         all.extend(findings(clashes.iter().map(raw).collect(), &[], policies));
         self.with_findings(all)
@@ -133,9 +174,16 @@ impl LintReport {
 
     /// `0 errors, 1 warning (…)`, one line.
     pub fn summary(&self) -> String {
-        let first = self.findings.iter().find(|f| f.severity >= Severity::Warning);
+        let first = self
+            .findings
+            .iter()
+            .find(|f| f.severity >= Severity::Warning);
         let first = first.map_or(String::new(), |f| format!(" ({})", f.message));
-        format!("{}, {}{first}", plural::count(self.errors, "error"), plural::count(self.warnings, "warning"))
+        format!(
+            "{}, {}{first}",
+            plural::count(self.errors, "error"),
+            plural::count(self.warnings, "warning")
+        )
     }
 }
 
@@ -151,14 +199,27 @@ pub(super) fn job<'a>(loaded: &'a LoadedPackage, kong: &KnownKong) -> (PluginJob
     // Modules that travel beside the plugin are found as Lua would find them.
     let (files, contents) = package
         .placed()
-        .map(|(key, bytes)| (FileHeader { chunk: origin(loaded, &key), key, size: bytes.len() }, bytes))
+        .map(|(key, bytes)| {
+            (
+                FileHeader {
+                    chunk: origin(loaded, &key),
+                    key,
+                    size: bytes.len(),
+                },
+                bytes,
+            )
+        })
         .unzip();
     let job = PluginJob {
         plugin: package.plugin.to_string(),
         kong: kong.into(),
         known: kong.clone(),
         files,
-        beside: package.left_out.iter().flat_map(|f| modules_of(f)).collect(),
+        beside: package
+            .left_out
+            .iter()
+            .flat_map(|f| modules_of(f))
+            .collect(),
         dicts: package
             .nginx()
             .unwrap_or_default()
@@ -173,7 +234,11 @@ pub(super) fn job<'a>(loaded: &'a LoadedPackage, kong: &KnownKong) -> (PluginJob
 ///
 /// # Errors
 /// Those of starting a process.
-pub fn judge(loaded: &LoadedPackage, kong: &KnownKong, policies: &[Policy]) -> std::io::Result<LintReport> {
+pub fn judge(
+    loaded: &LoadedPackage,
+    kong: &KnownKong,
+    policies: &[Policy],
+) -> std::io::Result<LintReport> {
     if let Some(lua) = super::described::as_lua(loaded) {
         return Ok(LintReport {
             digest: loaded.package.digest().to_string(),
@@ -185,7 +250,9 @@ pub fn judge(loaded: &LoadedPackage, kong: &KnownKong, policies: &[Policy]) -> s
     let told = child::run(&Job::Plugin(job.clone()), &bytes)?;
 
     let odd = loaded.oddities.iter().cloned();
-    let mut raws: Vec<_> = odd.map(|(rule, message)| RawFinding::new(rule, "", message)).collect();
+    let mut raws: Vec<_> = odd
+        .map(|(rule, message)| RawFinding::new(rule, "", message))
+        .collect();
     let (mut priority, mut loading, mut needs) = (None, String::new(), Vec::new());
     for line in told.lines {
         match line {
@@ -198,31 +265,59 @@ pub fn judge(loaded: &LoadedPackage, kong: &KnownKong, policies: &[Policy]) -> s
     }
 
     let file = format!("{}.lua", loading.replace('.', "/"));
-    let file = if loading.is_empty() { String::new() } else { origin(loaded, &file) };
+    let file = if loading.is_empty() {
+        String::new()
+    } else {
+        origin(loaded, &file)
+    };
     // An error without a file belongs to the module that was being loaded.
     let dying = |r: &&mut RawFinding| r.file.is_empty() && LOAD_RULES.contains(&r.rule);
-    raws.iter_mut().filter(dying).for_each(|r| r.file.clone_from(&file));
+    raws.iter_mut()
+        .filter(dying)
+        .for_each(|r| r.file.clone_from(&file));
     if let Some(death) = told.death {
-        let rule = if death.contains("come to an end") { Code::LOAD_ENDLESS } else { Code::LOAD_CRASHED };
-        raws.push(RawFinding::new(rule, &file, format!("loading was stopped: {death}")));
+        let rule = if death.contains("come to an end") {
+            Code::LOAD_ENDLESS
+        } else {
+            Code::LOAD_CRASHED
+        };
+        raws.push(RawFinding::new(
+            rule,
+            &file,
+            format!("loading was stopped: {death}"),
+        ));
     }
 
     let findings = findings(raws, &job.files, policies);
     let digest = package.digest().to_string();
     let report = LintReport::new(package.plugin.as_str(), &package.version, job.kong);
-    Ok(LintReport { digest, priority, needs, ..report }.with_findings(findings))
+    Ok(LintReport {
+        digest,
+        priority,
+        needs,
+        ..report
+    }
+    .with_findings(findings))
 }
 
 fn findings(raws: Vec<RawFinding>, heads: &[FileHeader], policies: &[Policy]) -> Vec<Finding> {
     let mut found: Vec<Finding> = Vec::new();
     for raw in raws {
-        let Some(rule) = rules::find(&raw.rule) else { continue };
+        let Some(rule) = rules::find(&raw.rule) else {
+            continue;
+        };
         let chosen = policies.iter().rev().find(|p| p.rule == rule.code);
-        let Some(severity) = chosen.map_or(Some(rule.severity), |p| p.severity) else { continue };
+        let Some(severity) = chosen.map_or(Some(rule.severity), |p| p.severity) else {
+            continue;
+        };
         // Lua reports a file by its name, the scanner by its key.
         let named = |h: &&FileHeader| h.key == raw.file || h.chunk == raw.file;
-        let ending = |h: &&FileHeader| !raw.file.is_empty() && h.chunk.ends_with(&format!("/{}", raw.file));
-        let head = heads.iter().find(named).or_else(|| heads.iter().find(ending));
+        let ending =
+            |h: &&FileHeader| !raw.file.is_empty() && h.chunk.ends_with(&format!("/{}", raw.file));
+        let head = heads
+            .iter()
+            .find(named)
+            .or_else(|| heads.iter().find(ending));
         let finding = Finding {
             rule: raw.rule,
             severity,
@@ -241,8 +336,13 @@ fn findings(raws: Vec<RawFinding>, heads: &[FileHeader], policies: &[Policy]) ->
 
 /// The module names that a file outside the plugin may have, with each of its parent directories as the Lua root.
 fn modules_of(file: &str) -> Vec<(String, String)> {
-    let Some(bare) = file.strip_suffix(".lua") else { return Vec::new() };
+    let Some(bare) = file.strip_suffix(".lua") else {
+        return Vec::new();
+    };
     let bare = bare.strip_suffix("/init").unwrap_or(bare);
     let starts = std::iter::once(0).chain(bare.match_indices('/').map(|(at, _)| at + 1));
-    starts.take(5).map(|at| (bare[at..].replace('/', "."), file.to_owned())).collect()
+    starts
+        .take(5)
+        .map(|at| (bare[at..].replace('/', "."), file.to_owned()))
+        .collect()
 }

@@ -23,7 +23,10 @@ pub struct SandboxEvaluator;
 impl Evaluator for SandboxEvaluator {
     fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
         let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        known.entry((name.to_owned(), source.to_vec())).or_insert_with(|| run(name, source)).clone()
+        known
+            .entry((name.to_owned(), source.to_vec()))
+            .or_insert_with(|| run(name, source))
+            .clone()
     }
 }
 
@@ -35,6 +38,8 @@ fn run(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
             return result.map_err(|(code, message)| refused(code, message));
         }
     }
-    let why = told.death.unwrap_or_else(|| "running it gave no result".into());
+    let why = told
+        .death
+        .unwrap_or_else(|| "running it gave no result".into());
     Err(refused(Code::ROCKSPEC_ENDLESS, format!("{name}: {why}")))
 }

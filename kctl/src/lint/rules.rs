@@ -26,7 +26,9 @@ impl Rule {
     pub fn help(&self) -> String {
         let todo = self.code.todo();
         let mut rest = todo.trim_end_matches('.').chars();
-        rest.next().map_or(String::new(), |first| first.to_lowercase().chain(rest).collect())
+        rest.next().map_or(String::new(), |first| {
+            first.to_lowercase().chain(rest).collect()
+        })
     }
 }
 
@@ -127,7 +129,10 @@ pub fn policy(text: &str) -> Result<Policy, String> {
             "{code} must stay an error because Kong itself refuses such a plugin; --no-lint skips the linter"
         ));
     }
-    Ok(Policy { rule: rule.code.clone(), severity })
+    Ok(Policy {
+        rule: rule.code.clone(),
+        severity,
+    })
 }
 
 #[cfg(test)]
@@ -141,10 +146,19 @@ mod tests {
         codes.dedup();
         assert_eq!(codes.len(), RULES.len());
         for rule in RULES {
-            assert_eq!(rule.code.entry().map(|e| e.family), Some("lint"), "{}", rule.code);
+            assert_eq!(
+                rule.code.entry().map(|e| e.family),
+                Some("lint"),
+                "{}",
+                rule.code
+            );
         }
         let explained = kctl_shared::codes::all().filter(|e| e.family == "lint");
-        assert_eq!(explained.count(), RULES.len(), "a line in lint.txt that is no rule");
+        assert_eq!(
+            explained.count(),
+            RULES.len(),
+            "a line in lint.txt that is no rule"
+        );
         let help = find(&Code::SYNTAX_ERROR).map(Rule::help);
         assert_eq!(help.as_deref(), Some("correct the line that is named"));
     }
@@ -153,10 +167,25 @@ mod tests {
     fn policies() {
         assert_eq!(
             policy("RUNS_COMMANDS=error"),
-            Ok(Policy { rule: Code::RUNS_COMMANDS, severity: Some(Error) })
+            Ok(Policy {
+                rule: Code::RUNS_COMMANDS,
+                severity: Some(Error)
+            })
         );
-        assert_eq!(policy("FFI=off"), Ok(Policy { rule: Code::FFI, severity: None }));
-        for wrong in ["FFI", "FFI=maybe", "NO_SUCH=error", "SYNTAX_ERROR=off", "LOAD_ERROR=warning"] {
+        assert_eq!(
+            policy("FFI=off"),
+            Ok(Policy {
+                rule: Code::FFI,
+                severity: None
+            })
+        );
+        for wrong in [
+            "FFI",
+            "FFI=maybe",
+            "NO_SUCH=error",
+            "SYNTAX_ERROR=off",
+            "LOAD_ERROR=warning",
+        ] {
             assert!(policy(wrong).is_err(), "{wrong}");
         }
     }

@@ -11,8 +11,15 @@ use super::dicts;
 use super::job::{PluginJob, RawFinding};
 
 /// Modules below `kong.plugins.NAME` that Kong or its worker loads by itself.
-const ENTRIES: [&str; 7] =
-    ["handler", "schema", "daos", "api", "status_api", "migrations", "migrations.init"];
+const ENTRIES: [&str; 7] = [
+    "handler",
+    "schema",
+    "daos",
+    "api",
+    "status_api",
+    "migrations",
+    "migrations.init",
+];
 
 /// The plugin's files by key, read once.
 #[derive(Debug)]
@@ -23,8 +30,17 @@ pub struct Sources<'a> {
 
 impl<'a> Sources<'a> {
     pub fn new(job: &'a PluginJob, files: &'a [Vec<u8>]) -> Self {
-        let lua = job.files.iter().zip(files).filter(|(head, _)| head.key.ends_with(".lua"));
-        Self { job, scans: lua.map(|(head, bytes)| (head.key.as_str(), Scan::of(bytes))).collect() }
+        let lua = job
+            .files
+            .iter()
+            .zip(files)
+            .filter(|(head, _)| head.key.ends_with(".lua"));
+        Self {
+            job,
+            scans: lua
+                .map(|(head, bytes)| (head.key.as_str(), Scan::of(bytes)))
+                .collect(),
+        }
     }
 
     fn own(&self) -> String {
@@ -35,14 +51,16 @@ impl<'a> Sources<'a> {
     fn file(&self, module: &str) -> Option<&'a str> {
         let path = module.replace('.', "/");
         let ways = [format!("{path}.lua"), format!("{path}/init.lua")];
-        ways.iter().find_map(|w| self.scans.get_key_value(w.as_str()).map(|(key, _)| *key))
+        ways.iter()
+            .find_map(|w| self.scans.get_key_value(w.as_str()).map(|(key, _)| *key))
     }
 
     /// The files that the plugin cannot work without. A library may have functions and branches that never run.
     pub fn needed(&self) -> BTreeSet<&'a str> {
         let own = self.own().replace('.', "/");
         let mut needed = self.reachable_by(|file, require| {
-            !(require.optional || require.conditional) && (file.starts_with(&own) || !require.deferred)
+            !(require.optional || require.conditional)
+                && (file.starts_with(&own) || !require.deferred)
         });
         // Only a Kong with a database loads migrations.
         needed.retain(|file| !file.starts_with(&format!("{own}migrations")));
@@ -53,8 +71,13 @@ impl<'a> Sources<'a> {
     pub fn unconditional(&self) -> BTreeSet<(String, String)> {
         let mut pairs = BTreeSet::new();
         for (file, scan) in &self.scans {
-            let plain = scan.requires.iter().filter(|r| !(r.optional || r.conditional || r.deferred));
-            pairs.extend(plain.filter_map(|require| Some(((*file).to_owned(), require.module.clone()?))));
+            let plain = scan
+                .requires
+                .iter()
+                .filter(|r| !(r.optional || r.conditional || r.deferred));
+            pairs.extend(
+                plain.filter_map(|require| Some(((*file).to_owned(), require.module.clone()?))),
+            );
         }
         pairs
     }
@@ -62,11 +85,17 @@ impl<'a> Sources<'a> {
     /// Files that Kong loads, and those that they require, at once or later, through the requires that `follows` accepts.
     fn reachable_by(&self, follows: impl Fn(&str, &Require) -> bool) -> BTreeSet<&'a str> {
         let mut found = BTreeSet::new();
-        let mut todo: Vec<&str> =
-            ENTRIES.iter().filter_map(|e| self.file(&format!("{}{e}", self.own()))).collect();
+        let mut todo: Vec<&str> = ENTRIES
+            .iter()
+            .filter_map(|e| self.file(&format!("{}{e}", self.own())))
+            .collect();
         while let Some(file) = todo.pop() {
             if found.insert(file) {
-                let requires = self.scans.get(file).into_iter().flat_map(|scan| &scan.requires);
+                let requires = self
+                    .scans
+                    .get(file)
+                    .into_iter()
+                    .flat_map(|scan| &scan.requires);
                 let followed = requires.filter(|require| follows(file, require));
                 todo.extend(followed.filter_map(|require| self.file(require.module.as_ref()?)));
             }
@@ -79,12 +108,20 @@ impl<'a> Sources<'a> {
 
     /// All findings, without duplicates. `listed` tells whether Kong includes a module that is not its own, and `ran`
     /// whether loading the plugin ran a file.
-    pub fn findings(&self, listed: &dyn Fn(&str) -> bool, ran: &dyn Fn(&str) -> bool) -> Vec<RawFinding> {
+    pub fn findings(
+        &self,
+        listed: &dyn Fn(&str) -> bool,
+        ran: &dyn Fn(&str) -> bool,
+    ) -> Vec<RawFinding> {
         let mut found: Vec<RawFinding> = Vec::new();
         let mut seen = BTreeSet::new();
         let reachable = self.reachable_by(|_, _| true);
 
-        for (file, scan) in self.scans.iter().filter(|(file, _)| reachable.contains(*file)) {
+        for (file, scan) in self
+            .scans
+            .iter()
+            .filter(|(file, _)| reachable.contains(*file))
+        {
             for require in &scan.requires {
                 let said = match &require.module {
                     None => Some((
@@ -94,14 +131,17 @@ impl<'a> Sources<'a> {
                     Some(module) if self.is_gone(module) => None,
                     Some(module) => self.required(module, require.optional, listed),
                 };
-                let Some((rule, message)) = said else { continue };
+                let Some((rule, message)) = said else {
+                    continue;
+                };
                 if seen.insert((rule.clone(), message.clone())) || rule == Code::DYNAMIC_REQUIRE {
                     found.push(raw(rule, file, require.line, message));
                 }
             }
 
             for dict in &scan.dicts {
-                if dicts::provides(&dict.name, self.job.kong) || self.job.dicts.contains(&dict.name) {
+                if dicts::provides(&dict.name, self.job.kong) || self.job.dicts.contains(&dict.name)
+                {
                     continue;
                 }
                 let message = format!(
@@ -116,7 +156,12 @@ impl<'a> Sources<'a> {
             for mention in &scan.mentions {
                 let (rule, what) = meaning(&mention.name);
                 if seen.insert((rule.clone(), format!("{file} {}", mention.name))) {
-                    found.push(raw(rule, file, mention.line, format!("{} {what}", mention.name)));
+                    found.push(raw(
+                        rule,
+                        file,
+                        mention.line,
+                        format!("{} {what}", mention.name),
+                    ));
                 }
             }
         }
@@ -139,7 +184,9 @@ impl<'a> Sources<'a> {
             if self.job.known.has(module) || listed(module) {
                 return Some((
                     Code::MODULE_KONGS_OWN,
-                    format!("{module} is required; Kong loads its own one, and {file} is not packed"),
+                    format!(
+                        "{module} is required; Kong loads its own one, and {file} is not packed"
+                    ),
                 ));
             }
             return Some((
@@ -151,16 +198,24 @@ impl<'a> Sources<'a> {
         }
 
         if module.starts_with(&self.own()) {
-            let rule = if optional { Code::DEPENDENCY_OPTIONAL } else { Code::MODULE_NOT_PACKAGED };
+            let rule = if optional {
+                Code::DEPENDENCY_OPTIONAL
+            } else {
+                Code::MODULE_NOT_PACKAGED
+            };
             return Some((rule, format!("{module} is required, but not packed")));
         }
 
         if module == "kong" || module.starts_with("kong.") {
             return match plugin_of(module) {
-                Some(name) if self.job.known.has(module) => {
-                    Some((Code::BUNDLED_MODULE, format!("{module} is a part of Kong's own plugin {name}")))
-                }
-                Some(name) => Some((Code::OTHER_PLUGIN, format!("{module} is a part of the plugin {name}"))),
+                Some(name) if self.job.known.has(module) => Some((
+                    Code::BUNDLED_MODULE,
+                    format!("{module} is a part of Kong's own plugin {name}"),
+                )),
+                Some(name) => Some((
+                    Code::OTHER_PLUGIN,
+                    format!("{module} is a part of the plugin {name}"),
+                )),
                 None => None,
             };
         }
@@ -190,7 +245,10 @@ fn plugin_of(module: &str) -> Option<&str> {
 fn meaning(name: &str) -> (Code, &'static str) {
     match name {
         "os.exit" => (Code::OS_EXIT_CALL, "ends the worker and all its requests"),
-        "os.execute" | "io.popen" => (Code::RUNS_COMMANDS, "runs commands, which blocks the whole worker"),
+        "os.execute" | "io.popen" => (
+            Code::RUNS_COMMANDS,
+            "runs commands, which blocks the whole worker",
+        ),
         "package.loadlib" => (Code::NATIVE_CODE, "loads a shared library"),
         "loadstring" | "load" | "loadfile" | "dofile" | "string.dump" => {
             (Code::LOADS_CODE, "creates code from text or files")
@@ -200,5 +258,10 @@ fn meaning(name: &str) -> (Code, &'static str) {
 }
 
 fn raw(rule: Code, file: &str, line: usize, message: String) -> RawFinding {
-    RawFinding { rule, file: file.to_owned(), line: u32::try_from(line).unwrap_or(0), message }
+    RawFinding {
+        rule,
+        file: file.to_owned(),
+        line: u32::try_from(line).unwrap_or(0),
+        message,
+    }
 }

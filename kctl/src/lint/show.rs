@@ -21,17 +21,35 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
             (name, "") => format!(" {name}"),
             (name, version) => format!(" {name} {version}"),
         };
-        let (errors, warnings) =
-            (plural::count(report.errors, "error"), plural::count(report.warnings, "warning"));
-        out.push_str(&format!("{mark} lint {name}   {errors}, {warnings}   (Kong {})\n", report.kong));
+        let (errors, warnings) = (
+            plural::count(report.errors, "error"),
+            plural::count(report.warnings, "warning"),
+        );
+        out.push_str(&format!(
+            "{mark} lint {name}   {errors}, {warnings}   (Kong {})\n",
+            report.kong
+        ));
         if report.verdict == Verdict::LoadsWithNeeds {
-            out.push_str(&format!("  loads only on nodes that have {}\n", report.needs.join(", ")));
+            out.push_str(&format!(
+                "  loads only on nodes that have {}\n",
+                report.needs.join(", ")
+            ));
         }
-        let told = report.findings.iter().filter(|f| notes || f.severity > Severity::Note);
+        let told = report
+            .findings
+            .iter()
+            .filter(|f| notes || f.severity > Severity::Note);
         told.for_each(|finding| out.push_str(&one(finding)));
-        let silent = report.findings.iter().filter(|f| f.severity == Severity::Note).count();
+        let silent = report
+            .findings
+            .iter()
+            .filter(|f| f.severity == Severity::Note)
+            .count();
         if !notes && silent > 0 {
-            out.push_str(&format!("  {} more with --notes\n", plural::count(silent, "note")));
+            out.push_str(&format!(
+                "  {} more with --notes\n",
+                plural::count(silent, "note")
+            ));
         }
     }
     out
@@ -40,24 +58,41 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
 fn one(finding: &Finding) -> String {
     let place = place(&finding.file, finding.line as usize);
     // Lua's own message may begin with the same place.
-    let message = finding.message.strip_prefix(&place).unwrap_or(&finding.message).replace('\n', "\n    ");
-    let help = if finding.help.is_empty() { String::new() } else { format!("   {}", finding.help) };
-    format!("  {} {place}{message}\n    {}{help}\n", finding.severity.as_str(), finding.rule)
+    let message = finding
+        .message
+        .strip_prefix(&place)
+        .unwrap_or(&finding.message)
+        .replace('\n', "\n    ");
+    let help = if finding.help.is_empty() {
+        String::new()
+    } else {
+        format!("   {}", finding.help)
+    };
+    format!(
+        "  {} {place}{message}\n    {}{help}\n",
+        finding.severity.as_str(),
+        finding.rule
+    )
 }
 
 /// One run over all plugins.
 pub fn sarif(reports: &[LintReport]) -> Value {
-    let results = reports.iter().flat_map(|r| r.findings.iter().map(|f| result(f, &r.plugin)));
+    let results = reports
+        .iter()
+        .flat_map(|r| r.findings.iter().map(|f| result(f, &r.plugin)));
     let results: Vec<Value> = results.collect();
-    let known = rules::RULES.iter().filter_map(|r| Some((r, r.code.entry()?))).map(|(r, entry)| {
-        json!({
-            "id": r.code,
-            "shortDescription": { "text": entry.means },
-            "fullDescription": { "text": entry.why },
-            "help": { "text": entry.todo },
-            "defaultConfiguration": { "level": r.severity.as_str() },
-        })
-    });
+    let known = rules::RULES
+        .iter()
+        .filter_map(|r| Some((r, r.code.entry()?)))
+        .map(|(r, entry)| {
+            json!({
+                "id": r.code,
+                "shortDescription": { "text": entry.means },
+                "fullDescription": { "text": entry.why },
+                "help": { "text": entry.todo },
+                "defaultConfiguration": { "level": r.severity.as_str() },
+            })
+        });
     json!({
         "$schema": "https://json.schemastore.org/sarif-2.1.0.json",
         "version": "2.1.0",
@@ -98,5 +133,13 @@ fn result(finding: &Finding, plugin: &str) -> Value {
 /// A relative path as a URI reference.
 fn uri(path: &str) -> String {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~/".contains(&b);
-    path.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    path.bytes()
+        .map(|b| {
+            if plain(b) {
+                char::from(b).to_string()
+            } else {
+                format!("%{b:02X}")
+            }
+        })
+        .collect()
 }

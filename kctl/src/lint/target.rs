@@ -29,16 +29,28 @@ impl KongTarget {
     /// A message for the command line.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?} is not a version of Kong such as 3.9, 2.8 or 3.x");
-        let mut parts = text.trim_start_matches('v').trim_end_matches("-enterprise-edition").split('.');
-        let major = parts.next().and_then(|p| p.parse().ok()).ok_or_else(wrong)?;
+        let mut parts = text
+            .trim_start_matches('v')
+            .trim_end_matches("-enterprise-edition")
+            .split('.');
+        let major = parts
+            .next()
+            .and_then(|p| p.parse().ok())
+            .ok_or_else(wrong)?;
         let minor = match parts.next() {
-            None | Some("x") => {
-                NEWEST.iter().find(|(m, _)| *m == major).map(|(_, minor)| *minor).ok_or_else(wrong)?
-            }
+            None | Some("x") => NEWEST
+                .iter()
+                .find(|(m, _)| *m == major)
+                .map(|(_, minor)| *minor)
+                .ok_or_else(wrong)?,
             Some(part) => part.parse().ok().filter(|m| *m < 100).ok_or_else(wrong)?,
         };
         let digits = |p: &str| p == "x" || !p.is_empty() && p.bytes().all(|b| b.is_ascii_digit());
-        if parts.all(digits) { Ok(Self { major, minor }) } else { Err(wrong()) }
+        if parts.all(digits) {
+            Ok(Self { major, minor })
+        } else {
+            Err(wrong())
+        }
     }
 
     /// Checks that this version of Kong has no plugin of that name.
@@ -69,7 +81,10 @@ impl From<KongTarget> for KnownKong {
 
 impl From<&KnownKong> for KongTarget {
     fn from(kong: &KnownKong) -> Self {
-        Self { major: kong.line.0.into(), minor: kong.line.1.into() }
+        Self {
+            major: kong.line.0.into(),
+            minor: kong.line.1.into(),
+        }
     }
 }
 
@@ -85,10 +100,19 @@ mod tests {
 
     #[test]
     fn versions_are_parsed_in_all_usual_forms() {
-        for (text, number) in
-            [("3.9", 309), ("3.9.1", 309), ("3.x", 309), ("2", 208), ("0.14", 14), ("v2.1.x", 201)]
-        {
-            assert_eq!(KongTarget::parse(text).map(KongTarget::number), Ok(number), "{text}");
+        for (text, number) in [
+            ("3.9", 309),
+            ("3.9.1", 309),
+            ("3.x", 309),
+            ("2", 208),
+            ("0.14", 14),
+            ("v2.1.x", 201),
+        ] {
+            assert_eq!(
+                KongTarget::parse(text).map(KongTarget::number),
+                Ok(number),
+                "{text}"
+            );
         }
         for text in ["", "x", "3.", "3.a", "3.9.b", "7.x", "-1.0"] {
             assert!(KongTarget::parse(text).is_err(), "{text}");
@@ -105,7 +129,11 @@ mod tests {
             ("mine", "3.x", true),
         ] {
             let plugin = PluginName::parse(name).unwrap();
-            assert_eq!(KongTarget::parse(kong).unwrap().allows(&plugin).is_ok(), free, "{name} {kong}");
+            assert_eq!(
+                KongTarget::parse(kong).unwrap().allows(&plugin).is_ok(),
+                free,
+                "{name} {kong}"
+            );
         }
     }
 }

@@ -13,7 +13,8 @@ use super::job::{ChildMessage, FileHeader, Job, PluginJob};
 use super::rules::{self, Severity};
 use super::target::KongTarget;
 
-const SCHEMA: &str = "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } } }";
+const SCHEMA: &str =
+    "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } } }";
 const HANDLER: &str = "return { PRIORITY = 7001, VERSION = '1.0.0' }";
 
 /// All findings about a plugin. This runs in the test's process; the limits are tested through the executable.
@@ -39,7 +40,10 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)
         bytes.as_bytes(),
         Rc::new(move |line| {
             if let ChildMessage::Found(raw) = line {
-                heard.lock().unwrap().push((raw.rule.to_string(), raw.file, raw.line, raw.message));
+                heard
+                    .lock()
+                    .unwrap()
+                    .push((raw.rule.to_string(), raw.file, raw.line, raw.message));
             }
         }),
     );
@@ -48,18 +52,28 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)
 
 fn codes(kong: &str, files: &[(&str, &str)], least: Severity) -> Vec<String> {
     let found = lint(kong, files);
-    let grave = found.iter().filter(|f| rules::find(&Code::parse(&f.0)).is_some_and(|r| r.severity >= least));
+    let grave = found
+        .iter()
+        .filter(|f| rules::find(&Code::parse(&f.0)).is_some_and(|r| r.severity >= least));
     grave.map(|f| f.0.clone()).collect()
 }
 
 /// The errors of a handler with a valid schema.
 fn handler(kong: &str, text: &str) -> Vec<String> {
-    codes(kong, &[("handler.lua", text), ("schema.lua", SCHEMA)], Severity::Error)
+    codes(
+        kong,
+        &[("handler.lua", text), ("schema.lua", SCHEMA)],
+        Severity::Error,
+    )
 }
 
 /// The errors of a schema with a valid handler.
 fn schema(kong: &str, text: &str) -> Vec<String> {
-    codes(kong, &[("handler.lua", HANDLER), ("schema.lua", text)], Severity::Error)
+    codes(
+        kong,
+        &[("handler.lua", HANDLER), ("schema.lua", text)],
+        Severity::Error,
+    )
 }
 
 #[test]
@@ -73,47 +87,119 @@ fn handlers() {
             "local H = {} H.PRIORITY, H.VERSION = 1, '1' function H:access() error('no') end return H",
             "",
         ),
-        ("3.9", "return { PRIORITY = 1.5, VERSION = '1' }", "PRIORITY_INVALID"),
-        ("3.9", "return { PRIORITY = 'high', VERSION = '1' }", "PRIORITY_INVALID"),
-        ("3.9", "return { PRIORITY = 0/0, VERSION = '1' }", "PRIORITY_INVALID"),
+        (
+            "3.9",
+            "return { PRIORITY = 1.5, VERSION = '1' }",
+            "PRIORITY_INVALID",
+        ),
+        (
+            "3.9",
+            "return { PRIORITY = 'high', VERSION = '1' }",
+            "PRIORITY_INVALID",
+        ),
+        (
+            "3.9",
+            "return { PRIORITY = 0/0, VERSION = '1' }",
+            "PRIORITY_INVALID",
+        ),
         ("3.9", "return { VERSION = '1' }", "PRIORITY_INVALID"),
         ("3.9", "return { PRIORITY = 1 }", "HANDLER_VERSION_INVALID"),
-        ("3.9", "return { PRIORITY = 1, VERSION = '1.2.3.4' }", "HANDLER_VERSION_INVALID"),
-        ("3.9", "return { PRIORITY = 1, VERSION = 1 }", "HANDLER_VERSION_INVALID"),
+        (
+            "3.9",
+            "return { PRIORITY = 1, VERSION = '1.2.3.4' }",
+            "HANDLER_VERSION_INVALID",
+        ),
+        (
+            "3.9",
+            "return { PRIORITY = 1, VERSION = 1 }",
+            "HANDLER_VERSION_INVALID",
+        ),
         ("2.8", "return { PRIORITY = 1 }", ""),
         ("2.8", "return {}", ""),
         ("2.8", "return { PRIORITY = 'high' }", "PRIORITY_INVALID"),
         ("3.9", "local H = { VERSION = '1' }", "HANDLER_INVALID"),
         ("3.9", "return 'handler'", "HANDLER_INVALID"),
-        ("3.9", "return { PRIORITY = 1, VERSION = '1'", "SYNTAX_ERROR"),
+        (
+            "3.9",
+            "return { PRIORITY = 1, VERSION = '1'",
+            "SYNTAX_ERROR",
+        ),
         ("3.9", "end = 1", "SYNTAX_ERROR"),
         ("3.9", "error('boom')", "LOAD_ERROR"),
         ("3.9", "error({ code = 1 })", "LOAD_ERROR"),
         ("3.9", "local x = nil return x.y", "LOAD_ERROR"),
-        ("3.9", "local h = ngx.req.get_headers() return {}", "LOAD_ERROR"),
-        ("3.9", "local h = kong.request.get_header('x') return {}", "LOAD_ERROR"),
-        ("3.9", "ngx.timer.at(0, function() end) return {}", "LOAD_ERROR"),
-        ("3.9", "return ngx.shared.mine:get('x') or { PRIORITY = 1, VERSION = '1' }", ""),
+        (
+            "3.9",
+            "local h = ngx.req.get_headers() return {}",
+            "LOAD_ERROR",
+        ),
+        (
+            "3.9",
+            "local h = kong.request.get_header('x') return {}",
+            "LOAD_ERROR",
+        ),
+        (
+            "3.9",
+            "ngx.timer.at(0, function() end) return {}",
+            "LOAD_ERROR",
+        ),
+        (
+            "3.9",
+            "return ngx.shared.mine:get('x') or { PRIORITY = 1, VERSION = '1' }",
+            "",
+        ),
         ("3.9", "kong.cache:get('x') return {}", "LOAD_ERROR"),
         ("3.9", "while true do end", "LOAD_ENDLESS"),
         ("3.9", "while true do pcall(error) end", "LOAD_ENDLESS"),
         ("3.9", "os.exit(0)", "OS_EXIT"),
         ("3.9", "pcall(os.exit) return {}", "OS_EXIT"),
-        ("3.9", "require 'kong.plugins.p.gone' return {}", "MODULE_NOT_FOUND"),
-        ("3.9", "require 'kong.singletons' return {}", "MODULE_NOT_FOUND"),
+        (
+            "3.9",
+            "require 'kong.plugins.p.gone' return {}",
+            "MODULE_NOT_FOUND",
+        ),
+        (
+            "3.9",
+            "require 'kong.singletons' return {}",
+            "MODULE_NOT_FOUND",
+        ),
         ("2.8", "require 'kong.singletons' return {}", ""),
-        ("3.9", "require 'kong.plugins.p.handler' return {}", "LOAD_ERROR"),
+        (
+            "3.9",
+            "require 'kong.plugins.p.handler' return {}",
+            "LOAD_ERROR",
+        ),
         (
             "3.9",
             "local H = { PRIORITY = 1, VERSION = '1' } function H:response() end function H:body_filter() end return H",
             "PHASES_CONFLICT",
         ),
-        ("3.9", "return setmetatable({ VERSION = '1' }, { __index = { PRIORITY = 3 } })", ""),
-        ("3.9", "return { PRIORITY = math.huge, VERSION = '1' }", "PRIORITY_INVALID"),
-        ("3.9", "#!/usr/bin/lua\nreturn { PRIORITY = 1, VERSION = '1' }", ""),
-        ("3.9", "return { PRIORITY = tonumber(5ULL), VERSION = '1' }", ""),
+        (
+            "3.9",
+            "return setmetatable({ VERSION = '1' }, { __index = { PRIORITY = 3 } })",
+            "",
+        ),
+        (
+            "3.9",
+            "return { PRIORITY = math.huge, VERSION = '1' }",
+            "PRIORITY_INVALID",
+        ),
+        (
+            "3.9",
+            "#!/usr/bin/lua\nreturn { PRIORITY = 1, VERSION = '1' }",
+            "",
+        ),
+        (
+            "3.9",
+            "return { PRIORITY = tonumber(5ULL), VERSION = '1' }",
+            "",
+        ),
     ] {
-        let expected: &[&str] = if expected.is_empty() { &[] } else { &[expected] };
+        let expected: &[&str] = if expected.is_empty() {
+            &[]
+        } else {
+            &[expected]
+        };
         assert_eq!(handler(kong, text), expected, "{kong}: {text}");
     }
 }
@@ -122,31 +208,66 @@ fn handlers() {
 #[test]
 fn files_commands_and_variables_of_nodes_are_warnings() {
     for (text, needs) in [
-        ("local key = assert(io.open('/etc/x.key')):read('*a')", "the file /etc/x.key"),
-        ("local f = io.open('/etc/x.key') local key = f:read('*a') f:close()", "the file /etc/x.key"),
-        ("local f = io.open('/etc/x.key') if not f then error('no key') end", "the file /etc/x.key"),
-        ("local t = {} for line in io.lines('/etc/x.list') do t[#t + 1] = line end", "the file /etc/x.list"),
+        (
+            "local key = assert(io.open('/etc/x.key')):read('*a')",
+            "the file /etc/x.key",
+        ),
+        (
+            "local f = io.open('/etc/x.key') local key = f:read('*a') f:close()",
+            "the file /etc/x.key",
+        ),
+        (
+            "local f = io.open('/etc/x.key') if not f then error('no key') end",
+            "the file /etc/x.key",
+        ),
+        (
+            "local t = {} for line in io.lines('/etc/x.list') do t[#t + 1] = line end",
+            "the file /etc/x.list",
+        ),
         (
             "local c = require('cjson').decode(assert(io.open('/etc/x.json')):read('*a')) local h = c.a.b",
             "the file /etc/x.json",
         ),
-        ("local settings = dofile('/etc/x.lua')", "the file /etc/x.lua"),
-        ("local key = os.getenv('X_KEY') or error('X_KEY is not set')", "the environment variable X_KEY"),
-        ("local name = io.popen('hostname'):read('*l')", "the command hostname"),
+        (
+            "local settings = dofile('/etc/x.lua')",
+            "the file /etc/x.lua",
+        ),
+        (
+            "local key = os.getenv('X_KEY') or error('X_KEY is not set')",
+            "the environment variable X_KEY",
+        ),
+        (
+            "local name = io.popen('hostname'):read('*l')",
+            "the command hostname",
+        ),
         ("require('kong.plugins.p.key')", "the file /etc/x.key"),
     ] {
         let handler = format!("{text} return {{ PRIORITY = 7001, VERSION = '1.0.0' }}");
         let key = "return assert(io.open('/etc/x.key')):read('*a')";
-        let files = [("handler.lua", handler.as_str()), ("schema.lua", SCHEMA), ("key.lua", key)];
+        let files = [
+            ("handler.lua", handler.as_str()),
+            ("schema.lua", SCHEMA),
+            ("key.lua", key),
+        ];
         assert_eq!(codes("3.9", &files, Severity::Error), [""; 0], "{text}");
         let found = lint("3.9", &files);
-        let told: Vec<_> = found.iter().filter(|f| f.0 == "LOAD_NEEDS_NODE").map(|f| f.3.as_str()).collect();
-        assert!(matches!(told[..], [one] if one.contains(needs)), "{text}: {found:?}");
+        let told: Vec<_> = found
+            .iter()
+            .filter(|f| f.0 == "LOAD_NEEDS_NODE")
+            .map(|f| f.3.as_str())
+            .collect();
+        assert!(
+            matches!(told[..], [one] if one.contains(needs)),
+            "{text}: {found:?}"
+        );
     }
     // The rest of the plugin is still checked.
     let text = "local f = assert(io.open('/x')) return { PRIORITY = 'high', VERSION = '1' }";
     let found = lint("3.9", &[("handler.lua", text), ("schema.lua", SCHEMA)]);
-    assert!(found.iter().any(|f| f.3.starts_with("PRIORITY is")), "{found:?}");
+    assert!(
+        found.iter().any(|f| f.3.starts_with("PRIORITY is")),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -161,8 +282,7 @@ fn plugins_that_extend_base_plugin() {
         local H = ok and Base:extend() or {} H.PRIORITY, H.VERSION = 1, '1.0' return H";
     assert_eq!(handler("3.9", either), [""; 0]);
     assert_eq!(handler("2.8", either), [""; 0]);
-    let throws =
-        "local H = require('kong.plugins.base_plugin'):extend() function H:new() error('x') end return H";
+    let throws = "local H = require('kong.plugins.base_plugin'):extend() function H:new() error('x') end return H";
     assert_eq!(handler("2.8", throws), ["LOAD_ERROR"]);
 }
 
@@ -206,26 +326,68 @@ fn a_module_that_kong_dropped_counts_only_where_the_plugin_cannot_avoid_it() {
     for (text, expected) in [
         ("require OLD", "MODULE_NOT_FOUND"),
         ("local function f() return require OLD end", "MODULE_GONE"),
-        ("local function f(conf) if conf.trace then require OLD end end", "MODULE_GONE"),
-        ("local function f() require 'kong.plugins.p.old' end", "MODULE_GONE"),
-        ("local function f(name) require('kong.plugins.p.' .. name) end", "MODULE_GONE"),
-        ("pcall(function() end) for _ in pairs {} do end local function f() require OLD end", "MODULE_GONE"),
+        (
+            "local function f(conf) if conf.trace then require OLD end end",
+            "MODULE_GONE",
+        ),
+        (
+            "local function f() require 'kong.plugins.p.old' end",
+            "MODULE_GONE",
+        ),
+        (
+            "local function f(name) require('kong.plugins.p.' .. name) end",
+            "MODULE_GONE",
+        ),
+        (
+            "pcall(function() end) for _ in pairs {} do end local function f() require OLD end",
+            "MODULE_GONE",
+        ),
         ("pcall(require, OLD)", "DEPENDENCY_OPTIONAL"),
-        ("pcall(function() local old = require OLD end)", "DEPENDENCY_OPTIONAL"),
-        ("pcall(require, 'kong.plugins.p.old')", "DEPENDENCY_OPTIONAL"),
-        ("if kong.version_num < 3008000 then require 'kong.plugins.p.old' end", "DEPENDENCY_OPTIONAL"),
+        (
+            "pcall(function() local old = require OLD end)",
+            "DEPENDENCY_OPTIONAL",
+        ),
+        (
+            "pcall(require, 'kong.plugins.p.old')",
+            "DEPENDENCY_OPTIONAL",
+        ),
+        (
+            "if kong.version_num < 3008000 then require 'kong.plugins.p.old' end",
+            "DEPENDENCY_OPTIONAL",
+        ),
         ("if kong.version_num < 3008000 then require OLD end", ""),
-        ("local function f() if not pcall(require, NEW) then require OLD end end", ""),
+        (
+            "local function f() if not pcall(require, NEW) then require OLD end end",
+            "",
+        ),
     ] {
         let code = text.replace("OLD", "'kong.tracing.propagation'");
         let code = code.replace("NEW", "'kong.observability.tracing.propagation'");
         let handler = format!("{code}\n{HANDLER}");
-        let old = if text.contains("plugins.p.") { "require 'kong.tracing.propagation'" } else { "" };
-        let found = |kong| {
-            let all = lint(kong, &[("handler.lua", &handler), ("schema.lua", SCHEMA), ("old.lua", old)]);
-            all.into_iter().filter(|f| f.3.contains("kong.tracing.")).map(|f| f.0).collect::<String>()
+        let old = if text.contains("plugins.p.") {
+            "require 'kong.tracing.propagation'"
+        } else {
+            ""
         };
-        assert_eq!((found("3.4").as_str(), found("3.9").as_str()), ("", expected), "{text}");
+        let found = |kong| {
+            let all = lint(
+                kong,
+                &[
+                    ("handler.lua", &handler),
+                    ("schema.lua", SCHEMA),
+                    ("old.lua", old),
+                ],
+            );
+            all.into_iter()
+                .filter(|f| f.3.contains("kong.tracing."))
+                .map(|f| f.0)
+                .collect::<String>()
+        };
+        assert_eq!(
+            (found("3.4").as_str(), found("3.9").as_str()),
+            ("", expected),
+            "{text}"
+        );
     }
 }
 
@@ -263,10 +425,21 @@ fn plugins_cannot_reach_the_machine() {
         "local s = ('x'):rep(1e9)",
         "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1024) .. i end",
     ] {
-        let found =
-            lint("3.9", &[("handler.lua", &format!("{text} return {HANDLER:?}")), ("schema.lua", SCHEMA)]);
-        assert!(found.iter().any(|f| f.0.starts_with("LOAD_")), "{text}: {found:?}");
-        assert!(!found.iter().any(|f| f.3.contains("escaped")), "{text}: {found:?}");
+        let found = lint(
+            "3.9",
+            &[
+                ("handler.lua", &format!("{text} return {HANDLER:?}")),
+                ("schema.lua", SCHEMA),
+            ],
+        );
+        assert!(
+            found.iter().any(|f| f.0.starts_with("LOAD_")),
+            "{text}: {found:?}"
+        );
+        assert!(
+            !found.iter().any(|f| f.3.contains("escaped")),
+            "{text}: {found:?}"
+        );
     }
 }
 
@@ -315,24 +488,44 @@ fn schemas() {
         "{ a = { type = 'record', fields = { b = { type = 'string' } } } }",
         "{ a = { type = 'string', err = '' } }",
     ] {
-        assert_eq!(schema("3.9", &config(fields)), ["SCHEMA_INVALID"], "{fields}");
+        assert_eq!(
+            schema("3.9", &config(fields)),
+            ["SCHEMA_INVALID"],
+            "{fields}"
+        );
     }
     for (kong, text, expected) in [
-        ("3.9", "return { no_consumer = true, fields = { a = { type = 'string' } } }", "SCHEMA_OLD"),
+        (
+            "3.9",
+            "return { no_consumer = true, fields = { a = { type = 'string' } } }",
+            "SCHEMA_OLD",
+        ),
         ("3.9", "return { fields = {} }", "SCHEMA_OLD"),
         (
             "2.8",
             "return { no_consumer = true, fields = { a = { type = 'string', func = function() end } } }",
             "",
         ),
-        ("2.8", "return { fields = { a = { type = 'text' } } }", "SCHEMA_INVALID"),
+        (
+            "2.8",
+            "return { fields = { a = { type = 'text' } } }",
+            "SCHEMA_INVALID",
+        ),
         (
             "3.9",
             "return { name = 'p', no_consumer = true, fields = { { config = { type = 'record', fields = {} } } } }",
             "SCHEMA_INVALID",
         ),
-        ("3.9", "return { name = 'p', fields = { { mine = { type = 'string' } } } }", "SCHEMA_INVALID"),
-        ("3.9", "return { name = 'p', fields = { { config = { type = 'string' } } } }", "SCHEMA_INVALID"),
+        (
+            "3.9",
+            "return { name = 'p', fields = { { mine = { type = 'string' } } } }",
+            "SCHEMA_INVALID",
+        ),
+        (
+            "3.9",
+            "return { name = 'p', fields = { { config = { type = 'string' } } } }",
+            "SCHEMA_INVALID",
+        ),
         (
             "3.9",
             "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } }, entity_checks = { { nonsense = {} } } }",
@@ -344,7 +537,11 @@ fn schemas() {
             "",
         ),
         ("3.9", "return { name = 'p' }", "SCHEMA_INVALID"),
-        ("3.9", "return { fields = { { config = { type = 'record', fields = {} } } } }", "SCHEMA_INVALID"),
+        (
+            "3.9",
+            "return { fields = { { config = { type = 'record', fields = {} } } } }",
+            "SCHEMA_INVALID",
+        ),
         (
             "3.9",
             "return { name = 'p', fields = { { config = { type = 'record', fields = { { a = { type = 'string', \
@@ -371,7 +568,11 @@ fn schemas() {
             "",
         ),
     ] {
-        let expected: &[&str] = if expected.is_empty() { &[] } else { &[expected] };
+        let expected: &[&str] = if expected.is_empty() {
+            &[]
+        } else {
+            &[expected]
+        };
         assert_eq!(schema(kong, text), expected, "{kong}: {text}");
     }
 }
@@ -382,18 +583,41 @@ fn entities_migrations_and_the_admin_api() {
         { consumer = { type = 'foreign', reference = 'consumers' } } } }";
     for (kong, file, text, expected) in [
         ("3.9", "daos.lua", format!("return {{ {entity} }}"), ""),
-        ("3.9", "daos.lua", format!("return {{ things = {entity} }}"), "DAOS_INVALID"),
-        ("2.8", "daos.lua", format!("return {{ things = {entity} }}"), ""),
-        ("3.9", "daos.lua", "return { { name = 'x', fields = {} } }".into(), "DAOS_INVALID"),
         (
             "3.9",
             "daos.lua",
-            format!("return {{ {} }}", entity.replace("'consumers'", "'of_another_plugin'")),
+            format!("return {{ things = {entity} }}"),
+            "DAOS_INVALID",
+        ),
+        (
+            "2.8",
+            "daos.lua",
+            format!("return {{ things = {entity} }}"),
+            "",
+        ),
+        (
+            "3.9",
+            "daos.lua",
+            "return { { name = 'x', fields = {} } }".into(),
+            "DAOS_INVALID",
+        ),
+        (
+            "3.9",
+            "daos.lua",
+            format!(
+                "return {{ {} }}",
+                entity.replace("'consumers'", "'of_another_plugin'")
+            ),
             "",
         ),
         ("3.9", "daos.lua", "return {}".into(), ""),
         ("3.9", "daos.lua", "return 5".into(), "DAOS_INVALID"),
-        ("3.9", "api.lua", "return { ['/things'] = { GET = function() end } }".into(), ""),
+        (
+            "3.9",
+            "api.lua",
+            "return { ['/things'] = { GET = function() end } }".into(),
+            "",
+        ),
         (
             "3.9",
             "api.lua",
@@ -402,20 +626,58 @@ fn entities_migrations_and_the_admin_api() {
         ),
         ("3.9", "api.lua", "error('x')".into(), "LOAD_ERROR"),
         ("3.9", "api.lua", "kong.cache:get('x') return {}".into(), ""),
-        ("3.9", "migrations/postgres.lua", "return { { name = '2016', up = '' } }".into(), ""),
-        ("3.9", "api.lua", "local host = ngx.var.host return {}".into(), ""),
+        (
+            "3.9",
+            "migrations/postgres.lua",
+            "return { { name = '2016', up = '' } }".into(),
+            "",
+        ),
+        (
+            "3.9",
+            "api.lua",
+            "local host = ngx.var.host return {}".into(),
+            "",
+        ),
         ("3.9", "migrations/init.lua", "return {}".into(), ""),
     ] {
-        let files = [("handler.lua", HANDLER), ("schema.lua", SCHEMA), (file, text.as_str())];
-        let expected: &[&str] = if expected.is_empty() { &[] } else { &[expected] };
-        assert_eq!(codes(kong, &files, Severity::Error), expected, "{kong} {file}: {text}");
+        let files = [
+            ("handler.lua", HANDLER),
+            ("schema.lua", SCHEMA),
+            (file, text.as_str()),
+        ];
+        let expected: &[&str] = if expected.is_empty() {
+            &[]
+        } else {
+            &[expected]
+        };
+        assert_eq!(
+            codes(kong, &files, Severity::Error),
+            expected,
+            "{kong} {file}: {text}"
+        );
     }
     for (kong, step, expected) in [
         ("3.9", "return { postgres = { up = 'select 1' } }", ""),
-        ("3.9", "return { postgres = { up = '' }, cassandra = { up = '' } }", "MIGRATIONS_INVALID"),
-        ("3.3", "return { postgres = { up = '' }, cassandra = { up = '' } }", ""),
-        ("3.9", "return { postgres = { up = 1 } }", "MIGRATIONS_INVALID"),
-        ("3.9", "return { { name = 'x', up = '' } }", "MIGRATIONS_INVALID"),
+        (
+            "3.9",
+            "return { postgres = { up = '' }, cassandra = { up = '' } }",
+            "MIGRATIONS_INVALID",
+        ),
+        (
+            "3.3",
+            "return { postgres = { up = '' }, cassandra = { up = '' } }",
+            "",
+        ),
+        (
+            "3.9",
+            "return { postgres = { up = 1 } }",
+            "MIGRATIONS_INVALID",
+        ),
+        (
+            "3.9",
+            "return { { name = 'x', up = '' } }",
+            "MIGRATIONS_INVALID",
+        ),
         ("3.9", "return {", "MIGRATIONS_INVALID"),
         ("3.9", "require 'kong.singletons'", "MIGRATIONS_INVALID"),
     ] {
@@ -425,9 +687,21 @@ fn entities_migrations_and_the_admin_api() {
             ("migrations/init.lua", "return { '000_base' }"),
             ("migrations/000_base.lua", step),
         ];
-        let expected: &[&str] = if expected.is_empty() { &[] } else { &[expected] };
-        assert_eq!(codes(kong, &files, Severity::Warning), expected, "{kong}: {step}");
-        assert_eq!(codes(kong, &files, Severity::Error), [""; 0], "Kong loads it without a database: {step}");
+        let expected: &[&str] = if expected.is_empty() {
+            &[]
+        } else {
+            &[expected]
+        };
+        assert_eq!(
+            codes(kong, &files, Severity::Warning),
+            expected,
+            "{kong}: {step}"
+        );
+        assert_eq!(
+            codes(kong, &files, Severity::Error),
+            [""; 0],
+            "Kong loads it without a database: {step}"
+        );
     }
 }
 
@@ -459,7 +733,10 @@ fn the_source_text_is_scanned() {
     ];
     let found = lint("3.9", &files);
     let at = |rule: &str| {
-        found.iter().find(|f| f.0 == rule).map(|f| (f.1.rsplit('/').next().unwrap_or("").to_owned(), f.2))
+        found
+            .iter()
+            .find(|f| f.0 == rule)
+            .map(|f| (f.1.rsplit('/').next().unwrap_or("").to_owned(), f.2))
     };
     for (rule, file, line) in [
         ("MODULE_NOT_PACKAGED", "handler.lua", 4),
@@ -477,7 +754,11 @@ fn the_source_text_is_scanned() {
         ("GLOBAL_WRITTEN", "handler.lua", 15),
         ("PRIORITY_TAKEN", "handler.lua", 0),
     ] {
-        assert_eq!(at(rule), Some((file.to_owned(), line)), "{rule}: {found:#?}");
+        assert_eq!(
+            at(rule),
+            Some((file.to_owned(), line)),
+            "{rule}: {found:#?}"
+        );
     }
 }
 
@@ -489,7 +770,10 @@ fn the_grammar_is_that_of_openresty() {
         ("local a; ;; local b", true),
         ("goto done ::done::", true),
         ("local t = table.pack(1, 2) assert(t.n == 2)", true),
-        ("assert(#setmetatable({}, { __len = function() return 3 end }) == 3)", true),
+        (
+            "assert(#setmetatable({}, { __len = function() return 3 end }) == 3)",
+            true,
+        ),
         ("assert(string.rep('a', 2, ',') == 'a,a')", true),
         ("local a = 0x1p4 + 1LL + 0b11", true),
         ("local a = 5 & 2", false),
@@ -515,8 +799,16 @@ fn the_grammar_is_that_of_openresty() {
 
 #[test]
 fn any_input_gives_known_findings() {
-    for text in ["", "\0\0\0", "\u{feff}return {}", "return", "--[==[", "\"", "return ...", "return (...)()"]
-    {
+    for text in [
+        "",
+        "\0\0\0",
+        "\u{feff}return {}",
+        "return",
+        "--[==[",
+        "\"",
+        "return ...",
+        "return (...)()",
+    ] {
         let files = [
             ("handler.lua", text),
             ("schema.lua", text),
@@ -526,7 +818,12 @@ fn any_input_gives_known_findings() {
         ];
         for kong in ["0.14", "2.8", "3.9"] {
             let found = lint(kong, &files);
-            assert!(found.iter().all(|f| rules::find(&Code::parse(&f.0)).is_some()), "{text:?}: {found:?}");
+            assert!(
+                found
+                    .iter()
+                    .all(|f| rules::find(&Code::parse(&f.0)).is_some()),
+                "{text:?}: {found:?}"
+            );
         }
     }
 }
@@ -544,8 +841,16 @@ fn undeclared_dictionaries_are_reported() {
             "local dict = ngx.shared.{name}\ndict:set('a', 1)\nreturn {{ PRIORITY = 7001, VERSION = '1.0.0' }}"
         );
         let files = [("handler.lua", text.as_str()), ("schema.lua", SCHEMA)];
-        assert_eq!(handler(kong, &text), [""; 0], "{kong} {name}: the node decides");
+        assert_eq!(
+            handler(kong, &text),
+            [""; 0],
+            "{kong} {name}: the node decides"
+        );
         let found = codes(kong, &files, Severity::Warning);
-        assert_eq!(found.contains(&"SHARED_DICT_UNDECLARED".to_owned()), told, "{kong} {name}: {found:?}");
+        assert_eq!(
+            found.contains(&"SHARED_DICT_UNDECLARED".to_owned()),
+            told,
+            "{kong} {name}: {found:?}"
+        );
     }
 }

@@ -35,13 +35,18 @@ impl UpgradeCheck<'_> {
         let mut whole = package.clone();
         whole.extras.extend(borrowed.iter().cloned());
         let loaded = LoadedPackage::from(whole);
-        let before = running.map(|kong| judge(&loaded, &kong.into(), self.policies)).transpose()?;
+        let before = running
+            .map(|kong| judge(&loaded, &kong.into(), self.policies))
+            .transpose()?;
         let mut report = judge(&loaded, &self.target.into(), self.policies)?;
 
-        let is_borrowed = |finding: &Finding| borrowed.iter().any(|file| file.entry.path == finding.file);
+        let is_borrowed =
+            |finding: &Finding| borrowed.iter().any(|file| file.entry.path == finding.file);
         let mut findings = std::mem::take(&mut report.findings);
         findings.retain(|finding| finding.rule != Code::MODULE_TAKEN || !is_borrowed(finding));
-        findings.iter_mut().for_each(|finding| self.weigh(finding, before.as_ref()));
+        findings
+            .iter_mut()
+            .for_each(|finding| self.weigh(finding, before.as_ref()));
         findings.extend(self.bundled(&package.plugin));
         findings.extend(self.unknown_version());
 
@@ -50,23 +55,46 @@ impl UpgradeCheck<'_> {
     }
 
     /// The report for a plugin whose files the cluster does not have. `why` and `help` become its warning.
-    pub fn unchecked(self, plugin: &PluginName, version: &str, why: String, help: String) -> LintReport {
+    pub fn unchecked(
+        self,
+        plugin: &PluginName,
+        version: &str,
+        why: String,
+        help: String,
+    ) -> LintReport {
         let warning = Finding::of_plugin(Code::PLUGIN_NOT_OURS, Severity::Warning, why, help);
         let findings = self.bundled(plugin).into_iter().chain([warning]).collect();
         let report = LintReport::new(plugin.as_str(), version, self.target).with_findings(findings);
-        LintReport { verdict: if report.errors > 0 { report.verdict } else { Verdict::Unchecked }, ..report }
+        LintReport {
+            verdict: if report.errors > 0 {
+                report.verdict
+            } else {
+                Verdict::Unchecked
+            },
+            ..report
+        }
     }
 
     /// Sets the severity of a finding by whether the running version has it too. A policy for its rule wins.
     fn weigh(self, finding: &mut Finding, before: Option<&LintReport>) {
-        if self.policies.iter().any(|policy| policy.rule == finding.rule) {
+        if self
+            .policies
+            .iter()
+            .any(|policy| policy.rule == finding.rule)
+        {
             return;
         }
-        let message = finding.message.replace(&format!("Kong {}", self.target), "");
+        let message = finding
+            .message
+            .replace(&format!("Kong {}", self.target), "");
         let has_it = |before: &LintReport| {
             let kong = format!("Kong {}", before.kong);
             let alike = |old: &&Finding| old.rule == finding.rule && old.file == finding.file;
-            before.findings.iter().filter(alike).any(|old| old.message.replace(&kong, "") == message)
+            before
+                .findings
+                .iter()
+                .filter(alike)
+                .any(|old| old.message.replace(&kong, "") == message)
         };
 
         if let Some(before) = before.filter(|before| has_it(before)) {
@@ -77,7 +105,13 @@ impl UpgradeCheck<'_> {
                 );
                 let help = TRY_IT.to_owned();
                 let (rule, severity) = (Code::LOAD_UNCERTAIN, Severity::Warning);
-                *finding = Finding { rule, severity, message, help, ..finding.clone() };
+                *finding = Finding {
+                    rule,
+                    severity,
+                    message,
+                    help,
+                    ..finding.clone()
+                };
             }
             return;
         }
@@ -97,14 +131,25 @@ impl UpgradeCheck<'_> {
     fn bundled(self, plugin: &PluginName) -> Option<Finding> {
         let taken = self.target.allows(plugin).err()?;
         let help = "before the upgrade, install the plugin under another name, move its configurations and remove it";
-        Some(Finding::of_plugin(taken.code, Severity::Error, taken.message, help.to_owned()))
+        Some(Finding::of_plugin(
+            taken.code,
+            Severity::Error,
+            taken.message,
+            help.to_owned(),
+        ))
     }
 
     fn unknown_version(self) -> Option<Finding> {
         let (target, newest) = (self.target, KongTarget::default());
         let message = format!("kctl knows Kong only up to {newest}, not what {target} changed");
-        (target.number() > newest.number())
-            .then(|| Finding::of_plugin(Code::LOAD_UNCERTAIN, Severity::Warning, message, TRY_IT.to_owned()))
+        (target.number() > newest.number()).then(|| {
+            Finding::of_plugin(
+                Code::LOAD_UNCERTAIN,
+                Severity::Warning,
+                message,
+                TRY_IT.to_owned(),
+            )
+        })
     }
 }
 
@@ -113,8 +158,10 @@ const TRY_IT: &str = "upgrade Kong on one node first, and see kctl status before
 /// The files of other releases that `package` requires, directly or not. All plugins of a Kong share their modules.
 fn borrowed(package: &Package, group: &[&Package]) -> Vec<PackagedFile> {
     let others = group.iter().filter(|other| other.plugin != package.plugin);
-    let files = others.flat_map(|other| other.placed().zip(other.files.iter().chain(&other.extras)));
-    let mut offered: BTreeMap<String, &PackagedFile> = files.map(|((path, _), file)| (path, file)).collect();
+    let files =
+        others.flat_map(|other| other.placed().zip(other.files.iter().chain(&other.extras)));
+    let mut offered: BTreeMap<String, &PackagedFile> =
+        files.map(|((path, _), file)| (path, file)).collect();
     let mut todo = Vec::new();
     for (path, bytes) in package.placed() {
         offered.remove(&path);
@@ -128,8 +175,14 @@ fn borrowed(package: &Package, group: &[&Package]) -> Vec<PackagedFile> {
             let ways = [format!("{path}.lua"), format!("{path}/init.lua")];
             if let Some((path, file)) = ways.iter().find_map(|way| offered.remove_entry(way)) {
                 todo.push(&file.bytes);
-                let entry = FileEntry { path, ..file.entry.clone() };
-                found.push(PackagedFile { entry, bytes: file.bytes.clone() });
+                let entry = FileEntry {
+                    path,
+                    ..file.entry.clone()
+                };
+                found.push(PackagedFile {
+                    entry,
+                    bytes: file.bytes.clone(),
+                });
             }
         }
     }

@@ -65,7 +65,12 @@ fn member_config(directory: &Directory) -> MemberConfig {
         listen: Listen { grpc, http, raft },
         members: [(
             "1".into(),
-            MemberAddress { grpc: url(grpc), http: url(http), raft: url(raft), ..Default::default() },
+            MemberAddress {
+                grpc: url(grpc),
+                http: url(http),
+                raft: url(raft),
+                ..Default::default()
+            },
         )]
         .into(),
         sealing_key_file: None,
@@ -85,32 +90,52 @@ impl Daemons {
     ) -> Result<Self, Fault> {
         kctl_control_plane::DAEMON.log_to_file(directory.log()?);
         let member = member_config(directory);
-        let (url, network) = (member.address()?.grpc, Arc::new(InProcess::new(member.listen.grpc)));
+        let (url, network) = (
+            member.address()?.grpc,
+            Arc::new(InProcess::new(member.listen.grpc)),
+        );
         let client = Client::local(url.clone(), network.clone())?;
         let (failed, failure) = watch::channel(None);
 
         // The member needs no stop: it has synced all that it acknowledged.
-        let ports = ports::Ports { network: network.clone(), ..ports::Ports::default() };
+        let ports = ports::Ports {
+            network: network.clone(),
+            ..ports::Ports::default()
+        };
         spawn(failed.clone(), async move || {
-            server::run(member, ports, CancellationToken::new()).await.map(|()| None)
+            server::run(member, ports, CancellationToken::new())
+                .await
+                .map(|()| None)
         })?;
 
-        let config =
-            Config { control_plane: vec![url], is_passive: request.effect != Effect::Changes, ..config };
+        let config = Config {
+            control_plane: vec![url],
+            is_passive: request.effect != Effect::Changes,
+            ..config
+        };
         let for_change = request.changes_plugins;
         let located = config.kong()?;
         let prefix = located.prefix.clone();
         let gateway = Arc::new(Kong::new(located));
         let (observed, kong) = watch::channel(None);
-        let (stop, own_client, own_gateway) = (CancellationToken::new(), client.clone(), gateway.clone());
+        let (stop, own_client, own_gateway) =
+            (CancellationToken::new(), client.clone(), gateway.clone());
         let (stopped, node) = (stop.clone(), config.node.clone());
         let agent = spawn(failed, async move || {
             let (rejection, rejected) = watch::channel(None);
             let agent = async {
                 // An agent that finds no leader pauses before its next try.
-                tokio::join!(own_gateway.warm_up(for_change), until(&own_client, has_leader)).1?;
+                tokio::join!(
+                    own_gateway.warm_up(for_change),
+                    until(&own_client, has_leader)
+                )
+                .1?;
                 observed.send_replace(Some(own_gateway.observe().await.facts));
-                let ports = entry::Ports { gateway: own_gateway.clone(), network, rejection };
+                let ports = entry::Ports {
+                    gateway: own_gateway.clone(),
+                    network,
+                    rejection,
+                };
                 entry::run(config, ports, CancellationToken::new()).await
             };
             tokio::select! {
@@ -120,14 +145,30 @@ impl Daemons {
                 signal = interruption(&own_client) => signal.map(Some),
             }
         })?;
-        Ok(Self { client, gateway, node, prefix, kong, failure, stop, agent, _kong_lock: lock })
+        Ok(Self {
+            client,
+            gateway,
+            node,
+            prefix,
+            kong,
+            failure,
+            stop,
+            agent,
+            _kong_lock: lock,
+        })
     }
 
     /// Waits until the member knows the state of the node.
     pub async fn ready(&self) -> Result<KongFacts, Fault> {
-        let request = GetNodeRequest { id: self.node.to_string(), with_modules: false };
+        let request = GetNodeRequest {
+            id: self.node.to_string(),
+            with_modules: false,
+        };
         let has_reported = async |connection| {
-            let node = NodeApi::over(connection).get(request.clone()).await.map(Response::into_inner);
+            let node = NodeApi::over(connection)
+                .get(request.clone())
+                .await
+                .map(Response::into_inner);
             node.is_ok_and(|node| node.has_newest_spec)
         };
         until(&self.client, has_reported).await?;
@@ -136,8 +177,13 @@ impl Daemons {
 
     /// Returns once a daemon has ended by itself.
     pub async fn failure(&self) -> Fault {
-        let failure =
-            self.failure.clone().wait_for(Option::is_some).await.ok().and_then(|fault| fault.clone());
+        let failure = self
+            .failure
+            .clone()
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|fault| fault.clone());
         failure.unwrap_or_else(crashed)
     }
 
@@ -154,11 +200,16 @@ fn spawn(
     failed: watch::Sender<Option<Fault>>,
     daemon: impl AsyncFnOnce() -> Result<Option<SignalKind>, Fault> + Send + 'static,
 ) -> Result<JoinHandle<()>, Fault> {
-    let internal =
-        |error: std::io::Error| Fault::new(Code::INTERNAL, format!("cannot start a thread: {error}"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(internal)?;
+    let internal = |error: std::io::Error| {
+        Fault::new(Code::INTERNAL, format!("cannot start a thread: {error}"))
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(internal)?;
     let life = move || {
-        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(daemon())));
+        let ended =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(daemon())));
         // This ends the agent's commands and its scratch Kong.
         drop(runtime);
         match ended.unwrap_or_else(|_| Err(crashed())) {
@@ -167,15 +218,31 @@ fn spawn(
             Err(fault) => drop(failed.send_replace(Some(fault))),
         }
     };
-    thread::Builder::new().stack_size(STACK).spawn(life).map_err(internal)
+    thread::Builder::new()
+        .stack_size(STACK)
+        .spawn(life)
+        .map_err(internal)
 }
 
 /// Returns once the member rejects the agent for good.
 async fn mismatch(mut rejected: watch::Receiver<Option<Fault>>) -> Option<Fault> {
-    let lasting = [Code::AGENT_AHEAD, Code::AGENT_ROLLED_BACK, Code::EPOCH_CHANGED, Code::NODE_ID_IN_USE];
-    let is_lasting = |fault: &Option<Fault>| fault.as_ref().is_some_and(|f| lasting.contains(&f.code));
-    let code = rejected.wait_for(is_lasting).await.ok()?.as_ref()?.code.clone();
-    let message = format!("state/member and state/agent in KCTL_LOCAL_DIR do not belong together ({code})");
+    let lasting = [
+        Code::AGENT_AHEAD,
+        Code::AGENT_ROLLED_BACK,
+        Code::EPOCH_CHANGED,
+        Code::NODE_ID_IN_USE,
+    ];
+    let is_lasting =
+        |fault: &Option<Fault>| fault.as_ref().is_some_and(|f| lasting.contains(&f.code));
+    let code = rejected
+        .wait_for(is_lasting)
+        .await
+        .ok()?
+        .as_ref()?
+        .code
+        .clone();
+    let message =
+        format!("state/member and state/agent in KCTL_LOCAL_DIR do not belong together ({code})");
     Some(Fault::new(Code::STATE_DIR, message).hint("restore the whole directory from one backup"))
 }
 
@@ -185,8 +252,13 @@ fn crashed() -> Fault {
 
 /// Below the newest feature level, operations would run without the checks on traffic.
 async fn has_leader(connection: Connection) -> bool {
-    let cluster = ClusterApi::over(connection).cluster(ClusterRequest {}).await.map(Response::into_inner);
-    cluster.is_ok_and(|cluster| cluster.leader.is_some() && cluster.feature_level >= Level::SUPPORTED.0)
+    let cluster = ClusterApi::over(connection)
+        .cluster(ClusterRequest {})
+        .await
+        .map(Response::into_inner);
+    cluster.is_ok_and(|cluster| {
+        cluster.leader.is_some() && cluster.feature_level >= Level::SUPPORTED.0
+    })
 }
 
 /// Asks faster than the client's retries would.
@@ -198,13 +270,21 @@ async fn until(client: &Client, holds: impl AsyncFn(Connection) -> bool) -> Resu
         }
     };
     tokio::time::timeout(START, asking).await.map_err(|_| {
-        Fault::new(Code::UNREACHABLE, "the embedded member and agent did not start in time").hint(SEE_LOG)
+        Fault::new(
+            Code::UNREACHABLE,
+            "the embedded member and agent did not start in time",
+        )
+        .hint(SEE_LOG)
     })
 }
 
 /// Returns the signal that ends the command. The first Ctrl-C lets a change go on: it may be about to be rolled back.
 async fn interruption(client: &Client) -> Result<SignalKind, Fault> {
-    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let kinds = [
+        SignalKind::interrupt(),
+        SignalKind::terminate(),
+        SignalKind::hangup(),
+    ];
     let signals: Result<Vec<_>, _> = kinds.into_iter().map(signal).collect();
     let mut signals =
         signals.map_err(|e| Fault::new(Code::INTERNAL, format!("cannot handle signals: {e}")))?;

@@ -26,7 +26,8 @@ use kctl_shared::fault::Fault;
 use crate::cli::{Command, ConfigCommand, PluginCommand};
 
 const VARIABLE: &str = "KCTL_LOCAL_DIR";
-const HINT: &str = "set KCTL_LOCAL_DIR to a new directory that you may write and Kong's workers may read";
+const HINT: &str =
+    "set KCTL_LOCAL_DIR to a new directory that you may write and Kong's workers may read";
 /// A longer log is replaced by a new one.
 const LOG_BYTES: u64 = 4 << 20;
 
@@ -40,21 +41,35 @@ pub struct Directory {
 /// The Lua directories of kctl that a kong.conf names.
 pub fn lua_dirs_in(conf: &Path) -> Vec<PathBuf> {
     let file = ConfFile::read(conf, Dialect::default().grammar).ok();
-    let path = file.and_then(|file| file.conf.get("lua_package_path")).unwrap_or_default();
-    let generations =
-        path.split(';').filter_map(|entry| Path::new(entry.trim().strip_suffix("/?.lua")?).parent());
-    let dirs = generations.filter(|all| all.ends_with("gen")).filter_map(Path::parent);
-    dirs.filter(|dir| dir.join("store").is_dir()).map(Path::to_owned).collect()
+    let path = file
+        .and_then(|file| file.conf.get("lua_package_path"))
+        .unwrap_or_default();
+    let generations = path
+        .split(';')
+        .filter_map(|entry| Path::new(entry.trim().strip_suffix("/?.lua")?).parent());
+    let dirs = generations
+        .filter(|all| all.ends_with("gen"))
+        .filter_map(Path::parent);
+    dirs.filter(|dir| dir.join("store").is_dir())
+        .map(Path::to_owned)
+        .collect()
 }
 
 /// The directory of `--local` that has this Lua directory, unless an agent has taken it over.
 pub fn around(lua_dir: &Path) -> Option<&Path> {
-    lua_dir.parent().filter(|root| root.join("local.toml").exists() && root.join("state").exists())
+    lua_dir
+        .parent()
+        .filter(|root| root.join("local.toml").exists() && root.join("state").exists())
 }
 
 fn chosen() -> Option<PathBuf> {
-    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let own = || variable("XDG_STATE_HOME").or_else(|| Some(std::env::home_dir()?.join(".local/state")));
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
+    let own =
+        || variable("XDG_STATE_HOME").or_else(|| Some(std::env::home_dir()?.join(".local/state")));
     match variable(VARIABLE) {
         None if rustix::process::geteuid().is_root() => Some("/var/lib/kctl-local".into()),
         None => Some(own()?.join("kctl")),
@@ -63,14 +78,25 @@ fn chosen() -> Option<PathBuf> {
 }
 
 fn failed(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::STATE_DIR, format!("cannot use {}: {why}", path.display())).hint(HINT)
+    Fault::new(
+        Code::STATE_DIR,
+        format!("cannot use {}: {why}", path.display()),
+    )
+    .hint(HINT)
 }
 
 /// Root runs what the directory names, so no other user may be able to change it.
 fn check_exposure(root: &Path) -> Result<(), Fault> {
-    let Some(exposure) = find_exposure(root) else { return Ok(()) };
+    let Some(exposure) = find_exposure(root) else {
+        return Ok(());
+    };
     let found = fs::symlink_metadata(root);
-    if let Some(other) = found.as_ref().ok().map(|found| found.uid()).filter(|user| *user != 0) {
+    if let Some(other) = found
+        .as_ref()
+        .ok()
+        .map(|found| found.uid())
+        .filter(|user| *user != 0)
+    {
         return Err(belongs_to(root, other));
     }
     let is_used = root.join("state").exists();
@@ -100,13 +126,15 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`, `LUA_DIR_UNUSABLE`, `DIRECTORY_NOT_EMPTY`.
     pub fn open() -> Result<Self, Fault> {
-        let given =
-            chosen().ok_or_else(|| Fault::new(Code::STATE_DIR, "there is no home directory").hint(HINT))?;
+        let given = chosen()
+            .ok_or_else(|| Fault::new(Code::STATE_DIR, "there is no home directory").hint(HINT))?;
         check_exposure(&given)?;
         let root = std::path::absolute(&given)
             .and_then(|root| make_directories(&root).and_then(|()| root.canonicalize()));
         let directory = Self::lock(&root.map_err(|error| failed(&given, error))?)?;
-        directory.check().inspect_err(|_| directory.remove_if_empty())?;
+        directory
+            .check()
+            .inspect_err(|_| directory.remove_if_empty())?;
         Ok(directory)
     }
 
@@ -121,24 +149,36 @@ impl Directory {
             taken = LockFile::take(root, || true);
         }
         let lock = taken.map_err(|error| failed(root, io::Error::from(error)))?;
-        Ok(Self { root: root.to_owned(), _lock: lock })
+        Ok(Self {
+            root: root.to_owned(),
+            _lock: lock,
+        })
     }
 
     fn check(&self) -> Result<(), Fault> {
         let root = &self.root;
         if !is_usable_lua_dir(root) {
-            let message = format!("{} cannot be used in Kong's `lua_package_path`", root.display());
-            return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message)
-                .hint("set KCTL_LOCAL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`"));
+            let message = format!(
+                "{} cannot be used in Kong's `lua_package_path`",
+                root.display()
+            );
+            return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message).hint(
+                "set KCTL_LOCAL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`",
+            ));
         }
 
         // Its owner decides which code Kong runs, and could not use the files of another user.
-        let owner = fs::metadata(root).map_err(|error| failed(root, error))?.uid();
+        let owner = fs::metadata(root)
+            .map_err(|error| failed(root, error))?
+            .uid();
         if owner != rustix::process::geteuid().as_raw() {
             return Err(belongs_to(root, owner));
         }
         if !self.config().exists() && (self.lua().exists() || self.state().exists()) {
-            let message = format!("{} has a `lua` or `state` that is not from --local", root.display());
+            let message = format!(
+                "{} has a `lua` or `state` that is not from --local",
+                root.display()
+            );
             return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message).hint(HINT));
         }
         Ok(())
@@ -146,13 +186,15 @@ impl Directory {
 
     pub fn remove_if_empty(&self) {
         if self.is_empty() {
-            let _kept =
-                guarded::remove_file(&self.root.join(LOCK_FILE)).and_then(|()| fs::remove_dir(&self.root));
+            let _kept = guarded::remove_file(&self.root.join(LOCK_FILE))
+                .and_then(|()| fs::remove_dir(&self.root));
         }
     }
 
     fn is_empty(&self) -> bool {
-        sorted_entries(&self.root).iter().all(|entry| entry.ends_with(LOCK_FILE))
+        sorted_entries(&self.root)
+            .iter()
+            .all(|entry| entry.ends_with(LOCK_FILE))
     }
 
     pub fn root(&self) -> &Path {
@@ -192,7 +234,10 @@ impl Directory {
             if fs::read_to_string(self.config()).ok().as_deref() != Some(config) {
                 write_private(&self.config(), config.as_bytes())?;
             }
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.state())
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(self.state())
         };
         prepare().map_err(|error| failed(&self.root, error))
     }
@@ -204,7 +249,11 @@ impl Directory {
         if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES) {
             let _kept = fs::rename(&path, path.with_extension("old"));
         }
-        File::options().create(true).append(true).open(&path).map_err(|error| failed(&path, error))
+        File::options()
+            .create(true)
+            .append(true)
+            .open(&path)
+            .map_err(|error| failed(&path, error))
     }
 
     /// Gives the repeat of a killed command the request id of its first run. A second undo would take the first one back, and a
@@ -214,13 +263,17 @@ impl Directory {
     /// `STATE_DIR`.
     pub fn begin(&self, command: &mut Command) -> Result<(), Fault> {
         let (what, flow) = match command {
-            Command::Plugin(PluginCommand::Undo(args)) => {
-                (format!("undo {} {:?} {:?}", args.name, args.to, args.rollout), &mut args.flow)
-            }
+            Command::Plugin(PluginCommand::Undo(args)) => (
+                format!("undo {} {:?} {:?}", args.name, args.to, args.rollout),
+                &mut args.flow,
+            ),
             Command::Plugin(PluginCommand::Remove(args)) => {
                 let removal = &mut args.removal;
                 (
-                    format!("remove {:?} {:?} {:?}", removal.names, args.step, removal.rollout),
+                    format!(
+                        "remove {:?} {:?} {:?}",
+                        removal.names, args.step, removal.rollout
+                    ),
                     &mut removal.flow,
                 )
             }
@@ -234,9 +287,12 @@ impl Directory {
         }
 
         let (path, what) = (self.unfinished(), format!("{what} {:?}\n", flow.reason));
-        let earlier =
-            fs::read_to_string(&path).ok().and_then(|text| Some(text.strip_prefix(&what)?.to_owned()));
-        let id = flow.request_id.insert(earlier.unwrap_or_else(|| uuid::Uuid::now_v7().to_string()));
+        let earlier = fs::read_to_string(&path)
+            .ok()
+            .and_then(|text| Some(text.strip_prefix(&what)?.to_owned()));
+        let id = flow
+            .request_id
+            .insert(earlier.unwrap_or_else(|| uuid::Uuid::now_v7().to_string()));
         write_private(&path, format!("{what}{id}").as_bytes()).map_err(|error| failed(&path, error))
     }
 

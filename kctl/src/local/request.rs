@@ -40,8 +40,8 @@ impl Effect {
             | ("apply", _) => Some(Self::Changes),
             (
                 "plugin",
-                "list" | "get" | "history" | "outdated" | "pull" | "diff" | "pin" | "unpin" | "lint"
-                | "export",
+                "list" | "get" | "history" | "outdated" | "pull" | "diff" | "pin" | "unpin"
+                | "lint" | "export",
             )
             | ("node", "list" | "get" | "hold")
             | ("config" | "group" | "status" | "diff" | "audit", _) => Some(Self::Reads),
@@ -69,21 +69,32 @@ impl Request {
         let (noun, above) = matches.subcommand().unwrap_or(("", matches));
         let (verb, args) = above.subcommand().unwrap_or(("", above));
         let is_given = |id: &str| {
-            args.ids().any(|known| known == id) && args.value_source(id) == Some(ValueSource::CommandLine)
+            args.ids().any(|known| known == id)
+                && args.value_source(id) == Some(ValueSource::CommandLine)
         };
-        let usage = |message: String, hint: &str| Err(CliError::usage(Code::TARGET_REQUIRED, message, hint));
+        let usage = |message: String, hint: &str| {
+            Err(CliError::usage(Code::TARGET_REQUIRED, message, hint))
+        };
 
         let (conf, prefix) = (cli.global.conf.clone(), cli.global.prefix.clone());
         let has_own_options = matches!((noun, verb), ("doctor" | "conf", _) | ("node", "init"));
         let effect = match (cli.global.local, Effect::of(noun, verb)) {
-            (false, _) if has_own_options || (conf.is_none() && prefix.is_none()) => return Ok(None),
+            (false, _) if has_own_options || (conf.is_none() && prefix.is_none()) => {
+                return Ok(None);
+            }
             (false, _) => {
-                return usage("--conf and --prefix need --local".into(), "add --local, or leave them out");
+                return usage(
+                    "--conf and --prefix need --local".into(),
+                    "add --local, or leave them out",
+                );
             }
             (true, _) if noun == "doctor" => return Ok(None),
             (true, None) => {
                 return usage(
-                    format!("kctl {} does not take --local", [noun, verb].join(" ").trim()),
+                    format!(
+                        "kctl {} does not take --local",
+                        [noun, verb].join(" ").trim()
+                    ),
                     "leave --local out",
                 );
             }
@@ -92,7 +103,10 @@ impl Request {
         };
         // These commands name their node or group with an argument of the same id.
         let is_operand = |id: &str| matches!((noun, id), ("node", "nodes") | ("group", "group"));
-        if let Some((_, option)) = FOR_CLUSTERS.into_iter().find(|(id, _)| is_given(id) && !is_operand(id)) {
+        if let Some((_, option)) = FOR_CLUSTERS
+            .into_iter()
+            .find(|(id, _)| is_given(id) && !is_operand(id))
+        {
             return usage(
                 format!("{option} is for a cluster, and --local uses none"),
                 "leave one of them out",
@@ -100,10 +114,19 @@ impl Request {
         }
 
         let is_undo = verb == "undo";
-        let is_watched =
-            effect == Effect::Changes && noun != "node" && !is_undo && !is_given("no_traffic_check");
+        let is_watched = effect == Effect::Changes
+            && noun != "node"
+            && !is_undo
+            && !is_given("no_traffic_check");
         let changes_plugins = noun == "plugin" && Effect::of(noun, verb) == Some(Effect::Changes);
-        Ok(Some(Self { conf, prefix, effect, changes_plugins, is_watched, is_undo }))
+        Ok(Some(Self {
+            conf,
+            prefix,
+            effect,
+            changes_plugins,
+            is_watched,
+            is_undo,
+        }))
     }
 }
 
@@ -111,13 +134,18 @@ impl Request {
 pub fn advice(text: &str) -> String {
     let mut parts = text.split("kctl ");
     let start = parts.next().unwrap_or_default().to_owned();
-    parts.fold(start, |done, command| format!("{done}kctl {}", with_local(command)))
+    parts.fold(start, |done, command| {
+        format!("{done}kctl {}", with_local(command))
+    })
 }
 
 /// `command` is the text after `kctl `, up to the next one.
 fn with_local(command: &str) -> String {
     let mut words = command.splitn(3, |c: char| !c.is_ascii_lowercase());
-    let (noun, verb) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let (noun, verb) = (
+        words.next().unwrap_or_default(),
+        words.next().unwrap_or_default(),
+    );
     let has_verb = matches!(noun, "plugin" | "config" | "operation" | "node" | "group");
     let needs_no_kong =
         matches!(verb, "lint" | "export") && noun == "plugin" && !command.contains("--installed");
@@ -130,7 +158,10 @@ fn with_local(command: &str) -> String {
         .into_iter()
         .find(|target| command.contains(target));
     let (name, rest) = command.split_at(noun.len() + if has_verb { 1 + verb.len() } else { 0 });
-    target.map_or_else(|| format!("{name} --local{rest}"), |target| command.replacen(target, "--local", 1))
+    target.map_or_else(
+        || format!("{name} --local{rest}"),
+        |target| command.replacen(target, "--local", 1),
+    )
 }
 
 #[cfg(test)]
@@ -140,17 +171,34 @@ mod tests {
     #[test]
     fn advice_names_commands_that_work_without_a_cluster() {
         for (text, expected) in [
-            ("undo: kctl plugin undo x --all-nodes\n", "undo: kctl plugin undo x --local\n"),
-            ("kctl plugin list; or kctl status.", "kctl plugin list --local; or kctl status --local."),
-            ("kctl operation status 01 -w", "kctl operation status --local 01 -w"),
+            (
+                "undo: kctl plugin undo x --all-nodes\n",
+                "undo: kctl plugin undo x --local\n",
+            ),
+            (
+                "kctl plugin list; or kctl status.",
+                "kctl plugin list --local; or kctl status --local.",
+            ),
+            (
+                "kctl operation status 01 -w",
+                "kctl operation status --local 01 -w",
+            ),
             ("kctl doctor --node local", "kctl doctor --local"),
-            ("kctl plugin lint --installed", "kctl plugin lint --local --installed"),
+            (
+                "kctl plugin lint --installed",
+                "kctl plugin lint --local --installed",
+            ),
         ] {
             assert_eq!(advice(text), expected);
             assert_eq!(advice(expected), expected);
         }
-        for text in ["kctl explain X", "kctl plugin lint", "kctl configures it", "kctl node init", "kctl ✔"]
-        {
+        for text in [
+            "kctl explain X",
+            "kctl plugin lint",
+            "kctl configures it",
+            "kctl node init",
+            "kctl ✔",
+        ] {
             assert_eq!(advice(text), text);
         }
     }

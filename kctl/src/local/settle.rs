@@ -34,8 +34,11 @@ const MIGRATIONS_BEGIN: Duration = Duration::from_secs(10);
 /// Finishes what a killed command has left, and tells how it ended.
 pub async fn earlier_work(client: &Client, request: &Request) -> Result<(), Fault> {
     let view = client.status().await?;
-    let unfinished: Vec<_> =
-        view.operations.iter().filter(|operation| operation.phase != Phase::Paused).collect();
+    let unfinished: Vec<_> = view
+        .operations
+        .iter()
+        .filter(|operation| operation.phase != Phase::Paused)
+        .collect();
     for operation in &unfinished {
         eprintln!(
             "… finishing  {} {}, which an earlier command began",
@@ -43,25 +46,41 @@ pub async fn earlier_work(client: &Client, request: &Request) -> Result<(), Faul
             operation.plugins.join(" ")
         );
     }
-    if view.groups.iter().any(|group| group.configs_waiting.is_some()) {
+    if view
+        .groups
+        .iter()
+        .any(|group| group.configs_waiting.is_some())
+    {
         eprintln!(
             "… finishing  a change of configurations, which an earlier command began: kctl config history --local"
         );
     }
 
     // A removal that waits for old workers must not hold up an undo.
-    let only_removals =
-        !unfinished.is_empty() && unfinished.iter().all(|operation| operation.kind == OperationKind::Remove);
+    let only_removals = !unfinished.is_empty()
+        && unfinished
+            .iter()
+            .all(|operation| operation.kind == OperationKind::Remove);
     if request.is_undo && only_removals {
         let _unfinished = tokio::time::timeout(BEFORE_UNDO, own_work(client, request.effect)).await;
     } else {
         own_work(client, request.effect).await?;
     }
     for operation in unfinished {
-        let now = client.unary(OperationApi::get, GetOperationRequest { id: operation.id.clone() }).await?;
+        let now = client
+            .unary(
+                OperationApi::get,
+                GetOperationRequest {
+                    id: operation.id.clone(),
+                },
+            )
+            .await?;
         let what = format!("{} {}", now.kind, now.plugins.join(" "));
         if !progress::is_done(&now) {
-            eprintln!("▲ {what} still waits: kctl operation status --local {}", now.id);
+            eprintln!(
+                "▲ {what} still waits: kctl operation status --local {}",
+                now.id
+            );
         } else if progress::verdict(client, &now).is_ok() {
             eprintln!("✔ finished   {what}");
         }
@@ -94,37 +113,65 @@ pub async fn migrations(gateway: &Kong) {
         eprintln!("… finishing  the migrations");
     }
     let begun = Instant::now();
-    while gateway.is_changing() || (gateway.has_migrations_to_finish() && begun.elapsed() < MIGRATIONS_BEGIN)
+    while gateway.is_changing()
+        || (gateway.has_migrations_to_finish() && begun.elapsed() < MIGRATIONS_BEGIN)
     {
         tokio::time::sleep(POLL).await;
     }
-    warn(gateway.unfinished().map(|why| format!("{}; to try again: kctl status --local", why.message)));
+    warn(
+        gateway
+            .unfinished()
+            .map(|why| format!("{}; to try again: kctl status --local", why.message)),
+    );
 }
 
 /// Waits until the agent has ended the plugin servers of old workers, which it does after the last of them.
 pub async fn old_servers(gateway: &Kong, effect: Effect) {
     let begun = Instant::now();
-    let limit = if effect == Effect::Changes { OLD_SERVERS } else { Duration::ZERO };
+    let limit = if effect == Effect::Changes {
+        OLD_SERVERS
+    } else {
+        Duration::ZERO
+    };
     while !gateway.old_servers().is_empty() && begun.elapsed() < limit {
         tokio::time::sleep(POLL).await;
     }
-    let runs_on = "old workers still use a former plugin server; to end it after them: kctl status --local";
+    let runs_on =
+        "old workers still use a former plugin server; to end it after them: kctl status --local";
     warn((!gateway.old_servers().is_empty()).then(|| runs_on.to_owned()));
 }
 
 /// Whether an operation or a change of configurations has not ended, and is not paused.
 pub fn is_unfinished(view: &StatusView) -> bool {
-    view.operations.iter().any(|operation| operation.phase != Phase::Paused)
-        || view.groups.iter().any(|group| group.configs_waiting.is_some())
+    view.operations
+        .iter()
+        .any(|operation| operation.phase != Phase::Paused)
+        || view
+            .groups
+            .iter()
+            .any(|group| group.configs_waiting.is_some())
 }
 
 /// Whether something is in progress that ends by itself.
 pub fn is_working(view: &StatusView) -> bool {
-    let mut running = view.operations.iter().filter(|operation| operation.phase != Phase::Paused);
-    let mut states = view.nodes.iter().flat_map(|node| &node.plugins).filter(|plugin| plugin.code.is_empty());
+    let mut running = view
+        .operations
+        .iter()
+        .filter(|operation| operation.phase != Phase::Paused);
+    let mut states = view
+        .nodes
+        .iter()
+        .flat_map(|node| &node.plugins)
+        .filter(|plugin| plugin.code.is_empty());
     running.any(|operation| operation.waiting_on.iter().all(passes))
-        || view.groups.iter().filter_map(|group| group.configs_waiting.as_ref()).any(passes)
-        || states.any(|plugin| mark(&plugin.state).0 == Tone::Busy || plugin.state == StepWord::RollingBack)
+        || view
+            .groups
+            .iter()
+            .filter_map(|group| group.configs_waiting.as_ref())
+            .any(passes)
+        || states.any(|plugin| {
+            mark(&plugin.state).0 == Tone::Busy || plugin.state == StepWord::RollingBack
+        })
 }
 
 fn passes(wait: &WaitingOn) -> bool {
@@ -139,5 +186,6 @@ fn passes(wait: &WaitingOn) -> bool {
 
 fn needs_repair(node: &NodeView) -> bool {
     let differs = |state: &String| *state == StepWord::Pending || *state == StepWord::Drifted;
-    node.kong_state == KongState::Running && node.plugins.iter().any(|plugin| differs(&plugin.state))
+    node.kong_state == KongState::Running
+        && node.plugins.iter().any(|plugin| differs(&plugin.state))
 }

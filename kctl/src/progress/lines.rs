@@ -19,7 +19,10 @@ pub(super) struct Lines {
 
 impl Lines {
     pub fn new(timeout: Option<Duration>) -> Self {
-        Self { ended: BTreeSet::new(), waits: Waits::new(timeout) }
+        Self {
+            ended: BTreeSet::new(),
+            waits: Waits::new(timeout),
+        }
     }
 
     /// The lines that are due since the last call.
@@ -42,12 +45,19 @@ impl Lines {
         for (first, others) in due.values().filter_map(|waits| waits.split_first()) {
             lines.push(match others.len() {
                 0 => waiting_line(first),
-                more => format!("{} (and {})", waiting_line(first), plural::count(more, "more node")),
+                more => format!(
+                    "{} (and {})",
+                    waiting_line(first),
+                    plural::count(more, "more node")
+                ),
             });
         }
 
         // A person decides on a pause by what clients get.
-        let has_traffic = view.new_traffic.as_ref().is_some_and(|traffic| traffic.requests > 0);
+        let has_traffic = view
+            .new_traffic
+            .as_ref()
+            .is_some_and(|traffic| traffic.requests > 0);
         if view.phase == Phase::Paused
             && has_traffic
             && self.waits.is_due(&place, &Code::PAUSED, "its evidence")
@@ -75,9 +85,18 @@ mod tests {
     use super::*;
 
     fn enabling(status: &str, waits: &[(Code, &str)]) -> OperationView {
-        let nodes = vec![NodeStepView { node: "a".into(), status: status.into(), ..Default::default() }];
-        let step =
-            StepView { name: "enable".into(), wave: 1, phase: "Running".into(), nodes, ..Default::default() };
+        let nodes = vec![NodeStepView {
+            node: "a".into(),
+            status: status.into(),
+            ..Default::default()
+        }];
+        let step = StepView {
+            name: "enable".into(),
+            wave: 1,
+            phase: "Running".into(),
+            nodes,
+            ..Default::default()
+        };
         let wait = |(reason, node): &(Code, &str)| WaitingOn {
             node: (*node).into(),
             reason: reason.to_string(),
@@ -95,7 +114,10 @@ mod tests {
     fn a_step_gets_one_line_when_it_ends() {
         let mut lines = Lines::new(None);
         for status in ["linking", "reloading", "verified"] {
-            let view = enabling(status, &[(Code::IN_PROGRESS, "a"), (Code::WATCHING_TRAFFIC, "a")]);
+            let view = enabling(
+                status,
+                &[(Code::IN_PROGRESS, "a"), (Code::WATCHING_TRAFFIC, "a")],
+            );
             assert_eq!(lines.next(&view), [""; 0]);
         }
 
@@ -109,7 +131,10 @@ mod tests {
 
     #[test]
     fn an_obstacle_is_explained_at_once_and_once() {
-        let (mut lines, waits) = (Lines::new(None), [(Code::NODE_HELD, "a"), (Code::NODE_HELD, "b")]);
+        let (mut lines, waits) = (
+            Lines::new(None),
+            [(Code::NODE_HELD, "a"), (Code::NODE_HELD, "b")],
+        );
 
         assert_eq!(
             lines.next(&enabling("held", &waits)),
@@ -122,7 +147,10 @@ mod tests {
     fn ordinary_work_that_lasts_is_explained_once() {
         let (mut lines, waits) = (Lines::new(Some(Duration::ZERO)), [(Code::IN_PROGRESS, "a")]);
 
-        assert_eq!(lines.next(&enabling("reloading", &waits)), ["waiting on a IN_PROGRESS it is reloading"]);
+        assert_eq!(
+            lines.next(&enabling("reloading", &waits)),
+            ["waiting on a IN_PROGRESS it is reloading"]
+        );
         assert_eq!(lines.next(&enabling("proving", &waits)), [""; 0]);
     }
 }

@@ -22,12 +22,20 @@ impl Waits {
     /// `timeout` is how long the command waits; it explains the wait before it gives up.
     pub fn new(timeout: Option<Duration>) -> Self {
         let patience = timeout.map_or(PATIENCE, |timeout| PATIENCE.min(timeout / 2));
-        Self { patience, last_line: Instant::now(), explained: BTreeSet::new() }
+        Self {
+            patience,
+            last_line: Instant::now(),
+            explained: BTreeSet::new(),
+        }
     }
 
     /// For a command without bars: a person at a terminal sees every wait at once.
     pub fn without_bars(timeout: Option<Duration>) -> Self {
-        Self::new(if io::stderr().is_terminal() { Some(Duration::ZERO) } else { timeout })
+        Self::new(if io::stderr().is_terminal() {
+            Some(Duration::ZERO)
+        } else {
+            timeout
+        })
     }
 
     /// Notes that the command has printed progress.
@@ -43,7 +51,8 @@ impl Waits {
 
         // A wait that only counts is the same wait.
         let cause = wait.message.replace(|c: char| c.is_ascii_digit(), "");
-        let is_new = (is_due || was_explained) && self.explained.insert(format!("{place} {reason}: {cause}"));
+        let is_new = (is_due || was_explained)
+            && self.explained.insert(format!("{place} {reason}: {cause}"));
         is_due || is_new && reason != Code::IN_PROGRESS
     }
 
@@ -53,8 +62,8 @@ impl Waits {
         if !is_ordinary(reason) {
             return self.explained.insert(format!("{place} {reason} {node}"));
         }
-        let is_due =
-            self.last_line.elapsed() >= self.patience && self.explained.insert(format!("{place} {reason}"));
+        let is_due = self.last_line.elapsed() >= self.patience
+            && self.explained.insert(format!("{place} {reason}"));
         if is_due {
             self.advanced();
         }

@@ -100,7 +100,10 @@ impl Dialect {
     pub fn of(answer: &str) -> Result<Self, Failure> {
         let version = KongVersion::parse(answer)?;
         if let Some(why) = not_driven(version) {
-            return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, format!("Kong {version} {why}")));
+            return Err(Failure::new(
+                Code::KONG_VERSION_UNSUPPORTED,
+                format!("Kong {version} {why}"),
+            ));
         }
         Ok(Self::table(version))
     }
@@ -130,7 +133,8 @@ impl Dialect {
     pub fn expanded(&self, names: &[String]) -> BTreeSet<String> {
         let bundled = names.iter().any(|name| name == "bundled");
         let told = names.iter().filter(|name| *name != "bundled").cloned();
-        told.chain(self.bundled.iter().filter(|_| bundled).cloned()).collect()
+        told.chain(self.bundled.iter().filter(|_| bundled).cloned())
+            .collect()
     }
 
     /// Whether the exit code of `kong migrations list` shows pending migrations.
@@ -155,7 +159,11 @@ impl Dialect {
             version,
             bundled: Arc::new(bundled.map(|(name, _)| (*name).to_owned()).collect()),
             grammar: grammar(version),
-            takes: if since(0, 11, 0) { ReloadMethod::Reload } else { ReloadMethod::Restart },
+            takes: if since(0, 11, 0) {
+                ReloadMethod::Reload
+            } else {
+                ReloadMethod::Restart
+            },
             trials: if since(1, 1, 0) {
                 PreflightSupport::ParseAndBoot
             } else if since(0, 11, 0) {
@@ -199,8 +207,16 @@ fn grammar(version: KongVersion) -> Grammar {
     } else {
         Comments::FirstButNotInLists
     };
-    let lua_path = if since(0, 11, 1) { "./?.lua;./?/init.lua;" } else { "?/init.lua;./kong/?.lua" };
-    Grammar::Conf(Style { lists, comments, lua_path })
+    let lua_path = if since(0, 11, 1) {
+        "./?.lua;./?/init.lua;"
+    } else {
+        "?/init.lua;./kong/?.lua"
+    };
+    Grammar::Conf(Style {
+        lists,
+        comments,
+        lua_path,
+    })
 }
 
 fn not_driven(version: KongVersion) -> Option<&'static str> {

@@ -79,18 +79,24 @@ impl KongConf {
         if text.len() > MAX_BYTES {
             return Err(too_large());
         }
-        Ok(Self { text: text.to_vec(), style, parsed: grammar::parse(text, style.comments)? })
+        Ok(Self {
+            text: text.to_vec(),
+            style,
+            parsed: grammar::parse(text, style.comments)?,
+        })
     }
 
     /// The value in effect: that of the last line with this key at the top level.
     pub fn get(&self, key: &str) -> Option<String> {
-        self.entry(key).map(|entry| String::from_utf8_lossy(&entry.value).into_owned())
+        self.entry(key)
+            .map(|entry| String::from_utf8_lossy(&entry.value).into_owned())
     }
 
     /// Copies the lines whose key passes `keep` into a new file, byte for byte.
     pub fn only(&self, keep: impl Fn(&str) -> bool) -> Vec<u8> {
         let kept = self.parsed.entries.iter().filter(|entry| keep(&entry.key));
-        kept.flat_map(|entry| self.text[entry.line.span.clone()].iter().copied()).collect()
+        kept.flat_map(|entry| self.text[entry.line.span.clone()].iter().copied())
+            .collect()
     }
 
     /// Whether this Kong takes plugins from the list `key`.
@@ -101,7 +107,14 @@ impl KongConf {
     /// All keys at the top level.
     pub fn to_map(&self) -> BTreeMap<String, String> {
         let entries = self.parsed.entries.iter();
-        entries.map(|e| (e.key.clone(), String::from_utf8_lossy(&e.value).into_owned())).collect()
+        entries
+            .map(|e| {
+                (
+                    e.key.clone(),
+                    String::from_utf8_lossy(&e.value).into_owned(),
+                )
+            })
+            .collect()
     }
 
     /// Our generation directory at the head of `lua_package_path`, if any of ours is in it.
@@ -111,12 +124,18 @@ impl KongConf {
 
     /// `lua_package_path` without our entries; Kong's default when the file has none.
     pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
-        ours.without(&self.get("lua_package_path").unwrap_or_else(|| self.style.lua_path.into()))
+        ours.without(
+            &self
+                .get("lua_package_path")
+                .unwrap_or_else(|| self.style.lua_path.into()),
+        )
     }
 
     /// The line in effect for `key`, joined into one line and with another value. Its comment stays.
     pub fn line_with(&self, key: &str, value: &str) -> String {
-        let Some(entry) = self.entry(key) else { return format!("{key} = {value}") };
+        let Some(entry) = self.entry(key) else {
+            return format!("{key} = {value}");
+        };
         let joined = entry.line.joined(&self.text);
         let (before, behind) = (&joined[..entry.raw.start], &joined[entry.raw.end..]);
         let blank: &[u8] = if before.ends_with(b"=") { b" " } else { b"" };
@@ -134,10 +153,25 @@ impl KongConf {
     /// `UNMANAGED_VALUE` if Kong would not read `value` from that line.
     pub fn with_value(&self, key: &str, value: &str) -> Result<Self, Failure> {
         let at = self.parsed.insert_before.unwrap_or(self.text.len());
-        let before: &[u8] = if at == 0 || self.text[at - 1] == b'\n' { b"" } else { b"\n" };
-        let line = [before, key.as_bytes(), b" = ", &grammar::escape(value.as_bytes()), b"\n"].concat();
+        let before: &[u8] = if at == 0 || self.text[at - 1] == b'\n' {
+            b""
+        } else {
+            b"\n"
+        };
+        let line = [
+            before,
+            key.as_bytes(),
+            b" = ",
+            &grammar::escape(value.as_bytes()),
+            b"\n",
+        ]
+        .concat();
         let added = self.again(self.spliced(vec![(at..at, line)]))?;
-        if added.get(key).as_deref() == Some(value) { Ok(added) } else { Err(unmanaged(key)) }
+        if added.get(key).as_deref() == Some(value) {
+            Ok(added)
+        } else {
+            Err(unmanaged(key))
+        }
     }
 
     /// The file with `change` applied. Every byte outside the two values and kctl's own lines stays the same.
@@ -148,7 +182,8 @@ impl KongConf {
     pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
         let expected = directive::expected(self, change)?;
         let listed = directive::edit(self, change)?;
-        let mut edited = listed.again(lua_path::edit(&listed, change.generation.as_deref(), ours)?)?;
+        let mut edited =
+            listed.again(lua_path::edit(&listed, change.generation.as_deref(), ours)?)?;
         let mut touched = BTreeSet::new();
         if let Some(wanted) = &change.nginx {
             touched = self.own_nginx_keys();
@@ -204,7 +239,11 @@ impl KongConf {
     }
 
     fn entry(&self, key: &str) -> Option<&grammar::Entry> {
-        self.parsed.entries.iter().rev().find(|entry| entry.key == key)
+        self.parsed
+            .entries
+            .iter()
+            .rev()
+            .find(|entry| entry.key == key)
     }
 
     /// Whether the value of `key` is known from the text alone.
@@ -236,8 +275,11 @@ impl KongConf {
 
     /// As [`Self::with_line`], but at `place`, or at the end of the file without one.
     fn with_line_at(&self, place: Option<usize>, key: &str, value: &[u8]) -> Vec<u8> {
-        let crlf =
-            self.text.iter().position(|b| *b == b'\n').is_some_and(|i| i > 0 && self.text[i - 1] == b'\r');
+        let crlf = self
+            .text
+            .iter()
+            .position(|b| *b == b'\n')
+            .is_some_and(|i| i > 0 && self.text[i - 1] == b'\r');
         let newline: &[u8] = if crlf { b"\r\n" } else { b"\n" };
         let (above, behind) = if self.marks_above() {
             ([MARK.as_bytes(), newline].concat(), Vec::new())
@@ -288,7 +330,10 @@ impl KongConf {
 
     fn line_above(&self, entry: &grammar::Entry) -> std::ops::Range<usize> {
         let end = entry.line.span.start;
-        let start = self.text[..end.saturating_sub(1)].iter().rposition(|b| *b == b'\n').map_or(0, |i| i + 1);
+        let start = self.text[..end.saturating_sub(1)]
+            .iter()
+            .rposition(|b| *b == b'\n')
+            .map_or(0, |i| i + 1);
         start..end
     }
 }
@@ -316,6 +361,7 @@ pub fn too_large() -> Failure {
 pub fn is_usable_lua_dir(path: &Path) -> bool {
     path.is_absolute()
         && path.to_str().is_some_and(|s| {
-            !s.chars().any(|c| c.is_control() || c.is_whitespace() || ";?'\"\\$,{}".contains(c))
+            !s.chars()
+                .any(|c| c.is_control() || c.is_whitespace() || ";?'\"\\$,{}".contains(c))
         })
 }

@@ -36,18 +36,28 @@ impl KongYml {
             return Err(too_large());
         }
         let text = std::str::from_utf8(text).map_err(|_| {
-            Failure::new(Code::CONF_UNPARSABLE, "the file is not UTF-8 text, which YAML requires")
+            Failure::new(
+                Code::CONF_UNPARSABLE,
+                "the file is not UTF-8 text, which YAML requires",
+            )
         })?;
         lines::check(text)?;
         let value: Value = serde_norway::from_str(text).map_err(|error| {
-            Failure::new(Code::CONF_UNPARSABLE, format!("the file is not valid YAML: {error}"))
+            Failure::new(
+                Code::CONF_UNPARSABLE,
+                format!("the file is not valid YAML: {error}"),
+            )
         })?;
         let values = match value {
             Value::Mapping(values) => values,
             Value::Null => Mapping::new(),
             _ => return Err(unsafe_yaml("the file is not a list of `key: value` lines")),
         };
-        Ok(Self { text: text.to_owned(), key, values })
+        Ok(Self {
+            text: text.to_owned(),
+            key,
+            values,
+        })
     }
 
     /// The text of a setting, unless it is a list or a mapping.
@@ -77,15 +87,17 @@ impl KongYml {
     fn listed(&self) -> Result<Vec<String>, Failure> {
         let key = self.key.as_str();
         let unmanaged = || {
-            let message =
-                format!("the value of `{key}` must be a list of names; write one `- name` per line");
+            let message = format!(
+                "the value of `{key}` must be a list of names; write one `- name` per line"
+            );
             Failure::new(Code::UNMANAGED_VALUE, message)
         };
         match self.values.get(key) {
             None | Some(Value::Null) => Ok(Vec::new()),
-            Some(Value::Sequence(items)) => {
-                items.iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(unmanaged)).collect()
-            }
+            Some(Value::Sequence(items)) => items
+                .iter()
+                .map(|item| item.as_str().map(str::to_owned).ok_or_else(unmanaged))
+                .collect(),
             Some(_) => Err(unmanaged()),
         }
     }
@@ -101,8 +113,13 @@ impl KongYml {
     }
 
     fn lua_path(&self) -> String {
-        nginx::lua_path(self.values.get("nginx").and_then(Value::as_str).unwrap_or_default())
-            .unwrap_or_default()
+        nginx::lua_path(
+            self.values
+                .get("nginx")
+                .and_then(Value::as_str)
+                .unwrap_or_default(),
+        )
+        .unwrap_or_default()
     }
 
     /// The file with `change` applied. Every byte outside the list and the path stays the same.
@@ -111,7 +128,11 @@ impl KongYml {
     /// `UNMANAGED_VALUE`, `CONF_YAML_UNSAFE`, `LUA_DIR_UNUSABLE`, `LUA_PATH_NOT_FOUND`.
     pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
         let listed = self.again(self.with_names(change)?)?;
-        let edited = listed.again(nginx::edit(&listed.text, change.generation.as_deref(), ours)?)?;
+        let edited = listed.again(nginx::edit(
+            &listed.text,
+            change.generation.as_deref(),
+            ours,
+        )?)?;
         let expected: BTreeSet<String> = {
             let mut set: BTreeSet<String> = self.listed().unwrap_or_default().into_iter().collect();
             set.retain(|name| !change.remove.contains(name));
@@ -142,8 +163,12 @@ impl KongYml {
             return Ok(self.text.clone());
         }
         let listed = self.listed()?;
-        let add: Vec<&str> =
-            change.add.iter().map(String::as_str).filter(|name| !listed.iter().any(|l| l == name)).collect();
+        let add: Vec<&str> = change
+            .add
+            .iter()
+            .map(String::as_str)
+            .filter(|name| !listed.iter().any(|l| l == name))
+            .collect();
         if add.is_empty() && !listed.iter().any(|name| change.remove.contains(name)) {
             return Ok(self.text.clone());
         }
@@ -151,14 +176,21 @@ impl KongYml {
         // The lines and the YAML parser must agree.
         let seen: Vec<&str> = place.names();
         if seen != listed
-            || (matches!(place, ListNotation::Absent { .. }) && self.values.contains_key(self.key.as_str()))
+            || (matches!(place, ListNotation::Absent { .. })
+                && self.values.contains_key(self.key.as_str()))
         {
             return Err(unsafe_yaml(&format!(
                 "`{}` is written in a way that kctl cannot edit",
                 self.key.as_str()
             )));
         }
-        Ok(items::edit(&self.text, self.key.as_str(), &place, &add, &change.remove))
+        Ok(items::edit(
+            &self.text,
+            self.key.as_str(),
+            &place,
+            &add,
+            &change.remove,
+        ))
     }
 
     fn again(&self, text: impl Into<String>) -> Result<Self, Failure> {
@@ -168,6 +200,7 @@ impl KongYml {
 }
 
 fn unsafe_yaml(why: &str) -> Failure {
-    let message = format!("{why}; edit the file by hand, or write the list with one `- name` per line");
+    let message =
+        format!("{why}; edit the file by hand, or write the list with one `- name` per line");
     Failure::new(Code::CONF_YAML_UNSAFE, message)
 }

@@ -81,12 +81,16 @@ impl NodeConf {
 
     /// The settings for nginx in the user's lines.
     pub fn users_nginx(&self) -> BTreeSet<NginxSetting> {
-        self.as_conf().map(KongConf::users_nginx).unwrap_or_default()
+        self.as_conf()
+            .map(KongConf::users_nginx)
+            .unwrap_or_default()
     }
 
     /// Keys that kctl's own lines for nginx set.
     pub fn own_nginx_keys(&self) -> BTreeSet<String> {
-        self.as_conf().map(KongConf::own_nginx_keys).unwrap_or_default()
+        self.as_conf()
+            .map(KongConf::own_nginx_keys)
+            .unwrap_or_default()
     }
 
     /// The file with `change` applied. Every byte outside the two values stays the same.

@@ -16,7 +16,9 @@ use kctl_conf_editor::node_conf::NodeConf;
 
 fn version_of(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_str()?.strip_prefix("kong-")?;
-    let end = [".conf.default", ".conf", ".yml"].iter().find_map(|end| name.strip_suffix(end))?;
+    let end = [".conf.default", ".conf", ".yml"]
+        .iter()
+        .find_map(|end| name.strip_suffix(end))?;
     Some(end.to_owned())
 }
 
@@ -29,15 +31,25 @@ fn changed<'a>(old: &'a [u8], new: &'a [u8]) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
     let (old, new) = (lines(old), lines(new));
     let before = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
     let rest = old.len().min(new.len()) - before;
-    let after = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count().min(rest);
-    (old[before..old.len() - after].to_vec(), new[before..new.len() - after].to_vec())
+    let after = old
+        .iter()
+        .rev()
+        .zip(new.iter().rev())
+        .take_while(|(a, b)| a == b)
+        .count()
+        .min(rest);
+    (
+        old[before..old.len() - after].to_vec(),
+        new[before..new.len() - after].to_vec(),
+    )
 }
 
 /// Adds a name, adds another, removes both.
 fn check(path: &Path, text: &[u8], grammar: Grammar) {
     let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
     let shown = path.display();
-    let parse = |text: &[u8]| NodeConf::parse(text, grammar).unwrap_or_else(|e| panic!("{shown}: {e}"));
+    let parse =
+        |text: &[u8]| NodeConf::parse(text, grammar).unwrap_or_else(|e| panic!("{shown}: {e}"));
     let edit = |text: &[u8], add: &[&str], remove: &[&str], generation: Option<&str>| {
         let set = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
         let change = ConfChange {
@@ -47,16 +59,28 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
             generation: generation.map(PathBuf::from),
             nginx: None,
         };
-        parse(text).edit(&change, &ours).unwrap_or_else(|e| panic!("{shown}: {e}"))
+        parse(text)
+            .edit(&change, &ours)
+            .unwrap_or_else(|e| panic!("{shown}: {e}"))
     };
-    let names = |text: &[u8]| parse(text).plugins().unwrap().into_iter().collect::<BTreeSet<_>>();
+    let names = |text: &[u8]| {
+        parse(text)
+            .plugins()
+            .unwrap()
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+    };
 
     let one = edit(text, &["hello-world"], &[], None);
     let (gone, come) = changed(text, &one);
     // A key with an item. In 0.9.0, where nothing may follow a list, also a comment above it.
-    let alone = matches!(grammar, Grammar::Conf(style) if style.comments != Comments::FirstButNotInLists);
+    let alone =
+        matches!(grammar, Grammar::Conf(style) if style.comments != Comments::FirstButNotInLists);
     let list = if alone { 1 } else { 2 };
-    assert!(gone.is_empty() && (1..=list).contains(&come.len()), "{shown}: {come:?}");
+    assert!(
+        gone.is_empty() && (1..=list).contains(&come.len()),
+        "{shown}: {come:?}"
+    );
     let mut expected = names(text);
     expected.insert("hello-world".into());
     assert_eq!(names(&one), expected, "{shown}");
@@ -65,12 +89,19 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
 
     let two = edit(&one, &["Other_1"], &[], None);
     let (gone, come) = changed(&one, &two);
-    assert!(gone.len() <= 1 && come.len() == 1, "{shown}: {gone:?} {come:?}");
+    assert!(
+        gone.len() <= 1 && come.len() == 1,
+        "{shown}: {gone:?} {come:?}"
+    );
     let back = edit(&two, &[], &["hello-world"], None);
     assert_eq!(edit(&back, &[], &["Other_1"], None), text, "{shown}");
 
     let linked = edit(text, &["hello-world"], &[], Some("/opt/kctl/gen/1"));
-    assert_eq!(parse(&linked).generation(&ours), Some("/opt/kctl/gen/1".into()), "{shown}");
+    assert_eq!(
+        parse(&linked).generation(&ours),
+        Some("/opt/kctl/gen/1".into()),
+        "{shown}"
+    );
     let next = edit(&linked, &["hello-world"], &[], Some("/opt/kctl/gen/2"));
     assert_eq!(changed(&linked, &next).1.len(), 1, "{shown}");
     assert_eq!(edit(&next, &[], &["hello-world"], None), text, "{shown}");
@@ -85,15 +116,24 @@ fn edits_of_kongs_default_files_can_be_undone() {
     let mut checked = 0;
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
-        let Some(version) = version_of(&path) else { continue };
+        let Some(version) = version_of(&path) else {
+            continue;
+        };
         let text = std::fs::read(&path).unwrap();
         check(&path, &text, Dialect::grammar_of(&version).unwrap());
         let crlf = String::from_utf8(text).unwrap().replace('\n', "\r\n");
-        check(&path, crlf.as_bytes(), Dialect::grammar_of(&version).unwrap());
+        check(
+            &path,
+            crlf.as_bytes(),
+            Dialect::grammar_of(&version).unwrap(),
+        );
         checked += 1;
     }
     println!("{checked} files");
-    assert!(checked > 0, "no file is named like kong-3.9.1.conf.default or kong-0.8.3.yml");
+    assert!(
+        checked > 0,
+        "no file is named like kong-3.9.1.conf.default or kong-0.8.3.yml"
+    );
 }
 
 #[test]
@@ -111,12 +151,22 @@ fn edits_of_files_like_kongs_own_can_be_undone() {
     ] {
         let text = conf.replace("KEY", key).replace("VALUE", value);
         let grammar = Dialect::grammar_of(version).unwrap();
-        for text in [text.clone(), text.replace('\n', "\r\n"), text.trim_end().to_owned()] {
+        for text in [
+            text.clone(),
+            text.replace('\n', "\r\n"),
+            text.trim_end().to_owned(),
+        ] {
             check(Path::new(version), text.as_bytes(), grammar);
         }
-        let change = ConfChange { add: BTreeSet::from(["x".to_owned()]), ..ConfChange::default() };
+        let change = ConfChange {
+            add: BTreeSet::from(["x".to_owned()]),
+            ..ConfChange::default()
+        };
         let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
-        let edited = NodeConf::parse(text.as_bytes(), grammar).unwrap().edit(&change, &ours).unwrap();
+        let edited = NodeConf::parse(text.as_bytes(), grammar)
+            .unwrap()
+            .edit(&change, &ours)
+            .unwrap();
         let edited = String::from_utf8(edited).unwrap();
         let list = if key == "plugins" { "bundled,x" } else { "x" };
         let expected = text.replace(

@@ -25,11 +25,18 @@ fn set(names: &[&str]) -> BTreeSet<String> {
 }
 
 fn add(names: &[&str], n: u64) -> ConfChange {
-    ConfChange { add: set(names), generation: generation(n), ..ConfChange::default() }
+    ConfChange {
+        add: set(names),
+        generation: generation(n),
+        ..ConfChange::default()
+    }
 }
 
 fn take(names: &[&str]) -> ConfChange {
-    ConfChange { remove: set(names), ..ConfChange::default() }
+    ConfChange {
+        remove: set(names),
+        ..ConfChange::default()
+    }
 }
 
 fn edit(text: &str, change: &ConfChange) -> Result<String, Code> {
@@ -67,9 +74,20 @@ fn values_are_read_as_kong_reads_them() {
     ] {
         assert_eq!(value(text, "plugins").as_deref(), expected, "{text:?}");
     }
-    assert_eq!(value("lua-package-path = x", "lua_package_path").as_deref(), Some("x"));
-    assert_eq!(KongConf::parse(b"[\nx = 1").unwrap_err().code, Code::CONF_UNPARSABLE);
-    assert_eq!(KongConf::parse(&vec![b'#'; (1 << 20) + 1]).unwrap_err().code, Code::CONF_TOO_LARGE);
+    assert_eq!(
+        value("lua-package-path = x", "lua_package_path").as_deref(),
+        Some("x")
+    );
+    assert_eq!(
+        KongConf::parse(b"[\nx = 1").unwrap_err().code,
+        Code::CONF_UNPARSABLE
+    );
+    assert_eq!(
+        KongConf::parse(&vec![b'#'; (1 << 20) + 1])
+            .unwrap_err()
+            .code,
+        Code::CONF_TOO_LARGE
+    );
 }
 
 #[test]
@@ -85,8 +103,16 @@ fn names_are_the_ones_kong_would_load() {
     ] {
         assert_eq!(plugins(text), expected, "{text:?}");
     }
-    for text in ["plugins = {vault://env/plugins}", "plugins = 1e3", "plugins = a_blank_b", "[plugins]"] {
-        let error = KongConf::parse(text.as_bytes()).unwrap().plugins().unwrap_err();
+    for text in [
+        "plugins = {vault://env/plugins}",
+        "plugins = 1e3",
+        "plugins = a_blank_b",
+        "[plugins]",
+    ] {
+        let error = KongConf::parse(text.as_bytes())
+            .unwrap()
+            .plugins()
+            .unwrap_err();
         assert_eq!(error.code, Code::UNMANAGED_VALUE, "{text:?}");
     }
 }
@@ -95,12 +121,27 @@ fn names_are_the_ones_kong_would_load() {
 fn existing_lines_are_edited_in_place() {
     for (text, names, expected) in [
         ("plugins = bundled\n", &["x"][..], "plugins = bundled,x\n"),
-        ("plugins = bundled # mine\n", &["x", "y"], "plugins = bundled,x,y # mine\n"),
-        ("plugins = a\nplugins=bundled\r\n", &["x"], "plugins = a\nplugins=bundled,x\r\n"),
-        ("plugins = a,\\\n   b\nc = d\n", &["x"], "plugins = a,\\\n   b,x\nc = d\n"),
+        (
+            "plugins = bundled # mine\n",
+            &["x", "y"],
+            "plugins = bundled,x,y # mine\n",
+        ),
+        (
+            "plugins = a\nplugins=bundled\r\n",
+            &["x"],
+            "plugins = a\nplugins=bundled,x\r\n",
+        ),
+        (
+            "plugins = a,\\\n   b\nc = d\n",
+            &["x"],
+            "plugins = a,\\\n   b,x\nc = d\n",
+        ),
         ("plugins = bundled,x", &["x"], "plugins = bundled,x"),
     ] {
-        let change = ConfChange { add: set(names), ..ConfChange::default() };
+        let change = ConfChange {
+            add: set(names),
+            ..ConfChange::default()
+        };
         assert_eq!(edit(text, &change).as_deref(), Ok(expected), "{text:?}");
     }
     let text = "lua_package_path = ./?.lua;;  # mine\nplugins = bundled\n";
@@ -118,8 +159,14 @@ fn names_are_removed_with_their_comma() {
         ("plugins = x,bundled\n", "plugins = bundled\n"),
         ("plugins = a , x , b\n", "plugins = a , b\n"),
         ("plugins = a,x,x,b,x\n", "plugins = a,b\n"),
-        ("plugins = bundled,\\\n  x,\\\n  a\n", "plugins = bundled,\\\n  a\n"),
-        ("plugins = bundled,\\\n  a,\\\n  x\nnext = 1\n", "plugins = bundled,\\\n  a\nnext = 1\n"),
+        (
+            "plugins = bundled,\\\n  x,\\\n  a\n",
+            "plugins = bundled,\\\n  a\n",
+        ),
+        (
+            "plugins = bundled,\\\n  a,\\\n  x\nnext = 1\n",
+            "plugins = bundled,\\\n  a\nnext = 1\n",
+        ),
         ("plugins = bundled\n", "plugins = bundled\n"),
         ("plugins = xx,bundled\n", "plugins = xx,bundled\n"),
         // A list that Kong misreads stays if it does not contain the name.
@@ -127,7 +174,11 @@ fn names_are_removed_with_their_comma() {
         ("plugins = off,x\n", "plugins = off\n"),
         ("nothing = here\n", "nothing = here\n"),
     ] {
-        assert_eq!(edit(text, &take(&["x"])).as_deref(), Ok(expected), "{text:?}");
+        assert_eq!(
+            edit(text, &take(&["x"])).as_deref(),
+            Ok(expected),
+            "{text:?}"
+        );
     }
 }
 
@@ -138,18 +189,57 @@ fn unsafe_edits_are_errors() {
         ("plugins = x,off,a\n", take(&["x"]), Code::PLUGINS_OFF),
         ("plugins =\n", add(&["x"], 1), Code::PLUGINS_EMPTY),
         ("plugins = x\n", take(&["x"]), Code::PLUGINS_WOULD_BE_EMPTY),
-        ("plugins = \"bundled\"\n", add(&["x"], 1), Code::PLUGINS_QUOTED),
-        ("plugins = \"bundled,x\"\n", take(&["x"]), Code::PLUGINS_QUOTED),
-        ("plugins = bundled,'x'\n", take(&["x"]), Code::PLUGINS_QUOTED),
-        ("plugins = bundled x\n", take(&["x"]), Code::PLUGINS_MALFORMED),
-        ("plugins = [bundled]\n", add(&["x"], 1), Code::PLUGINS_MALFORMED),
-        ("plugins = bundled\n", take(&["bundled"]), Code::PLUGINS_WOULD_BE_EMPTY),
-        ("database = off\n", take(&["bundled"]), Code::PLUGINS_WOULD_BE_EMPTY),
-        ("plugins = {vault://env/p}\n", add(&["x"], 1), Code::UNMANAGED_VALUE),
-        ("lua_package_path = {vault://env/p}\n", add(&["x"], 1), Code::UNMANAGED_VALUE),
+        (
+            "plugins = \"bundled\"\n",
+            add(&["x"], 1),
+            Code::PLUGINS_QUOTED,
+        ),
+        (
+            "plugins = \"bundled,x\"\n",
+            take(&["x"]),
+            Code::PLUGINS_QUOTED,
+        ),
+        (
+            "plugins = bundled,'x'\n",
+            take(&["x"]),
+            Code::PLUGINS_QUOTED,
+        ),
+        (
+            "plugins = bundled x\n",
+            take(&["x"]),
+            Code::PLUGINS_MALFORMED,
+        ),
+        (
+            "plugins = [bundled]\n",
+            add(&["x"], 1),
+            Code::PLUGINS_MALFORMED,
+        ),
         (
             "plugins = bundled\n",
-            ConfChange { generation: Some("/opt/other/1".into()), ..add(&["x"], 1) },
+            take(&["bundled"]),
+            Code::PLUGINS_WOULD_BE_EMPTY,
+        ),
+        (
+            "database = off\n",
+            take(&["bundled"]),
+            Code::PLUGINS_WOULD_BE_EMPTY,
+        ),
+        (
+            "plugins = {vault://env/p}\n",
+            add(&["x"], 1),
+            Code::UNMANAGED_VALUE,
+        ),
+        (
+            "lua_package_path = {vault://env/p}\n",
+            add(&["x"], 1),
+            Code::UNMANAGED_VALUE,
+        ),
+        (
+            "plugins = bundled\n",
+            ConfChange {
+                generation: Some("/opt/other/1".into()),
+                ..add(&["x"], 1)
+            },
             Code::LUA_DIR_UNUSABLE,
         ),
     ] {
@@ -174,12 +264,22 @@ fn added_lines_are_deleted_again() {
         assert_eq!(plugins(&with), ["bundled", "x"], "{text:?}");
         assert_eq!(edit(&with, &take(&["x"])).as_deref(), Ok(text), "{with:?}");
         let two = edit(&with, &add(&["y"], 2)).unwrap();
-        let one = edit(&two, &ConfChange { remove: set(&["x"]), ..add(&["y"], 3) }).unwrap();
+        let one = edit(
+            &two,
+            &ConfChange {
+                remove: set(&["x"]),
+                ..add(&["y"], 3)
+            },
+        )
+        .unwrap();
         assert_eq!(edit(&one, &take(&["y"])).as_deref(), Ok(text), "{one:?}");
     }
     // A user's line with the same value stays.
     let text = "plugins = bundled\nlua_package_path = ./?.lua;./?/init.lua;\n";
-    assert_eq!(edit(&edit(text, &add(&["x"], 1)).unwrap(), &take(&["x"])).as_deref(), Ok(text));
+    assert_eq!(
+        edit(&edit(text, &add(&["x"], 1)).unwrap(), &take(&["x"])).as_deref(),
+        Ok(text)
+    );
 }
 
 fn style(version: &str) -> Style {
@@ -199,18 +299,41 @@ fn edit_as(version: &str, text: &str, change: &ConfChange) -> Result<String, Cod
 fn custom_plugins_are_added_to_those_that_come_with_kong() {
     for (text, expected) in [
         ("custom_plugins = a\n", "custom_plugins = a,x\n"),
-        ("custom_plugins = a, b # mine\n", "custom_plugins = a, b,x # mine\n"),
+        (
+            "custom_plugins = a, b # mine\n",
+            "custom_plugins = a, b,x # mine\n",
+        ),
         ("custom_plugins =\n", "custom_plugins = x\n"),
         ("custom_plugins = \n", "custom_plugins = x \n"),
         ("custom_plugins=a\r\n", "custom_plugins=a,x\r\n"),
-        ("plugins = bundled\n", "plugins = bundled\ncustom_plugins = x # added by kctl\n"),
+        (
+            "plugins = bundled\n",
+            "plugins = bundled\ncustom_plugins = x # added by kctl\n",
+        ),
     ] {
-        let change = ConfChange { add: set(&["x"]), ..ConfChange::default() };
-        assert_eq!(edit_as("0.13.1", text, &change).as_deref(), Ok(expected), "{text:?}");
-        assert_eq!(edit_as("0.13.1", expected, &take(&["x"])).as_deref(), Ok(text), "{expected:?}");
+        let change = ConfChange {
+            add: set(&["x"]),
+            ..ConfChange::default()
+        };
+        assert_eq!(
+            edit_as("0.13.1", text, &change).as_deref(),
+            Ok(expected),
+            "{text:?}"
+        );
+        assert_eq!(
+            edit_as("0.13.1", expected, &take(&["x"])).as_deref(),
+            Ok(text),
+            "{expected:?}"
+        );
     }
-    assert_eq!(edit_as("0.13.1", "custom_plugins = x\n", &take(&["x"])).as_deref(), Ok("custom_plugins =\n"));
-    let names = KongConf::parse_as(b"custom_plugins = a,b", style("0.9.9")).unwrap().plugins().unwrap();
+    assert_eq!(
+        edit_as("0.13.1", "custom_plugins = x\n", &take(&["x"])).as_deref(),
+        Ok("custom_plugins =\n")
+    );
+    let names = KongConf::parse_as(b"custom_plugins = a,b", style("0.9.9"))
+        .unwrap()
+        .plugins()
+        .unwrap();
     assert_eq!(names, ["bundled", "a", "b"]);
 }
 
@@ -221,7 +344,10 @@ fn in_0_14_names_are_removed_from_both_directives() {
         edit_as("0.14.1", text, &take(&["x"])).as_deref(),
         Ok("plugins = bundled # all\ncustom_plugins = y\n")
     );
-    let add = ConfChange { add: set(&["y", "z"]), ..ConfChange::default() };
+    let add = ConfChange {
+        add: set(&["y", "z"]),
+        ..ConfChange::default()
+    };
     assert_eq!(
         edit_as("0.15.0", text, &add).as_deref(),
         Ok("plugins = bundled,x,z # all\ncustom_plugins = x, y\n")
@@ -236,7 +362,10 @@ fn in_0_14_names_are_removed_from_both_directives() {
 #[test]
 fn comments_begin_where_each_version_of_kong_sees_them() {
     let names = |version: &str, text: &str| {
-        KongConf::parse_as(text.as_bytes(), style(version)).unwrap().plugins().map_err(|e| e.code)
+        KongConf::parse_as(text.as_bytes(), style(version))
+            .unwrap()
+            .plugins()
+            .map_err(|e| e.code)
     };
     let is = |list: &[&str]| Ok(list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>());
     for (version, text, expected) in [
@@ -248,26 +377,49 @@ fn comments_begin_where_each_version_of_kong_sees_them() {
         ("2.8.5", "plugins = a\\#b", is(&["a#b"])),
         ("0.10.0", "custom_plugins = a#b", is(&["bundled", "a"])),
         ("0.10.0", "custom_plugins = # c", is(&["bundled"])),
-        ("0.10.0", "custom_plugins = a\\#b", Err(Code::UNMANAGED_VALUE)),
+        (
+            "0.10.0",
+            "custom_plugins = a\\#b",
+            Err(Code::UNMANAGED_VALUE),
+        ),
         ("0.9.0", "custom_plugins = a # c", is(&["bundled", "a"])),
-        ("0.9.0", "custom_plugins = a,b # c", Err(Code::UNMANAGED_VALUE)),
+        (
+            "0.9.0",
+            "custom_plugins = a,b # c",
+            Err(Code::UNMANAGED_VALUE),
+        ),
     ] {
         assert_eq!(names(version, text), expected, "{version} {text:?}");
     }
-    let add = ConfChange { add: set(&["x"]), ..ConfChange::default() };
-    assert_eq!(edit_as("0.9.0", "custom_plugins = a # c\n", &add), Err(Code::CONF_EDIT_UNSAFE));
-    assert_eq!(edit_as("0.13.1", "custom_plugins = x # c\n", &take(&["x"])), Err(Code::CONF_EDIT_UNSAFE));
+    let add = ConfChange {
+        add: set(&["x"]),
+        ..ConfChange::default()
+    };
+    assert_eq!(
+        edit_as("0.9.0", "custom_plugins = a # c\n", &add),
+        Err(Code::CONF_EDIT_UNSAFE)
+    );
+    assert_eq!(
+        edit_as("0.13.1", "custom_plugins = x # c\n", &take(&["x"])),
+        Err(Code::CONF_EDIT_UNSAFE)
+    );
 }
 
 #[test]
 fn a_new_line_stands_below_the_comment_that_documents_it() {
-    let add = ConfChange { add: set(&["x"]), ..ConfChange::default() };
+    let add = ConfChange {
+        add: set(&["x"]),
+        ..ConfChange::default()
+    };
     for (text, expected) in [
         (
             "#plugins = bundled  # which\n      # ones\n\nb = 1\n",
             "#plugins = bundled  # which\n      # ones\nplugins = bundled,x # added by kctl\n\nb = 1\n",
         ),
-        ("# plugins=bundled", "# plugins=bundled\nplugins = bundled,x # added by kctl"),
+        (
+            "# plugins=bundled",
+            "# plugins=bundled\nplugins = bundled,x # added by kctl",
+        ),
         // Not in the middle of a continued line, and not below a section.
         (
             "a = b,\\\n#plugins = bundled\nc\n",
@@ -279,14 +431,23 @@ fn a_new_line_stands_below_the_comment_that_documents_it() {
         ),
     ] {
         assert_eq!(edit(text, &add).as_deref(), Ok(expected), "{text:?}");
-        assert_eq!(edit(expected, &take(&["x"])).as_deref(), Ok(text), "{expected:?}");
+        assert_eq!(
+            edit(expected, &take(&["x"])).as_deref(),
+            Ok(text),
+            "{expected:?}"
+        );
     }
 }
 
 fn line() -> impl Strategy<Value = String> {
-    let names =
-        prop::collection::vec(prop::sample::select(vec!["bundled", "a", "b-c", "D_1", "off", ""]), 0..4);
-    let list = (names, prop::sample::select(vec![",", " , ", ",\\\n  ", ",\\\n# note\n "]))
+    let names = prop::collection::vec(
+        prop::sample::select(vec!["bundled", "a", "b-c", "D_1", "off", ""]),
+        0..4,
+    );
+    let list = (
+        names,
+        prop::sample::select(vec![",", " , ", ",\\\n  ", ",\\\n# note\n "]),
+    )
         .prop_map(|(n, s)| n.join(s));
     let path = prop::sample::select(vec![
         "./?.lua;;",
@@ -376,8 +537,14 @@ proptest! {
 }
 
 fn nginx(settings: &[&str]) -> ConfChange {
-    let settings = settings.iter().map(|s| NginxSetting::parse(s).unwrap()).collect();
-    ConfChange { nginx: Some(settings), ..ConfChange::default() }
+    let settings = settings
+        .iter()
+        .map(|s| NginxSetting::parse(s).unwrap())
+        .collect();
+    ConfChange {
+        nginx: Some(settings),
+        ..ConfChange::default()
+    }
 }
 
 const A: &str = "nginx_http_lua_shared_dict=a 1m";
@@ -386,14 +553,22 @@ const B: &str = "nginx_http_lua_shared_dict=b 2m";
 #[test]
 fn nginx_settings_are_in_lines_of_our_own_and_can_be_removed() {
     for (text, wanted, expected) in [
-        ("", &[A][..], "nginx_http_lua_shared_dict = a 1m # added by kctl\n"),
+        (
+            "",
+            &[A][..],
+            "nginx_http_lua_shared_dict = a 1m # added by kctl\n",
+        ),
         (
             "x = 1\n",
             &[A, B],
             "x = 1\nnginx_http_lua_shared_dict = a 1m; lua_shared_dict b 2m # added by kctl\n",
         ),
         // A setting that the user's line already has is not repeated, whatever its spacing.
-        ("nginx_http_lua_shared_dict = a  1m;\n", &[A], "nginx_http_lua_shared_dict = a  1m;\n"),
+        (
+            "nginx_http_lua_shared_dict = a  1m;\n",
+            &[A],
+            "nginx_http_lua_shared_dict = a  1m;\n",
+        ),
         (
             "nginx_http_lua_shared_dict = mine 1m # why\nx = 1\n",
             &[A],
@@ -411,16 +586,32 @@ fn nginx_settings_are_in_lines_of_our_own_and_can_be_removed() {
         assert_eq!(edited, expected, "{text}");
         assert_eq!(edit(&edited, &nginx(wanted)).unwrap(), edited, "again");
         assert_eq!(
-            edit(&edited, &ConfChange { nginx: None, ..ConfChange::default() }).unwrap(),
+            edit(
+                &edited,
+                &ConfChange {
+                    nginx: None,
+                    ..ConfChange::default()
+                }
+            )
+            .unwrap(),
             edited,
             "not asked"
         );
         let conf = KongConf::parse(edited.as_bytes()).unwrap();
-        assert!(wanted.iter().all(|s| conf.nginx().contains(&NginxSetting::parse(s).unwrap())), "{edited}");
+        assert!(
+            wanted
+                .iter()
+                .all(|s| conf.nginx().contains(&NginxSetting::parse(s).unwrap())),
+            "{edited}"
+        );
         assert_eq!(edit(&edited, &nginx(&[])).unwrap(), text, "taken away");
         if wanted.len() > 1 {
             let one = edit(&edited, &nginx(&wanted[..1])).unwrap();
-            assert_eq!(one, edit(text, &nginx(&wanted[..1])).unwrap(), "one of two goes");
+            assert_eq!(
+                one,
+                edit(text, &nginx(&wanted[..1])).unwrap(),
+                "one of two goes"
+            );
         }
     }
 }
@@ -430,10 +621,18 @@ fn our_line_is_rewritten_after_the_user_edits_theirs() {
     let text = edit("nginx_http_lua_shared_dict = mine 1m\n", &nginx(&[A])).unwrap();
     let text = text.replacen("mine 1m", "mine 5m", 1);
     let a = NginxSetting::parse(A).unwrap();
-    assert!(!KongConf::parse(text.as_bytes()).unwrap().nginx().contains(&a), "it has to be written anew");
+    assert!(
+        !KongConf::parse(text.as_bytes())
+            .unwrap()
+            .nginx()
+            .contains(&a),
+        "it has to be written anew"
+    );
     let again = edit(&text, &nginx(&[A])).unwrap();
     assert!(
-        again.ends_with("nginx_http_lua_shared_dict = mine 5m; lua_shared_dict a 1m # added by kctl\n"),
+        again.ends_with(
+            "nginx_http_lua_shared_dict = mine 5m; lua_shared_dict a 1m # added by kctl\n"
+        ),
         "{again}"
     );
 }
@@ -441,16 +640,36 @@ fn our_line_is_rewritten_after_the_user_edits_theirs() {
 #[test]
 fn conflicting_and_unreadable_nginx_settings_are_errors() {
     for (text, wanted, code) in [
-        ("nginx_http_lua_shared_dict = a 2m\n", &[A][..], Code::NGINX_CONFLICT),
-        ("nginx_http_etag = off; lua_shared_dict a 2m\n", &[A], Code::NGINX_CONFLICT),
+        (
+            "nginx_http_lua_shared_dict = a 2m\n",
+            &[A][..],
+            Code::NGINX_CONFLICT,
+        ),
+        (
+            "nginx_http_etag = off; lua_shared_dict a 2m\n",
+            &[A],
+            Code::NGINX_CONFLICT,
+        ),
         (
             "nginx_http_client_body_timeout = 5s\n",
             &["nginx_http_client_body_timeout=9s"],
             Code::NGINX_CONFLICT,
         ),
-        ("", &[A, "nginx_http_lua_shared_dict=a 9m"], Code::NGINX_CONFLICT),
-        ("nginx_http_lua_shared_dict = {vault://env/x}\n", &[A], Code::UNMANAGED_VALUE),
-        ("nginx_http_lua_shared_dict = NONE\n", &[A], Code::UNMANAGED_VALUE),
+        (
+            "",
+            &[A, "nginx_http_lua_shared_dict=a 9m"],
+            Code::NGINX_CONFLICT,
+        ),
+        (
+            "nginx_http_lua_shared_dict = {vault://env/x}\n",
+            &[A],
+            Code::UNMANAGED_VALUE,
+        ),
+        (
+            "nginx_http_lua_shared_dict = NONE\n",
+            &[A],
+            Code::UNMANAGED_VALUE,
+        ),
     ] {
         assert_eq!(edit(text, &nginx(wanted)), Err(code), "{text}");
     }
@@ -462,14 +681,24 @@ fn with_servers(plugins: &[&str], n: u64) -> ConfChange {
         let start = n.is_multiple_of(2).then(|| "sleep 1".to_owned());
         (
             plugin.to_string(),
-            ServerSettings { socket: format!("/s#{n}/{plugin}.socket"), query: "q".into(), start },
+            ServerSettings {
+                socket: format!("/s#{n}/{plugin}.socket"),
+                query: "q".into(),
+                start,
+            },
         )
     };
-    ConfChange { servers: Some(plugins.iter().map(settings).collect()), ..add(plugins, n) }
+    ConfChange {
+        servers: Some(plugins.iter().map(settings).collect()),
+        ..add(plugins, n)
+    }
 }
 
 fn without_servers(removed: &[&str]) -> ConfChange {
-    ConfChange { servers: Some(Default::default()), ..take(removed) }
+    ConfChange {
+        servers: Some(Default::default()),
+        ..take(removed)
+    }
 }
 
 #[test]
@@ -483,19 +712,32 @@ fn servers_come_and_go_without_a_trace() {
         "pluginserver_names = py",
     ] {
         let mut now = text.to_owned();
-        for (plugins, n) in [(&["my-auth"][..], 1), (&["my-auth", "b"], 2), (&["my-auth", "b"], 3)] {
+        for (plugins, n) in [
+            (&["my-auth"][..], 1),
+            (&["my-auth", "b"], 2),
+            (&["my-auth", "b"], 3),
+        ] {
             let change = with_servers(plugins, n);
             now = edit(&now, &change).unwrap();
             assert_eq!(edit(&now, &change).unwrap(), now);
             let read = KongConf::parse(now.as_bytes()).unwrap().own_servers();
             assert!(read.values().eq(change.servers.unwrap().values()), "{now}");
         }
-        assert_eq!(edit(&now, &without_servers(&["my-auth", "b"])).unwrap(), text);
+        assert_eq!(
+            edit(&now, &without_servers(&["my-auth", "b"])).unwrap(),
+            text
+        );
     }
 
-    assert_eq!(edit("a = 1\n", &with_servers(&["a-b", "a_b"], 1)).unwrap_err(), Code::CONF_EDIT_UNSAFE);
+    assert_eq!(
+        edit("a = 1\n", &with_servers(&["a-b", "a_b"], 1)).unwrap_err(),
+        Code::CONF_EDIT_UNSAFE
+    );
     let unknown = "pluginserver_names = {vault://env/names}\n";
-    assert_eq!(edit(unknown, &with_servers(&["a"], 1)).unwrap_err(), Code::UNMANAGED_VALUE);
+    assert_eq!(
+        edit(unknown, &with_servers(&["a"], 1)).unwrap_err(),
+        Code::UNMANAGED_VALUE
+    );
     assert_eq!(edit(unknown, &without_servers(&[])).unwrap(), unknown);
 }
 
@@ -505,10 +747,20 @@ fn a_replaced_server_returns_after_a_rollback_and_goes_with_its_plugin() {
     let text = format!(
         "plugins = bundled,x\npluginserver_names = py,go\npluginserver_go_socket = /k/x.socket\n{others}"
     );
-    let taken = edit(&edit(&text, &with_servers(&["x"], 1)).unwrap(), &with_servers(&["x"], 2)).unwrap();
-    assert_eq!(KongConf::parse(taken.as_bytes()).unwrap().servers(), set(&["kctl_x", "py"]));
+    let taken = edit(
+        &edit(&text, &with_servers(&["x"], 1)).unwrap(),
+        &with_servers(&["x"], 2),
+    )
+    .unwrap();
+    assert_eq!(
+        KongConf::parse(taken.as_bytes()).unwrap().servers(),
+        set(&["kctl_x", "py"])
+    );
 
     assert_eq!(edit(&taken, &without_servers(&[])).unwrap(), text);
     let removed = edit(&taken, &without_servers(&["x"])).unwrap();
-    assert_eq!(removed, format!("plugins = bundled\npluginserver_names = py\n{others}"));
+    assert_eq!(
+        removed,
+        format!("plugins = bundled\npluginserver_names = py\n{others}")
+    );
 }

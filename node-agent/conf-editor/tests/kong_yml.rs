@@ -23,7 +23,11 @@ fn set(names: &[&str]) -> BTreeSet<String> {
 }
 
 fn edit(text: &str, add: &[&str], remove: &[&str]) -> Result<String, Code> {
-    let change = ConfChange { add: set(add), remove: set(remove), ..ConfChange::default() };
+    let change = ConfChange {
+        add: set(add),
+        remove: set(remove),
+        ..ConfChange::default()
+    };
     changed(text, CUSTOM, &change)
 }
 
@@ -36,19 +40,37 @@ fn changed(text: &str, key: YmlKey, change: &ConfChange) -> Result<String, Code>
 #[test]
 fn names_are_added_to_every_form_of_list() {
     for (text, expected) in [
-        ("custom_plugins:\n  - a\n", "custom_plugins:\n  - a\n  - x\n"),
-        ("custom_plugins:\n- a\nb: 1\n", "custom_plugins:\n- a\n- x\nb: 1\n"),
+        (
+            "custom_plugins:\n  - a\n",
+            "custom_plugins:\n  - a\n  - x\n",
+        ),
+        (
+            "custom_plugins:\n- a\nb: 1\n",
+            "custom_plugins:\n- a\n- x\nb: 1\n",
+        ),
         (
             "custom_plugins: # mine\n    - a # first\n\n# next\nb: 1\n",
             "custom_plugins: # mine\n    - a # first\n    - x\n\n# next\nb: 1\n",
         ),
-        ("custom_plugins:\n  - \"a\"\n  - 'b'\n", "custom_plugins:\n  - \"a\"\n  - 'b'\n  - x\n"),
-        ("custom_plugins:\r\n  - a\r\nb: 1\r\n", "custom_plugins:\r\n  - a\r\n  - x\r\nb: 1\r\n"),
+        (
+            "custom_plugins:\n  - \"a\"\n  - 'b'\n",
+            "custom_plugins:\n  - \"a\"\n  - 'b'\n  - x\n",
+        ),
+        (
+            "custom_plugins:\r\n  - a\r\nb: 1\r\n",
+            "custom_plugins:\r\n  - a\r\n  - x\r\nb: 1\r\n",
+        ),
         ("custom_plugins:\n  - a", "custom_plugins:\n  - a\n  - x"),
-        ("custom_plugins: [a, \"b\"] # c\n", "custom_plugins: [a, \"b\", x] # c\n"),
+        (
+            "custom_plugins: [a, \"b\"] # c\n",
+            "custom_plugins: [a, \"b\", x] # c\n",
+        ),
         ("custom_plugins: []\n", "custom_plugins: [x]\n"),
         ("custom_plugins : [ a ]", "custom_plugins : [ a, x ]"),
-        ("custom_plugins:\n# - a\nb: 1\n", &format!("custom_plugins:\n  - x {MARK}\n# - a\nb: 1\n")),
+        (
+            "custom_plugins:\n# - a\nb: 1\n",
+            &format!("custom_plugins:\n  - x {MARK}\n# - a\nb: 1\n"),
+        ),
         (
             "a: 1\n# custom_plugins:\n  # - hello\n  # - ...\n\nb: 1\n",
             &format!(
@@ -57,24 +79,41 @@ fn names_are_added_to_every_form_of_list() {
         ),
         ("a: 1\n", &format!("a: 1\ncustom_plugins: {MARK}\n  - x\n")),
         ("", &format!("custom_plugins: {MARK}\n  - x\n")),
-        ("---\na: |\n  text", &format!("---\ncustom_plugins: {MARK}\n  - x\na: |\n  text")),
+        (
+            "---\na: |\n  text",
+            &format!("---\ncustom_plugins: {MARK}\n  - x\na: |\n  text"),
+        ),
         (
             "a: |\n  custom_plugins:\n    - a\ncustom_plugins:\n  - b\n",
             "a: |\n  custom_plugins:\n    - a\ncustom_plugins:\n  - b\n  - x\n",
         ),
     ] {
         assert_eq!(edit(text, &["x"], &[]).as_deref(), Ok(expected), "{text:?}");
-        assert_eq!(edit(expected, &[], &["x"]).as_deref(), Ok(text), "{expected:?}");
-        assert_eq!(edit(expected, &["x"], &[]).as_deref(), Ok(expected), "{expected:?}");
+        assert_eq!(
+            edit(expected, &[], &["x"]).as_deref(),
+            Ok(text),
+            "{expected:?}"
+        );
+        assert_eq!(
+            edit(expected, &["x"], &[]).as_deref(),
+            Ok(expected),
+            "{expected:?}"
+        );
     }
 }
 
 #[test]
 fn names_are_removed_with_their_comment_and_separator() {
     for (text, expected) in [
-        ("custom_plugins:\n  - a\n  - x # why\n  - b\n", "custom_plugins:\n  - a\n  - b\n"),
+        (
+            "custom_plugins:\n  - a\n  - x # why\n  - b\n",
+            "custom_plugins:\n  - a\n  - b\n",
+        ),
         ("custom_plugins:\n  - x\n", "custom_plugins: []\n"),
-        ("custom_plugins: # mine\n  - x\nb: 1\n", "custom_plugins: [] # mine\nb: 1\n"),
+        (
+            "custom_plugins: # mine\n  - x\nb: 1\n",
+            "custom_plugins: [] # mine\nb: 1\n",
+        ),
         ("custom_plugins:\n  - a\n  - x", "custom_plugins:\n  - a"),
         ("custom_plugins: [x]\n", "custom_plugins: []\n"),
         ("custom_plugins: [x, a]\n", "custom_plugins: [a]\n"),
@@ -84,8 +123,14 @@ fn names_are_removed_with_their_comment_and_separator() {
     ] {
         assert_eq!(edit(text, &[], &["x"]).as_deref(), Ok(expected), "{text:?}");
     }
-    assert_eq!(edit("custom_plugins:\n  - x\n", &["z"], &["x"]).as_deref(), Ok("custom_plugins:\n  - z\n"));
-    assert_eq!(edit("custom_plugins: [x]\n", &["z"], &["x"]).as_deref(), Ok("custom_plugins: [z]\n"));
+    assert_eq!(
+        edit("custom_plugins:\n  - x\n", &["z"], &["x"]).as_deref(),
+        Ok("custom_plugins:\n  - z\n")
+    );
+    assert_eq!(
+        edit("custom_plugins: [x]\n", &["z"], &["x"]).as_deref(),
+        Ok("custom_plugins: [z]\n")
+    );
 }
 
 #[test]
@@ -114,10 +159,19 @@ fn unsupported_notations_are_errors() {
         ("\"custom_plugins\":\n  - a\n", Code::CONF_YAML_UNSAFE),
         ("{custom_plugins: [a]}\n", Code::CONF_YAML_UNSAFE),
         ("custom_plugins: &list\n  - a\n", Code::CONF_YAML_UNSAFE),
-        ("a: &list [b]\ncustom_plugins: *list\n", Code::CONF_YAML_UNSAFE),
-        ("a: &b {custom_plugins: [c]}\n<<: *b\n", Code::CONF_YAML_UNSAFE),
+        (
+            "a: &list [b]\ncustom_plugins: *list\n",
+            Code::CONF_YAML_UNSAFE,
+        ),
+        (
+            "a: &b {custom_plugins: [c]}\n<<: *b\n",
+            Code::CONF_YAML_UNSAFE,
+        ),
         ("custom_plugins: !!set [a]\n", Code::CONF_YAML_UNSAFE),
-        ("custom_plugins: [a]\ncustom_plugins: [b]\n", Code::CONF_UNPARSABLE),
+        (
+            "custom_plugins: [a]\ncustom_plugins: [b]\n",
+            Code::CONF_UNPARSABLE,
+        ),
         ("a: 1\n---\ncustom_plugins: [b]\n", Code::CONF_YAML_UNSAFE),
         ("a: 1\n...\n", Code::CONF_YAML_UNSAFE),
         ("\u{feff}a: 1\n", Code::CONF_YAML_UNSAFE),
@@ -125,12 +179,23 @@ fn unsupported_notations_are_errors() {
         ("a: [1\n", Code::CONF_UNPARSABLE),
         ("just text\n", Code::CONF_YAML_UNSAFE),
         ("- a\n", Code::CONF_YAML_UNSAFE),
-        ("a: \"two\ncustom_plugins:\n - lines\"\n", Code::CONF_YAML_UNSAFE),
+        (
+            "a: \"two\ncustom_plugins:\n - lines\"\n",
+            Code::CONF_YAML_UNSAFE,
+        ),
     ] {
         assert_eq!(edit(text, &["x"], &[]), Err(code), "{text:?}");
     }
-    assert_eq!(KongYml::parse(b"a: \xff\n", CUSTOM).unwrap_err().code, Code::CONF_UNPARSABLE);
-    assert_eq!(KongYml::parse(&vec![b'#'; (1 << 20) + 1], CUSTOM).unwrap_err().code, Code::CONF_TOO_LARGE);
+    assert_eq!(
+        KongYml::parse(b"a: \xff\n", CUSTOM).unwrap_err().code,
+        Code::CONF_UNPARSABLE
+    );
+    assert_eq!(
+        KongYml::parse(&vec![b'#'; (1 << 20) + 1], CUSTOM)
+            .unwrap_err()
+            .code,
+        Code::CONF_TOO_LARGE
+    );
 }
 
 #[test]
@@ -143,13 +208,27 @@ fn the_generation_is_in_the_lua_path_of_the_nginx_block() {
     };
     let path = "/opt/kctl/gen/1/?.lua;/opt/kctl/gen/1/?/init.lua;;;";
     let one = changed(text, CUSTOM, &change(Some(1))).unwrap();
-    assert_eq!(one, text.replace("- a\n", "- a\n  - x\n").replace("';;'", &format!("'{path}'")));
+    assert_eq!(
+        one,
+        text.replace("- a\n", "- a\n  - x\n")
+            .replace("';;'", &format!("'{path}'"))
+    );
     let two = changed(&one, CUSTOM, &change(Some(2))).unwrap();
     assert_eq!(two, one.replace("gen/1", "gen/2"));
-    let back = ConfChange { remove: set(&["x"]), ..ConfChange::default() };
+    let back = ConfChange {
+        remove: set(&["x"]),
+        ..ConfChange::default()
+    };
     assert_eq!(changed(&two, CUSTOM, &back).as_deref(), Ok(text));
-    for text in ["a: 1\n", "nginx: |\n  lua_package_path ';;';\n  lua_package_path ';;';\n"] {
-        assert_eq!(changed(text, CUSTOM, &change(Some(1))), Err(Code::LUA_PATH_NOT_FOUND), "{text:?}");
+    for text in [
+        "a: 1\n",
+        "nginx: |\n  lua_package_path ';;';\n  lua_package_path ';;';\n",
+    ] {
+        assert_eq!(
+            changed(text, CUSTOM, &change(Some(1))),
+            Err(Code::LUA_PATH_NOT_FOUND),
+            "{text:?}"
+        );
         assert!(changed(text, CUSTOM, &change(None)).is_ok(), "{text:?}");
     }
 }
@@ -161,10 +240,15 @@ fn list() -> impl Strategy<Value = String> {
     prop_oneof![
         (names.clone(), comment.clone())
             .prop_map(|(n, c)| format!("custom_plugins: [{}]{c}\n", n.join(", "))),
-        (names, prop::sample::select(vec!["", "  ", "    "]), comment).prop_map(|(names, indent, c)| {
-            let items: String = names.iter().map(|n| format!("{indent}- {n}{c}\n")).collect();
-            format!("custom_plugins:{c}\n{items}")
-        }),
+        (names, prop::sample::select(vec!["", "  ", "    "]), comment).prop_map(
+            |(names, indent, c)| {
+                let items: String = names
+                    .iter()
+                    .map(|n| format!("{indent}- {n}{c}\n"))
+                    .collect();
+                format!("custom_plugins:{c}\n{items}")
+            }
+        ),
         Just(String::new()),
         Just("# custom_plugins:\n  # - hello\n".to_owned()),
     ]

@@ -18,7 +18,11 @@ const LAYERS: &[&[Code]] = &[
         Code::KONG_VERSION_UNKNOWN,
         Code::KONG_VERSION_UNSUPPORTED,
     ],
-    &[Code::DISK_FULL, Code::PREFIX_NOT_WRITABLE, Code::PREFIX_UNREADABLE],
+    &[
+        Code::DISK_FULL,
+        Code::PREFIX_NOT_WRITABLE,
+        Code::PREFIX_UNREADABLE,
+    ],
     &[
         Code::CONF_MISSING,
         Code::CONF_NOT_A_FILE,
@@ -40,10 +44,19 @@ const LAYERS: &[&[Code]] = &[
     &[Code::KONG_ENV_OWNER],
     DATABASE,
     &[Code::ORPHAN_WORKERS],
-    &[Code::FILES_UNREADABLE, Code::LINK_DANGLING, Code::FILES_CHANGED, Code::FILES_SHADOWED],
+    &[
+        Code::FILES_UNREADABLE,
+        Code::LINK_DANGLING,
+        Code::FILES_CHANGED,
+        Code::FILES_SHADOWED,
+    ],
     &[Code::OLD_STYLE_PLUGIN],
     &[Code::LUA_PATH_LEAKED],
-    &[Code::FILE_IS_FOLDER, Code::PLUGIN_ELSEWHERE, Code::PLUGIN_MISNAMED],
+    &[
+        Code::FILE_IS_FOLDER,
+        Code::PLUGIN_ELSEWHERE,
+        Code::PLUGIN_MISNAMED,
+    ],
     &[
         Code::NO_HANDLER,
         Code::NO_SCHEMA,
@@ -52,7 +65,11 @@ const LAYERS: &[&[Code]] = &[
         Code::BAD_SCHEMA,
         Code::BAD_PRIORITY,
     ],
-    &[Code::BAD_VERSION, Code::PREFLIGHT_FAILED, Code::INIT_WORKER_FAILED],
+    &[
+        Code::BAD_VERSION,
+        Code::PREFLIGHT_FAILED,
+        Code::INIT_WORKER_FAILED,
+    ],
     &[Code::MIGRATIONS_PENDING],
     &[Code::IN_USE_NOT_ENABLED],
     &[Code::DECLARATIVE_CONFIG_INVALID],
@@ -117,16 +134,25 @@ const NOT_LOADED: &[Code] = &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOAD
 fn explains(cause: &Finding, effect: &Finding) -> bool {
     let effect_code = &effect.code;
     let any = |lists: &[&[Code]]| lists.iter().any(|list| list.contains(effect_code));
-    let same = cause.subject.is_none() || effect.subject.is_none() || cause.subject == effect.subject;
+    let same =
+        cause.subject.is_none() || effect.subject.is_none() || cause.subject == effect.subject;
     // Findings about lines of kong.conf list the affected plugins in their details.
     let names_it = || {
         let subject = effect.subject.as_deref();
-        subject
-            .is_none_or(|name| cause.message.contains(name) || cause.details.iter().any(|d| d.contains(name)))
+        subject.is_none_or(|name| {
+            cause.message.contains(name) || cause.details.iter().any(|d| d.contains(name))
+        })
     };
-    let says = |words: &str| effect.kong_says.as_ref().is_some_and(|said| said.contains(words));
-    let leads_there =
-        |line: &Option<String>| line.as_ref().is_some_and(|l| l.starts_with("lua_package_path"));
+    let says = |words: &str| {
+        effect
+            .kong_says
+            .as_ref()
+            .is_some_and(|said| said.contains(words))
+    };
+    let leads_there = |line: &Option<String>| {
+        line.as_ref()
+            .is_some_and(|l| l.starts_with("lua_package_path"))
+    };
 
     if let (Code::PLUGIN_ELSEWHERE, Some(Repair::Lines(lines))) = (effect_code, &cause.repair)
         && lines.iter().any(|(_, line)| leads_there(line))
@@ -143,7 +169,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             database || (any(&[&[Code::CONF_REFUSED, Code::NGINX_DIRECTIVE_INVALID]]) && says(key))
         }
         Code::LUA_PATH_MISWRITTEN => {
-            any(&[&[Code::PLUGIN_ELSEWHERE]]) || (any(&[LOAD, &[Code::CONF_REFUSED]]) && says("cannot read"))
+            any(&[&[Code::PLUGIN_ELSEWHERE]])
+                || (any(&[LOAD, &[Code::CONF_REFUSED]]) && says("cannot read"))
         }
         Code::PLUGIN_SERVER_MISSING => {
             any(&[&[Code::NO_HANDLER, Code::NO_SCHEMA]])
@@ -152,15 +179,26 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
                 || (any(&[&[Code::CONF_REFUSED]]) && says("pluginserver"))
         }
         code if LAYERS[0].contains(code) => any(&[&[Code::CONF_REFUSED]]),
-        code if LAYERS[2].contains(code) => any(&[SYMPTOMS, &[Code::NOT_PREPARED, Code::CONF_REFUSED]]),
-        Code::DISK_FULL | Code::PREFIX_NOT_WRITABLE | Code::PREFIX_UNREADABLE => {
-            any(&[SYMPTOMS, &[Code::NOT_PREPARED, Code::CONF_REFUSED, Code::PREPARED_NOT_RELOADED]])
+        code if LAYERS[2].contains(code) => {
+            any(&[SYMPTOMS, &[Code::NOT_PREPARED, Code::CONF_REFUSED]])
         }
+        Code::DISK_FULL | Code::PREFIX_NOT_WRITABLE | Code::PREFIX_UNREADABLE => any(&[
+            SYMPTOMS,
+            &[
+                Code::NOT_PREPARED,
+                Code::CONF_REFUSED,
+                Code::PREPARED_NOT_RELOADED,
+            ],
+        ]),
         Code::WRONG_CONF => any(&[
             SYMPTOMS,
             LOAD,
             NOT_LOADED,
-            &[Code::IN_USE_NOT_ENABLED, Code::CONF_NOT_IN_EFFECT, Code::NOT_PREPARED],
+            &[
+                Code::IN_USE_NOT_ENABLED,
+                Code::CONF_NOT_IN_EFFECT,
+                Code::NOT_PREPARED,
+            ],
         ]),
         // A key other than the list of plugins affects only the plugins that its details name.
         Code::CONF_KEY_TWICE if cause.subject.is_some() => {
@@ -176,23 +214,30 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
                 ]]) && (names_it() || matches!(code, Code::PLUGINS_EMPTY | Code::PLUGINS_OFF)))
         }
         Code::ENV_OVERRIDES_CONF => {
-            any(&[SYMPTOMS, &[Code::IN_USE_NOT_ENABLED, Code::CONF_NOT_IN_EFFECT]])
-                || (any(&[LOAD]) && names_it())
+            any(&[
+                SYMPTOMS,
+                &[Code::IN_USE_NOT_ENABLED, Code::CONF_NOT_IN_EFFECT],
+            ]) || (any(&[LOAD]) && names_it())
         }
-        Code::NGINX_DIRECTIVE_INVALID | Code::CONF_REFUSED | Code::KONG_ENV_OWNER => {
-            any(&[SYMPTOMS, NOT_LOADED, &[Code::CONF_NOT_IN_EFFECT, Code::NOT_PREPARED]])
-        }
+        Code::NGINX_DIRECTIVE_INVALID | Code::CONF_REFUSED | Code::KONG_ENV_OWNER => any(&[
+            SYMPTOMS,
+            NOT_LOADED,
+            &[Code::CONF_NOT_IN_EFFECT, Code::NOT_PREPARED],
+        ]),
         code if DATABASE.contains(code) => any(&[SYMPTOMS, NOT_LOADED, &[Code::ADMIN_API_BROKEN]]),
-        Code::ORPHAN_WORKERS => {
-            any(&[&[Code::KONG_DOWN, Code::STALE_PID_FILE, Code::NGINX_DIRECTIVE_INVALID]])
-        }
+        Code::ORPHAN_WORKERS => any(&[&[
+            Code::KONG_DOWN,
+            Code::STALE_PID_FILE,
+            Code::NGINX_DIRECTIVE_INVALID,
+        ]]),
         Code::STALE_PID_FILE => any(&[&[Code::KONG_DOWN]]),
         Code::FILES_UNREADABLE | Code::LINK_DANGLING | Code::FILES_CHANGED => {
             any(&[SYMPTOMS]) || (same && any(&[LOAD]))
         }
         Code::OLD_STYLE_PLUGIN | Code::FILES_SHADOWED => same && any(&[LOAD]),
         Code::LUA_PATH_LEAKED => {
-            cause.subject.is_some() && (any(&[SYMPTOMS]) || (cause.subject == effect.subject && any(&[LOAD])))
+            cause.subject.is_some()
+                && (any(&[SYMPTOMS]) || (cause.subject == effect.subject && any(&[LOAD])))
         }
         Code::MIGRATIONS_PENDING | Code::DECLARATIVE_CONFIG_INVALID => any(&[SYMPTOMS]),
         Code::IN_USE_NOT_ENABLED => {
@@ -203,32 +248,44 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             any(&[SYMPTOMS, NOT_LOADED, &[Code::DECLARATIVE_CONFIG_INVALID]])
                 || (*code != Code::ADMIN_API_BROKEN && *effect_code == Code::ADMIN_API_BROKEN)
         }
-        Code::CONF_NOT_PREPARED => {
-            any(&[&[Code::IN_USE_NOT_ENABLED, Code::PREPARED_NOT_RELOADED, Code::CONF_NOT_IN_EFFECT]])
-        }
+        Code::CONF_NOT_PREPARED => any(&[&[
+            Code::IN_USE_NOT_ENABLED,
+            Code::PREPARED_NOT_RELOADED,
+            Code::CONF_NOT_IN_EFFECT,
+        ]]),
         Code::PREPARED_NOT_RELOADED => any(&[&[Code::STALE_ITERATOR]]),
         Code::KONG_STOPPED => any(&[&[Code::ADMIN_API_UNREACHABLE, Code::NOT_READY]]),
-        Code::RELOAD_NOT_TAKEN => {
-            any(&[&[Code::NOT_READY, Code::PREPARED_NOT_RELOADED, Code::RESTART_WOULD_FAIL]])
-        }
+        Code::RELOAD_NOT_TAKEN => any(&[&[
+            Code::NOT_READY,
+            Code::PREPARED_NOT_RELOADED,
+            Code::RESTART_WOULD_FAIL,
+        ]]),
         _ => false,
     }
 }
 
 fn layer(code: &Code) -> usize {
-    LAYERS.iter().position(|codes| codes.contains(code)).unwrap_or(LAYERS.len())
+    LAYERS
+        .iter()
+        .position(|codes| codes.contains(code))
+        .unwrap_or(LAYERS.len())
 }
 
 /// Sorts causes before consequences, errors before warnings, and earlier layers before later ones.
 pub fn ordered(mut findings: Vec<Finding>) -> Vec<Finding> {
-    findings.sort_by(|a, b| layer(&a.code).cmp(&layer(&b.code)).then_with(|| a.subject.cmp(&b.subject)));
+    findings.sort_by(|a, b| {
+        layer(&a.code)
+            .cmp(&layer(&b.code))
+            .then_with(|| a.subject.cmp(&b.subject))
+    });
     let mut seen = BTreeSet::new();
     findings.retain(|f| seen.insert((f.code.clone(), f.subject.clone(), f.node.clone())));
 
     // Start at the end: a finding that its consequences turn into an error turns its own cause into one too.
     for effect in (0..findings.len()).rev() {
         // Only an earlier finding can be a cause, so there are no cycles.
-        let Some(cause) = (0..effect).find(|cause| explains(&findings[*cause], &findings[effect])) else {
+        let Some(cause) = (0..effect).find(|cause| explains(&findings[*cause], &findings[effect]))
+        else {
             continue;
         };
         findings[effect].follows = Some(findings[cause].code.clone());
@@ -249,12 +306,29 @@ pub fn ordered(mut findings: Vec<Finding>) -> Vec<Finding> {
 fn promise(findings: &mut [Finding]) {
     // The repair of the cause also resolves the consequence. Removing a plugin because its files are unreadable would
     // be wrong, and a load that the cause's repair does anyway needs no second confirmation.
-    let mended: Vec<Code> = findings.iter().filter(|f| f.can_fix).map(|f| f.code.clone()).collect();
-    let unasked: Vec<Code> =
-        findings.iter().filter(|f| f.can_fix && !f.asks).map(|f| f.code.clone()).collect();
+    let mended: Vec<Code> = findings
+        .iter()
+        .filter(|f| f.can_fix)
+        .map(|f| f.code.clone())
+        .collect();
+    let unasked: Vec<Code> = findings
+        .iter()
+        .filter(|f| f.can_fix && !f.asks)
+        .map(|f| f.code.clone())
+        .collect();
     for finding in findings.iter_mut() {
-        let Some(cause) = finding.follows.as_ref().filter(|cause| mended.contains(cause)) else { continue };
-        if finding.repair.as_ref().is_some_and(|repair| *repair != Repair::Load) {
+        let Some(cause) = finding
+            .follows
+            .as_ref()
+            .filter(|cause| mended.contains(cause))
+        else {
+            continue;
+        };
+        if finding
+            .repair
+            .as_ref()
+            .is_some_and(|repair| *repair != Repair::Load)
+        {
             (finding.repair, finding.can_fix, finding.asks) = (None, false, false);
         } else if unasked.contains(cause) {
             finding.asks = false;
@@ -268,11 +342,18 @@ fn promise(findings: &mut [Finding]) {
             && f.follows.is_none()
             && is_in_the_way(&f.code)
     };
-    let Some(blocker) = findings.iter().find(blocks).map(|f| f.code.clone()) else { return };
+    let Some(blocker) = findings.iter().find(blocks).map(|f| f.code.clone()) else {
+        return;
+    };
     for finding in findings.iter_mut() {
-        if matches!(finding.repair, Some(Repair::Load | Repair::List { .. } | Repair::Lines(_))) {
+        if matches!(
+            finding.repair,
+            Some(Repair::Load | Repair::List { .. } | Repair::Lines(_))
+        ) {
             (finding.repair, finding.can_fix, finding.asks) = (None, false, false);
-            finding.details.push(format!("--fix can repair this only after {blocker} is fixed"));
+            finding.details.push(format!(
+                "--fix can repair this only after {blocker} is fixed"
+            ));
         }
     }
 }
@@ -321,13 +402,24 @@ mod tests {
         let used = Finding::error(Code::IN_USE_NOT_ENABLED, "foo is in use").about("foo");
         let fails = Finding::error(Code::RESTART_WOULD_FAIL, "would not");
         let found = ordered(vec![fails, used, typo]);
-        let seen: Vec<_> = found.iter().map(|f| (f.code.clone(), f.severity, f.follows.clone())).collect();
+        let seen: Vec<_> = found
+            .iter()
+            .map(|f| (f.code.clone(), f.severity, f.follows.clone()))
+            .collect();
         assert_eq!(
             seen,
             [
                 (Code::CONF_KEY_UNKNOWN, Severity::Error, None),
-                (Code::IN_USE_NOT_ENABLED, Severity::Error, Some(Code::CONF_KEY_UNKNOWN)),
-                (Code::RESTART_WOULD_FAIL, Severity::Error, Some(Code::CONF_KEY_UNKNOWN)),
+                (
+                    Code::IN_USE_NOT_ENABLED,
+                    Severity::Error,
+                    Some(Code::CONF_KEY_UNKNOWN)
+                ),
+                (
+                    Code::RESTART_WOULD_FAIL,
+                    Severity::Error,
+                    Some(Code::CONF_KEY_UNKNOWN)
+                ),
             ]
         );
     }
@@ -336,26 +428,42 @@ mod tests {
     fn misspelt_key_without_consequences_comes_last() {
         let typo = Finding::warning(Code::CONF_KEY_UNKNOWN, "ignored").about("log_levl");
         let syntax = Finding::error(Code::PLUGIN_SYNTAX_ERROR, "does not compile").about("foo");
-        assert_eq!(codes(vec![typo, syntax]), [Code::PLUGIN_SYNTAX_ERROR, Code::CONF_KEY_UNKNOWN]);
+        assert_eq!(
+            codes(vec![typo, syntax]),
+            [Code::PLUGIN_SYNTAX_ERROR, Code::CONF_KEY_UNKNOWN]
+        );
     }
 
     #[test]
     fn unreadable_files_are_repaired_without_delisting_the_plugin() {
-        let closed =
-            Finding::error(Code::FILES_UNREADABLE, "").about("foo").repair(Repair::Readable(Vec::new()));
-        let drop = Repair::List { add: Vec::new(), remove: vec!["foo".into()] };
-        let missing = Finding::error(Code::NO_HANDLER, "").about("foo").repair(drop);
+        let closed = Finding::error(Code::FILES_UNREADABLE, "")
+            .about("foo")
+            .repair(Repair::Readable(Vec::new()));
+        let drop = Repair::List {
+            add: Vec::new(),
+            remove: vec!["foo".into()],
+        };
+        let missing = Finding::error(Code::NO_HANDLER, "")
+            .about("foo")
+            .repair(drop);
         let found = ordered(vec![missing, closed]);
         assert_eq!(found[0].code, Code::FILES_UNREADABLE);
-        assert_eq!((found[1].follows.clone(), &found[1].repair), (Some(Code::FILES_UNREADABLE), &None));
+        assert_eq!(
+            (found[1].follows.clone(), &found[1].repair),
+            (Some(Code::FILES_UNREADABLE), &None)
+        );
     }
 
     #[test]
     fn pending_migrations_block_loading() {
-        let pending = Finding::error(Code::MIGRATIONS_PENDING, "").repair_if_allowed(Repair::Migrate);
+        let pending =
+            Finding::error(Code::MIGRATIONS_PENDING, "").repair_if_allowed(Repair::Migrate);
         let edited = Finding::warning(Code::CONF_NOT_PREPARED, "").repair(Repair::Load);
         let found = ordered(vec![edited, pending]);
-        assert_eq!(found.iter().map(|f| f.can_fix).collect::<Vec<_>>(), [true, false]);
+        assert_eq!(
+            found.iter().map(|f| f.can_fix).collect::<Vec<_>>(),
+            [true, false]
+        );
     }
 
     #[test]

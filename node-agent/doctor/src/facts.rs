@@ -241,12 +241,21 @@ impl Conf {
         let names = conf.plugins();
         let unmanaged = names.as_ref().err().cloned();
         let (values, text) = (conf.to_map(), conf.as_conf().cloned());
-        Self { lines, names: names.unwrap_or_default(), unmanaged, values, text, ..self }
+        Self {
+            lines,
+            names: names.unwrap_or_default(),
+            unmanaged,
+            values,
+            text,
+            ..self
+        }
     }
 
     /// The line that counts for `key`.
     pub fn line(&self, key: &str) -> Option<&Line> {
-        self.lines.iter().rfind(|line| line.section.is_none() && line.key == key)
+        self.lines
+            .iter()
+            .rfind(|line| line.section.is_none() && line.key == key)
     }
 }
 
@@ -282,12 +291,15 @@ impl Facts {
 
     /// Whether the running Kong has loaded the plugin.
     pub fn is_loaded(&self, plugin: &str) -> bool {
-        self.root().is_some_and(|root| root.available.contains_key(plugin))
+        self.root()
+            .is_some_and(|root| root.available.contains_key(plugin))
     }
 
     /// Plugins that any configuration uses; `None` if unknown.
     pub fn in_use(&self) -> Option<&BTreeSet<String>> {
-        self.root().map(|root| &root.enabled).or(self.database.in_use.as_ref())
+        self.root()
+            .map(|root| &root.enabled)
+            .or(self.database.in_use.as_ref())
     }
 
     /// The key that lists the plugins, for messages.
@@ -307,8 +319,13 @@ impl Facts {
 
     /// Whether Kong's version is unknown or unsupported. Then no other fact about the node is reliable.
     pub fn is_of_no_known_kind(&self) -> bool {
-        let Some(Err(failure)) = &self.version else { return false };
-        matches!(failure.code, Code::KONG_VERSION_UNKNOWN | Code::KONG_VERSION_UNSUPPORTED)
+        let Some(Err(failure)) = &self.version else {
+            return false;
+        };
+        matches!(
+            failure.code,
+            Code::KONG_VERSION_UNKNOWN | Code::KONG_VERSION_UNSUPPORTED
+        )
     }
 
     /// Where Kong's settings are, for messages.
@@ -322,7 +339,10 @@ impl Facts {
 
     /// Where one setting is, for messages.
     pub fn setting(&self, key: &str) -> String {
-        let (line, variable) = (format!("`{key}` in {}", self.conf_path.display()), effective::variable(key));
+        let (line, variable) = (
+            format!("`{key}` in {}", self.conf_path.display()),
+            effective::variable(key),
+        );
         match self.conf_source {
             ConfSource::File => line,
             ConfSource::Both => format!("{variable} if that is set, else {line}"),
@@ -357,15 +377,24 @@ impl Facts {
     /// `-c CONF -p PREFIX`, for commands that are shown.
     pub fn flags(&self) -> String {
         // Without a prepared configuration, the file itself sets the prefix.
-        let prefix = self.dialect.armed.map(|_| format!(" -p {}", self.prefix.display()));
-        (self.conf_flag() + &prefix.unwrap_or_default()).trim_start().to_owned()
+        let prefix = self
+            .dialect
+            .armed
+            .map(|_| format!(" -p {}", self.prefix.display()));
+        (self.conf_flag() + &prefix.unwrap_or_default())
+            .trim_start()
+            .to_owned()
     }
 
     pub fn load_command(&self) -> String {
         match self.dialect.takes {
             _ if self.processes.state == State::Down => format!("kong start {}", self.flags()),
-            _ if self.conf_source == ConfSource::Environment => "start Kong or its container again".into(),
-            ReloadMethod::Reload => format!("kong prepare {} && {}", self.flags(), self.reload_command()),
+            _ if self.conf_source == ConfSource::Environment => {
+                "start Kong or its container again".into()
+            }
+            ReloadMethod::Reload => {
+                format!("kong prepare {} && {}", self.flags(), self.reload_command())
+            }
             ReloadMethod::Restart => format!("kong restart {}", self.flags()),
         }
     }

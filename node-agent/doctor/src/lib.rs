@@ -105,7 +105,10 @@ impl Repair {
 
     /// Whether the repair ends by loading kong.conf.
     pub fn loads(&self) -> bool {
-        !matches!(self, Self::RemoveFile(_) | Self::Continue(_) | Self::End(_) | Self::Migrate)
+        !matches!(
+            self,
+            Self::RemoveFile(_) | Self::Continue(_) | Self::End(_) | Self::Migrate
+        )
     }
 }
 
@@ -128,7 +131,10 @@ impl Finding {
     }
 
     pub fn warning(code: Code, message: impl Into<String>) -> Self {
-        Self { severity: Severity::Warning, ..Self::error(code, message) }
+        Self {
+            severity: Severity::Warning,
+            ..Self::error(code, message)
+        }
     }
 
     /// An error with the code and message of `failure`.
@@ -157,7 +163,10 @@ impl Finding {
     /// Shows Kong's words in the message of `failure` as a quotation, and a message without any as a detail.
     #[must_use]
     pub fn because(self, failure: &Failure) -> Self {
-        match failure.message.split_once(kctl_node_agent::gateway::logs::kong_messages::SAID) {
+        match failure
+            .message
+            .split_once(kctl_node_agent::gateway::logs::kong_messages::SAID)
+        {
             Some((_, words)) => self.says(words),
             None => self.detail(&failure.message),
         }
@@ -189,15 +198,22 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut findings = causes::ordered(checks::all(facts));
     if facts.conf_source != ConfSource::File {
         // No edit of a file changes a variable.
-        for finding in findings.iter_mut().filter(|f| f.repair.as_ref().is_some_and(Repair::needs_file)) {
+        for finding in findings
+            .iter_mut()
+            .filter(|f| f.repair.as_ref().is_some_and(Repair::needs_file))
+        {
             (finding.repair, finding.can_fix, finding.asks) = (None, false, false);
         }
     }
     if facts.dialect.takes == ReloadMethod::Restart && facts.is_running() {
-        for finding in findings.iter_mut().filter(|f| f.repair.as_ref().is_some_and(Repair::loads)) {
+        for finding in findings
+            .iter_mut()
+            .filter(|f| f.repair.as_ref().is_some_and(Repair::loads))
+        {
             finding.asks = true;
             finding.details.push(
-                "this Kong applies the change only by a restart, which drops requests in progress".into(),
+                "this Kong applies the change only by a restart, which drops requests in progress"
+                    .into(),
             );
         }
     }

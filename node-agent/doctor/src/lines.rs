@@ -26,7 +26,11 @@ impl Line {
 
     /// The whole value, if it has a `#` that is not meant as a comment.
     pub fn meant(&self) -> Option<String> {
-        Some(without_comment(self.uncut.as_ref()?).trim().replace("\\#", "#"))
+        Some(
+            without_comment(self.uncut.as_ref()?)
+                .trim()
+                .replace("\\#", "#"),
+        )
     }
 }
 
@@ -45,14 +49,28 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
         let number = index + 1;
         if let Some(name) = line.strip_prefix('[') {
             section = Some(name.split(']').next().unwrap_or(name).to_owned());
-            lines.push(Line { number, section: section.clone(), ..Line::default() });
+            lines.push(Line {
+                number,
+                section: section.clone(),
+                ..Line::default()
+            });
         } else if let Some((key, value)) = line.split_once('=') {
-            let key: String =
-                key.trim().chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
+            let key: String = key
+                .trim()
+                .chars()
+                .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
+                .collect();
             let uncut = uncut(&key, value.trim());
             let has_comment = hashes(value).next().is_some();
             let value = without_comment(value).trim().to_owned();
-            lines.push(Line { number, section: section.clone(), key, value, has_comment, uncut });
+            lines.push(Line {
+                number,
+                section: section.clone(),
+                key,
+                value,
+                has_comment,
+                uncut,
+            });
         }
     }
     lines
@@ -64,12 +82,17 @@ fn without_comment(value: &str) -> &str {
 
 /// Positions of each `#` without a backslash before it.
 fn hashes(value: &str) -> impl Iterator<Item = usize> {
-    value.match_indices('#').map(|(at, _)| at).filter(|at| !value[..*at].ends_with('\\'))
+    value
+        .match_indices('#')
+        .map(|(at, _)| at)
+        .filter(|at| !value[..*at].ends_with('\\'))
 }
 
 /// Whether the value of a key must not be shown.
 pub fn is_secret(key: &str) -> bool {
-    let is_named = ["password", "secret", "token", "passphrase"].iter().any(|word| key.contains(word));
+    let is_named = ["password", "secret", "token", "passphrase"]
+        .iter()
+        .any(|word| key.contains(word));
     // The URL of a proxy may contain a password.
     (is_named && !key.ends_with("server_tokens")) || key == "proxy_server"
 }
@@ -86,15 +109,18 @@ fn uncut(key: &str, value: &str) -> Option<String> {
 
 /// The text inside quotation marks, and the comment after them.
 fn quoted(value: &str) -> Option<(&str, &str)> {
-    let (inner, rest) =
-        ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.split_once(*quote))?;
+    let (inner, rest) = ['"', '\'']
+        .iter()
+        .find_map(|quote| value.strip_prefix(*quote)?.split_once(*quote))?;
     (rest.is_empty() || rest.trim_start().starts_with('#')).then_some((inner, rest))
 }
 
 /// Whether a person reads the `#` between `before` and `after` as the start of a comment.
 fn starts_comment(key: &str, before: &str, after: &str) -> bool {
-    let (space_before, space_after) =
-        (before.ends_with(char::is_whitespace), after.starts_with(char::is_whitespace));
+    let (space_before, space_after) = (
+        before.ends_with(char::is_whitespace),
+        after.starts_with(char::is_whitespace),
+    );
     if !is_secret(key) {
         return before.is_empty() || space_before || space_after;
     }
@@ -113,13 +139,25 @@ mod tests {
             ("pg_password = summer#26", Some("summer\\#26")),
             ("pg_password = summer#", Some("summer\\#")),
             ("pg_password = #summer", Some("\\#summer")),
-            ("pg_password = a#b#c # of the database", Some("a\\#b\\#c # of the database")),
+            (
+                "pg_password = a#b#c # of the database",
+                Some("a\\#b\\#c # of the database"),
+            ),
             ("pg_password = \"summer#26\"", Some("summer\\#26")),
             ("pg_password = summer# 26", Some("summer\\# 26")),
             ("pg_password = summer #26", Some("summer \\#26")),
-            ("pg_password = summer# # of the database", Some("summer\\# # of the database")),
-            ("pg_password = #summer # of the database", Some("\\#summer # of the database")),
-            ("pg_password = 'a # b' # of the database", Some("a \\# b # of the database")),
+            (
+                "pg_password = summer# # of the database",
+                Some("summer\\# # of the database"),
+            ),
+            (
+                "pg_password = #summer # of the database",
+                Some("\\#summer # of the database"),
+            ),
+            (
+                "pg_password = 'a # b' # of the database",
+                Some("a \\# b # of the database"),
+            ),
             ("pg_password = a\\#b##", Some("a\\#b\\#\\#")),
             ("nginx_http_server_tokens = off #quiet", None),
             ("pg_user = kong#1", Some("kong\\#1")),
@@ -139,7 +177,14 @@ mod tests {
             b"# c\nplugins = bundled, foo # two\nlua-package-path=a\\\n  b = c\n[x]\nplugins = \"bar\"\n";
         let lines: Vec<_> = scan(text)
             .into_iter()
-            .map(|l| (l.number, l.section.unwrap_or_default(), l.key.clone(), l.value))
+            .map(|l| {
+                (
+                    l.number,
+                    l.section.unwrap_or_default(),
+                    l.key.clone(),
+                    l.value,
+                )
+            })
             .collect();
         let expected = [
             (2, "", "plugins", "bundled, foo"),

@@ -68,10 +68,19 @@ fn of(text: &str) -> LogMessages {
 
 /// The processes of the last configuration that was loaded. Only the log level `notice` names them.
 fn newest_workers(entries: &[Entry<'_>]) -> Vec<i32> {
-    let loaded = entries.iter().rposition(error_log::starts_workers).unwrap_or(entries.len());
+    let loaded = entries
+        .iter()
+        .rposition(error_log::starts_workers)
+        .unwrap_or(entries.len());
     // `start worker process 7`, and the same about the privileged agent.
     let started = |entry: &Entry<'_>| {
-        entry.of_process()?.strip_prefix("start ")?.split_once(" process ")?.1.parse().ok()
+        entry
+            .of_process()?
+            .strip_prefix("start ")?
+            .split_once(" process ")?
+            .1
+            .parse()
+            .ok()
     };
     entries[loaded..].iter().filter_map(started).collect()
 }
@@ -91,24 +100,42 @@ mod tests {
 
     #[test]
     fn messages_before_the_last_successful_load_are_ignored() {
-        let refused = Some("error building initial plugins: x plugin is in use but not enabled".to_owned());
+        let refused =
+            Some("error building initial plugins: x plugin is in use but not enabled".to_owned());
         assert_eq!(of(&format!("{STARTED}{HUP}{REFUSED}")).refused, refused);
-        assert_eq!(of(&format!("{HUP}{REFUSED}{HUP}{STARTED}")), LogMessages::default());
+        assert_eq!(
+            of(&format!("{HUP}{REFUSED}{HUP}{STARTED}")),
+            LogMessages::default()
+        );
         let emerg = "2026/11/21 00:31:54 [emerg] 1#0: bind() to 127.0.0.1:80 failed\n";
         assert!(of(&format!("{STARTED}{HUP}{emerg}")).emergency.is_some());
-        assert!(of(&format!("{STARTED}{HUP}{}", emerg.replace(" 1#0", " 9#0"))).emergency.is_none());
+        assert!(
+            of(&format!("{STARTED}{HUP}{}", emerg.replace(" 1#0", " 9#0")))
+                .emergency
+                .is_none()
+        );
         let words = of(&format!("{STARTED}{STALE}{HUP}{REFUSED}"));
-        assert_eq!(words.stale.as_deref(), Some("x plugin is in use but not enabled"));
+        assert_eq!(
+            words.stale.as_deref(),
+            Some("x plugin is in use but not enabled")
+        );
         assert_eq!(words.refused, refused);
-        assert_eq!(of(&format!("{STARTED}{STALE}{HUP}{STARTED}")), LogMessages::default());
+        assert_eq!(
+            of(&format!("{STARTED}{STALE}{HUP}{STARTED}")),
+            LogMessages::default()
+        );
     }
 
     #[test]
     fn a_client_neither_adds_nor_clears_a_message() {
         let log = format!("{STARTED}{HUP}{REFUSED}");
-        for sent in [STARTED, HUP, REFUSED, STALE].into_iter().flat_map(str::lines) {
-            let request =
-                format!("2026/11/21 00:32:00 [warn] 2#0: *9 buffered, client: ::1, referrer: \"{sent}\"\n");
+        for sent in [STARTED, HUP, REFUSED, STALE]
+            .into_iter()
+            .flat_map(str::lines)
+        {
+            let request = format!(
+                "2026/11/21 00:32:00 [warn] 2#0: *9 buffered, client: ::1, referrer: \"{sent}\"\n"
+            );
             assert_eq!(of(&format!("{log}{request}")), of(&log), "{sent}");
         }
     }
@@ -117,9 +144,15 @@ mod tests {
     fn errors_of_replaced_workers_are_ignored() {
         let failed = "2026/11/21 00:31:59 [crit] 2#0: *1 [lua] init.lua:987: init_worker(): worker initialization error: boom\n";
         assert!(of(&format!("{STARTED}{failed}")).worker_init.is_some());
-        assert!(of(failed).worker_init.is_some(), "the log does not name the workers");
+        assert!(
+            of(failed).worker_init.is_some(),
+            "the log does not name the workers"
+        );
 
         let others = STARTED.replace("process 2", "process 3");
-        assert_eq!(of(&format!("{STARTED}{HUP}{others}{failed}{STALE}")), LogMessages::default());
+        assert_eq!(
+            of(&format!("{STARTED}{HUP}{others}{failed}{STALE}")),
+            LogMessages::default()
+        );
     }
 }

@@ -36,17 +36,32 @@ pub struct Difference {
 
 impl Difference {
     pub fn keys(&self) -> Vec<String> {
-        let ours = [("plugins", self.plugins), ("lua_package_path", self.lua_path)];
-        let ours = ours.into_iter().filter(|(_, differs)| *differs).map(|(key, _)| key.to_owned());
-        ours.chain(self.contradicted.iter().cloned()).chain(self.added.iter().cloned()).collect()
+        let ours = [
+            ("plugins", self.plugins),
+            ("lua_package_path", self.lua_path),
+        ];
+        let ours = ours
+            .into_iter()
+            .filter(|(_, differs)| *differs)
+            .map(|(key, _)| key.to_owned());
+        ours.chain(self.contradicted.iter().cloned())
+            .chain(self.added.iter().cloned())
+            .collect()
     }
 }
 
 pub fn difference(facts: &Facts) -> Difference {
-    let (Some(conf), Some(armed)) = (facts.conf(), facts.armed()) else { return Difference::default() };
-    let differing = facts.rendered().map(|r| r.differing.clone()).unwrap_or_default();
+    let (Some(conf), Some(armed)) = (facts.conf(), facts.armed()) else {
+        return Difference::default();
+    };
+    let differing = facts
+        .rendered()
+        .map(|r| r.differing.clone())
+        .unwrap_or_default();
     let expanded = |names: &[String]| facts.dialect.expanded(names);
-    let (contradicted, added) = differing.into_iter().partition(|key| conf.values.contains_key(key));
+    let (contradicted, added) = differing
+        .into_iter()
+        .partition(|key| conf.values.contains_key(key));
     Difference {
         plugins: conf.unmanaged.is_none() && expanded(&conf.names) != expanded(&armed.names),
         lua_path: !conf.lua_path.contains("{vault://") && conf.lua_path != armed.lua_path,
@@ -57,7 +72,9 @@ pub fn difference(facts: &Facts) -> Difference {
 
 pub fn origin(facts: &Facts) -> Origin {
     let difference = difference(facts);
-    let Some(conf) = facts.conf() else { return Origin::Conf };
+    let Some(conf) = facts.conf() else {
+        return Origin::Conf;
+    };
     let elsewhere = conf.values.get("prefix").is_some_and(|prefix| {
         let written = PathBuf::from(prefix);
         written != facts.prefix && facts.armed().is_some() && !facts.prefix.ends_with(&written)
@@ -69,22 +86,37 @@ pub fn origin(facts: &Facts) -> Origin {
     if keys.is_empty() {
         return Origin::Conf;
     }
-    if keys.iter().all(|key| facts.environment.contains_key(&variable(key))) {
+    if keys
+        .iter()
+        .all(|key| facts.environment.contains_key(&variable(key)))
+    {
         return Origin::Environment;
     }
     let many = difference.contradicted.len() >= MANY;
     let other = conf.others.first().cloned();
     if conf.younger {
-        return if many && other.is_some() { Origin::OtherConf(other) } else { Origin::Unloaded };
+        return if many && other.is_some() {
+            Origin::OtherConf(other)
+        } else {
+            Origin::Unloaded
+        };
     }
-    if other.is_some() || many { Origin::OtherConf(other) } else { Origin::Environment }
+    if other.is_some() || many {
+        Origin::OtherConf(other)
+    } else {
+        Origin::Environment
+    }
 }
 
 /// The Lua path of the next start.
 pub fn lua_path(facts: &Facts) -> &str {
     let conf = facts.conf().map(|conf| &conf.lua_path);
     let armed = facts.armed().map(|armed| &armed.lua_path);
-    let path = if is_set_outside(facts) { armed } else { conf.or(armed) };
+    let path = if is_set_outside(facts) {
+        armed
+    } else {
+        conf.or(armed)
+    };
     path.map_or("", String::as_str)
 }
 

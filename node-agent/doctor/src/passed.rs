@@ -23,7 +23,11 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let read = facts.rendered().is_some()
         && facts.conf_source != ConfSource::Environment
         && none(CONF)
-        && none(&[Code::CONF_VALUE_CUT, Code::LUA_PATH_MISWRITTEN, Code::UNMANAGED_VALUE]);
+        && none(&[
+            Code::CONF_VALUE_CUT,
+            Code::LUA_PATH_MISWRITTEN,
+            Code::UNMANAGED_VALUE,
+        ]);
     say(read, format!("Kong reads all of {conf} as intended"));
 
     let effect = [
@@ -43,8 +47,12 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     if let (Some(refused), Some(conf)) = (&facts.refused, facts.conf()) {
         let count = conf.names.iter().filter(|name| *name != "bundled").count();
         say(
-            refused.is_empty() && facts.untested.is_none() && none(&[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF]),
-            format!("the list of plugins loads in a scratch Kong ({count} besides the bundled ones)"),
+            refused.is_empty()
+                && facts.untested.is_none()
+                && none(&[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF]),
+            format!(
+                "the list of plugins loads in a scratch Kong ({count} besides the bundled ones)"
+            ),
         );
     }
     say(
@@ -65,11 +73,19 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
         Code::FILES_UNREADABLE,
     ];
     say(
-        !facts.plugins.is_empty() && facts.plugins.values().all(|f| !f.handlers.is_empty()) && none(&files),
+        !facts.plugins.is_empty()
+            && facts.plugins.values().all(|f| !f.handlers.is_empty())
+            && none(&files),
         "all plugin files exist exactly once, and Kong's workers can read them".into(),
     );
 
-    let external = facts.servers.plugins.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let external = facts
+        .servers
+        .plugins
+        .iter()
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
     say(
         !external.is_empty()
             && facts.is_running()
@@ -88,12 +104,25 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let processes = &facts.processes;
     let sound = processes.state == State::Running
         && processes.serving > 0
-        && none(&[Code::RELOAD_NOT_TAKEN, Code::INIT_WORKER_FAILED, Code::OLD_WORKERS, Code::ORPHAN_WORKERS]);
-    say(sound, format!("Kong runs with {} of one configuration", plural::count(processes.serving, "worker")));
+        && none(&[
+            Code::RELOAD_NOT_TAKEN,
+            Code::INIT_WORKER_FAILED,
+            Code::OLD_WORKERS,
+            Code::ORPHAN_WORKERS,
+        ]);
+    say(
+        sound,
+        format!(
+            "Kong runs with {} of one configuration",
+            plural::count(processes.serving, "worker")
+        ),
+    );
     say(facts.root().is_some(), "the Admin API answers".into());
-    say(facts.api.readiness == Some(Readiness::Ready), "Kong reports that it is ready".into());
-    let empty =
-        matches!(&facts.api.readiness, Some(Readiness::NotReady(why)) if why.contains("no configuration"));
+    say(
+        facts.api.readiness == Some(Readiness::Ready),
+        "Kong reports that it is ready".into(),
+    );
+    let empty = matches!(&facts.api.readiness, Some(Readiness::NotReady(why)) if why.contains("no configuration"));
     say(empty, "Kong waits for its first configuration".into());
     passed
 }

@@ -72,7 +72,9 @@ pub async fn repair(
     progress("the new kong.conf in a scratch Kong");
     let mut left_out = Vec::new();
     while let Err(failure) = shell.test_load(&edited).await {
-        let less = (left_out.len() < MOST_LEFT_OUT).then(|| shell.without(&edited, &failure)).flatten();
+        let less = (left_out.len() < MOST_LEFT_OUT)
+            .then(|| shell.without(&edited, &failure))
+            .flatten();
         edited = less.ok_or_else(|| failure.clone())?;
         left_out.push(failure);
     }
@@ -88,7 +90,9 @@ fn at_once(repair: &Repair) -> Result<(), Failure> {
     };
     match repair {
         Repair::Readable(paths) => paths.iter().try_for_each(|path| {
-            Place::to_change(path).and_then(|place| place.make_readable()).map_err(failed(path))
+            Place::to_change(path)
+                .and_then(|place| place.make_readable())
+                .map_err(failed(path))
         }),
         Repair::Owner { path, user } => {
             give_prefix(path, &Rights::of_owner((*user, *user))).map_err(failed(path))
@@ -111,7 +115,9 @@ fn give_prefix(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
     for entry in directory.entries()? {
         let name = entry.name().to_string_lossy();
         let is_kongs = rendered::is_kongs(&name)
-            || [".kong_", "kong.", ".ca_combined"].iter().any(|start| name.starts_with(start));
+            || [".kong_", "kong.", ".ca_combined"]
+                .iter()
+                .any(|start| name.starts_with(start));
         if is_kongs && entry.metadata()?.is_file() {
             entry.give_to(owner)?;
         }
@@ -120,13 +126,16 @@ fn give_prefix(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
 }
 
 fn signal(pid: i32, signal: Signal) -> Result<(), Failure> {
-    let Some(pid) = Pid::from_raw(pid) else { return Ok(()) };
+    let Some(pid) = Pid::from_raw(pid) else {
+        return Ok(());
+    };
     match rustix::process::kill_process(pid, signal) {
         // The process has exited already.
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => {
-            Err(Failure::new(Code::REPAIR_FAILED, format!("cannot signal process {pid:?}: {error}")))
-        }
+        Err(error) => Err(Failure::new(
+            Code::REPAIR_FAILED,
+            format!("cannot signal process {pid:?}: {error}"),
+        )),
     }
 }
 
@@ -150,8 +159,10 @@ impl<'a> Repairer<'a> {
         file.check_open_to(|| cli.identity.clone())?;
         let env = armed_env(Ok(&file), facts).ok();
         // Keep the settings that come from outside the file; take all others from the file.
-        let environment =
-            env.as_ref().map(|env| env.as_environment(&from_outside(facts))).unwrap_or_default();
+        let environment = env
+            .as_ref()
+            .map(|env| env.as_environment(&from_outside(facts)))
+            .unwrap_or_default();
         let lua_dir = lua_dir(&file.conf).unwrap_or_else(|| "/opt/kctl".into());
         Ok(Self {
             place,
@@ -160,7 +171,8 @@ impl<'a> Repairer<'a> {
             environment,
             ours: ManagedLuaPath::new(&lua_dir),
             lua_dir,
-            state: tempfile::tempdir().map_err(|e| Failure::new(Code::SCRATCH_FAILED, e.to_string()))?,
+            state: tempfile::tempdir()
+                .map_err(|e| Failure::new(Code::SCRATCH_FAILED, e.to_string()))?,
             file,
         })
     }
@@ -168,8 +180,10 @@ impl<'a> Repairer<'a> {
     /// The file with the edits of all repairs.
     fn edited(&self, repairs: &[&Repair]) -> Result<Vec<u8>, Failure> {
         let mut edits = Vec::new();
-        let mut change =
-            ConfChange { generation: self.file.conf.generation(&self.ours), ..ConfChange::default() };
+        let mut change = ConfChange {
+            generation: self.file.conf.generation(&self.ours),
+            ..ConfChange::default()
+        };
         for repair in repairs {
             match repair {
                 Repair::Lines(lines) => edits.extend(lines.iter().cloned()),
@@ -183,8 +197,10 @@ impl<'a> Repairer<'a> {
         let text = self.settled(with_lines(&self.file.text, &edits), !edits.is_empty());
         change.remove.retain(|name| !change.add.contains(name));
         // A line that takes effect again must not disable the bundled plugins.
-        let lists_own =
-            |conf: &NodeConf| conf.plugins().map(|names| names.iter().any(|name| name == "bundled"));
+        let lists_own = |conf: &NodeConf| {
+            conf.plugins()
+                .map(|names| names.iter().any(|name| name == "bundled"))
+        };
         let edited = NodeConf::parse(&text, self.facts.dialect.grammar)?;
         if lists_own(&self.file.conf) == Ok(true) && lists_own(&edited) == Ok(false) {
             change.add.insert("bundled".into());
@@ -199,15 +215,25 @@ impl<'a> Repairer<'a> {
     /// would not load with them. Mistakes that need consent stay.
     fn settled(&self, mut text: Vec<u8>, corrected: bool) -> Vec<u8> {
         for _ in 0..MOST_LEFT_OUT {
-            let (true, Some(conf)) = (corrected, self.facts.conf()) else { break };
-            let Ok(read) = NodeConf::parse(&text, self.facts.dialect.grammar) else { break };
+            let (true, Some(conf)) = (corrected, self.facts.conf()) else {
+                break;
+            };
+            let Ok(read) = NodeConf::parse(&text, self.facts.dialect.grammar) else {
+                break;
+            };
             let conf = conf.clone().with_text(&read, lines::scan(&text));
-            let facts = Facts { conf: Some(Ok(conf)), ..self.facts.clone() };
+            let facts = Facts {
+                conf: Some(Ok(conf)),
+                ..self.facts.clone()
+            };
             let found = checks::conf::check(&facts);
-            let more = found.iter().filter(|f| !f.asks).find_map(|f| match &f.repair {
-                Some(Repair::Lines(edits)) => Some(edits),
-                _ => None,
-            });
+            let more = found
+                .iter()
+                .filter(|f| !f.asks)
+                .find_map(|f| match &f.repair {
+                    Some(Repair::Lines(edits)) => Some(edits),
+                    _ => None,
+                });
             let Some(more) = more else { break };
             text = with_lines(&text, more);
         }
@@ -223,7 +249,10 @@ impl<'a> Repairer<'a> {
         let new = conf.plugins().is_ok_and(|names| had(&names))
             && !self.facts.conf().is_some_and(|conf| had(&conf.names))
             && !self.facts.armed().is_some_and(|armed| had(&armed.names));
-        let unused = self.facts.in_use().is_some_and(|used| !used.contains(&name));
+        let unused = self
+            .facts
+            .in_use()
+            .is_some_and(|used| !used.contains(&name));
         if !(new && unused && failure.code == Code::NO_HANDLER) {
             return None;
         }
@@ -235,7 +264,11 @@ impl<'a> Repairer<'a> {
             return Ok(());
         }
         match boot(self.place, &self.cli, self.facts, &self.environment, text).await {
-            Err(failure) if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.used => Ok(()),
+            Err(failure)
+                if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.used =>
+            {
+                Ok(())
+            }
             verdict => verdict.map(drop),
         }
     }
@@ -255,7 +288,13 @@ impl<'a> Repairer<'a> {
             starts_kong: false,
             server_env: Default::default(),
         };
-        Kong::beside(config, Limits { command: self.place.limit, ..Limits::default() })
+        Kong::beside(
+            config,
+            Limits {
+                command: self.place.limit,
+                ..Limits::default()
+            },
+        )
     }
 
     async fn load(&self, text: &[u8]) -> Result<(), Failure> {
@@ -284,7 +323,14 @@ impl<'a> Repairer<'a> {
             // After a failed restart no Kong runs.
             Ok(()) if self.facts.dialect.takes == ReloadMethod::Restart => {
                 let generation = self.file.conf.generation(&self.ours);
-                kong.roll_back(&WantedPlugins { generation, ..WantedPlugins::default() }, &|_| {}).await
+                kong.roll_back(
+                    &WantedPlugins {
+                        generation,
+                        ..WantedPlugins::default()
+                    },
+                    &|_| {},
+                )
+                .await
             }
             Ok(()) => kong.arm(&self.environment).await,
             Err(failure) => Err(failure),
@@ -297,15 +343,19 @@ impl<'a> Repairer<'a> {
                 backups.display()
             ),
         };
-        Err(Failure { message: format!("{then}; the reload failed: {}", failure.message), ..failure })
+        Err(Failure {
+            message: format!("{then}; the reload failed: {}", failure.message),
+            ..failure
+        })
     }
 
     /// Waits for idle workers of the previous configuration, which exit within a few seconds.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn turned_over(&self) {
         let deadline = tokio::time::Instant::now() + TURNOVER;
-        let lingers =
-            || ProcessTree::of(&self.facts.prefix).is_some_and(|tree| tree.draining().next().is_some());
+        let lingers = || {
+            ProcessTree::of(&self.facts.prefix).is_some_and(|tree| tree.draining().next().is_some())
+        };
         while lingers() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(POLL).await;
         }
@@ -327,7 +377,10 @@ impl<'a> Repairer<'a> {
 }
 
 /// The folder for copies of kong.conf: the agent's own, or one in the user's state directory.
-#[expect(clippy::disallowed_methods, reason = "the variable only chooses a directory")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the variable only chooses a directory"
+)]
 fn backups() -> Result<PathBuf, Failure> {
     let state = Path::new("/var/lib/kctl-node-agent");
     if state.is_dir() && rustix::process::geteuid().is_root() {
@@ -349,7 +402,9 @@ fn backups() -> Result<PathBuf, Failure> {
         return Ok(usual);
     }
     let other = tempfile::TempDir::with_prefix("kctl-backup-");
-    other.map(tempfile::TempDir::keep).map_err(|error| Failure::new(Code::SCRATCH_FAILED, error.to_string()))
+    other
+        .map(tempfile::TempDir::keep)
+        .map_err(|error| Failure::new(Code::SCRATCH_FAILED, error.to_string()))
 }
 
 /// `LUA_DIR` of the first `LUA_DIR/gen/N` in the file's Lua path.
@@ -372,7 +427,12 @@ fn with_lines(text: &[u8], edits: &[(usize, Option<String>)]) -> Vec<u8> {
             Some((_, None)) => {}
             Some((_, Some(new))) => {
                 out.extend_from_slice(new.as_bytes());
-                let end = line.len() - line.iter().rev().take_while(|b| matches!(b, b'\r' | b'\n')).count();
+                let end = line.len()
+                    - line
+                        .iter()
+                        .rev()
+                        .take_while(|b| matches!(b, b'\r' | b'\n'))
+                        .count();
                 out.extend_from_slice(&line[end..]);
             }
         }
@@ -390,7 +450,10 @@ mod tests {
         let text = b"a = 1\r\n# c\nplugin = x\nb = 2";
         let edits = [(3, Some("plugins = x".to_owned())), (1, None)];
         assert_eq!(with_lines(text, &edits), b"# c\nplugins = x\nb = 2");
-        assert_eq!(with_lines(text, &[(1, Some("z = 3".into()))]), b"z = 3\r\n# c\nplugin = x\nb = 2");
+        assert_eq!(
+            with_lines(text, &[(1, Some("z = 3".into()))]),
+            b"z = 3\r\n# c\nplugin = x\nb = 2"
+        );
     }
 
     #[test]
@@ -398,7 +461,9 @@ mod tests {
         let text = |path: &str| format!("lua_package_path = {path}\n");
         let conf = |path: &str| NodeConf::parse(text(path).as_bytes(), Grammar::default()).unwrap();
         assert_eq!(
-            lua_dir(&conf("/opt/kctl/gen/7/?.lua;/opt/kctl/gen/7/?/init.lua;./?.lua")),
+            lua_dir(&conf(
+                "/opt/kctl/gen/7/?.lua;/opt/kctl/gen/7/?/init.lua;./?.lua"
+            )),
             Some("/opt/kctl".into())
         );
         assert_eq!(lua_dir(&conf("/srv/gen/x/?.lua;./?.lua")), None);

@@ -8,19 +8,30 @@ use super::facts::SimilarName;
 const ROCKS: [&str; 3] = ["kong-plugin-", "kong-", "lua-kong-"];
 
 /// The name in `names` that `written` most likely means.
-pub fn alike<'a>(written: &str, names: impl IntoIterator<Item = &'a String>) -> Option<SimilarName> {
+pub fn alike<'a>(
+    written: &str,
+    names: impl IntoIterator<Item = &'a String>,
+) -> Option<SimilarName> {
     let names: Vec<&String> = names.into_iter().filter(|name| *name != written).collect();
-    let found = |name: &&String, same| SimilarName { name: (*name).clone(), same };
+    let found = |name: &&String, same| SimilarName {
+        name: (*name).clone(),
+        same,
+    };
     let plain = plain(written);
     if let Some(name) = names.iter().find(|name| self::plain(name) == plain) {
         return Some(found(name, true));
     }
-    if let Some(name) = names.iter().find(|name| is_rock_of(&plain, &self::plain(name))) {
+    if let Some(name) = names
+        .iter()
+        .find(|name| is_rock_of(&plain, &self::plain(name)))
+    {
         return Some(found(name, true));
     }
     let mistakes = |name: &str| strsim::damerau_levenshtein(&plain, &self::plain(name));
     let near = names.iter().map(|name| (mistakes(name), name));
-    let near = near.filter(|(mistakes, name)| *mistakes * 4 <= name.len()).min()?;
+    let near = near
+        .filter(|(mistakes, name)| *mistakes * 4 <= name.len())
+        .min()?;
     Some(found(near.1, false))
 }
 
@@ -34,8 +45,9 @@ pub fn is_folder_of(folder: &str, name: &str) -> bool {
 fn plain(name: &str) -> String {
     let name = name.trim().trim_end_matches('/');
     let name = name.strip_suffix(".lua").unwrap_or(name);
-    let parts =
-        ["handler", "schema"].iter().find_map(|part| name.strip_suffix(part)?.strip_suffix(['.', '/']));
+    let parts = ["handler", "schema"]
+        .iter()
+        .find_map(|part| name.strip_suffix(part)?.strip_suffix(['.', '/']));
     let name = parts.unwrap_or(name).rsplit('/').next().unwrap_or(name);
     let name = name.strip_prefix("kong.plugins.").unwrap_or(name);
     name.to_lowercase().replace(['_', ' '], "-")
@@ -76,10 +88,21 @@ mod tests {
             ("stampp", "stamp", false),
             ("rate-limitting", "rate-limiting", false),
         ] {
-            assert_eq!(alike(written, &names), Some(SimilarName { name: name.into(), same }), "{written}");
+            assert_eq!(
+                alike(written, &names),
+                Some(SimilarName {
+                    name: name.into(),
+                    same
+                }),
+                "{written}"
+            );
         }
         for written in ["ghost", "ack", "kong-plugin-other", "stamp", "stamp-2"] {
-            assert_ne!(alike(written, &names).map(|a| a.same), Some(true), "{written}");
+            assert_ne!(
+                alike(written, &names).map(|a| a.same),
+                Some(true),
+                "{written}"
+            );
         }
         assert_eq!(alike("ack", &names), None);
     }
@@ -88,7 +111,8 @@ mod tests {
     fn folder_may_have_the_name_of_the_rock_or_the_plugin() {
         assert!(is_folder_of("stamp", "stamp") && is_folder_of("kong-plugin-stamp", "stamp"));
         assert!(
-            is_folder_of("stamp", "kong-plugin-stamp") && is_folder_of("kong-plugin-stamp-1.0.0", "stamp")
+            is_folder_of("stamp", "kong-plugin-stamp")
+                && is_folder_of("kong-plugin-stamp-1.0.0", "stamp")
         );
         assert!(!is_folder_of("stamps", "stamp") && !is_folder_of("plugins", "stamp"));
     }

@@ -25,16 +25,24 @@ pub struct Balancer {
 
 impl Balancer {
     pub fn new(hooks: Option<Hooks>) -> Self {
-        Self { hooks, failed: None }
+        Self {
+            hooks,
+            failed: None,
+        }
     }
 
     /// The last failure, while the hook pauses.
     pub(super) fn failure(&self) -> Option<Failure> {
-        self.failed.as_ref().filter(|(at, _)| at.elapsed() < REST).map(|(_, failure)| failure.clone())
+        self.failed
+            .as_ref()
+            .filter(|(at, _)| at.elapsed() < REST)
+            .map(|(_, failure)| failure.clone())
     }
 
     async fn run(&mut self, hook: Hook, node: Option<&NodeId>) -> Result<(), Failure> {
-        let Some(hooks) = &self.hooks else { return Ok(()) };
+        let Some(hooks) = &self.hooks else {
+            return Ok(());
+        };
         let ran = hooks.run(hook, node).await;
         self.failed = ran.clone().err().map(|failure| {
             tracing::warn!(%failure, "hook failed");
@@ -47,17 +55,31 @@ impl Balancer {
 impl Agent {
     /// Drains the node. If that fails, nothing is changed and the plugins keep waiting for their reload.
     pub(super) async fn drain(&mut self, plugins: &BTreeMap<PluginName, Grant>) {
-        self.ledger.update("ledger.draining", |r| r.traffic = DrainState::Unsure);
-        match self.balancer.run(Hook::Drain, self.ledger.record().node.as_ref()).await {
-            Ok(()) => self.ledger.update("ledger.drained", |r| r.traffic = DrainState::Out),
+        self.ledger
+            .update("ledger.draining", |r| r.traffic = DrainState::Unsure);
+        match self
+            .balancer
+            .run(Hook::Drain, self.ledger.record().node.as_ref())
+            .await
+        {
+            Ok(()) => self
+                .ledger
+                .update("ledger.drained", |r| r.traffic = DrainState::Out),
             Err(failure) => self.hold(plugins, &failure),
         }
     }
 
     pub(super) async fn undrain(&mut self) {
-        self.ledger.update("ledger.undraining", |r| r.traffic = DrainState::Unsure);
-        if self.balancer.run(Hook::Undrain, self.ledger.record().node.as_ref()).await.is_ok() {
-            self.ledger.update("ledger.undrained", |r| r.traffic = DrainState::In);
+        self.ledger
+            .update("ledger.undraining", |r| r.traffic = DrainState::Unsure);
+        if self
+            .balancer
+            .run(Hook::Undrain, self.ledger.record().node.as_ref())
+            .await
+            .is_ok()
+        {
+            self.ledger
+                .update("ledger.undrained", |r| r.traffic = DrainState::In);
         }
     }
 }

@@ -39,13 +39,17 @@ impl Agent {
         // Record ownership before kong.conf changes.
         // After a crash, the agent would otherwise take the plugin for a user's.
         self.ledger.update("ledger.managed", |r| {
-            plugins.keys().for_each(|plugin| manage(r, plugin, spec, observed));
+            plugins
+                .keys()
+                .for_each(|plugin| manage(r, plugin, spec, observed));
             r.last_reload = Some(Timestamp::now());
         });
 
         // Read the rollback target only now: placing the files may have moved it to another generation.
         let before = self.ledger.record().proven.clone();
-        let outcome = self.change_kong(plugins, &wanted, &before, spec, observed).await;
+        let outcome = self
+            .change_kong(plugins, &wanted, &before, spec, observed)
+            .await;
 
         // A shared tree holds one release of a plugin, so a failure has to restore the former one there.
         if outcome.is_err() {
@@ -58,11 +62,15 @@ impl Agent {
                 r.next_start.confirm();
                 r.tainted.retain(|p| !plugins.contains_key(p));
                 for plugin in plugins.keys() {
-                    if spec_of(spec, plugin).is_some_and(|spec| r.takeovers.gives_back(plugin, spec)) {
+                    if spec_of(spec, plugin)
+                        .is_some_and(|spec| r.takeovers.gives_back(plugin, spec))
+                    {
                         r.managed.remove(plugin);
                     }
                 }
-                plugins.iter().for_each(|(plugin, grant)| r.attempts.succeed(plugin, *grant));
+                plugins
+                    .iter()
+                    .for_each(|(plugin, grant)| r.attempts.succeed(plugin, *grant));
             }),
             Err(error) => self.failed(plugins, error),
         }
@@ -91,7 +99,8 @@ impl Agent {
                 StepWord::Proving => drop(proving.send_replace(Some(Instant::now()))),
                 _ => {}
             }
-            let mut status = status::compose(spec, observed, &record.attempts, Some((&names, word)));
+            let mut status =
+                status::compose(spec, observed, &record.attempts, Some((&names, word)));
             status.task = entities.clone();
             self.monitor.add_to(&mut status);
             send(&self.status, status);
@@ -99,7 +108,10 @@ impl Agent {
 
         let takes_back = |newer: &NodeSpec| {
             let differs = |plugin| {
-                newer.plugins.get(plugin).is_some_and(|p| p.enabled.as_ref() != wanted.listed.get(plugin))
+                newer
+                    .plugins
+                    .get(plugin)
+                    .is_some_and(|p| p.enabled.as_ref() != wanted.listed.get(plugin))
             };
             record.admits(newer) == Ok(true) && plugins.keys().any(differs)
         };
@@ -137,13 +149,16 @@ impl Agent {
             Ok(wanted) => wanted,
             Err(error) => return self.failed(&[(plugin.clone(), grant)].into(), error),
         };
-        self.ledger.update("ledger.managed", |r| manage(r, plugin, spec, observed));
+        self.ledger
+            .update("ledger.managed", |r| manage(r, plugin, spec, observed));
 
         let Err(failure) = self.gateway.arrange_start(&wanted, plugin).await else {
             return self.ledger.update("ledger.arranged", |r| {
-                r.next_start.arranged(plugin, grant, &wanted, &mut r.attempts);
+                r.next_start
+                    .arranged(plugin, grant, &wanted, &mut r.attempts);
                 if let Some(spec) = spec {
-                    r.next_start.arranged_changes(spec, &r.proven, &wanted, &mut r.attempts);
+                    r.next_start
+                        .arranged_changes(spec, &r.proven, &wanted, &mut r.attempts);
                 }
                 r.proven = wanted;
                 // The fix replaces what a rollback would have restored.
@@ -173,9 +188,14 @@ impl Agent {
                 return Err(EnactError::Refused(fault.into()));
             }
             if !self.packages.verify(name, &release.placement()) {
-                let message =
-                    format!("the files of {name} {} changed after they were placed", release.version);
-                return Err(EnactError::Refused(Failure::new(Code::FILES_CHANGED, message)));
+                let message = format!(
+                    "the files of {name} {} changed after they were placed",
+                    release.version
+                );
+                return Err(EnactError::Refused(Failure::new(
+                    Code::FILES_CHANGED,
+                    message,
+                )));
             }
         }
 
@@ -188,7 +208,9 @@ impl Agent {
         // An interrupted attempt may have left the right generation in kong.conf. Reuse it.
         wanted.generation = match self.reusable(&wanted, observed) {
             Some(generation) => Some(generation),
-            None => self.link(&wanted, Links::Placed).map_err(EnactError::Waiting)?,
+            None => self
+                .link(&wanted, Links::Placed)
+                .map_err(EnactError::Waiting)?,
         };
         Ok(wanted)
     }
@@ -196,10 +218,14 @@ impl Agent {
     fn failed(&mut self, plugins: &BTreeMap<PluginName, Grant>, error: EnactError) {
         match error {
             EnactError::Waiting(failure) => self.hold(plugins, &failure),
-            EnactError::Refused(failure) | EnactError::RolledBack(failure) => self.give_up(plugins, &failure),
+            EnactError::Refused(failure) | EnactError::RolledBack(failure) => {
+                self.give_up(plugins, &failure)
+            }
             EnactError::RollbackPending(failure) => {
                 // What was only arranged may never load. Insisting on it would block the next fix.
-                self.ledger.update("ledger.put-back-due", |r| r.rollback_due = !r.next_start.is_awaited());
+                self.ledger.update("ledger.put-back-due", |r| {
+                    r.rollback_due = !r.next_start.is_awaited()
+                });
                 self.give_up(plugins, &failure);
             }
         }
@@ -207,12 +233,16 @@ impl Agent {
 
     fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) {
         let mut failed = false;
-        self.ledger.update("ledger.failed", |r| failed = r.attempts.give_up(plugins, failure));
+        self.ledger.update("ledger.failed", |r| {
+            failed = r.attempts.give_up(plugins, failure)
+        });
         tracing::warn!(plugins = crate::action::names(plugins), %failure, "{}", if failed { "failed" } else { "failed together, now trying them one by one" });
     }
 
     pub(super) fn hold(&mut self, plugins: &BTreeMap<PluginName, Grant>, why: &Failure) {
-        plugins.iter().for_each(|(plugin, grant)| self.wait(plugin, *grant, why.clone()));
+        plugins
+            .iter()
+            .for_each(|(plugin, grant)| self.wait(plugin, *grant, why.clone()));
     }
 
     /// Goes on with a rollback. Once repairs have stopped, it only checks whether a person has finished it.
@@ -222,9 +252,12 @@ impl Agent {
             Some(_) => self.gateway.proven(&before).await,
             None => self.gateway.roll_back(&before, &|_| {}).await,
         };
-        self.ledger.remember(|r| r.attempts.rollback_obstacle = restored.clone().err());
+        self.ledger
+            .remember(|r| r.attempts.rollback_obstacle = restored.clone().err());
         let Err(why) = restored else {
-            return self.ledger.update("ledger.put-back", |r| r.rollback_due = false);
+            return self
+                .ledger
+                .update("ledger.put-back", |r| r.rollback_due = false);
         };
 
         if observed.repairs_stopped.is_none() {
@@ -234,7 +267,8 @@ impl Agent {
         // The plugins of the unproven reload wait, and so do the operations that the rollback holds up.
         for (plugin, wanted) in spec.into_iter().flat_map(|spec| &spec.plugins) {
             if observed.kong.unproven.contains(plugin.as_str()) || !wanted.operation.is_empty() {
-                self.ledger.remember(|r| r.attempts.note_obstacle(plugin, wanted.grant, why.clone()));
+                self.ledger
+                    .remember(|r| r.attempts.note_obstacle(plugin, wanted.grant, why.clone()));
             }
         }
         tokio::time::sleep(IDLE).await;
@@ -246,7 +280,8 @@ impl Agent {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces(wanted, &before) {
             let kept = self.link(&before, Links::Kept)?;
-            self.ledger.update("ledger.kept", |r| r.proven.generation = kept);
+            self.ledger
+                .update("ledger.kept", |r| r.proven.generation = kept);
         }
         let deployed = self.packages.deploy(wanted).await;
         if deployed.is_err() {
@@ -264,18 +299,27 @@ impl Agent {
     /// An existing generation that links exactly what is wanted.
     fn reusable(&self, wanted: &WantedPlugins, observed: &NodeObservation) -> Option<PathBuf> {
         // Kong may have loaded changed files from it.
-        if wanted.listed.keys().any(|plugin| observed.tainted.contains(plugin)) {
+        if wanted
+            .listed
+            .keys()
+            .any(|plugin| observed.tainted.contains(plugin))
+        {
             return None;
         }
         // Others may have removed the proven one from kong.conf while Kong still runs it.
         let known = [&observed.kong.conf_generation, &observed.proven.generation];
-        known.into_iter().flatten().find(|g| self.packages.links_exactly(g, wanted)).cloned()
+        known
+            .into_iter()
+            .flatten()
+            .find(|g| self.packages.links_exactly(g, wanted))
+            .cloned()
     }
 }
 
 fn intent(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Intent {
-    let operations =
-        plugins.keys().filter_map(|plugin| Some((plugin.clone(), spec_of(spec, plugin)?.operation.clone())));
+    let operations = plugins
+        .keys()
+        .filter_map(|plugin| Some((plugin.clone(), spec_of(spec, plugin)?.operation.clone())));
     Intent {
         purpose: purpose(plugins, spec),
         operations: operations.collect(),
@@ -294,7 +338,12 @@ fn manage(
     spec: Option<&NodeSpec>,
     observed: &NodeObservation,
 ) {
-    let is_listed = observed.kong.conf_plugins.iter().flatten().any(|name| name == plugin.as_str());
+    let is_listed = observed
+        .kong
+        .conf_plugins
+        .iter()
+        .flatten()
+        .any(|name| name == plugin.as_str());
     let was_theirs = record.managed.insert(plugin.clone()) && is_listed;
     if let Some(spec) = spec_of(spec, plugin) {
         record.takeovers.changing(plugin, spec, was_theirs);

@@ -24,7 +24,9 @@ impl Agent {
     ) {
         let tried = async {
             wanted.generation = self.link(&wanted, Links::Tried)?;
-            let checked = spec.map(|spec| checked(plugins, &wanted, spec)).unwrap_or_default();
+            let checked = spec
+                .map(|spec| checked(plugins, &wanted, spec))
+                .unwrap_or_default();
             match plugins.keys().next() {
                 Some(plugin) if observed.kong.facts.state == KongState::Down => {
                     self.gateway.preflight_start(&wanted, how, plugin).await
@@ -35,7 +37,8 @@ impl Agent {
         let tried = match tried.await {
             // The release has run before, and the reload has its own checks and its proof.
             Err(failure)
-                if purpose(plugins, spec) == Purpose::Rescue && preflight::is_inconclusive(&failure.code) =>
+                if purpose(plugins, spec) == Purpose::Rescue
+                    && preflight::is_inconclusive(&failure.code) =>
             {
                 tracing::warn!(%failure, "going back without a preflight");
                 Ok(())
@@ -52,7 +55,8 @@ impl Agent {
                     let running = observed.proven.listed.get(plugin);
                     let enabled = spec.and_then(|spec| spec.plugins.get(plugin)?.enabled.as_ref());
                     if running.is_some() && running == enabled {
-                        r.attempts.pass(plugin, *grant, running.cloned(), Preflight::Parse);
+                        r.attempts
+                            .pass(plugin, *grant, running.cloned(), Preflight::Parse);
                     }
                 }
                 r.attempts.pass_all(plugins, &wanted, how);
@@ -60,8 +64,14 @@ impl Agent {
             Err(failure) if may_pass(&failure) => self.hold(plugins, &failure),
             Err(failure) => {
                 let mut failed = false;
-                self.ledger.update("ledger.failed", |r| failed = r.attempts.reject(plugins, &failure));
-                let outcome = if failed { "failed" } else { "failed together, now trying them apart" };
+                self.ledger.update("ledger.failed", |r| {
+                    failed = r.attempts.reject(plugins, &failure)
+                });
+                let outcome = if failed {
+                    "failed"
+                } else {
+                    "failed together, now trying them apart"
+                };
                 tracing::warn!(plugins = names(plugins), %failure, "{outcome}");
             }
         }
@@ -78,31 +88,55 @@ impl Agent {
         let mut wanted = observed.proven.clone();
         wanted.unlisted.insert(plugin.clone());
         let number = self.ledger.next_generation();
-        wanted.generation = Some(self.packages.link_without(number, &wanted, plugin, placement)?);
-        let tried = self.gateway.preflight(&wanted, Preflight::Parse, &ConfigChecks::new()).await;
+        wanted.generation = Some(
+            self.packages
+                .link_without(number, &wanted, plugin, placement)?,
+        );
+        let tried = self
+            .gateway
+            .preflight(&wanted, Preflight::Parse, &ConfigChecks::new())
+            .await;
         discard(&wanted);
         tried.map_err(|failure| {
             if preflight::is_inconclusive(&failure.code) {
                 return failure;
             }
-            let message =
-                format!("this node's Kong cannot load without the files of {plugin}: {}", failure.message);
+            let message = format!(
+                "this node's Kong cannot load without the files of {plugin}: {}",
+                failure.message
+            );
             Failure::new(Code::STILL_REQUIRED, message)
         })
     }
 }
 
 /// Those of `plugins` whose configurations in Kong have to fit their release in `wanted`.
-fn checked(plugins: &BTreeMap<PluginName, Grant>, wanted: &WantedPlugins, spec: &NodeSpec) -> ConfigChecks {
+fn checked(
+    plugins: &BTreeMap<PluginName, Grant>,
+    wanted: &WantedPlugins,
+    spec: &NodeSpec,
+) -> ConfigChecks {
     let is_checked = |plugin: &&PluginName| {
-        let asked = spec.plugins.get(*plugin).filter(|p| !p.force_config).and_then(|p| p.preflight.as_ref());
+        let asked = spec
+            .plugins
+            .get(*plugin)
+            .filter(|p| !p.force_config)
+            .and_then(|p| p.preflight.as_ref());
         asked.is_some() && asked == wanted.listed.get(*plugin)
     };
     let check = |plugin: &PluginName| ConfigCheck {
-        secrets: spec.secrets.get(plugin.as_str()).cloned().unwrap_or_default(),
+        secrets: spec
+            .secrets
+            .get(plugin.as_str())
+            .cloned()
+            .unwrap_or_default(),
         goes_back: spec.purpose(plugin).goes_back(),
     };
-    plugins.keys().filter(is_checked).map(|plugin| (plugin.clone(), check(plugin))).collect()
+    plugins
+        .keys()
+        .filter(is_checked)
+        .map(|plugin| (plugin.clone(), check(plugin)))
+        .collect()
 }
 
 /// Deletes the temporary generation of `wanted`.

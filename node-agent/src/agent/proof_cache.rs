@@ -36,12 +36,24 @@ impl ProofCache {
             return Ok(());
         }
         let Some(loaded) = &kong.loaded else {
-            let unknown = || Failure::new(Code::PROOF_LOST, "it is unknown which plugins Kong has loaded");
+            let unknown = || {
+                Failure::new(
+                    Code::PROOF_LOST,
+                    "it is unknown which plugins Kong has loaded",
+                )
+            };
             return Err(kong.trouble.clone().unwrap_or_else(unknown));
         };
-        if let Some(plugin) = proven.listed.keys().find(|p| !loaded.contains_key(p.as_str())) {
+        if let Some(plugin) = proven
+            .listed
+            .keys()
+            .find(|p| !loaded.contains_key(p.as_str()))
+        {
             self.checked = None;
-            return Err(Failure::new(Code::PROOF_LOST, format!("the running Kong has not loaded {plugin}")));
+            return Err(Failure::new(
+                Code::PROOF_LOST,
+                format!("the running Kong has not loaded {plugin}"),
+            ));
         }
 
         // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected it.
@@ -50,7 +62,9 @@ impl ProofCache {
         }
         if kong.has_unusable_server || self.checked.as_ref() != Some(&key) {
             let proof = gateway.proven(proven).await;
-            proof.inspect_err(|failure| tracing::debug!(%failure, "the earlier proof no longer holds"))?;
+            proof.inspect_err(
+                |failure| tracing::debug!(%failure, "the earlier proof no longer holds"),
+            )?;
             self.checked = Some(key);
         }
         Ok(())

@@ -43,40 +43,58 @@ impl Fallback {
     /// `CONFIG_INVALID`, `FILES_CHANGED`.
     pub fn read(dir: &Path) -> Result<Self, Fault> {
         let unusable = |code, why: String| {
-            Fault::new(code, format!("the fallback in {} is unusable: {why}", dir.display()))
-                .hint("write it again: kctl plugin export --installed --to DIR")
+            Fault::new(
+                code,
+                format!("the fallback in {} is unusable: {why}", dir.display()),
+            )
+            .hint("write it again: kctl plugin export --installed --to DIR")
         };
         let text = fs::read(dir.join(MANIFEST)).map_err(|error| error.to_string());
-        let manifest = text.and_then(|text| serde_json::from_slice(&text).map_err(|error| error.to_string()));
+        let manifest =
+            text.and_then(|text| serde_json::from_slice(&text).map_err(|error| error.to_string()));
         let manifest: Manifest =
             manifest.map_err(|why| unusable(Code::CONFIG_INVALID, format!("{MANIFEST}: {why}")))?;
 
         let mut fallback = Self::default();
         for (plugin, exported) in manifest.plugins {
-            let artifact =
-                artifact(dir, &plugin, &exported).map_err(|why| unusable(Code::FILES_CHANGED, why))?;
+            let artifact = artifact(dir, &plugin, &exported)
+                .map_err(|why| unusable(Code::FILES_CHANGED, why))?;
             fallback.artifacts.insert(exported.release.digest, artifact);
-            fallback.signed.signatures.insert(exported.release.digest, exported.signatures);
+            fallback
+                .signed
+                .signatures
+                .insert(exported.release.digest, exported.signatures);
             fallback.releases.insert(plugin, exported.release);
         }
         Ok(fallback)
     }
 }
 
-fn artifact(dir: &Path, plugin: &PluginName, exported: &ExportedRelease) -> Result<Artifact, String> {
+fn artifact(
+    dir: &Path,
+    plugin: &PluginName,
+    exported: &ExportedRelease,
+) -> Result<Artifact, String> {
     let (digest, artifact) = match exported.release.runtime {
         Runtime::Lua => {
             let package = pack(dir, plugin, exported)?;
-            (package.digest(), Artifact::Lua(package.to_artifact().into()))
+            (
+                package.digest(),
+                Artifact::Lua(package.to_artifact().into()),
+            )
         }
         Runtime::Go => {
             let own = dir.join("kong/plugins").join(plugin.as_str());
-            let (digest, _) = hash_tree(&own, plugin).map_err(|error| format!("{plugin}: {error}"))?;
+            let (digest, _) =
+                hash_tree(&own, plugin).map_err(|error| format!("{plugin}: {error}"))?;
             (digest, Artifact::Go(plugin.clone(), own))
         }
     };
     if digest != exported.release.digest {
-        return Err(format!("the files of {plugin} {} were changed", exported.release.version));
+        return Err(format!(
+            "the files of {plugin} {} were changed",
+            exported.release.version
+        ));
     }
     Ok(artifact)
 }
@@ -100,8 +118,13 @@ impl ArtifactSource for Fallback {
     async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault> {
         match self.artifacts.get(digest) {
             Some(Artifact::Lua(artifact)) => Ok(artifact.clone()),
-            Some(Artifact::Go(plugin, dir)) => artifact_in_go(dir, plugin, temporary).map_err(super::fault),
-            None => Err(Fault::new(Code::ARTIFACT_NOT_FOUND, "the fallback does not have this release")),
+            Some(Artifact::Go(plugin, dir)) => {
+                artifact_in_go(dir, plugin, temporary).map_err(super::fault)
+            }
+            None => Err(Fault::new(
+                Code::ARTIFACT_NOT_FOUND,
+                "the fallback does not have this release",
+            )),
         }
     }
 }
@@ -111,10 +134,15 @@ pub fn notice(record: &LedgerState) -> Option<Failure> {
     let started = record.fallback.as_ref()?;
     let plugins = record.spec.iter().flat_map(|spec| &spec.plugins);
     let wanted = plugins.filter_map(|(plugin, spec)| Some((plugin, spec.enabled.as_ref()?.digest)));
-    let is_current = wanted.eq(started.iter().map(|(plugin, release)| (plugin, release.digest)));
+    let is_current = wanted.eq(started
+        .iter()
+        .map(|(plugin, release)| (plugin, release.digest)));
 
-    let renew =
-        if is_current { "" } else { "; the group has other releases now, so export the fallback again" };
+    let renew = if is_current {
+        ""
+    } else {
+        "; the group has other releases now, so export the fallback again"
+    };
     let message = format!(
         "started from the fallback with {}, because no member answered{renew}",
         super::listed(started)

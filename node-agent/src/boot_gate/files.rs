@@ -46,7 +46,11 @@ impl Files<'_> {
             }
 
             lacking.push(format!("{plugin} {}", release.version));
-            match former.listed.get(&plugin).filter(|kept| self.packages.verify(&plugin, &kept.placement())) {
+            match former
+                .listed
+                .get(&plugin)
+                .filter(|kept| self.packages.verify(&plugin, &kept.placement()))
+            {
                 Some(kept) => wanted.listed.insert(plugin, kept.clone()),
                 None => wanted.listed.remove(&plugin),
             };
@@ -78,7 +82,10 @@ impl Files<'_> {
                 .await
                 {
                     Ok(Ok(bytes)) => {
-                        let staged = self.packages.stage(plugin, release, bytes, self.lua_path).await;
+                        let staged = self
+                            .packages
+                            .stage(plugin, release, bytes, self.lua_path)
+                            .await;
                         return staged.map_err(super::fault);
                     }
                     Ok(Err(fault)) => why = fault.to_string(),
@@ -87,14 +94,21 @@ impl Files<'_> {
             }
         }
 
-        let there = self.packages.stored().get(plugin).is_some_and(|stored| stored.contains(&placement));
+        let there = self
+            .packages
+            .stored()
+            .get(plugin)
+            .is_some_and(|stored| stored.contains(&placement));
         let (code, what) = if there {
             (Code::FILES_CHANGED, "differ from the release")
         } else {
             (Code::FETCH_FAILED, "are not on this node")
         };
-        let message = format!("the files of {plugin} {version} {what}, and no member sent them ({why})");
-        Err(Fault::new(code, message)
-            .hint(format!("start the control plane and run this again; {}", self.options.way_out())))
+        let message =
+            format!("the files of {plugin} {version} {what}, and no member sent them ({why})");
+        Err(Fault::new(code, message).hint(format!(
+            "start the control plane and run this again; {}",
+            self.options.way_out()
+        )))
     }
 }

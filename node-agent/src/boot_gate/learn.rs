@@ -83,16 +83,31 @@ pub(super) async fn learn(
     let identity = Identity::new(config, ledger.record());
     let mut sources = match unregistered::sources(config, &identity) {
         Ok(sources) => sources,
-        Err(fault) => return Learned { missed: Some(NoSpecReason::CannotAsk(fault)), sources: Vec::new() },
+        Err(fault) => {
+            return Learned {
+                missed: Some(NoSpecReason::CannotAsk(fault)),
+                sources: Vec::new(),
+            };
+        }
     };
 
     // A node with an earlier spec does not keep its Kong waiting.
-    let deadline = Instant::now() + if ledger.record().spec.is_some() { Duration::ZERO } else { wait };
+    let deadline = Instant::now()
+        + if ledger.record().spec.is_some() {
+            Duration::ZERO
+        } else {
+            wait
+        };
     let offered = unregistered::spec(&mut sources, deadline).await;
     let mut missed = match offered {
         Ok(spec) => ledger.accept(spec).err().map(NoSpecReason::BadSpec),
-        Err(fault) if fault.code.class() == Class::Unavailable || fault.code == Code::UNREACHABLE => {
-            return Learned { missed: Some(NoSpecReason::Unavailable(fault)), sources: Vec::new() };
+        Err(fault)
+            if fault.code.class() == Class::Unavailable || fault.code == Code::UNREACHABLE =>
+        {
+            return Learned {
+                missed: Some(NoSpecReason::Unavailable(fault)),
+                sources: Vec::new(),
+            };
         }
         Err(fault) => Some(NoSpecReason::Rejected(fault)),
     };
@@ -100,14 +115,26 @@ pub(super) async fn learn(
     let mut own = Vec::new();
     if registers {
         match register(config, wait.min(REGISTER), ledger, status).await {
-            Learned { missed: None, sources } => (missed, own) = (None, sources),
-            Learned { missed: Some(why), .. } => tracing::warn!("{why}; the node registers when it can"),
+            Learned {
+                missed: None,
+                sources,
+            } => (missed, own) = (None, sources),
+            Learned {
+                missed: Some(why), ..
+            } => tracing::warn!("{why}; the node registers when it can"),
         }
     }
     // The token may be used up by now, but then the node has a certificate.
     sources.extend(unregistered::sources(config, &identity).unwrap_or_default());
-    own.extend(sources.into_iter().map(|source| Box::new(source) as Box<dyn ArtifactSource>));
-    Learned { missed, sources: own }
+    own.extend(
+        sources
+            .into_iter()
+            .map(|source| Box::new(source) as Box<dyn ArtifactSource>),
+    );
+    Learned {
+        missed,
+        sources: own,
+    }
 }
 
 /// Registers the node and records its spec, and changes nothing about Kong. From then on the boot gate passes even if no member
@@ -122,17 +149,34 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
     let certificates = Certificates::open(config, ledger.durable_nonce(), Arc::new(Tcp)).await?;
 
     let mut ledger = ledger.start(&config.node);
-    let kong = Kong::with_limits(located, Limits::default()).observe().await.facts;
+    let kong = Kong::with_limits(located, Limits::default())
+        .observe()
+        .await
+        .facts;
     loop {
-        let status = NodeStatus { kong: kong.clone(), ..NodeStatus::default() };
-        match session(config, certificates.clone(), REGISTER, &mut ledger, status, &mut Vec::new()).await {
+        let status = NodeStatus {
+            kong: kong.clone(),
+            ..NodeStatus::default()
+        };
+        match session(
+            config,
+            certificates.clone(),
+            REGISTER,
+            &mut ledger,
+            status,
+            &mut Vec::new(),
+        )
+        .await
+        {
             Ok(()) => return Ok(()),
             // Under the same start number, the next session would look like that of a clone.
             Err(NoSpecReason::Silence(_) | NoSpecReason::Unavailable(_)) => {
                 ledger = ledger.start(&config.node)
             }
             Err(
-                NoSpecReason::CannotAsk(fault) | NoSpecReason::Rejected(fault) | NoSpecReason::BadSpec(fault),
+                NoSpecReason::CannotAsk(fault)
+                | NoSpecReason::Rejected(fault)
+                | NoSpecReason::BadSpec(fault),
             ) => {
                 return Err(fault);
             }
@@ -140,7 +184,12 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
     }
 }
 
-async fn register(config: &Config, wait: Duration, ledger: &mut Ledger, status: NodeStatus) -> Learned {
+async fn register(
+    config: &Config,
+    wait: Duration,
+    ledger: &mut Ledger,
+    status: NodeStatus,
+) -> Learned {
     let opening = Certificates::open(config, &ledger.record().nonce, Arc::new(Tcp));
     // Kong must be able to start without the control plane.
     let without = || Certificates::given(config.node.clone(), Material::default());
@@ -156,7 +205,10 @@ async fn register(config: &Config, wait: Duration, ledger: &mut Ledger, status: 
         Err(fault) => Err(NoSpecReason::CannotAsk(fault)),
     };
     // A missing certificate is the cause of whatever happened without it.
-    Learned { missed: learned.err().map(|missed| unjoined.unwrap_or(missed)), sources }
+    Learned {
+        missed: learned.err().map(|missed| unjoined.unwrap_or(missed)),
+        sources,
+    }
 }
 
 /// Opens a session until the spec arrives. A rejected agent keeps asking for all of `wait`, because it may be accepted or join
@@ -169,11 +221,19 @@ async fn session(
     status: NodeStatus,
     sources: &mut Vec<Box<dyn ArtifactSource>>,
 ) -> Result<(), NoSpecReason> {
-    let (dialer, members) = certificates.reach(config).map_err(NoSpecReason::CannotAsk)?;
+    let (dialer, members) = certificates
+        .reach(config)
+        .map_err(NoSpecReason::CannotAsk)?;
     let (current, answered) = watch::channel(CurrentMember::configured(&members.configured(0)));
-    let others = members.all().into_iter().map(|url| watch::channel(CurrentMember::configured(&url)).1);
+    let others = members
+        .all()
+        .into_iter()
+        .map(|url| watch::channel(CurrentMember::configured(&url)).1);
     for current in [answered].into_iter().chain(others) {
-        sources.push(Box::new(Downloads { current, dialer: dialer.clone() }));
+        sources.push(Box::new(Downloads {
+            current,
+            dialer: dialer.clone(),
+        }));
     }
 
     let (rejection, rejected) = watch::channel(None);
@@ -207,8 +267,9 @@ async fn session(
 
     match heard {
         Ok(Some(spec)) => ledger.accept(spec).map(drop).map_err(NoSpecReason::BadSpec),
-        Ok(None) | Err(_) => {
-            Err(rejected.borrow().clone().map_or(NoSpecReason::Silence(wait), NoSpecReason::Rejected))
-        }
+        Ok(None) | Err(_) => Err(rejected
+            .borrow()
+            .clone()
+            .map_or(NoSpecReason::Silence(wait), NoSpecReason::Rejected)),
     }
 }

@@ -18,10 +18,11 @@ impl Obstacle {
     /// A test under a guessed user may fail where Kong would not.
     pub(super) fn of_test(failure: Failure, identity: &Identity) -> Self {
         match identity.doubt() {
-            Some(doubt) => {
-                Failure { message: format!("{doubt}, and as that user: {}", failure.message), ..failure }
-                    .into()
+            Some(doubt) => Failure {
+                message: format!("{doubt}, and as that user: {}", failure.message),
+                ..failure
             }
+            .into(),
             None => Self::of_files(super::fault(failure)),
         }
     }

@@ -19,13 +19,21 @@ pub struct BootPlan {
 /// release.
 pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan {
     let mut plan = BootPlan::default();
-    let unnamed = record.proven.listed.iter().filter(|(plugin, _)| !spec.plugins.contains_key(*plugin));
-    plan.wanted.listed.extend(unnamed.map(|(plugin, release)| (plugin.clone(), release.clone())));
+    let unnamed = record
+        .proven
+        .listed
+        .iter()
+        .filter(|(plugin, _)| !spec.plugins.contains_key(*plugin));
+    plan.wanted
+        .listed
+        .extend(unnamed.map(|(plugin, release)| (plugin.clone(), release.clone())));
 
     for (plugin, wanted) in &spec.plugins {
         let managed = record.managed.contains(plugin);
         if !managed && names.iter().any(|name| name == plugin.as_str()) {
-            plan.notes.push(format!("{plugin} was not added to kong.conf by kctl, so it is not changed"));
+            plan.notes.push(format!(
+                "{plugin} was not added to kong.conf by kctl, so it is not changed"
+            ));
             continue;
         }
 
@@ -38,8 +46,9 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
                 record.proven.listed.get(plugin)
             }
             (None, _) if record.attempts.was_in_use(plugin, wanted.grant) => {
-                plan.notes
-                    .push(format!("Kong's configuration still used {plugin}, so the agent removes it later"));
+                plan.notes.push(format!(
+                    "Kong's configuration still used {plugin}, so the agent removes it later"
+                ));
                 record.proven.listed.get(plugin)
             }
             (enabled, _) => enabled.as_ref(),
@@ -55,14 +64,25 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
 }
 
 /// Records that kong.conf has `wanted` now. The agent then proves all of it at once, and does not try the plugins one by one.
-pub fn arranged(record: &mut LedgerState, spec: &NodeSpec, wanted: &WantedPlugins, is_ephemeral: bool) {
+pub fn arranged(
+    record: &mut LedgerState,
+    spec: &NodeSpec,
+    wanted: &WantedPlugins,
+    is_ephemeral: bool,
+) {
     // The supervisor of a permanent node may still start the prepared configuration, so only a running Kong proves a removal.
-    let removes = record.proven.listed.keys().any(|plugin| !wanted.listed.contains_key(plugin));
+    let removes = record
+        .proven
+        .listed
+        .keys()
+        .any(|plugin| !wanted.listed.contains_key(plugin));
     if removes && !is_ephemeral {
         return;
     }
 
-    record.next_start.arranged_changes(spec, &record.proven, wanted, &mut record.attempts);
+    record
+        .next_start
+        .arranged_changes(spec, &record.proven, wanted, &mut record.attempts);
     record.proven = wanted.clone();
 }
 
@@ -70,18 +90,34 @@ pub fn arranged(record: &mut LedgerState, spec: &NodeSpec, wanted: &WantedPlugin
 /// and takes the group's release of a plugin that the user has listed too.
 pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     let mut plan = plan(spec, record, &[]);
-    plan.wanted.listed.retain(|plugin, _| spec.released || spec.plugins.contains_key(plugin));
+    plan.wanted
+        .listed
+        .retain(|plugin, _| spec.released || spec.plugins.contains_key(plugin));
     plan
 }
 
 /// Takes the plugins of the fallback. With `best_effort`, the releases of an earlier start replace them, unless that start
 /// used a fallback too.
-pub fn without_spec(record: &LedgerState, fallback: Option<&Fallback>, best_effort: bool) -> BootPlan {
-    let mut listed = fallback.map(|fallback| fallback.releases.clone()).unwrap_or_default();
-    if best_effort && (fallback.is_none() || record.fallback.as_ref() != Some(&record.proven.listed)) {
+pub fn without_spec(
+    record: &LedgerState,
+    fallback: Option<&Fallback>,
+    best_effort: bool,
+) -> BootPlan {
+    let mut listed = fallback
+        .map(|fallback| fallback.releases.clone())
+        .unwrap_or_default();
+    if best_effort
+        && (fallback.is_none() || record.fallback.as_ref() != Some(&record.proven.listed))
+    {
         listed.extend(record.proven.listed.clone());
     }
-    BootPlan { wanted: WantedPlugins { listed, ..WantedPlugins::default() }, notes: Vec::new() }
+    BootPlan {
+        wanted: WantedPlugins {
+            listed,
+            ..WantedPlugins::default()
+        },
+        notes: Vec::new(),
+    }
 }
 
 #[cfg(test)]
@@ -102,14 +138,26 @@ mod tests {
 
     #[test]
     fn plan_follows_the_spec_except_for_foreign_and_failed_plugins() {
-        let grant = Grant { index: 7, offset: 0 };
-        let enabled =
-            |version: &str| PluginSpec { grant, enabled: Some(release(version)), ..PluginSpec::default() };
+        let grant = Grant {
+            index: 7,
+            offset: 0,
+        };
+        let enabled = |version: &str| PluginSpec {
+            grant,
+            enabled: Some(release(version)),
+            ..PluginSpec::default()
+        };
         let spec = NodeSpec {
             generation: 7,
             plugins: [
                 (name("new"), enabled("1.0.0")),
-                (name("gone"), PluginSpec { grant, ..PluginSpec::default() }),
+                (
+                    name("gone"),
+                    PluginSpec {
+                        grant,
+                        ..PluginSpec::default()
+                    },
+                ),
                 (name("by-hand"), enabled("1.0.0")),
                 (name("broken"), enabled("2.0.0")),
             ]
@@ -118,10 +166,17 @@ mod tests {
         };
         let mut record = LedgerState::default();
         record.managed.extend([name("gone"), name("broken")]);
-        record.proven.listed =
-            [(name("kept"), release("3")), (name("broken"), release("1")), (name("gone"), release("1"))]
-                .into();
-        record.attempts.fail(&name("broken"), grant, Failure::new(Code::PREFLIGHT_FAILED, "no"));
+        record.proven.listed = [
+            (name("kept"), release("3")),
+            (name("broken"), release("1")),
+            (name("gone"), release("1")),
+        ]
+        .into();
+        record.attempts.fail(
+            &name("broken"),
+            grant,
+            Failure::new(Code::PREFLIGHT_FAILED, "no"),
+        );
         let names = ["bundled", "by-hand", "gone"].map(str::to_owned);
 
         let mut used = record.clone();
@@ -131,16 +186,26 @@ mod tests {
             Failure::new(Code::IN_USE_NOT_ENABLED, "used"),
             Default::default(),
         );
-        assert_eq!(plan(&spec, &used, &names).wanted.listed.get(&name("gone")), Some(&release("1")));
+        assert_eq!(
+            plan(&spec, &used, &names).wanted.listed.get(&name("gone")),
+            Some(&release("1"))
+        );
 
         let plan = plan(&spec, &record, &names);
-        let listed: Vec<_> =
-            plan.wanted.listed.iter().map(|(n, r)| (n.as_str(), r.version.as_str())).collect();
+        let listed: Vec<_> = plan
+            .wanted
+            .listed
+            .iter()
+            .map(|(n, r)| (n.as_str(), r.version.as_str()))
+            .collect();
         assert_eq!(listed, [("broken", "1"), ("kept", "3"), ("new", "1.0.0")]);
         assert_eq!(plan.wanted.unlisted, [name("gone")].into());
         assert_eq!(plan.notes.len(), 2);
 
         let listed = for_container(&spec, &record).wanted.listed;
-        assert_eq!(listed.keys().map(PluginName::as_str).collect::<Vec<_>>(), ["broken", "by-hand", "new"]);
+        assert_eq!(
+            listed.keys().map(PluginName::as_str).collect::<Vec<_>>(),
+            ["broken", "by-hand", "new"]
+        );
     }
 }

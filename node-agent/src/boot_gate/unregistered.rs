@@ -42,14 +42,22 @@ pub(super) struct BootSource {
 /// All members that the node knows.
 pub(super) fn sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
     let stored = Certificates::stored(config)?;
-    let is_own = stored.keys().holder().is_some_and(|holder| holder.fits(&identity.nonce));
+    let is_own = stored
+        .keys()
+        .holder()
+        .is_some_and(|holder| holder.fits(&identity.nonce));
     let token = certificates::token(config)?;
 
     let certificates = match &token {
         Some(token) if !is_own || stored.keys().expired_at().is_some() => {
             let pins = token.pin().into_iter().collect();
             let members = token.members.clone();
-            let material = Material { pins, members, always: true, ..Material::default() };
+            let material = Material {
+                pins,
+                members,
+                always: true,
+                ..Material::default()
+            };
             Certificates::given(config.node.clone(), material)?
         }
         _ => stored,
@@ -63,10 +71,17 @@ pub(super) fn sources(config: &Config, identity: &Identity) -> Result<Vec<BootSo
         group: identity.group.clone(),
         install_nonce: identity.nonce.clone(),
         ephemeral: identity.ephemeral(&Packages::beside(&config.lua_dir), None),
-        token: token.filter(|_| is_encrypted).map(|token| token.to_string()).unwrap_or_default(),
+        token: token
+            .filter(|_| is_encrypted)
+            .map(|token| token.to_string())
+            .unwrap_or_default(),
         digest: String::new(),
     };
-    let source = |url| BootSource { url, dialer: dialer.clone(), request: request.clone() };
+    let source = |url| BootSource {
+        url,
+        dialer: dialer.clone(),
+        request: request.clone(),
+    };
     Ok(members.all().into_iter().map(source).collect())
 }
 
@@ -91,12 +106,23 @@ pub(super) async fn spec(sources: &mut [BootSource], deadline: Instant) -> Resul
 /// Why no leader has taken the report.
 pub(crate) async fn report(config: &Config, report: &pb::FailedStartRequest) -> Result<(), Fault> {
     let identity = Identity::new(config, &Ledger::peek(&config.state_dir)?);
-    let tell = |BootSource { url, dialer, request }| async move {
-        let report = pb::FailedStartRequest { boot: Some(request), ..report.clone() };
-        let answer = connect(&dialer, &url).await?.report_failed_start(report).await;
+    let tell = |BootSource {
+                    url,
+                    dialer,
+                    request,
+                }| async move {
+        let report = pb::FailedStartRequest {
+            boot: Some(request),
+            ..report.clone()
+        };
+        let answer = connect(&dialer, &url)
+            .await?
+            .report_failed_start(report)
+            .await;
         answer.map(drop).map_err(leader::fault)
     };
-    let mut answers: FuturesUnordered<_> = sources(config, &identity)?.into_iter().map(tell).collect();
+    let mut answers: FuturesUnordered<_> =
+        sources(config, &identity)?.into_iter().map(tell).collect();
 
     let mut fault = Fault::new(Code::UNREACHABLE, "no leader answered in time");
     let deadline = Instant::now() + ANSWER;
@@ -123,31 +149,53 @@ async fn newest(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fault> {
         }
     }
 
-    specs.into_iter().max_by_key(|(_, spec)| (spec.epoch, spec.generation)).ok_or_else(|| {
-        let telling = faults.into_iter().min_by_key(|fault| fault.code.class() == Class::Unavailable);
-        telling.unwrap_or_else(|| Fault::new(Code::UNREACHABLE, "the node knows no member"))
-    })
+    specs
+        .into_iter()
+        .max_by_key(|(_, spec)| (spec.epoch, spec.generation))
+        .ok_or_else(|| {
+            let telling = faults
+                .into_iter()
+                .min_by_key(|fault| fault.code.class() == Class::Unavailable);
+            telling.unwrap_or_else(|| Fault::new(Code::UNREACHABLE, "the node knows no member"))
+        })
 }
 
 impl BootSource {
     /// The member's spec, and whether it is current.
     async fn ask(&self) -> Result<(NodeSpec, bool), Fault> {
         let asked = async {
-            let answer = connect(&self.dialer, &self.url).await?.boot_spec(self.request.clone()).await;
+            let answer = connect(&self.dialer, &self.url)
+                .await?
+                .boot_spec(self.request.clone())
+                .await;
             let answer = answer.map_err(leader::fault)?.into_inner();
             Ok((answer.spec.unwrap_or_default().try_into()?, answer.current))
         };
-        let late = |_| Err(Fault::new(Code::UNREACHABLE, format!("{} did not answer in time", self.url)));
-        tokio::time::timeout(ANSWER, asked).await.unwrap_or_else(late)
+        let late = |_| {
+            Err(Fault::new(
+                Code::UNREACHABLE,
+                format!("{} did not answer in time", self.url),
+            ))
+        };
+        tokio::time::timeout(ANSWER, asked)
+            .await
+            .unwrap_or_else(late)
     }
 }
 
 #[async_trait]
 impl ArtifactSource for BootSource {
     async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault> {
-        let request = pb::BootRequest { digest: digest.to_string(), ..self.request.clone() };
+        let request = pb::BootRequest {
+            digest: digest.to_string(),
+            ..self.request.clone()
+        };
         let mut client = connect(&self.dialer, &self.url).await?;
-        let mut chunks = client.boot_artifact(request).await.map_err(leader::fault)?.into_inner();
+        let mut chunks = client
+            .boot_artifact(request)
+            .await
+            .map_err(leader::fault)?
+            .into_inner();
 
         let mut arrived = Spool::new(temporary, MAX_ARTIFACT);
         while let Some(chunk) = chunks.message().await.map_err(leader::fault)? {

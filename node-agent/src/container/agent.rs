@@ -48,10 +48,17 @@ impl AgentProcess {
         moved: &BTreeSet<String>,
         log_json: bool,
     ) -> Result<Self, Fault> {
-        let own = std::env::current_exe()
-            .map_err(|error| Fault::new(Code::INTERNAL, format!("cannot find this executable: {error}")))?;
+        let own = std::env::current_exe().map_err(|error| {
+            Fault::new(
+                Code::INTERNAL,
+                format!("cannot find this executable: {error}"),
+            )
+        })?;
         let mut command = Command::new(own);
-        command.arg0(DAEMON.name).arg("--config").arg(directory.agent_config());
+        command
+            .arg0(DAEMON.name)
+            .arg("--config")
+            .arg(directory.agent_config());
         command.args(log_json.then_some("--log-json"));
 
         for name in moved {
@@ -61,7 +68,11 @@ impl AgentProcess {
         command.envs(config.join_token.iter().map(|token| (JOIN_TOKEN, token)));
         // Signals from a terminal are for the supervisor, which decides when the agent ends.
         command.stdin(Stdio::null()).process_group(0);
-        Ok(Self { command, state: State::Due(Instant::now()), pause: FIRST_PAUSE })
+        Ok(Self {
+            command,
+            state: State::Due(Instant::now()),
+            pause: FIRST_PAUSE,
+        })
     }
 
     /// Starts the agent unless it runs or pauses.
@@ -70,7 +81,12 @@ impl AgentProcess {
             return;
         }
         match self.command.spawn().map(|child| Pid::from_child(&child)) {
-            Ok(pid) => self.state = State::Running { pid, since: Instant::now() },
+            Ok(pid) => {
+                self.state = State::Running {
+                    pid,
+                    since: Instant::now(),
+                }
+            }
             Err(error) => self.start_later(&format!("did not start: {error}")),
         }
     }
@@ -88,7 +104,10 @@ impl AgentProcess {
     }
 
     fn start_later(&mut self, why: &str) {
-        tracing::warn!("the agent {why}; Kong keeps running, and the agent starts again in {:?}", self.pause);
+        tracing::warn!(
+            "the agent {why}; Kong keeps running, and the agent starts again in {:?}",
+            self.pause
+        );
         self.state = State::Due(Instant::now() + self.pause);
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
     }
@@ -97,15 +116,19 @@ impl AgentProcess {
     /// the agent's state directory is free.
     pub fn kill(self) -> impl Future<Output = ()> + use<> {
         let running = match self.state {
-            State::Running { pid, .. } => rustix::process::kill_process(pid, Signal::KILL).ok().map(|()| pid),
+            State::Running { pid, .. } => rustix::process::kill_process(pid, Signal::KILL)
+                .ok()
+                .map(|()| pid),
             State::Due(_) => None,
         };
         async move {
             let Some(pid) = running else { return };
             let deadline = Instant::now() + DEATH;
             // An error means that the supervisor has reaped it.
-            while matches!(rustix::process::waitpid(Some(pid), WaitOptions::NOHANG), Ok(None))
-                && Instant::now() < deadline
+            while matches!(
+                rustix::process::waitpid(Some(pid), WaitOptions::NOHANG),
+                Ok(None)
+            ) && Instant::now() < deadline
             {
                 tokio::time::sleep(POLL).await;
             }

@@ -28,7 +28,10 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`, `LUA_DIR_UNUSABLE`.
     pub fn choose(variables: &Variables) -> Result<Self, Fault> {
-        let given = variables.get("KCTL_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        let given = variables
+            .get("KCTL_DIR")
+            .filter(|dir| !dir.is_empty())
+            .map(PathBuf::from);
         let is_writable = |dir: &PathBuf| rustix::fs::access(dir, Access::WRITE_OK).is_ok();
         let root = match given.or_else(|| install::own_directory().filter(is_writable)) {
             Some(root) => std::path::absolute(&root).map_err(|error| failed(&root, &error))?,
@@ -36,7 +39,10 @@ impl Directory {
         };
 
         if !is_usable_lua_dir(&root) {
-            let message = format!("{} cannot be used in Kong's `lua_package_path`", root.display());
+            let message = format!(
+                "{} cannot be used in Kong's `lua_package_path`",
+                root.display()
+            );
             return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message)
                 .hint("set KCTL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`"));
         }
@@ -45,11 +51,18 @@ impl Directory {
 
     /// The directory of a `run` that has started a node with these variables, if that still runs.
     pub fn in_use(variables: &Variables) -> Option<Self> {
-        let given = variables.get("KCTL_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-        let hooked =
-            variables.get(install::BASH_ENV).and_then(|hook| Some(Path::new(hook).parent()?.to_owned()));
+        let given = variables
+            .get("KCTL_DIR")
+            .filter(|dir| !dir.is_empty())
+            .map(PathBuf::from);
+        let hooked = variables
+            .get(install::BASH_ENV)
+            .and_then(|hook| Some(Path::new(hook).parent()?.to_owned()));
         let temporary = Some(temporary_root()).filter(|root| is_own(root).unwrap_or_default());
-        let mut all = [given, install::own_directory(), hooked, temporary].into_iter().flatten().map(Self);
+        let mut all = [given, install::own_directory(), hooked, temporary]
+            .into_iter()
+            .flatten()
+            .map(Self);
         all.find(|directory| {
             directory.agent_config().is_file() && DirectoryLock::on(&[&directory.run()]).is_err()
         })
@@ -110,7 +123,10 @@ fn temporary() -> Result<PathBuf, Fault> {
     let root = temporary_root();
     match make_directories(&root).and_then(|()| is_own(&root)) {
         Ok(true) => Ok(root),
-        Ok(false) => Err(failed(&root, &io::Error::other("it is not a directory of this user"))),
+        Ok(false) => Err(failed(
+            &root,
+            &io::Error::other("it is not a directory of this user"),
+        )),
         Err(error) => Err(failed(&root, &error)),
     }
 }
@@ -121,5 +137,9 @@ fn is_own(directory: &Path) -> io::Result<bool> {
 }
 
 fn failed(path: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::STATE_DIR, format!("cannot write to {}: {error}", path.display())).hint(HINT)
+    Fault::new(
+        Code::STATE_DIR,
+        format!("cannot write to {}: {error}", path.display()),
+    )
+    .hint(HINT)
 }

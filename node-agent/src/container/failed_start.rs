@@ -19,9 +19,15 @@ use crate::gateway::logs::kong_messages::{self, quote};
 use crate::gateway::logs::subject::subject;
 
 /// Kong's words for a missing plugin that its database uses, and for one in a declarative file.
-const MISSING: [&str; 2] = ["plugin is in use but not enabled", "not enabled; add it to the 'plugins'"];
+const MISSING: [&str; 2] = [
+    "plugin is in use but not enabled",
+    "not enabled; add it to the 'plugins'",
+];
 /// Kong's words for a plugin that it cannot load.
-const BROKEN: [&str; 2] = ["error loading plugin schemas", "error loading module 'kong.plugins."];
+const BROKEN: [&str; 2] = [
+    "error loading plugin schemas",
+    "error loading module 'kong.plugins.",
+];
 const HINT: &str = "start a member, and then this container again; \
                     or add the plugin to the image and to KONG_PLUGINS, or take it out of Kong's configuration";
 /// Time limit for `kong version`.
@@ -33,11 +39,15 @@ pub struct Stderr(String);
 
 impl Stderr {
     pub fn read(copy: &Path) -> Self {
-        Self(entry::without_requests(&entry::decode(&std::fs::read(copy).unwrap_or_default())))
+        Self(entry::without_requests(&entry::decode(
+            &std::fs::read(copy).unwrap_or_default(),
+        )))
     }
 
     fn lines_with(&self, words: &[&str]) -> impl Iterator<Item = &str> {
-        self.0.lines().filter(move |line| words.iter().any(|words| line.contains(words)))
+        self.0
+            .lines()
+            .filter(move |line| words.iter().any(|words| line.contains(words)))
     }
 
     /// How many lines say that a plugin is missing or broken.
@@ -55,7 +65,10 @@ impl Stderr {
         let by_directive = || {
             let directive = words.split_once(" directive ")?;
             let is_named = |key: &str| {
-                [directive.0, directive.1].into_iter().filter_map(quoted).any(|name| key.ends_with(name))
+                [directive.0, directive.1]
+                    .into_iter()
+                    .filter_map(quoted)
+                    .any(|name| key.ends_with(name))
             };
             let owner = plugins
                 .listed
@@ -76,7 +89,11 @@ fn quoted(text: &str) -> Option<&str> {
 /// Reports the failure if a plugin caused it. If the container may lack plugins, also logs that as its last line.
 pub async fn explain(config: &Config, prepared: &Prepared, stderr: &Stderr) {
     if let Some((words, plugin)) = stderr.culprit(&prepared.plugins) {
-        let release = prepared.plugins.listed.iter().find(|(name, _)| name.as_str() == plugin);
+        let release = prepared
+            .plugins
+            .listed
+            .iter()
+            .find(|(name, _)| name.as_str() == plugin);
         let is_missing = stderr.missing().contains(&plugin);
         let code = if is_missing {
             Code::IN_USE_NOT_ENABLED
@@ -86,8 +103,13 @@ pub async fn explain(config: &Config, prepared: &Prepared, stderr: &Stderr) {
         let report = pb::FailedStartRequest {
             boot: None,
             kong_version: kong_version(config).await.unwrap_or_default(),
-            digest: release.map(|(_, release)| release.digest.to_string()).unwrap_or_default(),
-            failure: Some(pb::Failure { code: code.into(), message: quote(&words) }),
+            digest: release
+                .map(|(_, release)| release.digest.to_string())
+                .unwrap_or_default(),
+            failure: Some(pb::Failure {
+                code: code.into(),
+                message: quote(&words),
+            }),
             plugin,
         };
         match unregistered::report(config, &report).await {

@@ -23,7 +23,9 @@ const HOOK: &str = "hook";
 
 /// The command line of `copy-to`.
 pub fn command(daemon: Daemon) -> Command {
-    let dir = Arg::new("dir").required(true).value_parser(value_parser!(PathBuf));
+    let dir = Arg::new("dir")
+        .required(true)
+        .value_parser(value_parser!(PathBuf));
     Command::new(daemon.name)
         .bin_name("kctl node-agent copy-to")
         .about("Copies this executable, and a hook that starts `run`, into a volume of Kong's container")
@@ -45,11 +47,20 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
 
     let dir = args.get_one::<PathBuf>("dir").cloned().unwrap_or_default();
     if let Err(error) = copy_to(&dir) {
-        let fault = Fault::new(Code::STATE_DIR, format!("cannot write to {}: {error}", dir.display()));
-        eprintln!("{}: {fault}\n  mount a volume there that this container's user can write to", daemon.name);
+        let fault = Fault::new(
+            Code::STATE_DIR,
+            format!("cannot write to {}: {error}", dir.display()),
+        );
+        eprintln!(
+            "{}: {fault}\n  mount a volume there that this container's user can write to",
+            daemon.name
+        );
         return ExitCode::FAILURE;
     }
-    println!("✔ copied kctl and its hook; start Kong with {BASH_ENV}={}", dir.join(HOOK).display());
+    println!(
+        "✔ copied kctl and its hook; start Kong with {BASH_ENV}={}",
+        dir.join(HOOK).display()
+    );
     ExitCode::SUCCESS
 }
 
@@ -64,7 +75,8 @@ fn copy_to(dir: &Path) -> io::Result<()> {
 fn place(dir: &Path, name: &str, mut content: impl Read, mode: u32) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
     io::copy(&mut content, file.as_file_mut())?;
-    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.as_file()
+        .set_permissions(Permissions::from_mode(mode))?;
     file.persist(dir.join(name))?;
     Ok(())
 }
@@ -87,15 +99,21 @@ esac
 /// The directory of this executable, if `copy-to` put it there.
 pub fn own_directory() -> Option<PathBuf> {
     let own = std::env::current_exe().ok()?;
-    own.parent().filter(|dir| is_installed(dir)).map(Path::to_owned)
+    own.parent()
+        .filter(|dir| is_installed(dir))
+        .map(Path::to_owned)
 }
 
 /// Whether bash would run the hook, and so start a second `run` inside this one.
 pub fn is_hooked(variables: &Variables) -> bool {
     let file = variables.get(BASH_ENV).map(Path::new);
-    file.filter(|file| file.ends_with(HOOK)).and_then(Path::parent).is_some_and(is_installed)
+    file.filter(|file| file.ends_with(HOOK))
+        .and_then(Path::parent)
+        .is_some_and(is_installed)
 }
 
 fn is_installed(dir: &Path) -> bool {
-    [EXECUTABLE, HOOK].iter().all(|name| dir.join(name).is_file())
+    [EXECUTABLE, HOOK]
+        .iter()
+        .all(|name| dir.join(name).is_file())
 }

@@ -34,12 +34,22 @@ enum Verb {
 
 impl Invocation {
     pub fn of(words: &[OsString]) -> Self {
-        let name = |word: &OsString| Path::new(word).file_name().and_then(OsStr::to_str).map(str::to_owned);
+        let name = |word: &OsString| {
+            Path::new(word)
+                .file_name()
+                .and_then(OsStr::to_str)
+                .map(str::to_owned)
+        };
         // An earlier `kong` may be the user for `su-exec` or `gosu`.
         let is_kong = |word: &OsString| name(word).is_some_and(|name| name == "kong");
-        let starts =
-            |pair: &[OsString]| is_kong(&pair[0]) && (pair[1] == "docker-start" || pair[1] == "start");
-        let Some(at) = words.windows(2).position(starts).or_else(|| words.iter().position(is_kong)) else {
+        let starts = |pair: &[OsString]| {
+            is_kong(&pair[0]) && (pair[1] == "docker-start" || pair[1] == "start")
+        };
+        let Some(at) = words
+            .windows(2)
+            .position(starts)
+            .or_else(|| words.iter().position(is_kong))
+        else {
             return Self::default();
         };
 
@@ -50,7 +60,10 @@ impl Invocation {
                 Some("start") => Verb::Start,
                 _ => Verb::Other,
             },
-            has_entrypoint: before.iter().filter_map(name).any(|name| ENTRYPOINTS.contains(&name.as_str())),
+            has_entrypoint: before
+                .iter()
+                .filter_map(name)
+                .any(|name| ENTRYPOINTS.contains(&name.as_str())),
             bin: (kong != "kong" && !args.is_empty()).then(|| kong.into()),
             conf: option(args, &["-c", "--conf"]),
             prefix: option(args, &["-p", "--prefix"]),
@@ -81,14 +94,20 @@ impl Invocation {
             Verb::DockerStart => kong.variable("prefix"),
             Verb::Start | Verb::Other => kong.get("prefix"),
         };
-        self.prefix.clone().or(set.map(PathBuf::from)).unwrap_or_else(|| locate::PREFIX.into())
+        self.prefix
+            .clone()
+            .or(set.map(PathBuf::from))
+            .unwrap_or_else(|| locate::PREFIX.into())
     }
 }
 
 /// The value of the last option with one of these names.
 fn option(args: &[OsString], names: &[&str]) -> Option<PathBuf> {
     args.iter().enumerate().rev().find_map(|(at, word)| {
-        match names.iter().find_map(|name| word.as_bytes().strip_prefix(name.as_bytes()))? {
+        match names
+            .iter()
+            .find_map(|name| word.as_bytes().strip_prefix(name.as_bytes()))?
+        {
             [] => args.get(at + 1).map(PathBuf::from),
             [b'=', value @ ..] => Some(OsStr::from_bytes(value).into()),
             _ => None,
@@ -105,13 +124,18 @@ mod tests {
     }
 
     fn settings(conf: &str, variables: &[(&str, &str)]) -> KongSettings {
-        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let variables = variables
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         KongSettings::new(conf.as_bytes(), variables.collect()).unwrap()
     }
 
     #[test]
     fn only_a_kong_in_the_foreground_is_a_node() {
-        let (off, on) = (&[("KONG_NGINX_DAEMON", "off")][..], &[("KONG_NGINX_DAEMON", "on")][..]);
+        let (off, on) = (
+            &[("KONG_NGINX_DAEMON", "off")][..],
+            &[("KONG_NGINX_DAEMON", "on")][..],
+        );
         for (line, conf, variables, is_node) in [
             ("/docker-entrypoint.sh kong docker-start", "", &[][..], true),
             ("/bin/bash /entrypoint.sh kong start", "", &[], true),
@@ -125,7 +149,11 @@ mod tests {
             ("/entrypoint.sh /bin/bash -c start", "", off, false),
             ("kong", "", off, false),
         ] {
-            assert_eq!(invocation(line).is_node(&settings(conf, variables)), is_node, "{line}, {conf}");
+            assert_eq!(
+                invocation(line).is_node(&settings(conf, variables)),
+                is_node,
+                "{line}, {conf}"
+            );
         }
     }
 
@@ -138,14 +166,22 @@ mod tests {
             ("kong start", &[], "/file"),
             ("/entrypoint.sh kong docker-start", &[], "/usr/local/kong"),
         ] {
-            assert_eq!(invocation(line).prefix(&settings("prefix = /file", variables)), Path::new(prefix));
+            assert_eq!(
+                invocation(line).prefix(&settings("prefix = /file", variables)),
+                Path::new(prefix)
+            );
         }
     }
 
     #[test]
     fn only_kongs_own_options_count() {
-        let found = invocation("tini -p SIGTERM -- /opt/kong start --nginx-conf-flags x --nginx-conf t -c k");
+        let found = invocation(
+            "tini -p SIGTERM -- /opt/kong start --nginx-conf-flags x --nginx-conf t -c k",
+        );
         assert_eq!(found.bin, Some("/opt/kong".into()));
-        assert_eq!((found.conf, found.template, found.prefix), (Some("k".into()), Some("t".into()), None));
+        assert_eq!(
+            (found.conf, found.template, found.prefix),
+            (Some("k".into()), Some("t".into()), None)
+        );
     }
 }

@@ -30,7 +30,11 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// As [`supervisor::spawn`].
-pub async fn run(command: Command, directory: &Directory, mut signals: Signals) -> Result<i32, Fault> {
+pub async fn run(
+    command: Command,
+    directory: &Directory,
+    mut signals: Signals,
+) -> Result<i32, Fault> {
     let (job, stderr) = supervisor::spawn(command, directory, &[Stream::Error])?;
     let stderr_copy = &directory.copy_of(Stream::Error);
     let mut mentions = 0;
@@ -63,11 +67,20 @@ pub async fn run(command: Command, directory: &Directory, mut signals: Signals) 
 }
 
 /// Whether Kong's parser fails with these plugins. Only then is the job watched; any other replaces `run`.
-pub async fn may_not_load(config: &Config, settings: &KongSettings, plugins: &WantedPlugins) -> bool {
-    let Some(located) = config.kong().ok().filter(|_| !plugins.listed.is_empty()) else { return false };
+pub async fn may_not_load(
+    config: &Config,
+    settings: &KongSettings,
+    plugins: &WantedPlugins,
+) -> bool {
+    let Some(located) = config.kong().ok().filter(|_| !plugins.listed.is_empty()) else {
+        return false;
+    };
     let mut own = start_environment::own();
     own.retain(|name, _| !settings.moved().contains(name));
-    match Kong::beside(located, Limits::default()).test_load(plugins, &own).await {
+    match Kong::beside(located, Limits::default())
+        .test_load(plugins, &own)
+        .await
+    {
         LoadVerdict::Loads => false,
         LoadVerdict::Rejected(failure) | LoadVerdict::Untested(failure) => {
             subject(&failure.message).is_some()

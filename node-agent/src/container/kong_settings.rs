@@ -42,7 +42,11 @@ impl KongSettings {
 
         // Other secrets stay with Kong's entrypoint. The agent takes them from the prefix, as on any node.
         let mut variables = variables.clone();
-        for name in EDITED.into_iter().chain(["prefix"]).map(effective::variable) {
+        for name in EDITED
+            .into_iter()
+            .chain(["prefix"])
+            .map(effective::variable)
+        {
             let value = super::settings::value_or_file(&variables, &name)?;
             variables.extend(value.map(|value| (name, value)));
         }
@@ -59,8 +63,14 @@ impl KongSettings {
             .flat_map(|name| [format!("{name}_FILE"), name])
             .collect();
 
-        for (name, value) in variables.iter().filter(|(_, value)| !value.trim().is_empty()) {
-            let key = name.strip_prefix("KONG_").unwrap_or_default().to_lowercase();
+        for (name, value) in variables
+            .iter()
+            .filter(|(_, value)| !value.trim().is_empty())
+        {
+            let key = name
+                .strip_prefix("KONG_")
+                .unwrap_or_default()
+                .to_lowercase();
             if EDITED.contains(&key.as_str()) {
                 // Kong accepts a list over several lines, as YAML's block scalars make them.
                 let line: String = value.lines().map(str::trim).collect();
@@ -72,17 +82,25 @@ impl KongSettings {
                 moved.insert(name.clone());
             }
         }
-        Ok(Self { conf, variables, moved })
+        Ok(Self {
+            conf,
+            variables,
+            moved,
+        })
     }
 
     /// The value of the variable for the setting `key`, unless it is empty.
     pub fn variable(&self, key: &str) -> Option<String> {
-        self.variables.get(&effective::variable(key)).filter(|value| !value.is_empty()).cloned()
+        self.variables
+            .get(&effective::variable(key))
+            .filter(|value| !value.is_empty())
+            .cloned()
     }
 
     /// The value in effect.
     pub fn get(&self, key: &str) -> Option<String> {
-        self.variable(key).or_else(|| self.conf.get(key).filter(|value| !value.is_empty()))
+        self.variable(key)
+            .or_else(|| self.conf.get(key).filter(|value| !value.is_empty()))
     }
 
     /// The copy of kong.conf, without kctl's plugins.
@@ -101,7 +119,10 @@ impl KongSettings {
     /// Those of reading the file.
     pub fn to_start_with(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
         let edited = KongConf::parse(&read(copy)?).map_err(fault)?;
-        let keys = EDITED.into_iter().map(str::to_owned).chain(edited.own_nginx_keys());
+        let keys = EDITED
+            .into_iter()
+            .map(str::to_owned)
+            .chain(edited.own_nginx_keys());
         let has_servers = !edited.own_servers().is_empty();
         let keys = keys.chain(
             edited
@@ -109,8 +130,13 @@ impl KongSettings {
                 .into_keys()
                 .filter(|key| servers::is_own_key(key) || (has_servers && key == servers::NAMES)),
         );
-        let files = EDITED.into_iter().map(|key| (format!("{}_FILE", effective::variable(key)), None));
-        Ok(keys.map(|key| (effective::variable(&key), edited.get(&key))).chain(files).collect())
+        let files = EDITED
+            .into_iter()
+            .map(|key| (format!("{}_FILE", effective::variable(key)), None));
+        Ok(keys
+            .map(|key| (effective::variable(&key), edited.get(&key)))
+            .chain(files)
+            .collect())
     }
 }
 
@@ -122,7 +148,11 @@ fn may_be_needed(key: &str) -> bool {
 fn read(path: &Path) -> Result<Vec<u8>, Fault> {
     fs::read(path).map_err(|error| {
         let is_missing = error.kind() == std::io::ErrorKind::NotFound;
-        let code = if is_missing { Code::CONF_MISSING } else { Code::CONF_UNREADABLE };
+        let code = if is_missing {
+            Code::CONF_MISSING
+        } else {
+            Code::CONF_UNREADABLE
+        };
         Fault::new(code, format!("cannot read {}: {error}", path.display()))
             .hint("mount the file so that the container's user can read it")
     })
@@ -141,15 +171,27 @@ mod tests {
             ("KONG_NGINX_PROXY_ADD_HEADER", "a 1;\nadd_header b 2"),
             ("KONG_PG_PASSWORD", "secret"),
         ];
-        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let settings =
-            KongSettings::new(b"plugins = off\nlua_package_path = /x\n[section]", variables).unwrap();
+        let variables = variables
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
+        let settings = KongSettings::new(
+            b"plugins = off\nlua_package_path = /x\n[section]",
+            variables,
+        )
+        .unwrap();
 
         let copy = KongConf::parse(settings.conf_text()).unwrap().to_map();
-        let copy: Vec<_> = copy.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let copy: Vec<_> = copy
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
         assert_eq!(
             copy,
-            ["lua_package_path=/x", "nginx_http_lua_shared_dict=a#b 1m", "plugins=bundled,mine"]
+            [
+                "lua_package_path=/x",
+                "nginx_http_lua_shared_dict=a#b 1m",
+                "plugins=bundled,mine"
+            ]
         );
         assert!(settings.moved().contains("KONG_NGINX_HTTP_LUA_SHARED_DICT"));
         assert!(!settings.moved().contains("KONG_NGINX_PROXY_ADD_HEADER"));

@@ -75,7 +75,10 @@ fn pass_on(mut pipe: PipeReader, mut onward: File, queue: &SyncSender<Vec<u8>>) 
         while !chunk.is_empty() {
             match onward.write(chunk) {
                 Err(error)
-                    if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) =>
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                    ) =>
                 {
                     thread::sleep(RETRY);
                 }
@@ -96,8 +99,17 @@ struct RotatingFile {
 
 impl RotatingFile {
     fn create(path: PathBuf) -> io::Result<Self> {
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        Ok(Self { path, file, size: 0 })
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&path)?;
+        Ok(Self {
+            path,
+            file,
+            size: 0,
+        })
     }
 
     fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
@@ -106,7 +118,10 @@ impl RotatingFile {
         }
 
         // End the file with a whole line, if the chunk has the end of one.
-        let whole = chunk.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let whole = chunk
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |at| at + 1);
         let _full = self.write(&chunk[..whole]);
         let _deleted = fs::rename(&self.path, self.path.with_extension("log.1"));
         *self = Self::create(self.path.clone())?;
@@ -127,13 +142,21 @@ mod tests {
     fn the_copy_stays_small_and_keeps_the_newest_lines_whole() {
         let dir = tempfile::tempdir().unwrap();
         let mut copy = RotatingFile::create(dir.path().join("stderr.log")).unwrap();
-        let text: String = (0..200_000).map(|number| format!("{number:099}\n")).collect();
-        text.as_bytes().chunks(CHUNK).for_each(|chunk| copy.append(chunk).unwrap());
+        let text: String = (0..200_000)
+            .map(|number| format!("{number:099}\n"))
+            .collect();
+        text.as_bytes()
+            .chunks(CHUNK)
+            .for_each(|chunk| copy.append(chunk).unwrap());
 
-        let files =
-            ["stderr.log.1", "stderr.log"].map(|name| fs::read_to_string(dir.path().join(name)).unwrap());
+        let files = ["stderr.log.1", "stderr.log"]
+            .map(|name| fs::read_to_string(dir.path().join(name)).unwrap());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
-        assert!(files.iter().all(|file| file.len() <= ROTATE_AT + CHUNK && file.len() % 100 == 0));
+        assert!(
+            files
+                .iter()
+                .all(|file| file.len() <= ROTATE_AT + CHUNK && file.len() % 100 == 0)
+        );
         assert!(text.ends_with(&files.concat()));
     }
 }

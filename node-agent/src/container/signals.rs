@@ -7,7 +7,13 @@ use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
 const STOPS: [Signal; 3] = [Signal::QUIT, Signal::TERM, Signal::INT];
-const OTHERS: [Signal; 5] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::WINCH, Signal::CHILD];
+const OTHERS: [Signal; 5] = [
+    Signal::HUP,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::WINCH,
+    Signal::CHILD,
+];
 
 #[derive(Debug)]
 pub struct Signals(Vec<(Signal, unix::Signal)>);
@@ -16,14 +22,21 @@ impl Signals {
     /// # Errors
     /// `INTERNAL`.
     pub fn listen() -> Result<Self, Fault> {
-        let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        let listen =
+            |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         let all: std::io::Result<_> = STOPS.into_iter().chain(OTHERS).map(listen).collect();
-        all.map(Self).map_err(|e| Fault::new(Code::INTERNAL, format!("cannot install a signal handler: {e}")))
+        all.map(Self).map_err(|e| {
+            Fault::new(
+                Code::INTERNAL,
+                format!("cannot install a signal handler: {e}"),
+            )
+        })
     }
 
     /// The next signal. Cancel-safe.
     pub async fn next(&mut self) -> Signal {
-        let (_, at, _) = select_all(self.0.iter_mut().map(|(_, stream)| Box::pin(stream.recv()))).await;
+        let (_, at, _) =
+            select_all(self.0.iter_mut().map(|(_, stream)| Box::pin(stream.recv()))).await;
         self.0[at].0
     }
 

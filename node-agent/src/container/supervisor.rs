@@ -83,7 +83,9 @@ impl Supervisor {
             config: config.clone(),
             prefix,
             command,
-            phase: Phase::Starting { warn_at: Some(Instant::now() + SLOW_START) },
+            phase: Phase::Starting {
+                warn_at: Some(Instant::now() + SLOW_START),
+            },
             agent: Some(agent),
             goodbye: None,
             output,
@@ -102,7 +104,11 @@ impl Supervisor {
             }
             self.watch();
         };
-        self.leave(if code == 0 { Ending::Stopped } else { Ending::Crashed });
+        self.leave(if code == 0 {
+            Ending::Stopped
+        } else {
+            Ending::Crashed
+        });
 
         // Workers of a killed master, and commands of the agent. Only the end of process 1 would end them too.
         descendants().for_each(|pid| process::signal(pid, Signal::KILL));
@@ -113,7 +119,10 @@ impl Supervisor {
 
         output::flush(&self.output).await;
         self.reap();
-        Exit { code, has_failed_to_start: code != 0 && matches!(self.phase, Phase::Starting { .. }) }
+        Exit {
+            code,
+            has_failed_to_start: code != 0 && matches!(self.phase, Phase::Starting { .. }),
+        }
     }
 
     /// Sends the signal to the master itself, because `kong start` does not pass signals on.
@@ -155,7 +164,9 @@ impl Supervisor {
     }
 
     fn watch(&mut self) {
-        let Some(tree) = self.kong() else { return self.watch_without_master() };
+        let Some(tree) = self.kong() else {
+            return self.watch_without_master();
+        };
         if let Phase::Cancelled(signal) = self.phase {
             process::signal(tree.master.pid, signal);
         }
@@ -187,7 +198,8 @@ impl Supervisor {
     /// started.
     fn kong(&self) -> Option<ProcessTree> {
         let has_started = |tree: &ProcessTree| {
-            tree.workers.len() + tree.starting > 0 && descendants().any(|pid| pid == tree.master.pid)
+            tree.workers.len() + tree.starting > 0
+                && descendants().any(|pid| pid == tree.master.pid)
         };
         ProcessTree::of(&self.prefix)
             .filter(|tree| matches!(self.phase, Phase::Started(_)) || has_started(tree))
@@ -195,7 +207,9 @@ impl Supervisor {
 
     /// Ends the agent and says goodbye, unless the node has left already.
     fn leave(&mut self, ending: Ending) {
-        let Some(agent) = self.agent.take() else { return };
+        let Some(agent) = self.agent.take() else {
+            return;
+        };
         let (killed, config) = (agent.kill(), self.config.clone());
         self.goodbye = Some(tokio::spawn(async move {
             killed.await;
@@ -230,7 +244,10 @@ pub fn spawn(
     }
 
     let started = command.spawn().map(|child| Pid::from_child(&child));
-    Ok((started.map_err(|error| super::not_started(&command, &error))?, threads))
+    Ok((
+        started.map_err(|error| super::not_started(&command, &error))?,
+        threads,
+    ))
 }
 
 pub fn descendants() -> impl Iterator<Item = i32> {
@@ -238,5 +255,8 @@ pub fn descendants() -> impl Iterator<Item = i32> {
 }
 
 pub fn exit_code(status: WaitStatus) -> i32 {
-    status.exit_status().or(status.terminating_signal().map(super::killed_by)).unwrap_or(1)
+    status
+        .exit_status()
+        .or(status.terminating_signal().map(super::killed_by))
+        .unwrap_or(1)
 }

@@ -32,7 +32,11 @@ enum Undo {
     /// The name of a new file is not synced.
     Remove(PathBuf),
     /// The rename is not synced; `former` is the content that `to` had before.
-    Rename { from: PathBuf, to: PathBuf, former: Option<Vec<u8>> },
+    Rename {
+        from: PathBuf,
+        to: PathBuf,
+        former: Option<Vec<u8>>,
+    },
 }
 
 impl Undo {
@@ -58,7 +62,11 @@ fn planned() -> Option<Plan> {
         "power" => Kind::Power,
         _ => return None,
     };
-    Some(Plan { point: point.to_owned(), kind, unsynced: Vec::new() })
+    Some(Plan {
+        point: point.to_owned(),
+        kind,
+        unsynced: Vec::new(),
+    })
 }
 
 /// Passes a named point. Injects the planned fault there: returns an error or kills the process.
@@ -75,10 +83,18 @@ pub fn pass(step: &'static str, point: &'static str) -> io::Result<()> {
         let _told = file.and_then(|mut f| writeln!(f, "{step}.{point}"));
     }
     let mut plan = PLAN.lock();
-    let met = plan.as_ref().is_some_and(|p| p.point.strip_prefix(step) == Some(&format!(".{point}")));
-    let Some(met) = met.then(|| plan.take()).flatten() else { return Ok(()) };
+    let met = plan
+        .as_ref()
+        .is_some_and(|p| p.point.strip_prefix(step) == Some(&format!(".{point}")));
+    let Some(met) = met.then(|| plan.take()).flatten() else {
+        return Ok(());
+    };
     match met.kind {
-        Kind::Error => return Err(io::Error::other(format!("injected fault at {step}.{point}"))),
+        Kind::Error => {
+            return Err(io::Error::other(format!(
+                "injected fault at {step}.{point}"
+            )));
+        }
         Kind::Power => met.unsynced.iter().rev().for_each(lose),
         Kind::Kill => {}
     }
@@ -91,9 +107,10 @@ pub fn pass(step: &'static str, point: &'static str) -> io::Result<()> {
 /// Undoes one change, as far as it still exists.
 fn lose(undo: &Undo) {
     let _lost = match undo {
-        Undo::Cut(path) => {
-            File::options().write(true).open(path).and_then(|f| f.set_len(f.metadata()?.len() / 2))
-        }
+        Undo::Cut(path) => File::options()
+            .write(true)
+            .open(path)
+            .and_then(|f| f.set_len(f.metadata()?.len() / 2)),
         Undo::Remove(path) => match fs::symlink_metadata(path) {
             Ok(m) if m.is_dir() => fs::remove_dir_all(path),
             _ => fs::remove_file(path),
@@ -136,7 +153,11 @@ pub fn synced(path: &Path) {
 }
 
 pub fn renamed(from: &Path, to: &Path, former: Option<Vec<u8>>) {
-    let undo = Undo::Rename { from: from.to_owned(), to: to.to_owned(), former };
+    let undo = Undo::Rename {
+        from: from.to_owned(),
+        to: to.to_owned(),
+        former,
+    };
     note(|unsynced| unsynced.push(undo));
 }
 
@@ -144,16 +165,20 @@ pub fn synced_directory(directory: &Path) {
     let there = |path: &Path| path.parent() == Some(directory);
     note(|unsynced| {
         let (kept, safe): (Vec<_>, Vec<_>) =
-            std::mem::take(unsynced).into_iter().partition(|undo| match undo {
-                Undo::Cut(_) => true,
-                Undo::Remove(path) => !there(path),
-                Undo::Rename { to, .. } => !there(to),
-            });
+            std::mem::take(unsynced)
+                .into_iter()
+                .partition(|undo| match undo {
+                    Undo::Cut(_) => true,
+                    Undo::Remove(path) => !there(path),
+                    Undo::Rename { to, .. } => !there(to),
+                });
         *unsynced = kept;
         // Unsynced files in a renamed directory are lost at their new place. The directory's old name no longer
         // matters.
         for undo in safe {
-            let Undo::Rename { from, to, .. } = undo else { continue };
+            let Undo::Rename { from, to, .. } = undo else {
+                continue;
+            };
             unsynced.retain(|undo| !matches!(undo, Undo::Remove(path) if *path == from));
             for path in unsynced.iter_mut().filter_map(Undo::path) {
                 if let Ok(rest) = path.strip_prefix(&from) {

@@ -32,9 +32,18 @@ pub async fn run(
     report: watch::Sender<Option<EntityReport>>,
     shutdown: CancellationToken,
 ) {
-    let mut worker = EntityWorker { gateway, bodies, lease, saved: None, fetched: None };
+    let mut worker = EntityWorker {
+        gateway,
+        bodies,
+        lease,
+        saved: None,
+        fetched: None,
+    };
     loop {
-        let task = accepted.borrow_and_update().as_ref().and_then(|s| s.task.clone());
+        let task = accepted
+            .borrow_and_update()
+            .as_ref()
+            .and_then(|s| s.task.clone());
         let mut pause = SCAN_EVERY;
         match &task {
             None => {
@@ -91,12 +100,19 @@ impl EntityWorker {
             && let Some(advice) = ingress::Objects::of(&found).advice()
         {
             tally(report, found, None);
-            let message = format!("the ingress controller configures {}: {advice}", task.plugin);
+            let message = format!(
+                "the ingress controller configures {}: {advice}",
+                task.plugin
+            );
             return Err(Failure::new(Code::DECLARED_IN_FILE, message));
         }
 
         let unknown: Vec<_> = unknown(task, &found).cloned().collect();
-        let saved = if unknown.is_empty() { None } else { Some(self.save(task, unknown).await?) };
+        let saved = if unknown.is_empty() {
+            None
+        } else {
+            Some(self.save(task, unknown).await?)
+        };
         for entity in found.iter().filter(|entity| is_due(task, entity)) {
             holds(&self.lease)?;
             self.gateway.delete_entity(&entity.id).await?;
@@ -146,7 +162,9 @@ impl EntityWorker {
                 continue;
             };
             match self.gateway.put_entity(entity).await {
-                Ok(()) => tracing::info!(plugin = %task.plugin, %id, "plugin configuration re-created"),
+                Ok(()) => {
+                    tracing::info!(plugin = %task.plugin, %id, "plugin configuration re-created")
+                }
                 Err(why) if why.code == Code::ENTITY_REFUSED => {
                     refused.insert(id, why);
                 }
@@ -170,21 +188,37 @@ pub fn is_due(task: &EntityTask, entity: &Entity) -> bool {
 
 /// Entities that must be saved before the log can record them.
 pub fn unknown<'a>(task: &'a EntityTask, found: &'a [Entity]) -> impl Iterator<Item = &'a Entity> {
-    found.iter().filter(|e| !task.scan_only && !task.delete.contains(&e.id))
+    found
+        .iter()
+        .filter(|e| !task.scan_only && !task.delete.contains(&e.id))
 }
 
 /// Ids to re-create. An existing entity with such an id stays unchanged.
 pub fn missing(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
     let there: BTreeSet<_> = found.iter().map(|e| e.id.as_str()).collect();
-    task.attach.iter().filter(|id| !there.contains(id.as_str())).cloned().collect()
+    task.attach
+        .iter()
+        .filter(|id| !there.contains(id.as_str()))
+        .cloned()
+        .collect()
 }
 
 /// Counts a complete scan. Entities deleted after it still count as found: only a scan that finds nothing is empty.
 pub fn tally(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest>) {
     report.scans += 1;
-    report.empty_in_a_row = if found.is_empty() { report.empty_in_a_row + 1 } else { 0 };
+    report.empty_in_a_row = if found.is_empty() {
+        report.empty_in_a_row + 1
+    } else {
+        0
+    };
     report.saved = saved;
-    report.entities = found.into_iter().map(|e| Entity { body: String::new(), ..e }).collect();
+    report.entities = found
+        .into_iter()
+        .map(|e| Entity {
+            body: String::new(),
+            ..e
+        })
+        .collect();
 }
 
 /// Counts a complete scan. Entities re-created after it still count as missing: only the next scan can show them.
@@ -194,8 +228,14 @@ pub fn tally_attached(
     found: Vec<Entity>,
     refused: BTreeMap<String, Failure>,
 ) {
-    let over = missing(task, &found).iter().all(|id| refused.contains_key(id));
+    let over = missing(task, &found)
+        .iter()
+        .all(|id| refused.contains_key(id));
     tally(report, found, None);
-    report.attached_in_a_row = if over { report.attached_in_a_row + 1 } else { 0 };
+    report.attached_in_a_row = if over {
+        report.attached_in_a_row + 1
+    } else {
+        0
+    };
     report.refused = refused;
 }

@@ -48,9 +48,11 @@ pub struct FinishedTask {
 /// no longer writes the revision, and keeps reporting what Kong rejected. The leader may conclude from any later report.
 pub fn remaining(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
     match finished.filter(|finished| task.write && finished.task == *task) {
-        Some(FinishedTask { refused, .. }) => {
-            ConfigTask { write: false, refused: refused.clone(), ..task.clone() }
-        }
+        Some(FinishedTask { refused, .. }) => ConfigTask {
+            write: false,
+            refused: refused.clone(),
+            ..task.clone()
+        },
         None => task.clone(),
     }
 }

@@ -36,7 +36,10 @@ pub struct References {
 
 impl References {
     pub fn new(gateway: Arc<dyn Gateway>) -> Self {
-        Self { gateway, turns: Arc::new(Semaphore::new(AT_ONCE)) }
+        Self {
+            gateway,
+            turns: Arc::new(Semaphore::new(AT_ONCE)),
+        }
     }
 
     /// Answers within a few seconds, even if Kong does not.
@@ -45,7 +48,9 @@ impl References {
             let message = format!("the Admin API did not list its plugins within {LIMIT:?}");
             Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message))
         };
-        let found = tokio::time::timeout(LIMIT, self.scan(&asked.plugin)).await.unwrap_or_else(late);
+        let found = tokio::time::timeout(LIMIT, self.scan(&asked.plugin))
+            .await
+            .unwrap_or_else(late);
         let entities = match found {
             Ok(entities) => entities,
             Err(why) => {
@@ -64,14 +69,19 @@ impl References {
         pb::References {
             id: asked.id,
             total: u32::try_from(entities.len()).unwrap_or(u32::MAX),
-            first: listed.iter().map(|e| reference(e, &names, in_file)).collect(),
+            first: listed
+                .iter()
+                .map(|e| reference(e, &names, in_file))
+                .collect(),
             failure: None,
             declared_in: declared_in.unwrap_or_default(),
         }
     }
 
     pub async fn finish_migrations(&self) {
-        let Ok(_turn) = self.turns.try_acquire() else { return };
+        let Ok(_turn) = self.turns.try_acquire() else {
+            return;
+        };
         if let Err(failure) = self.gateway.finish_migrations().await {
             tracing::warn!(%failure, "could not finish the migrations yet");
         }
@@ -110,22 +120,37 @@ type Target<'a> = (&'a str, &'a str, &'a str);
 
 /// One for each part of `route=<id>,consumer=<id>`.
 fn targets(entity: &Entity) -> impl Iterator<Item = Target<'_>> {
-    let parts = entity.target.split(',').filter_map(|part| part.split_once('='));
+    let parts = entity
+        .target
+        .split(',')
+        .filter_map(|part| part.split_once('='));
     parts.map(|(kind, id)| (entity.workspace.as_str(), kind, id))
 }
 
 /// `in_file`: the entity is in a declarative file. That can be an export with the ingress controller's tags.
-fn reference(entity: &Entity, names: &BTreeMap<Target<'_>, String>, in_file: bool) -> pb::Reference {
+fn reference(
+    entity: &Entity,
+    names: &BTreeMap<Target<'_>, String>,
+    in_file: bool,
+) -> pb::Reference {
     let attached_to = targets(entity).map(|target @ (_, kind, id)| {
-        format!("{} {}", kind.replace('_', " "), names.get(&target).map_or(id, String::as_str))
+        format!(
+            "{} {}",
+            kind.replace('_', " "),
+            names.get(&target).map_or(id, String::as_str)
+        )
     });
     let body: serde_json::Value = serde_json::from_str(&entity.body).unwrap_or_default();
-    let tagged = body["tags"].as_array().is_some_and(|tags| tags.contains(&TAG.into()));
+    let tagged = body["tags"]
+        .as_array()
+        .is_some_and(|tags| tags.contains(&TAG.into()));
     pb::Reference {
         attached_to: attached_to.collect(),
         entity: Some(entity.into()),
         tagged,
         from_ingress: !in_file && ingress::owns(&body),
-        delete_command: ingress::delete_command(&body).filter(|_| !in_file).unwrap_or_default(),
+        delete_command: ingress::delete_command(&body)
+            .filter(|_| !in_file)
+            .unwrap_or_default(),
     }
 }

@@ -37,18 +37,35 @@ impl LeaderClient {
 impl SavedEntities for LeaderClient {
     async fn save(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Failure> {
         let bytes: Bytes = encode(entities)?;
-        let header = SaveEntitiesHeader { work: Some(self.work(task)), size: bytes.len() as u64 };
+        let header = SaveEntitiesHeader {
+            work: Some(self.work(task)),
+            size: bytes.len() as u64,
+        };
         let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
-        let parts: Vec<_> = std::iter::once(Part::Header(header)).chain(chunks).collect();
-        let messages = parts.into_iter().map(|part| SaveEntitiesMessage { part: Some(part) });
-        let sent = self.client().await?.save_entities(tokio_stream::iter(messages)).await;
+        let parts: Vec<_> = std::iter::once(Part::Header(header))
+            .chain(chunks)
+            .collect();
+        let messages = parts
+            .into_iter()
+            .map(|part| SaveEntitiesMessage { part: Some(part) });
+        let sent = self
+            .client()
+            .await?
+            .save_entities(tokio_stream::iter(messages))
+            .await;
         let digest = sent.map_err(leader::fault)?.into_inner().digest;
-        digest.parse().map_err(|e| Failure::new(Code::BAD_MESSAGE, format!("digest: {e}")))
+        digest
+            .parse()
+            .map_err(|e| Failure::new(Code::BAD_MESSAGE, format!("digest: {e}")))
     }
 
     async fn fetch(&self, task: &EntityTask) -> Result<Vec<Entity>, Failure> {
         let mut client = self.client().await?;
-        let mut stream = client.fetch_entities(self.work(task)).await.map_err(leader::fault)?.into_inner();
+        let mut stream = client
+            .fetch_entities(self.work(task))
+            .await
+            .map_err(leader::fault)?
+            .into_inner();
         let mut bytes = Vec::new();
         while let Some(chunk) = stream.message().await.map_err(leader::fault)? {
             check_size(bytes.len() + chunk.data.len())?;

@@ -91,14 +91,21 @@ impl AdapterState {
 
     /// The names that the edit in progress added or removed.
     pub fn unproven(&self) -> BTreeSet<String> {
-        self.pending.as_ref().map(|edit| &edit.added | &edit.removed).unwrap_or_default()
+        self.pending
+            .as_ref()
+            .map(|edit| &edit.added | &edit.removed)
+            .unwrap_or_default()
     }
 
     /// Forgets everything about another master. The edit in progress stays, because files outlive processes.
     fn about(&mut self, tree: &ProcessTree, armed: Option<PathBuf>) {
         let boot = process::boot_id();
         if self.boot != boot || self.master != Some(tree.master) {
-            let loads = vec![Load { generation: armed, sent: 0, proven: Some(0) }];
+            let loads = vec![Load {
+                generation: armed,
+                sent: 0,
+                proven: Some(0),
+            }];
             *self = Self {
                 boot,
                 master: Some(tree.master),
@@ -118,7 +125,10 @@ impl AdapterState {
 
     /// When the agent last sent this master a HUP, in ticks since boot.
     pub fn reloaded(&self, tree: &ProcessTree) -> Option<u64> {
-        self.loads.last().map(|load| load.sent).filter(|sent| *sent > 0 && self.master == Some(tree.master))
+        self.loads
+            .last()
+            .map(|load| load.sent)
+            .filter(|sent| *sent > 0 && self.master == Some(tree.master))
     }
 
     /// The log of this master's latest reload, or of its start.
@@ -132,12 +142,14 @@ impl AdapterState {
 
     /// The template of the last reload or restart, unless others have started Kong since.
     pub fn template(self, tree: Option<&ProcessTree>) -> Option<PathBuf> {
-        self.template.filter(|_| self.restarting || tree.is_none_or(|tree| self.master == Some(tree.master)))
+        self.template
+            .filter(|_| self.restarting || tree.is_none_or(|tree| self.master == Some(tree.master)))
     }
 
     /// Whether all workers that take new connections were proven to match `wanted`.
     pub fn covers(&self, wanted: &WantedPlugins, tree: &ProcessTree) -> bool {
-        self.proof_of(tree).is_some_and(|proof| proof.wanted == *wanted)
+        self.proof_of(tree)
+            .is_some_and(|proof| proof.wanted == *wanted)
     }
 
     /// The release of a plugin that this master was last proven to have loaded from `generation`. Workers that replaced
@@ -148,15 +160,28 @@ impl AdapterState {
         generation: Option<&Path>,
         tree: &ProcessTree,
     ) -> Option<Digest> {
-        let proof = self.proof.as_ref().filter(|_| self.master == Some(tree.master))?;
+        let proof = self
+            .proof
+            .as_ref()
+            .filter(|_| self.master == Some(tree.master))?;
         let same_place = proof.wanted.generation.as_deref() == generation;
-        proof.wanted.listed.get(plugin).filter(|_| same_place).map(|release| release.digest)
+        proof
+            .wanted
+            .listed
+            .get(plugin)
+            .filter(|_| same_place)
+            .map(|release| release.digest)
     }
 
     /// The last proof, if it covers all workers that take new connections.
     pub fn proof_of(&self, tree: &ProcessTree) -> Option<&Proof> {
-        let proof = self.proof.as_ref().filter(|_| self.master == Some(tree.master))?;
-        tree.serving().all(|worker| proof.workers.contains(&worker)).then_some(proof)
+        let proof = self
+            .proof
+            .as_ref()
+            .filter(|_| self.master == Some(tree.master))?;
+        tree.serving()
+            .all(|worker| proof.workers.contains(&worker))
+            .then_some(proof)
     }
 
     /// Generations that the workers of `tree` may have loaded. For workers in the proof, this is the proven one. For
@@ -164,14 +189,23 @@ impl AdapterState {
     fn generations_of(&self, tree: &ProcessTree) -> BTreeSet<PathBuf> {
         let mut found = BTreeSet::new();
         for worker in &tree.workers {
-            if let Some(proof) = self.proof.as_ref().filter(|proof| proof.workers.contains(&worker.id)) {
+            if let Some(proof) = self
+                .proof
+                .as_ref()
+                .filter(|proof| proof.workers.contains(&worker.id))
+            {
                 found.extend(proof.wanted.generation.clone());
                 continue;
             }
             let started = worker.id.started;
-            let first =
-                self.loads.iter().rposition(|l| l.proven.is_some_and(|at| at <= started)).unwrap_or(0);
-            let possible = self.loads[first.min(self.loads.len())..].iter().take_while(|l| l.sent <= started);
+            let first = self
+                .loads
+                .iter()
+                .rposition(|l| l.proven.is_some_and(|at| at <= started))
+                .unwrap_or(0);
+            let possible = self.loads[first.min(self.loads.len())..]
+                .iter()
+                .take_while(|l| l.sent <= started);
             found.extend(possible.filter_map(|load| load.generation.clone()));
         }
         found
@@ -195,7 +229,11 @@ impl AdapterStateFile {
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default();
-        Self { path, armed: state_dir.join("kong_env"), memory: Mutex::new(memory) }
+        Self {
+            path,
+            armed: state_dir.join("kong_env"),
+            memory: Mutex::new(memory),
+        }
     }
 
     /// Gives the record to another agent of the same Kong, which then needs no reload for its first proof.
@@ -232,7 +270,12 @@ impl AdapterStateFile {
         }
         // A master that the agent never reloaded has one generation of workers, with what was armed at its start.
         let entries = tree.draining().next().and_then(|_| fs::read_dir(all).ok());
-        entries.into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+        entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+            .collect()
     }
 
     /// Records an edit before it is made. Also copies what the edit and the `prepare` after it overwrite: the former
@@ -244,8 +287,16 @@ impl AdapterStateFile {
         armed: Option<&Path>,
     ) -> Result<(), Failure> {
         let unkept = armed.and_then(|path| self.unkept(path));
-        let backup = backup.map(|(path, bytes)| Replacement { step: "conf.backup", path, bytes });
-        let armed = unkept.as_deref().map(|bytes| Replacement { step: KEEP, path: &self.armed, bytes });
+        let backup = backup.map(|(path, bytes)| Replacement {
+            step: "conf.backup",
+            path,
+            bytes,
+        });
+        let armed = unkept.as_deref().map(|bytes| Replacement {
+            step: KEEP,
+            path: &self.armed,
+            bytes,
+        });
         let beside: Vec<Replacement> = backup.into_iter().chain(armed).collect();
         self.change_beside("kong.intend", &beside, |memory| {
             let known = memory.pending.get_or_insert_default();
@@ -266,7 +317,11 @@ impl AdapterStateFile {
     ) -> Result<(), Failure> {
         self.change("kong.sending", |memory| {
             memory.about(tree, before);
-            memory.loads.push(Load { generation, sent: process::ticks_now(), proven: None });
+            memory.loads.push(Load {
+                generation,
+                sent: process::ticks_now(),
+                proven: None,
+            });
             if memory.loads.len() > MAX_LOADS {
                 memory.loads.remove(0);
             }
@@ -288,7 +343,12 @@ impl AdapterStateFile {
             let boot = process::boot_id();
             if memory.boot != boot {
                 let (pending, migrating) = (memory.pending.take(), memory.migrating);
-                *memory = AdapterState { boot, pending, migrating, ..AdapterState::default() };
+                *memory = AdapterState {
+                    boot,
+                    pending,
+                    migrating,
+                    ..AdapterState::default()
+                };
             }
             memory.restarting = true;
         })
@@ -296,7 +356,10 @@ impl AdapterStateFile {
 
     /// Records that the running workers are proven to match `wanted`.
     pub fn proven(&self, tree: &ProcessTree, wanted: &WantedPlugins) -> Result<(), Failure> {
-        let proof = Proof { wanted: wanted.clone(), workers: tree.serving().collect() };
+        let proof = Proof {
+            wanted: wanted.clone(),
+            workers: tree.serving().collect(),
+        };
         let memory = self.memory();
         if memory.proof.as_ref() == Some(&proof) && memory.pending.is_none() && !memory.restarting {
             return Ok(());
@@ -306,7 +369,11 @@ impl AdapterStateFile {
             memory.proof = Some(proof);
             memory.restarting = false;
             memory.pending = None;
-            if let Some(load) = memory.loads.last_mut().filter(|l| l.generation == wanted.generation) {
+            if let Some(load) = memory
+                .loads
+                .last_mut()
+                .filter(|l| l.generation == wanted.generation)
+            {
                 load.proven.get_or_insert_with(process::ticks_now);
             }
         })
@@ -322,7 +389,11 @@ impl AdapterStateFile {
         self.change("kong.migrating", |memory| memory.migrating = migrating)
     }
 
-    fn change(&self, step: &'static str, change: impl FnOnce(&mut AdapterState)) -> Result<(), Failure> {
+    fn change(
+        &self,
+        step: &'static str,
+        change: impl FnOnce(&mut AdapterState),
+    ) -> Result<(), Failure> {
         self.change_beside(step, &[], change)
     }
 
@@ -335,15 +406,25 @@ impl AdapterStateFile {
         let mut memory = self.memory.lock();
         change(&mut memory);
         let bytes = serde_json::to_vec(&*memory).unwrap_or_default();
-        let own = Replacement { step, path: &self.path, bytes: &bytes };
+        let own = Replacement {
+            step,
+            path: &self.path,
+            bytes: &bytes,
+        };
         replace_all(&[&[own], beside].concat()).map_err(|error| not_written(&self.path, &error))
     }
 }
 
 fn not_written(path: &Path, error: &io::Error) -> Failure {
-    let code =
-        if error.kind() == io::ErrorKind::StorageFull { Code::DISK_FULL } else { Code::STATE_NOT_WRITTEN };
-    Failure::new(code, format!("{} could not be written ({error})", path.display()))
+    let code = if error.kind() == io::ErrorKind::StorageFull {
+        Code::DISK_FULL
+    } else {
+        Code::STATE_NOT_WRITTEN
+    };
+    Failure::new(
+        code,
+        format!("{} could not be written ({error})", path.display()),
+    )
 }
 
 #[cfg(test)]
@@ -368,7 +449,11 @@ mod tests {
 
     #[test]
     fn old_workers_keep_every_generation_that_they_may_have_loaded() {
-        let load = |n: u64, sent, proven| Load { generation: Some(format!("/g/{n}").into()), sent, proven };
+        let load = |n: u64, sent, proven| Load {
+            generation: Some(format!("/g/{n}").into()),
+            sent,
+            proven,
+        };
         let memory = AdapterState {
             loads: vec![
                 load(1, 0, Some(0)),
@@ -379,8 +464,11 @@ mod tests {
             ..AdapterState::default()
         };
         let of = |started| memory.generations_of(&tree(&[(2, started, true)]));
-        let names =
-            |list: &[u64]| list.iter().map(|n| PathBuf::from(format!("/g/{n}"))).collect::<BTreeSet<_>>();
+        let names = |list: &[u64]| {
+            list.iter()
+                .map(|n| PathBuf::from(format!("/g/{n}")))
+                .collect::<BTreeSet<_>>()
+        };
         assert_eq!(of(50), names(&[1]));
         assert_eq!(of(105), names(&[1, 2]));
         assert_eq!(of(150), names(&[2]));
@@ -392,17 +480,31 @@ mod tests {
     fn a_proof_covers_only_the_workers_in_it() {
         let dir = tempfile::tempdir().unwrap();
         let record = AdapterStateFile::open(dir.path());
-        let (first, wanted) = (tree(&[(2, 50, false), (3, 50, false)]), WantedPlugins::default());
-        let pending = PendingEdit { added: BTreeSet::from(["a".into()]), ..PendingEdit::default() };
+        let (first, wanted) = (
+            tree(&[(2, 50, false), (3, 50, false)]),
+            WantedPlugins::default(),
+        );
+        let pending = PendingEdit {
+            added: BTreeSet::from(["a".into()]),
+            ..PendingEdit::default()
+        };
         record.record_intent(pending, None, None).unwrap();
-        record.sending(&first, None, None, Vec::new(), None).unwrap();
+        record
+            .sending(&first, None, None, Vec::new(), None)
+            .unwrap();
         record.proven(&first, &wanted).unwrap();
         let memory = AdapterStateFile::open(dir.path()).memory();
         assert_eq!(memory.pending, None);
         assert!(memory.covers(&wanted, &first));
         assert!(memory.covers(&wanted, &tree(&[(3, 50, false), (9, 10, true)])));
         assert!(!memory.covers(&wanted, &tree(&[(3, 51, false)])));
-        assert!(!memory.covers(&WantedPlugins { generation: Some("/g/1".into()), ..wanted }, &first));
+        assert!(!memory.covers(
+            &WantedPlugins {
+                generation: Some("/g/1".into()),
+                ..wanted
+            },
+            &first
+        ));
     }
 
     #[test]
@@ -412,11 +514,19 @@ mod tests {
         let tree = tree(&[(2, 50, false)]);
         let (plugin, digest) = (PluginName::parse("hello").unwrap(), Digest::of(b"1"));
         let listed = [(plugin.clone(), ReleaseRef::new("1.0.0", digest))].into();
-        let wanted = WantedPlugins { listed, ..WantedPlugins::default() };
+        let wanted = WantedPlugins {
+            listed,
+            ..WantedPlugins::default()
+        };
         record.sending(&tree, None, None, Vec::new(), None).unwrap();
         record.proven(&tree, &wanted).unwrap();
         assert_eq!(record.memory().loaded(&plugin, None, &tree), Some(digest));
-        assert_eq!(record.memory().loaded(&plugin, Some(Path::new("/g/2")), &tree), None);
+        assert_eq!(
+            record
+                .memory()
+                .loaded(&plugin, Some(Path::new("/g/2")), &tree),
+            None
+        );
         record.sending(&tree, None, None, Vec::new(), None).unwrap();
         assert_eq!(record.memory().loaded(&plugin, None, &tree), None);
     }

@@ -46,8 +46,12 @@ pub use root::Root;
 
 /// Tells the agent's requests from those of clients in a log that has both. Clients cannot guess it, and it is the same for all
 /// agents and commands on this machine.
-pub static USER_AGENT: LazyLock<String> =
-    LazyLock::new(|| format!("kctl-node-agent/{}", Digest::of(super::process::boot_id().as_bytes()).short()));
+pub static USER_AGENT: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "kctl-node-agent/{}",
+        Digest::of(super::process::boot_id().as_bytes()).short()
+    )
+});
 /// Largest answer read, in bytes: a page of a thousand plugins with large configurations fits.
 const MAX_BODY: usize = 64 << 20;
 /// Pages of a thousand rows.
@@ -112,7 +116,10 @@ impl AdminApi {
 
     /// For a scratch Kong.
     pub(crate) fn with_secret(self, secret: Secret) -> Self {
-        Self { secret: Some(secret), ..self }
+        Self {
+            secret: Some(secret),
+            ..self
+        }
     }
 
     /// The Admin API of a Kong, if it has one that the agent can use.
@@ -128,7 +135,10 @@ impl AdminApi {
 
     /// The Status API, which needs no token.
     pub fn status(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
-        let credentials = Credentials { token_file: None, ..credentials.clone() };
+        let credentials = Credentials {
+            token_file: None,
+            ..credentials.clone()
+        };
         Some(Self {
             credentials,
             database: Database::of(armed),
@@ -169,7 +179,10 @@ impl AdminApi {
     pub async fn entities_of(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
         let mut found = vec![Vec::new(); plugins.len()];
         self.each_entity(|workspace, id, row| {
-            if let Some(at) = plugins.iter().position(|plugin| row["name"] == plugin.as_str()) {
+            if let Some(at) = plugins
+                .iter()
+                .position(|plugin| row["name"] == plugin.as_str())
+            {
                 found[at].push(entity(id, row, workspace));
             }
         })
@@ -197,16 +210,25 @@ impl AdminApi {
     }
 
     /// Calls `take` with the workspace, the id and the row of every entity.
-    async fn each_entity(&self, mut take: impl FnMut(&str, &str, &Value) + Send) -> Result<(), Failure> {
+    async fn each_entity(
+        &self,
+        mut take: impl FnMut(&str, &str, &Value) + Send,
+    ) -> Result<(), Failure> {
         for workspace in self.workspaces().await? {
-            self.each_row(&format!("{}/plugins", prefix(&workspace)), |id, row| take(&workspace, id, row))
-                .await?;
+            self.each_row(&format!("{}/plugins", prefix(&workspace)), |id, row| {
+                take(&workspace, id, row)
+            })
+            .await?;
         }
         Ok(())
     }
 
     /// Calls `take` with every row of a collection and its id, page by page.
-    async fn each_row(&self, path: &str, mut take: impl FnMut(&str, &Value) + Send) -> Result<(), Failure> {
+    async fn each_row(
+        &self,
+        path: &str,
+        mut take: impl FnMut(&str, &Value) + Send,
+    ) -> Result<(), Failure> {
         let mut offsets: HashSet<String> = HashSet::new();
         let mut ids: HashSet<String> = HashSet::new();
         let base = format!("{path}?size={PAGE_SIZE}");
@@ -215,7 +237,9 @@ impl AdminApi {
             let (status, body) = self.ask(Method::GET, &next).await?;
             let page: Page = answer(&next, status, &body)?;
             for row in page.rows(path)? {
-                let id = row["id"].as_str().ok_or_else(|| bad(&format!("a row of {path} has no id")))?;
+                let id = row["id"]
+                    .as_str()
+                    .ok_or_else(|| bad(&format!("a row of {path} has no id")))?;
                 if !ids.insert(id.to_owned()) {
                     return Err(bad(&format!("{path} lists {id} twice")));
                 }
@@ -239,11 +263,26 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::root`].
-    pub async fn name_of(&self, workspace: &str, kind: &str, id: &str) -> Result<Option<String>, Failure> {
+    pub async fn name_of(
+        &self,
+        workspace: &str,
+        kind: &str,
+        id: &str,
+    ) -> Result<Option<String>, Failure> {
         check_id(id)?;
-        let found = self.json(&format!("{}/{kind}s/{id}", prefix(workspace))).await?;
-        let text = |key: &str| found.get(key).and_then(Value::as_str).filter(|name| !name.is_empty());
-        Ok(["name", "username", "custom_id"].into_iter().find_map(text).map(plain))
+        let found = self
+            .json(&format!("{}/{kind}s/{id}", prefix(workspace)))
+            .await?;
+        let text = |key: &str| {
+            found
+                .get(key)
+                .and_then(Value::as_str)
+                .filter(|name| !name.is_empty())
+        };
+        Ok(["name", "username", "custom_id"]
+            .into_iter()
+            .find_map(text)
+            .map(plain))
     }
 
     /// Deletes by id, in every workspace. A missing entity counts as success.
@@ -255,7 +294,10 @@ impl AdminApi {
         for workspace in self.workspaces().await? {
             let path = format!("{}/plugins/{id}", prefix(&workspace));
             let (status, body) = self.ask(Method::DELETE, &path).await?;
-            if !matches!(status, StatusCode::NO_CONTENT | StatusCode::OK | StatusCode::NOT_FOUND) {
+            if !matches!(
+                status,
+                StatusCode::NO_CONTENT | StatusCode::OK | StatusCode::NOT_FOUND
+            ) {
                 return Err(refusal(&format!("DELETE {path}"), status, &body));
             }
         }
@@ -295,7 +337,9 @@ impl AdminApi {
     /// Open-source Kong 2.1 to 3.6 lists `default` without serving anything below `/default`; only Enterprise does.
     async fn workspaces(&self) -> Result<Vec<String>, Failure> {
         const PATHLESS: &str = "";
-        let (status, body) = self.ask(Method::GET, &format!("/workspaces?size={PAGE_SIZE}")).await?;
+        let (status, body) = self
+            .ask(Method::GET, &format!("/workspaces?size={PAGE_SIZE}"))
+            .await?;
         if status == StatusCode::NOT_FOUND {
             return Ok(vec![PATHLESS.to_owned()]);
         }
@@ -304,7 +348,9 @@ impl AdminApi {
         if !page.next.is_null() {
             return Err(bad("there are more workspaces than one page holds"));
         }
-        let names: Option<Vec<String>> = rows.map(|row| row["name"].as_str().map(str::to_owned)).collect();
+        let names: Option<Vec<String>> = rows
+            .map(|row| row["name"].as_str().map(str::to_owned))
+            .collect();
         let names = names.ok_or_else(|| bad("a workspace has no name"))?;
         // The default workspace of Enterprise cannot be deleted, so a 404 means that the path does not exist.
         let path = format!("{}/plugins?size=1", prefix(DEFAULT_WORKSPACE));
@@ -327,7 +373,9 @@ impl AdminApi {
         path: &str,
         json: Option<&str>,
     ) -> Result<reqwest::Response, Failure> {
-        let client = self.endpoint.client(self.limit, self.credentials.certificate.as_ref())?;
+        let client = self
+            .endpoint
+            .client(self.limit, self.credentials.certificate.as_ref())?;
         let token = self.credentials.token()?;
         let url = format!("{}{path}", self.endpoint.url());
 
@@ -344,11 +392,15 @@ impl AdminApi {
                 request = request.header(secret::HEADER, secret.as_str());
             }
             if let Some(json) = json {
-                request = request.header("content-type", "application/json").body(json.to_owned());
+                request = request
+                    .header("content-type", "application/json")
+                    .body(json.to_owned());
             }
             metrics::count_request();
             match request.send().await {
-                Err(error) if tries < TRIES && !error.is_timeout() && !error.is_connect() => tries += 1,
+                Err(error) if tries < TRIES && !error.is_timeout() && !error.is_connect() => {
+                    tries += 1
+                }
                 answer => return answer.map_err(|error| self.unanswered(&url, &error)),
             }
         }
@@ -365,7 +417,8 @@ impl AdminApi {
         json: Option<&str>,
     ) -> Result<(StatusCode, Vec<u8>), Failure> {
         // Boxed, because the futures of all callers would grow with it.
-        Box::pin(self.unless_database_fails(&method, self.exchange(method.clone(), path, json))).await
+        Box::pin(self.unless_database_fails(&method, self.exchange(method.clone(), path, json)))
+            .await
     }
 
     async fn exchange(
@@ -377,14 +430,25 @@ impl AdminApi {
         let response = self.answer_to(method, path, json).await?;
         let status = response.status();
         let mut body = Vec::new();
-        read(path, response, MAX_BODY, |chunk| body.extend_from_slice(chunk)).await?;
-        self.credentials.rejection(&self.endpoint.url(), status, &body).map_or(Ok((status, body)), Err)
+        read(path, response, MAX_BODY, |chunk| {
+            body.extend_from_slice(chunk)
+        })
+        .await?;
+        self.credentials
+            .rejection(&self.endpoint.url(), status, &body)
+            .map_or(Ok((status, body)), Err)
     }
 
     fn unanswered(&self, url: &str, error: &reqwest::Error) -> Failure {
         match self.endpoint.distrust(error) {
-            Some(why) => Failure::new(Code::ADMIN_API_UNTRUSTED, format!("{}: {why}", self.endpoint.url())),
-            None => Failure::new(Code::ADMIN_API_UNREACHABLE, format!("{url}: {}", http::reason(error))),
+            Some(why) => Failure::new(
+                Code::ADMIN_API_UNTRUSTED,
+                format!("{}: {why}", self.endpoint.url()),
+            ),
+            None => Failure::new(
+                Code::ADMIN_API_UNREACHABLE,
+                format!("{url}: {}", http::reason(error)),
+            ),
         }
     }
 }
@@ -398,11 +462,17 @@ async fn read(
 ) -> Result<(), Failure> {
     let (mut length, mut stream) = (0, response.bytes_stream());
     while let Some(chunk) = stream.next().await {
-        let chunk = chunk
-            .map_err(|error| bad(&format!("the answer to {path} broke off: {}", http::reason(&error))))?;
+        let chunk = chunk.map_err(|error| {
+            bad(&format!(
+                "the answer to {path} broke off: {}",
+                http::reason(&error)
+            ))
+        })?;
         length += chunk.len();
         if length > most {
-            return Err(bad(&format!("the answer to {path} is larger than {most} bytes")));
+            return Err(bad(&format!(
+                "the answer to {path} is larger than {most} bytes"
+            )));
         }
         take(&chunk);
     }
@@ -413,7 +483,11 @@ fn bad(message: &str) -> Failure {
     Failure::new(Code::ADMIN_API_BAD_ANSWER, message)
 }
 
-fn answer<'a, T: Deserialize<'a>>(path: &str, status: StatusCode, body: &'a [u8]) -> Result<T, Failure> {
+fn answer<'a, T: Deserialize<'a>>(
+    path: &str,
+    status: StatusCode,
+    body: &'a [u8],
+) -> Result<T, Failure> {
     if status != StatusCode::OK {
         return Err(refusal(path, status, body));
     }
@@ -437,17 +511,26 @@ fn shown(body: &[u8]) -> String {
 
 fn message(body: &[u8]) -> String {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
-    answer["message"].as_str().map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned)
+    answer["message"]
+        .as_str()
+        .map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned)
 }
 
 /// One line of bounded length, without control characters that could affect a terminal.
 fn plain(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect()
+    text.chars()
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .take(200)
+        .collect()
 }
 
 /// Path prefix of a workspace.
 fn prefix(workspace: &str) -> String {
-    if workspace.is_empty() { String::new() } else { format!("/{}", encoded(workspace)) }
+    if workspace.is_empty() {
+        String::new()
+    } else {
+        format!("/{}", encoded(workspace))
+    }
 }
 
 fn check_id(id: &str) -> Result<(), Failure> {
@@ -455,25 +538,45 @@ fn check_id(id: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let shown: String = id.chars().take(80).collect();
-    Err(Failure::new(Code::BAD_ENTITY_ID, format!("{shown:?} is not the id of a plugin entity")))
+    Err(Failure::new(
+        Code::BAD_ENTITY_ID,
+        format!("{shown:?} is not the id of a plugin entity"),
+    ))
 }
 
 pub(super) fn entity(id: &str, row: &Value, workspace: &str) -> Entity {
     let (scope, target) = attachment(|kind| row[kind.as_str()]["id"].as_str());
-    Entity { id: id.to_owned(), scope, target, body: row.to_string(), workspace: workspace.to_owned() }
+    Entity {
+        id: id.to_owned(),
+        scope,
+        target,
+        body: row.to_string(),
+        workspace: workspace.to_owned(),
+    }
 }
 
 /// [`Entity::scope`] and [`Entity::target`] of a plugin entity, from what it is attached to of each kind.
 pub(super) fn attachment<'a>(target: impl Fn(ScopeKind) -> Option<&'a str>) -> (String, String) {
-    let parts = ScopeKind::ALL.into_iter().filter_map(|kind| Some((kind.as_str(), target(kind)?)));
-    let (kinds, targets): (Vec<_>, Vec<_>) =
-        parts.map(|(kind, name)| (kind, format!("{kind}={name}"))).unzip();
-    let scope = if kinds.is_empty() { "global".to_owned() } else { kinds.join("+") };
+    let parts = ScopeKind::ALL
+        .into_iter()
+        .filter_map(|kind| Some((kind.as_str(), target(kind)?)));
+    let (kinds, targets): (Vec<_>, Vec<_>) = parts
+        .map(|(kind, name)| (kind, format!("{kind}={name}")))
+        .unzip();
+    let scope = if kinds.is_empty() {
+        "global".to_owned()
+    } else {
+        kinds.join("+")
+    };
     (scope, targets.join(","))
 }
 
 fn encoded(text: &str) -> String {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'~');
     utf8_percent_encode(text, RESERVED).to_string()
 }
 

@@ -68,7 +68,11 @@ pub struct Clues<'a> {
 
 impl Identity {
     pub fn own() -> Self {
-        Self { rights: Rights::own(), source: Source::Own, variables: Variables::new() }
+        Self {
+            rights: Rights::own(),
+            source: Source::Own,
+            variables: Variables::new(),
+        }
     }
 
     pub fn find(clues: Clues<'_>, tree: Option<&ProcessTree>) -> Self {
@@ -79,26 +83,53 @@ impl Identity {
         let pid = tree.master.pid;
         let (source, variables) = match process::start_variables(pid) {
             Some(variables) => (Source::Master, variables),
-            None => (Source::ClosedMaster, unit_of(tree).map(|unit| unit.variables()).unwrap_or_default()),
+            None => (
+                Source::ClosedMaster,
+                unit_of(tree)
+                    .map(|unit| unit.variables())
+                    .unwrap_or_default(),
+            ),
         };
-        Self { rights: tree.rights.clone(), source, variables: variables.into_iter().collect() }
+        Self {
+            rights: tree.rights.clone(),
+            source,
+            variables: variables.into_iter().collect(),
+        }
     }
 
     fn of_next_start(clues: Clues<'_>) -> Self {
         let last = clues.last_master();
-        let its_unit = last.as_ref().and_then(|last| Unit::named(last.unit.as_deref()?));
+        let its_unit = last
+            .as_ref()
+            .and_then(|last| Unit::named(last.unit.as_deref()?));
         // Kong's package brings a unit even where another supervisor starts Kong, perhaps as another user.
-        let packaged = || Unit::of(clues.prefix, None).filter(|unit| last.is_none() || unit.is_in_use());
+        let packaged =
+            || Unit::of(clues.prefix, None).filter(|unit| last.is_none() || unit.is_in_use());
         if let Some(unit) = its_unit.or_else(packaged)
             && let Some(rights) = unit.rights()
         {
-            return Self { rights, source: Source::Unit, variables: unit.variables().into_iter().collect() };
+            return Self {
+                rights,
+                source: Source::Unit,
+                variables: unit.variables().into_iter().collect(),
+            };
         }
-        if let Some(LastMaster { rights, variables, .. }) = last {
-            return Self { rights, source: Source::LastMaster, variables };
+        if let Some(LastMaster {
+            rights, variables, ..
+        }) = last
+        {
+            return Self {
+                rights,
+                source: Source::LastMaster,
+                variables,
+            };
         }
         match clues.other_owner() {
-            Some(owner) => Self { rights: Rights::of_owner(owner), source: Source::Guess, ..Self::own() },
+            Some(owner) => Self {
+                rights: Rights::of_owner(owner),
+                source: Source::Guess,
+                ..Self::own()
+            },
             None => Self::own(),
         }
     }
@@ -112,7 +143,9 @@ impl Identity {
             Source::Master => known,
             // The script that runs the boot gate may have newer values.
             Source::LastMaster => known.into_iter().chain(own).collect(),
-            Source::ClosedMaster | Source::Unit | Source::Guess | Source::Own => own.chain(known).collect(),
+            Source::ClosedMaster | Source::Unit | Source::Guess | Source::Own => {
+                own.chain(known).collect()
+            }
         }
     }
 
@@ -133,9 +166,10 @@ impl Identity {
         }
         let mut names = directive.unwrap_or("kong").split_whitespace();
         match names.next().and_then(Rights::of_account) {
-            Some(account) => {
-                Rights { group: names.next().and_then(find_group).unwrap_or(account.group), ..account }
-            }
+            Some(account) => Rights {
+                group: names.next().and_then(find_group).unwrap_or(account.group),
+                ..account
+            },
             None => Rights::of_account("nobody").unwrap_or_else(|| self.rights.clone()),
         }
     }
@@ -143,15 +177,20 @@ impl Identity {
     /// Says that the user is a guess, if it is.
     pub fn doubt(&self) -> Option<String> {
         (self.source == Source::Guess).then(|| {
-            format!("kctl guessed from the owner of Kong's files that Kong runs as user {}", self.rights.user)
+            format!(
+                "kctl guessed from the owner of Kong's files that Kong runs as user {}",
+                self.rights.user
+            )
         })
     }
 }
 
 /// The unit of the master, unless it is another user's. A deployment's unit may start Kong through `su`.
 fn unit_of(tree: &ProcessTree) -> Option<Unit> {
-    Unit::of_process(tree.master.pid)
-        .filter(|unit| unit.rights().is_some_and(|its| its.user == tree.rights.user))
+    Unit::of_process(tree.master.pid).filter(|unit| {
+        unit.rights()
+            .is_some_and(|its| its.user == tree.rights.user)
+    })
 }
 
 impl Clues<'_> {
@@ -169,8 +208,13 @@ impl Clues<'_> {
             paths.extend([self.prefix, self.conf, self.bin]);
             paths.extend([self.conf, self.bin].into_iter().filter_map(Path::parent));
         }
-        let files = paths.into_iter().flat_map(|path| [fs::symlink_metadata(path), fs::metadata(path)]);
-        files.flatten().map(|file| (file.uid(), file.gid())).find(|(user, _)| *user != own.as_raw())
+        let files = paths
+            .into_iter()
+            .flat_map(|path| [fs::symlink_metadata(path), fs::metadata(path)]);
+        files
+            .flatten()
+            .map(|file| (file.uid(), file.gid()))
+            .find(|(user, _)| *user != own.as_raw())
     }
 
     fn remember(&self, identity: &Identity, tree: &ProcessTree) {
@@ -195,7 +239,12 @@ impl Clues<'_> {
 
 impl KongConfig {
     pub fn clues(&self) -> Clues<'_> {
-        Clues { bin: &self.bin, conf: &self.conf, prefix: &self.prefix, state_dir: &self.state_dir }
+        Clues {
+            bin: &self.bin,
+            conf: &self.conf,
+            prefix: &self.prefix,
+            state_dir: &self.state_dir,
+        }
     }
 }
 
@@ -227,7 +276,11 @@ impl IdentityCache {
             if !is_supervised && let Some(tree) = tree {
                 config.clues().remember(&identity, tree);
             }
-            Answer { identity: identity.into(), master, found: Instant::now() }
+            Answer {
+                identity: identity.into(),
+                master,
+                found: Instant::now(),
+            }
         };
         known.get_or_insert_with(find).identity.clone()
     }

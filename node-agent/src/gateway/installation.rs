@@ -67,7 +67,9 @@ impl Installation {
 
         let mut trees: Vec<PathBuf> = Vec::new();
         for tree in places.iter().flat_map(|place| place.ancestors()) {
-            let is_tree = [MANIFEST, META].iter().any(|file| tree.join(file).is_file());
+            let is_tree = [MANIFEST, META]
+                .iter()
+                .any(|file| tree.join(file).is_file());
             if is_tree && !trees.iter().any(|known| known == tree) {
                 trees.push(tree.to_owned());
             }
@@ -83,11 +85,18 @@ impl Installation {
     /// When its files, or a link on the way to them, last changed (ctime). Packages set an older mtime.
     pub fn changed(&self) -> SystemTime {
         let of_file = |file: PathBuf| {
-            let links = file.ancestors().filter_map(|step| fs::symlink_metadata(step).ok());
-            let all = links.filter(fs::Metadata::is_symlink).chain(fs::metadata(&file));
+            let links = file
+                .ancestors()
+                .filter_map(|step| fs::symlink_metadata(step).ok());
+            let all = links
+                .filter(fs::Metadata::is_symlink)
+                .chain(fs::metadata(&file));
             all.map(|metadata| changed_at(&metadata)).max()
         };
-        self.files().filter_map(of_file).max().unwrap_or(SystemTime::UNIX_EPOCH)
+        self.files()
+            .filter_map(of_file)
+            .max()
+            .unwrap_or(SystemTime::UNIX_EPOCH)
     }
 
     /// A number that changes when a rock is installed or removed.
@@ -99,23 +108,37 @@ impl Installation {
     pub fn shipped(&self, dialect: &Dialect, search_path: &[String]) -> Shipped {
         let roots = modules::roots(search_path);
         // Modules are in `share/lua/5.1` or `lib/lua/5.1` of a tree.
-        let on_path = roots.iter().filter_map(|root| root.ancestors().nth(3)).map(|tree| tree.join(MANIFEST));
+        let on_path = roots
+            .iter()
+            .filter_map(|root| root.ancestors().nth(3))
+            .map(|tree| tree.join(MANIFEST));
         let mut files: Vec<PathBuf> = self.manifests().collect();
         files.extend(&on_path.collect::<BTreeSet<_>>() - &files.iter().cloned().collect());
-        let manifests: Vec<Manifest> =
-            files.iter().filter_map(|file| Manifest::parse(&guarded::read(file).ok()?)).collect();
+        let manifests: Vec<Manifest> = files
+            .iter()
+            .filter_map(|file| Manifest::parse(&guarded::read(file).ok()?))
+            .collect();
 
-        let rocks = manifests.iter().find_map(|manifest| manifest.shipped(dialect)).unwrap_or_default();
+        let rocks = manifests
+            .iter()
+            .find_map(|manifest| manifest.shipped(dialect))
+            .unwrap_or_default();
         let found: Vec<_> = roots.iter().map(|root| modules::below(root)).collect();
         let owners = manifests
             .iter()
             .flat_map(|manifest| &manifest.owners)
             .map(|(module, rock)| (module.as_str(), rocks.contains_key(rock)));
-        Shipped { modules: modules::of_kong(&found, &owners.rev().collect(), dialect), rocks }
+        Shipped {
+            modules: modules::of_kong(&found, &owners.rev().collect(), dialect),
+            rocks,
+        }
     }
 
     fn files(&self) -> impl Iterator<Item = PathBuf> {
-        let modules = self.trees.iter().flat_map(|tree| [META, CONSTANTS].map(|file| tree.join(file)));
+        let modules = self
+            .trees
+            .iter()
+            .flat_map(|tree| [META, CONSTANTS].map(|file| tree.join(file)));
         self.executables.iter().cloned().chain(modules)
     }
 
@@ -129,7 +152,9 @@ pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for file in files {
         let metadata = fs::metadata(file).ok();
-        metadata.map(|m| (m.dev(), m.ino(), m.mtime(), m.mtime_nsec(), m.len())).hash(&mut hasher);
+        metadata
+            .map(|m| (m.dev(), m.ino(), m.mtime(), m.mtime_nsec(), m.len()))
+            .hash(&mut hasher);
     }
     hasher.finish()
 }
@@ -137,13 +162,21 @@ pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
 /// The absolute paths in a script, and the system's tree; none for another kind of file.
 fn named_paths(file: &Path) -> Vec<PathBuf> {
     let mut head = Vec::new();
-    let _unreadable = guarded::open(file).and_then(|file| file.take(MAX_SCRIPT_BYTES).read_to_end(&mut head));
-    let Some(script) = head.strip_prefix(b"#!").map(String::from_utf8_lossy) else { return Vec::new() };
+    let _unreadable =
+        guarded::open(file).and_then(|file| file.take(MAX_SCRIPT_BYTES).read_to_end(&mut head));
+    let Some(script) = head.strip_prefix(b"#!").map(String::from_utf8_lossy) else {
+        return Vec::new();
+    };
 
     // The first line names the interpreter.
     let lines = script.lines().skip(1);
-    let words = lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || "\"'=:;(){}".contains(c)));
-    words.filter(|word| word.starts_with('/')).chain([SYSTEM_TREE]).map(PathBuf::from).collect()
+    let words =
+        lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || "\"'=:;(){}".contains(c)));
+    words
+        .filter(|word| word.starts_with('/'))
+        .chain([SYSTEM_TREE])
+        .map(PathBuf::from)
+        .collect()
 }
 
 fn is_executable(path: &Path) -> bool {
@@ -190,16 +223,32 @@ mod tests {
         write(&at("tree").join(META), "2.7.9");
         write(&at("tree/bin/kong"), "#!/usr/bin/env resty\n");
         symlink(at("tree/bin/kong"), at("link")).unwrap();
-        write(&at("inner"), &format!("#!/bin/sh\nLUA_PATH='{}/?.lua;;' resty", at("tree/share").display()));
-        write(&at("outer"), &format!("#!/bin/sh\nexec {} \"$@\"", at("inner").display()));
+        write(
+            &at("inner"),
+            &format!(
+                "#!/bin/sh\nLUA_PATH='{}/?.lua;;' resty",
+                at("tree/share").display()
+            ),
+        );
+        write(
+            &at("outer"),
+            &format!("#!/bin/sh\nexec {} \"$@\"", at("inner").display()),
+        );
         write(&at("alone"), "\x7fELF");
 
         let rocks = |installation: &Installation, version| {
-            installation.shipped(&Dialect::of(version).unwrap(), &[]).rocks
+            installation
+                .shipped(&Dialect::of(version).unwrap(), &[])
+                .rocks
         };
-        let shipped = [("kong", "2.7.9-0"), ("lua-fs", "1.8.0-1"), ("penlight", "1.13.1-1")];
-        let shipped: kctl_shared::spec::KongRocks =
-            shipped.map(|(name, version)| (name.into(), version.into())).into();
+        let shipped = [
+            ("kong", "2.7.9-0"),
+            ("lua-fs", "1.8.0-1"),
+            ("penlight", "1.13.1-1"),
+        ];
+        let shipped: kctl_shared::spec::KongRocks = shipped
+            .map(|(name, version)| (name.into(), version.into()))
+            .into();
         for bin in ["tree/bin/kong", "link", "outer"] {
             let installation = Installation::of(&at(bin));
             assert_eq!(rocks(&installation, "2.7.9"), shipped, "{bin}");
@@ -217,14 +266,18 @@ mod tests {
     fn modules_that_people_added_to_the_tree_are_not_those_of_kong() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
-        let add =
-            |files: &[&str]| files.iter().for_each(|file| write(&at("tree/share/lua/5.1").join(file), ""));
-        let owners =
-            r#"modules = { uuid = { "uuid/0.3-1" }, ["kong.plugins.paid.handler"] = { "paid/1-1" },"#;
+        let add = |files: &[&str]| {
+            files
+                .iter()
+                .for_each(|file| write(&at("tree/share/lua/5.1").join(file), ""))
+        };
+        let owners = r#"modules = { uuid = { "uuid/0.3-1" }, ["kong.plugins.paid.handler"] = { "paid/1-1" },"#;
         let paid = r#"repository = { paid = { ["1-1"] = { { arch = "installed" } } },"#;
         write(
             &at("tree").join(MANIFEST),
-            &TEXT.replace("modules = {", owners).replace("repository = {", paid),
+            &TEXT
+                .replace("modules = {", owners)
+                .replace("repository = {", paid),
         );
         add(&[
             "kong/meta.ljbc",
@@ -240,15 +293,31 @@ mod tests {
             bundled: BTreeSet::from(["paid".to_owned()]).into(),
             ..Dialect::of("2.7.9.1").unwrap()
         };
-        let path = ["tree/share/lua/5.1/?.lua", "tree/share/lua/5.1/?/init.lua", "openresty/lualib/?.so"]
-            .map(|template| at(template).display().to_string());
+        let path = [
+            "tree/share/lua/5.1/?.lua",
+            "tree/share/lua/5.1/?/init.lua",
+            "openresty/lualib/?.so",
+        ]
+        .map(|template| at(template).display().to_string());
         let shipped = |path| Installation::of(&at("kong")).shipped(&dialect, path);
-        let modules = |path| shipped(path).modules.into_iter().collect::<Vec<_>>().join(" ");
-        assert_eq!(modules(&path), "cjson cjson.safe kong.meta kong.plugins.paid.handler loose pl.path");
+        let modules = |path| {
+            shipped(path)
+                .modules
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        assert_eq!(
+            modules(&path),
+            "cjson cjson.safe kong.meta kong.plugins.paid.handler loose pl.path"
+        );
         assert!(shipped(&path).rocks.contains_key("paid"));
         assert_eq!(modules(&path[2..]), "", "Kong itself is not on this path");
 
         add(&["kong/plugins/copied/handler.lua"]);
-        assert_eq!(modules(&path), "cjson cjson.safe kong.meta kong.plugins.paid.handler pl.path");
+        assert_eq!(
+            modules(&path),
+            "cjson cjson.safe kong.meta kong.plugins.paid.handler pl.path"
+        );
     }
 }

@@ -154,7 +154,8 @@ impl Kong {
 
     /// For use beside an agent that may be working on the same node: does not delete that agent's temporary files.
     pub fn beside(config: KongConfig, limits: Limits) -> Self {
-        let ours = ManagedLuaPath::new(&config.lua_dir).with_former(config.former_lua_dir.as_deref());
+        let ours =
+            ManagedLuaPath::new(&config.lua_dir).with_former(config.former_lua_dir.as_deref());
         let record = AdapterStateFile::open(&config.state_dir);
         Self {
             identity: IdentityCache::default(),
@@ -200,7 +201,11 @@ impl Kong {
     fn conf(&self) -> Result<ConfFile, Failure> {
         let (path, grammar) = (&self.config.conf, self.dialect().grammar);
         // Only a file at a default path may be missing. Any other path was configured and would be wrong.
-        let read = if locate::is_usual(path) { ConfFile::read_or_begin } else { ConfFile::read };
+        let read = if locate::is_usual(path) {
+            ConfFile::read_or_begin
+        } else {
+            ConfFile::read
+        };
         let file = read(path, grammar)?;
         if let Some(place) = file.place() {
             self.targets
@@ -212,7 +217,8 @@ impl Kong {
     }
 
     pub fn identity(&self) -> Arc<Identity> {
-        self.identity.of(&self.config, ProcessTree::of(self.prefix()).as_ref())
+        self.identity
+            .of(&self.config, ProcessTree::of(self.prefix()).as_ref())
     }
 
     /// For commands that need nothing of the node.
@@ -250,7 +256,12 @@ impl Kong {
         cli.check_reads(&self.config.conf)?;
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
         let (template, node) = (self.template(tree), Some(self.prefix().to_owned()));
-        Ok(Cli { open_files, template, node, ..cli })
+        Ok(Cli {
+            open_files,
+            template,
+            node,
+            ..cli
+        })
     }
 
     fn admin(&self, armed: &KongEnv) -> Option<AdminApi> {
@@ -265,7 +276,10 @@ impl Kong {
 
     /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
     async fn check_certificates(&self, armed: &KongEnv) -> Result<(), Failure> {
-        for api in [self.admin(armed), self.status_api(armed)].into_iter().flatten() {
+        for api in [self.admin(armed), self.status_api(armed)]
+            .into_iter()
+            .flatten()
+        {
             api.check_certificates().await?;
         }
         Ok(())
@@ -305,11 +319,17 @@ impl Kong {
             );
             return Err(Failure::new(Code::NGINX_UNSUPPORTED, message));
         }
-        if let Some((plugin, _)) =
-            change.servers.iter().flatten().next().filter(|_| dialect.version.line() < (2, 4))
+        if let Some((plugin, _)) = change
+            .servers
+            .iter()
+            .flatten()
+            .next()
+            .filter(|_| dialect.version.line() < (2, 4))
         {
-            let message =
-                format!("Kong {} cannot run {plugin}; plugins in Go need Kong 2.4 or later", dialect.version);
+            let message = format!(
+                "Kong {} cannot run {plugin}; plugins in Go need Kong 2.4 or later",
+                dialect.version
+            );
             return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, message));
         }
         conf.conf.edit(change, &self.ours)
@@ -319,7 +339,13 @@ impl Kong {
     fn own_nginx(&self, conf: &ConfFile, wanted: &WantedPlugins) -> BTreeSet<NginxSetting> {
         let mut ours: BTreeSet<_> = &conf.conf.nginx() - &conf.conf.users_nginx();
         ours.extend(wanted.nginx());
-        ours.extend(self.record.memory().proof.map(|proof| proof.wanted.nginx()).unwrap_or_default());
+        ours.extend(
+            self.record
+                .memory()
+                .proof
+                .map(|proof| proof.wanted.nginx())
+                .unwrap_or_default(),
+        );
         ours
     }
 

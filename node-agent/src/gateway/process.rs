@@ -68,7 +68,10 @@ impl ProcessTree {
         let (master, rights) = master(prefix)?;
         let stat = master.stat().ok()?;
         let mut tree = Self {
-            master: ProcessId { pid: stat.pid, started: stat.starttime },
+            master: ProcessId {
+                pid: stat.pid,
+                started: stat.starttime,
+            },
             rights,
             stopped: matches!(stat.state, 'T' | 't'),
             workers: Vec::new(),
@@ -78,8 +81,14 @@ impl ProcessTree {
             let Ok(stat) = child.stat() else { continue };
             let title = title(&child);
             if title.starts_with(WORKER) {
-                let id = ProcessId { pid: stat.pid, started: stat.starttime };
-                tree.workers.push(Worker { id, draining: title.starts_with(DRAINING) });
+                let id = ProcessId {
+                    pid: stat.pid,
+                    started: stat.starttime,
+                };
+                tree.workers.push(Worker {
+                    id,
+                    draining: title.starts_with(DRAINING),
+                });
             } else if title.starts_with(MASTER) {
                 tree.starting += 1;
             }
@@ -90,7 +99,8 @@ impl ProcessTree {
 
     /// The rights of the workers that take connections.
     pub fn workers_rights(&self) -> Option<Rights> {
-        self.serving().find_map(|worker| Rights::of_process(worker.pid))
+        self.serving()
+            .find_map(|worker| Rights::of_process(worker.pid))
     }
 
     /// The master's executable. After a package has replaced it, the path names no file.
@@ -138,7 +148,9 @@ pub fn kill_hung(worker: ProcessId) {
 }
 
 pub fn is_child(pid: i32, parent: i32) -> bool {
-    Process::new(pid).and_then(|process| process.stat()).is_ok_and(|stat| stat.ppid == parent)
+    Process::new(pid)
+        .and_then(|process| process.stat())
+        .is_ok_and(|stat| stat.ppid == parent)
 }
 
 /// Bytes that a process has in memory, without files and shared memory.
@@ -149,18 +161,35 @@ pub fn private_memory(pid: i32) -> Option<u64> {
 
 /// Whether the process has a listening TCP socket. The sockets of another user's process count as listening.
 fn listens(pid: i32) -> bool {
-    let Ok(process) = Process::new(pid) else { return true };
-    let Ok(descriptors) = process.fd() else { return true };
-    let own: Vec<FDTarget> = descriptors.filter_map(|descriptor| Some(descriptor.ok()?.target)).collect();
-    let all = [process.tcp(), process.tcp6()].into_iter().flatten().flatten();
-    let listening: Vec<u64> = all.filter(|s| s.state == TcpState::Listen).map(|s| s.inode).collect();
+    let Ok(process) = Process::new(pid) else {
+        return true;
+    };
+    let Ok(descriptors) = process.fd() else {
+        return true;
+    };
+    let own: Vec<FDTarget> = descriptors
+        .filter_map(|descriptor| Some(descriptor.ok()?.target))
+        .collect();
+    let all = [process.tcp(), process.tcp6()]
+        .into_iter()
+        .flatten()
+        .flatten();
+    let listening: Vec<u64> = all
+        .filter(|s| s.state == TcpState::Listen)
+        .map(|s| s.inode)
+        .collect();
     // A process that is exiting has no descriptors, whatever ended it.
     own.is_empty()
-        || own.iter().any(|own| matches!(own, FDTarget::Socket(inode) if listening.contains(inode)))
+        || own
+            .iter()
+            .any(|own| matches!(own, FDTarget::Socket(inode) if listening.contains(inode)))
 }
 
 fn all() -> impl Iterator<Item = Process> {
-    procfs::process::all_processes().into_iter().flatten().filter_map(Result::ok)
+    procfs::process::all_processes()
+        .into_iter()
+        .flatten()
+        .filter_map(Result::ok)
 }
 
 fn title(process: &Process) -> String {
@@ -171,14 +200,16 @@ fn title(process: &Process) -> String {
 pub fn pid_file(prefix: &Path) -> Option<(PathBuf, i32)> {
     // Before 0.9 it lies in the directory itself.
     let files = ["pids/nginx.pid", "nginx.pid"].map(|name| prefix.join(name));
-    let (text, path) =
-        files.into_iter().find_map(|path| Some((guarded::read_to_string(&path).ok()?, path)))?;
+    let (text, path) = files
+        .into_iter()
+        .find_map(|path| Some((guarded::read_to_string(&path).ok()?, path)))?;
     Some((path, text.trim().parse().ok()?))
 }
 
 fn master(prefix: &Path) -> Option<(Process, Rights)> {
     let named = pid_file(prefix).and_then(|(_, pid)| Process::new(pid).ok());
-    let verify = |process: Process| rights_as_master(&process, prefix).map(|rights| (process, rights));
+    let verify =
+        |process: Process| rights_as_master(&process, prefix).map(|rights| (process, rights));
     // The pid file may be lost. If its master counted as down, its files could be deleted.
     named.and_then(verify).or_else(|| all().find_map(verify))
 }
@@ -209,7 +240,9 @@ fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
     let title = title(process);
     prefix_in(&title).filter(|theirs| is_same(theirs, prefix))?;
     let stat = process.stat().ok()?;
-    if stat.state == 'Z' || Process::new(stat.ppid).is_ok_and(|parent| self::title(&parent) == title) {
+    if stat.state == 'Z'
+        || Process::new(stat.ppid).is_ok_and(|parent| self::title(&parent) == title)
+    {
         return None;
     }
     master::verify(process, prefix)
@@ -224,10 +257,15 @@ pub fn is_same(a: &Path, b: &Path) -> bool {
 fn children(master: &Process) -> Vec<Process> {
     let listed = master.task_main_thread().and_then(|task| task.children());
     if let Ok(pids) = listed {
-        return pids.into_iter().filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok()).collect();
+        return pids
+            .into_iter()
+            .filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok())
+            .collect();
     }
     // Some kernels are built without that file.
-    all().filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid())).collect()
+    all()
+        .filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid()))
+        .collect()
 }
 
 /// All processes below `pid`, deepest last.
@@ -235,7 +273,9 @@ pub fn descendants(pid: i32) -> Vec<i32> {
     let mut found = Vec::new();
     let mut open = vec![pid];
     while let Some(next) = open.pop() {
-        let Ok(process) = Process::new(next) else { continue };
+        let Ok(process) = Process::new(next) else {
+            continue;
+        };
         let pids: Vec<i32> = children(&process).iter().map(Process::pid).collect();
         found.extend(&pids);
         open.extend(pids);
@@ -253,7 +293,13 @@ pub fn credentials(pid: i32) -> Option<(u32, Vec<u32>)> {
 
 /// Soft limit on open files of a process.
 pub fn open_files_limit(pid: i32) -> Option<u64> {
-    match Process::new(pid).ok()?.limits().ok()?.max_open_files.soft_limit {
+    match Process::new(pid)
+        .ok()?
+        .limits()
+        .ok()?
+        .max_open_files
+        .soft_limit
+    {
         procfs::process::LimitValue::Value(value) => Some(value),
         procfs::process::LimitValue::Unlimited => None,
     }
@@ -266,32 +312,49 @@ pub fn describe(pid: i32) -> Option<String> {
         return None;
     }
     let title = title(&process);
-    Some(if title.is_empty() { "a kernel process".to_owned() } else { title.chars().take(80).collect() })
+    Some(if title.is_empty() {
+        "a kernel process".to_owned()
+    } else {
+        title.chars().take(80).collect()
+    })
 }
 
 /// Workers of `prefix` whose master has ended. They have a file in the prefix open, such as its error log, or run in
 /// it.
 pub fn orphans(prefix: &Path) -> Vec<i32> {
-    let Ok(prefix) = fs::canonicalize(prefix) else { return Vec::new() };
+    let Ok(prefix) = fs::canonicalize(prefix) else {
+        return Vec::new();
+    };
     let of_prefix = |process: &Process| {
         let inside = |fd: procfs::process::FDInfo| matches!(fd.target, FDTarget::Path(path) if path.starts_with(&prefix));
         process.cwd().is_ok_and(|cwd| cwd == prefix)
-            || process.fd().is_ok_and(|fds| fds.filter_map(Result::ok).any(inside))
+            || process
+                .fd()
+                .is_ok_and(|fds| fds.filter_map(Result::ok).any(inside))
     };
     let left_alone = |process: &Process| {
         title(process).starts_with(WORKER)
             && process.stat().is_ok_and(|stat| {
                 stat.state != 'Z'
-                    && !Process::new(stat.ppid).is_ok_and(|parent| title(&parent).starts_with(MASTER))
+                    && !Process::new(stat.ppid)
+                        .is_ok_and(|parent| title(&parent).starts_with(MASTER))
             })
     };
-    all().filter(left_alone).filter(of_prefix).map(|process| process.pid()).collect()
+    all()
+        .filter(left_alone)
+        .filter(of_prefix)
+        .map(|process| process.pid())
+        .collect()
 }
 
 /// Environment of a process's parent, if the parent still runs and the agent may read it.
 pub fn parent_environment(pid: i32) -> Vec<(String, String)> {
-    let parent = Process::new(pid).and_then(|p| p.stat()).and_then(|stat| Process::new(stat.ppid));
-    let Ok(environment) = parent.and_then(|parent| parent.environ()) else { return Vec::new() };
+    let parent = Process::new(pid)
+        .and_then(|p| p.stat())
+        .and_then(|stat| Process::new(stat.ppid));
+    let Ok(environment) = parent.and_then(|parent| parent.environ()) else {
+        return Vec::new();
+    };
     in_text(environment).collect()
 }
 
@@ -308,14 +371,21 @@ pub fn start_variables(pid: i32) -> Option<Vec<(String, String)>> {
     let (memory, stack) = (process.mem().ok()?, process.stat().ok()?.startstack);
     let word = |index: u64| {
         let mut bytes = [0; size_of::<usize>()];
-        memory.read_exact_at(&mut bytes, stack.checked_add(index.checked_mul(WORD)?)?).ok()?;
+        memory
+            .read_exact_at(&mut bytes, stack.checked_add(index.checked_mul(WORD)?)?)
+            .ok()?;
         Some(usize::from_ne_bytes(bytes) as u64)
     };
     let variable = |address: u64| {
         let mut text = Vec::new();
         (&memory).seek(SeekFrom::Start(address)).ok()?;
-        BufReader::with_capacity(256, (&memory).take(LONGEST)).read_until(0, &mut text).ok()?;
-        let (name, value) = str::from_utf8(&text).ok()?.strip_suffix('\0')?.split_once('=')?;
+        BufReader::with_capacity(256, (&memory).take(LONGEST))
+            .read_until(0, &mut text)
+            .ok()?;
+        let (name, value) = str::from_utf8(&text)
+            .ok()?
+            .strip_suffix('\0')?
+            .split_once('=')?;
         Some((name.to_owned(), value.to_owned()))
     };
 
@@ -328,14 +398,23 @@ pub fn start_variables(pid: i32) -> Option<Vec<(String, String)>> {
 pub fn commands_above(pid: i32) -> Vec<Vec<String>> {
     let parent = |process: &Process| Process::new(process.stat().ok()?.ppid).ok();
     let above = std::iter::successors(Process::new(pid).ok(), parent).skip(1);
-    above.map(|process| title(&process).split_whitespace().map(str::to_owned).collect()).collect()
+    above
+        .map(|process| {
+            title(&process)
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect()
+        })
+        .collect()
 }
 
 /// The variables whose names and values are valid UTF-8.
 pub fn in_text(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> impl Iterator<Item = (String, String)> {
-    environment.into_iter().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
+    environment
+        .into_iter()
+        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
 }
 
 pub fn ticks_per_second() -> u64 {
@@ -352,7 +431,9 @@ pub fn ticks_now() -> u64 {
 
 /// A time of the wall clock in ticks since boot. If the clock was set back past it, the current ticks.
 pub fn ticks_of(moment: SystemTime) -> u64 {
-    let age = SystemTime::now().duration_since(moment).unwrap_or(Duration::ZERO);
+    let age = SystemTime::now()
+        .duration_since(moment)
+        .unwrap_or(Duration::ZERO);
     let ticks = age.as_millis() * u128::from(procfs::ticks_per_second()) / 1000;
     ticks_now().saturating_sub(u64::try_from(ticks).unwrap_or(u64::MAX))
 }
@@ -364,5 +445,8 @@ pub fn time_of(ticks: u64) -> Timestamp {
 
 /// Id of the current boot. Remembered ticks are valid only within one boot.
 pub fn boot_id() -> String {
-    procfs::sys::kernel::random::boot_id().unwrap_or_default().trim().to_owned()
+    procfs::sys::kernel::random::boot_id()
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
 }

@@ -75,7 +75,9 @@ impl Scratch {
     /// `SCRATCH_FAILED`.
     pub fn for_nginx(prefix: &Path, cli: &Cli) -> Result<Self, Failure> {
         let scratch = Self::new(prefix, cli)?;
-        let Some(template) = &cli.template else { return Ok(scratch) };
+        let Some(template) = &cli.template else {
+            return Ok(scratch);
+        };
         let link_all = || {
             isolation::owners_files(&template.prefix)
                 .iter()
@@ -92,7 +94,11 @@ impl Scratch {
         }
         let mut users = vec![cli.identity.workers(directive)];
         // nginx may be built with another default user.
-        users.extend(cli.node.as_deref().and_then(|prefix| ProcessTree::of(prefix)?.workers_rights()));
+        users.extend(
+            cli.node
+                .as_deref()
+                .and_then(|prefix| ProcessTree::of(prefix)?.workers_rights()),
+        );
         self.directory.admit(&users).map_err(|e| failed(&e))
     }
 
@@ -116,7 +122,9 @@ impl Scratch {
     /// # Errors
     /// `SCRATCH_FAILED`.
     pub fn write(&self, name: &str, text: &[u8]) -> Result<PathBuf, Failure> {
-        self.directory.write(name, text, &self.rights).map_err(|e| failed(&e))
+        self.directory
+            .write(name, text, &self.rights)
+            .map_err(|e| failed(&e))
     }
 
     /// A path at which one of Kong's commands can create a file.
@@ -140,19 +148,31 @@ impl Scratch {
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
         let variable = effective::variable(STORE);
-        let store = environment.get(&variable).or(cli.variables.get(&variable)).cloned();
-        let store =
-            store.or_else(|| KongConf::parse(conf).ok()?.get(STORE)).filter(|path| path.starts_with('/'));
+        let store = environment
+            .get(&variable)
+            .or(cli.variables.get(&variable))
+            .cloned();
+        let store = store
+            .or_else(|| KongConf::parse(conf).ok()?.get(STORE))
+            .filter(|path| path.starts_with('/'));
         let own_store = self.output("lmdb").to_string_lossy().into_owned();
         let mut environment = environment.clone();
         environment.extend(store.as_ref().map(|_| (variable, own_store.clone())));
 
         let (file, prefix) = (self.write("kong.conf", conf)?, self.prefix());
         let (file, prefix) = (file.to_string_lossy(), prefix.to_string_lossy());
-        let ended = cli.run(&[command, &["-c", &file, "-p", &prefix]].concat(), &environment, limit).await?;
+        let ended = cli
+            .run(
+                &[command, &["-c", &file, "-p", &prefix]].concat(),
+                &environment,
+                limit,
+            )
+            .await?;
 
         if let Some(store) = store {
-            self.rights.act(|| self.replace_rendered(&own_store, &store)).map_err(|e| failed(&e))?;
+            self.rights
+                .act(|| self.replace_rendered(&own_store, &store))
+                .map_err(|e| failed(&e))?;
         }
         Ok(ended)
     }
@@ -192,15 +212,26 @@ impl Drop for Scratch {
 
 /// Deletes the scratch prefixes that a killed agent left behind, with their processes. Deletes only directories of the
 /// agent's or Kong's own user, because any user can create one with such a name.
-#[expect(clippy::disallowed_methods, reason = "`remove_dir_all` follows no link")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "`remove_dir_all` follows no link"
+)]
 pub fn sweep(prefix: &Path) {
     let tag = tag(prefix);
     let master = ProcessTree::of(prefix).map(|tree| tree.rights.user);
-    let owners =
-        [Some(rustix::process::geteuid().as_raw()), fs::metadata(prefix).ok().map(|m| m.uid()), master];
-    let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
+    let owners = [
+        Some(rustix::process::geteuid().as_raw()),
+        fs::metadata(prefix).ok().map(|m| m.uid()),
+        master,
+    ];
+    let entries = fs::read_dir(std::env::temp_dir())
+        .into_iter()
+        .flatten()
+        .flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&tag)) {
-        if !fs::symlink_metadata(entry.path()).is_ok_and(|m| m.is_dir() && owners.contains(&Some(m.uid()))) {
+        if !fs::symlink_metadata(entry.path())
+            .is_ok_and(|m| m.is_dir() && owners.contains(&Some(m.uid())))
+        {
             continue;
         }
         kill_all(&entry.path().join(PREFIX));
@@ -212,14 +243,18 @@ pub fn sweep(prefix: &Path) {
 
 fn kill_all(prefix: &Path) {
     // nginx writes the pid file; without one, nothing was ever started there. A link could lead to the real prefix.
-    if !fs::symlink_metadata(prefix).is_ok_and(|m| m.is_dir()) || !prefix.join("pids/nginx.pid").exists() {
+    if !fs::symlink_metadata(prefix).is_ok_and(|m| m.is_dir())
+        || !prefix.join("pids/nginx.pid").exists()
+    {
         return;
     }
     if let Some(tree) = ProcessTree::of(prefix) {
         // List the children first, because they lose their parent when the master ends.
         let children = process::descendants(tree.master.pid);
         signal(tree.master.pid, Signal::KILL);
-        children.into_iter().for_each(|pid| signal(pid, Signal::KILL));
+        children
+            .into_iter()
+            .for_each(|pid| signal(pid, Signal::KILL));
     }
 }
 
@@ -231,7 +266,11 @@ fn failed(error: &io::Error) -> Failure {
         directory.display()
     );
     Failure::new(
-        if error.kind() == io::ErrorKind::StorageFull { Code::DISK_FULL } else { Code::SCRATCH_FAILED },
+        if error.kind() == io::ErrorKind::StorageFull {
+            Code::DISK_FULL
+        } else {
+            Code::SCRATCH_FAILED
+        },
         message,
     )
 }

@@ -70,7 +70,12 @@ impl Place {
     /// # Errors
     /// Those of `open`.
     pub fn inside(directory: &Path) -> io::Result<Self> {
-        Self::walk([".".into()].into_iter().chain(names_of(&std::path::absolute(directory)?)).collect())
+        Self::walk(
+            [".".into()]
+                .into_iter()
+                .chain(names_of(&std::path::absolute(directory)?))
+                .collect(),
+        )
     }
 
     /// The last name of `path` itself, even if it is a link.
@@ -111,7 +116,10 @@ impl Place {
                     return Err(Errno::LOOP.into());
                 }
                 if let Some(owner) = place.foreign_owner(&metadata) {
-                    place.foreign_links.push(ForeignLink { path: place.way.join(name), owner });
+                    place.foreign_links.push(ForeignLink {
+                        path: place.way.join(name),
+                        owner,
+                    });
                 }
                 let target = readlinkat(&entry, "", Vec::new())?;
                 ahead.extend(names_of(Path::new(OsStr::from_bytes(target.as_bytes()))));
@@ -126,8 +134,15 @@ impl Place {
 
     fn open_entry(&self, name: &OsStr) -> Result<File, Errno> {
         // Only the request for a directory starts an automount.
-        match openat(&self.directory, name, HANDLE | OFlags::DIRECTORY, Mode::empty()) {
-            Err(Errno::NOTDIR | Errno::LOOP) => openat(&self.directory, name, HANDLE, Mode::empty()),
+        match openat(
+            &self.directory,
+            name,
+            HANDLE | OFlags::DIRECTORY,
+            Mode::empty(),
+        ) {
+            Err(Errno::NOTDIR | Errno::LOOP) => {
+                openat(&self.directory, name, HANDLE, Mode::empty())
+            }
             opened => opened,
         }
         .map(File::from)
@@ -141,11 +156,18 @@ impl Place {
         }
         self.directory = Arc::new(directory);
 
-        let writers = if metadata.gid() == 0 { libc::S_IWOTH } else { libc::S_IWOTH | libc::S_IWGRP };
+        let writers = if metadata.gid() == 0 {
+            libc::S_IWOTH
+        } else {
+            libc::S_IWOTH | libc::S_IWGRP
+        };
         let is_open = metadata.mode() & writers != 0 && metadata.mode() & libc::S_ISVTX == 0;
         let owner = self.foreign_owner(metadata);
         if owner.is_some() || (is_open && rustix::process::geteuid().is_root()) {
-            self.exposures.push(Exposure { directory: self.way.clone(), owner });
+            self.exposures.push(Exposure {
+                directory: self.way.clone(),
+                owner,
+            });
         }
     }
 
@@ -158,7 +180,10 @@ impl Place {
     /// Another name in the same directory.
     #[must_use]
     pub fn beside(&self, name: impl Into<OsString>) -> Self {
-        Self { name: name.into(), ..self.clone() }
+        Self {
+            name: name.into(),
+            ..self.clone()
+        }
     }
 
     pub fn name(&self) -> &OsStr {
@@ -186,8 +211,16 @@ impl Place {
 
     /// The nearest owner other than root: of the file, or of a directory on the way.
     pub(super) fn other_owner(&self) -> Option<(u32, u32)> {
-        let of_file = self.metadata().ok().and_then(|file| self.foreign_owner(&file));
-        of_file.or_else(|| self.exposures.iter().rev().find_map(|exposure| exposure.owner))
+        let of_file = self
+            .metadata()
+            .ok()
+            .and_then(|file| self.foreign_owner(&file));
+        of_file.or_else(|| {
+            self.exposures
+                .iter()
+                .rev()
+                .find_map(|exposure| exposure.owner)
+        })
     }
 
     pub fn has_foreign_link(&self) -> bool {
@@ -195,7 +228,9 @@ impl Place {
     }
 
     pub(super) fn link_owners(&self) -> impl Iterator<Item = Rights> {
-        self.foreign_links.iter().map(|link| Rights::of_owner(link.owner))
+        self.foreign_links
+            .iter()
+            .map(|link| Rights::of_owner(link.owner))
     }
 
     /// Checks that `reader` can open `file`, which was opened here.
@@ -204,12 +239,20 @@ impl Place {
     /// `PermissionDenied`.
     pub fn check_readable(&self, file: &Metadata, reader: &Rights) -> io::Result<()> {
         let path = self.real_path();
-        let opens =
-            || reader.open(&path).and_then(|own| own.metadata()).is_ok_and(|own| is_same_file(&own, file));
+        let opens = || {
+            reader
+                .open(&path)
+                .and_then(|own| own.metadata())
+                .is_ok_and(|own| is_same_file(&own, file))
+        };
         if !reader.drops_root() || file.uid() == reader.user || opens() {
             return Ok(());
         }
-        Err(denied(format!("user {} may not read {}", reader.user, path.display())))
+        Err(denied(format!(
+            "user {} may not read {}",
+            reader.user,
+            path.display()
+        )))
     }
 
     /// Checks that the owner of each link on the way could change the file without root.
@@ -257,7 +300,11 @@ impl Place {
     /// # Errors
     /// Those of `open`; `AlreadyExists` even for a dangling link.
     pub fn create(&self) -> io::Result<File> {
-        File::options().write(true).create_new(true).mode(0o600).open(self.pinned())
+        File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(self.pinned())
     }
 
     /// # Errors
@@ -273,7 +320,10 @@ impl Place {
     pub fn make_readable(&self) -> io::Result<()> {
         let (handle, metadata) = self.open_unlinked()?;
         let more = if metadata.is_dir() { 0o555 } else { 0o444 };
-        fs::set_permissions(path_of(&handle), Permissions::from_mode(metadata.mode() | more))
+        fs::set_permissions(
+            path_of(&handle),
+            Permissions::from_mode(metadata.mode() | more),
+        )
     }
 
     /// # Errors
@@ -302,7 +352,9 @@ impl Place {
         let (directory, metadata) = self.open_unlinked()?;
         let mut inside = self.clone();
         inside.enter(&self.name, directory, &metadata);
-        fs::read_dir(inside.pinned_directory())?.map(|entry| Ok(inside.beside(entry?.file_name()))).collect()
+        fs::read_dir(inside.pinned_directory())?
+            .map(|entry| Ok(inside.beside(entry?.file_name())))
+            .collect()
     }
 }
 

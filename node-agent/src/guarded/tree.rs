@@ -52,6 +52,10 @@ fn public_entries(directory: &Place) -> io::Result<Vec<Place>> {
         return Err(io::Error::other("the tree is too deep"));
     }
     let mut entries = directory.entries()?;
-    entries.retain(|entry| entry.metadata().is_ok_and(|found| found.mode() & libc::S_IROTH != 0));
+    entries.retain(|entry| {
+        entry
+            .metadata()
+            .is_ok_and(|found| found.mode() & libc::S_IROTH != 0)
+    });
     Ok(entries)
 }

@@ -26,15 +26,22 @@ impl Packages {
     /// plane. Others installed them, or kctl did: with `--local`, or before the cluster was restored from an older backup.
     pub fn found(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
         let proven = &record.proven.listed;
-        let known_there =
-            |name: &PluginName| record.spec.as_ref().is_none_or(|s| s.plugins.contains_key(name));
+        let known_there = |name: &PluginName| {
+            record
+                .spec
+                .as_ref()
+                .is_none_or(|s| s.plugins.contains_key(name))
+        };
         // The boot gate lists plugins before any proof.
         let is_arranged = |name: &PluginName| {
             let wanted = record.spec.as_ref().and_then(|spec| spec.plugins.get(name));
             record.managed.contains(name) && wanted.is_some_and(|wanted| wanted.enabled.is_some())
         };
 
-        let listed = [&kong.conf_plugins, &kong.armed_plugins].into_iter().flatten().flatten();
+        let listed = [&kong.conf_plugins, &kong.armed_plugins]
+            .into_iter()
+            .flatten()
+            .flatten();
         let loaded = kong.loaded.iter().flatten().map(|(name, _)| name);
         let names: BTreeSet<PluginName> = listed
             .chain(loaded)
@@ -55,15 +62,20 @@ impl Packages {
             };
             let digest = match ours {
                 Some(release) => Some(release.digest),
-                None => place.as_ref().and_then(|dir| digest(&mut known, &plugin, dir)),
+                None => place
+                    .as_ref()
+                    .and_then(|dir| digest(&mut known, &plugin, dir)),
             };
-            let version = running.and_then(|said| ours.map(|r| r.version.clone()).or_else(|| said.clone()));
+            let version =
+                running.and_then(|said| ours.map(|r| r.version.clone()).or_else(|| said.clone()));
             FoundPlugin {
                 external: kong.has_plugin_servers && ours.is_none() && place.is_none(),
                 version: version.unwrap_or_default(),
                 set_nginx: ours.is_some_and(|release| release.set_nginx),
                 loaded: running.is_some(),
-                dir: place.map(|dir| dir.display().to_string()).unwrap_or_default(),
+                dir: place
+                    .map(|dir| dir.display().to_string())
+                    .unwrap_or_default(),
                 digest,
                 placed: ours.map(|release| release.method.clone()),
                 plugin,
@@ -77,16 +89,25 @@ impl Packages {
     /// # Errors
     /// As [`Self::pack`] and [`artifact_in_go`].
     pub fn artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
-        let placement =
-            found.digest.zip(found.placed.clone()).map(|(digest, method)| Placement { digest, method });
-        if let Some(placement) = placement.filter(|placement| self.is_in_go(&found.plugin, placement)) {
+        let placement = found
+            .digest
+            .zip(found.placed.clone())
+            .map(|(digest, method)| Placement { digest, method });
+        if let Some(placement) =
+            placement.filter(|placement| self.is_in_go(&found.plugin, placement))
+        {
             let artifact = artifact_in_go(
                 &self.kept_dir(&found.plugin, &placement),
                 &found.plugin,
                 &self.staging_dir(),
             )?;
             let outline = Package::outline(artifact.reader())?;
-            let version = if found.version.is_empty() { &outline.version } else { &found.version }.clone();
+            let version = if found.version.is_empty() {
+                &outline.version
+            } else {
+                &found.version
+            }
+            .clone();
             return Ok((Package { version, ..outline }, artifact));
         }
 
@@ -102,21 +123,32 @@ impl Packages {
     pub fn pack(&self, found: &FoundPlugin) -> Result<Package, Failure> {
         // Only kctl knows which modules outside the plugin's directory belong to a release.
         if let (Some(method), Some(digest)) = (&found.placed, found.digest) {
-            return self.repack(&found.plugin, &ReleaseRef::new(&found.version, digest).by(method.clone()));
+            return self.repack(
+                &found.plugin,
+                &ReleaseRef::new(&found.version, digest).by(method.clone()),
+            );
         }
 
         let dir = Path::new(&found.dir);
-        let changed = |why: String| Failure::new(Code::PATH_DIFFERS, format!("{}: {why}", found.dir));
+        let changed =
+            |why: String| Failure::new(Code::PATH_DIFFERS, format!("{}: {why}", found.dir));
         let (digest, files) = hash_tree(dir, &found.plugin).map_err(|e| changed(e.to_string()))?;
         if Some(digest) != found.digest {
-            return Err(changed("the files have changed since they were found".into()));
+            return Err(changed(
+                "the files have changed since they were found".into(),
+            ));
         }
         let read = |path: String| guarded::read(dir.join(&path)).map(|bytes| (path, bytes));
-        let files = files.into_iter().map(|f| read(f.path)).collect::<Result<Vec<_>, _>>();
+        let files = files
+            .into_iter()
+            .map(|f| read(f.path))
+            .collect::<Result<Vec<_>, _>>();
         let files = files.map_err(|e| changed(e.to_string()))?;
         let mut package = Package::new(found.plugin.clone(), files)?;
         if package.digest() != digest {
-            return Err(changed("the files have changed since they were found".into()));
+            return Err(changed(
+                "the files have changed since they were found".into(),
+            ));
         }
         if !found.version.is_empty() {
             package.version.clone_from(&found.version);
@@ -129,7 +161,11 @@ impl Packages {
 ///
 /// # Errors
 /// `DISK_FULL`, `PLACING_FAILED`.
-pub(crate) fn artifact_in_go(dir: &Path, plugin: &PluginName, temporary: &Path) -> Result<Blob, Failure> {
+pub(crate) fn artifact_in_go(
+    dir: &Path,
+    plugin: &PluginName,
+    temporary: &Path,
+) -> Result<Blob, Failure> {
     let write = || {
         let mut file = tempfile::tempfile_in(temporary)?;
         go::write_artifact(dir, plugin, &mut file)?;
@@ -142,7 +178,10 @@ fn digest(known: &mut DiscoveryCache, plugin: &PluginName, dir: &Path) -> Option
     let mut hasher = DefaultHasher::new();
     stamp(dir, &mut hasher);
     let now = hasher.finish();
-    if let Some((_, _, digest)) = known.get(plugin).filter(|(at, seen, _)| at == dir && *seen == now) {
+    if let Some((_, _, digest)) = known
+        .get(plugin)
+        .filter(|(at, seen, _)| at == dir && *seen == now)
+    {
         return *digest;
     }
     let digest = hash_tree(dir, plugin).ok().map(|(digest, _)| digest);

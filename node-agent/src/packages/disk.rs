@@ -12,7 +12,11 @@ use crate::durable;
 pub(super) use crate::durable::make_directories as make_dirs;
 
 pub(crate) fn failed(what: &str, path: &Path, e: &io::Error) -> Failure {
-    let code = if e.kind() == io::ErrorKind::StorageFull { Code::DISK_FULL } else { Code::PLACING_FAILED };
+    let code = if e.kind() == io::ErrorKind::StorageFull {
+        Code::DISK_FULL
+    } else {
+        Code::PLACING_FAILED
+    };
     Failure::new(code, format!("{what} {}: {e}", path.display()))
 }
 
@@ -30,7 +34,8 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     make_dirs(parent)?;
     let mut file = tempfile::NamedTempFile::new_in(parent)?;
     file.write_all(bytes)?;
-    file.as_file().set_permissions(Permissions::from_mode(0o644))?;
+    file.as_file()
+        .set_permissions(Permissions::from_mode(0o644))?;
     durable::sync(file.as_file());
     file.persist(path).map_err(|e| e.error)?;
     durable::sync_directory(parent)
@@ -38,7 +43,10 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Writes and syncs new files of mode 0644, and creates the directories above them.
 pub(super) fn write_all_new(files: &[(PathBuf, &[u8])]) -> io::Result<()> {
-    files.iter().filter_map(|(path, _)| path.parent()).try_for_each(make_dirs)?;
+    files
+        .iter()
+        .filter_map(|(path, _)| path.parent())
+        .try_for_each(make_dirs)?;
     durable::write_all_new("store.file", files, 0o644)
 }
 
@@ -76,7 +84,10 @@ pub(super) fn sync_all(path: &Path) -> io::Result<()> {
 
 /// Deletes `from` and its parents, as long as they are empty and below `top`.
 pub(super) fn prune(from: &Path, top: &Path) {
-    for directory in from.ancestors().take_while(|d| d.starts_with(top) && *d != top) {
+    for directory in from
+        .ancestors()
+        .take_while(|d| d.starts_with(top) && *d != top)
+    {
         if fs::remove_dir(directory).is_err() && directory.exists() {
             return;
         }

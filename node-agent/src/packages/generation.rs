@@ -30,8 +30,14 @@ fn up(path: &str) -> PathBuf {
 /// Checks that `path` stays in a generation with these links. The note of a copied release was another user's.
 fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()> {
     let is_plain = path.split('/').all(|name| !matches!(name, "" | "." | ".."));
-    let passes_link = path.match_indices('/').any(|(end, _)| links.contains_key(&path[..end]));
-    if is_plain && !passes_link { Ok(()) } else { Err(io::Error::other(format!("{path} leads out of it"))) }
+    let passes_link = path
+        .match_indices('/')
+        .any(|(end, _)| links.contains_key(&path[..end]));
+    if is_plain && !passes_link {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("{path} leads out of it")))
+    }
 }
 
 /// The number of links below a directory.
@@ -68,10 +74,15 @@ impl Packages {
         wanted: &WantedPlugins,
         links: Links,
     ) -> Result<Option<PathBuf>, Failure> {
-        if wanted.listed.values().all(|release| release.method.is_in_place()) {
+        if wanted
+            .listed
+            .values()
+            .all(|release| release.method.is_in_place())
+        {
             return Ok(None);
         }
-        self.generation(number, wanted, links, &BTreeMap::new()).map(Some)
+        self.generation(number, wanted, links, &BTreeMap::new())
+            .map(Some)
     }
 
     /// Makes a generation in which Lua cannot load the modules of `hidden`, even if other copies are on the path.
@@ -87,14 +98,19 @@ impl Packages {
     ) -> Result<PathBuf, Failure> {
         let dir = self.kept_dir(hidden, placement);
         let (_, files) = hash_tree(&dir, hidden).map_err(|e| failed("cannot read", &dir, &e))?;
-        let own = files.into_iter().map(|f| format!("kong/plugins/{hidden}/{}", f.path));
-        let stubs =
-            own.chain(self.extras(hidden, placement)).filter(|path| path.ends_with(".lua")).map(|path| {
+        let own = files
+            .into_iter()
+            .map(|f| format!("kong/plugins/{hidden}/{}", f.path));
+        let stubs = own
+            .chain(self.extras(hidden, placement))
+            .filter(|path| path.ends_with(".lua"))
+            .map(|path| {
                 let module = path.trim_end_matches(".lua").replace('/', ".");
                 let module = module.strip_suffix(".init").unwrap_or(&module);
                 // Lua's own message for a missing module, without a position before it.
-                let stub =
-                    format!("error(\"module '{module}' not found:\\n\\tit is about to be removed\", 0)\n");
+                let stub = format!(
+                    "error(\"module '{module}' not found:\\n\\tit is about to be removed\", 0)\n"
+                );
                 (path, stub)
             });
         self.generation(number, wanted, Links::Placed, &stubs.collect())
@@ -106,9 +122,16 @@ impl Packages {
         stored: &BTreeMap<PluginName, BTreeSet<Placement>>,
         proven: &WantedPlugins,
     ) -> Conflicts {
-        let all = || stored.iter().flat_map(|(plugin, all)| all.iter().map(|p| (plugin.clone(), p.clone())));
+        let all = || {
+            stored
+                .iter()
+                .flat_map(|(plugin, all)| all.iter().map(|p| (plugin.clone(), p.clone())))
+        };
         let is_proven = |(plugin, placement): &(PluginName, Placement)| {
-            proven.listed.get(plugin).is_some_and(|release| release.placement() == *placement)
+            proven
+                .listed
+                .get(plugin)
+                .is_some_and(|release| release.placement() == *placement)
         };
 
         let mut conflicts = Conflicts::new();
@@ -117,7 +140,8 @@ impl Packages {
             for other in all().filter(|other| !own.is_empty() && other.0 != one.0) {
                 let differs = |path: &String| {
                     own.contains(path)
-                        && self.content(&one.0, &one.1, path) != self.content(&other.0, &other.1, path)
+                        && self.content(&one.0, &one.1, path)
+                            != self.content(&other.0, &other.1, path)
                 };
                 if self.extras(&other.0, &other.1).iter().any(differs) {
                     conflicts.extend([[one.clone(), other.clone()], [other, one.clone()]]);
@@ -128,23 +152,36 @@ impl Packages {
     }
 
     fn content(&self, plugin: &PluginName, placement: &Placement, extra: &str) -> Option<Digest> {
-        guarded::read(self.kept_root(plugin, placement).join(extra)).ok().map(|bytes| Digest::of(&bytes))
+        guarded::read(self.kept_root(plugin, placement).join(extra))
+            .ok()
+            .map(|bytes| Digest::of(&bytes))
     }
 
     /// The links of a generation for `wanted`: relative paths with their targets.
     ///
     /// # Errors
     /// `FILES_MISSING`, `MODULE_CONFLICT`.
-    fn plan(&self, wanted: &WantedPlugins, links: Links) -> Result<BTreeMap<String, PathBuf>, Failure> {
+    fn plan(
+        &self,
+        wanted: &WantedPlugins,
+        links: Links,
+    ) -> Result<BTreeMap<String, PathBuf>, Failure> {
         let mut planned = BTreeMap::new();
-        for (plugin, release) in wanted.listed.iter().filter(|(_, r)| !r.method.is_in_place()) {
+        for (plugin, release) in wanted
+            .listed
+            .iter()
+            .filter(|(_, r)| !r.method.is_in_place())
+        {
             let placement = release.placement();
             let dir = match links {
                 Links::Placed => self.placed_dir(plugin, &placement),
                 Links::Kept | Links::Tried => Some(self.kept_dir(plugin, &placement)),
             };
             let missing = || {
-                let message = format!("cannot find the files of {plugin} {} on this node", release.version);
+                let message = format!(
+                    "cannot find the files of {plugin} {} on this node",
+                    release.version
+                );
                 Failure::new(Code::FILES_MISSING, message)
             };
             planned.insert(format!("kong/plugins/{plugin}"), dir.ok_or_else(missing)?);
@@ -154,19 +191,36 @@ impl Packages {
         let mut brought: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
             let placement = release.placement();
-            let (kept, placed) = (self.kept_root(plugin, &placement), self.placed_root(plugin, &placement));
+            let (kept, placed) = (
+                self.kept_root(plugin, &placement),
+                self.placed_root(plugin, &placement),
+            );
             for extra in self.extras(plugin, &placement) {
                 let content = self.content(plugin, &placement, &extra);
-                let below = wanted.listed.keys().find(|p| extra.starts_with(&format!("kong/plugins/{p}/")));
-                let other = brought.get(&extra).filter(|(_, c)| *c != content).map(|(p, _)| *p).or(below);
+                let below = wanted
+                    .listed
+                    .keys()
+                    .find(|p| extra.starts_with(&format!("kong/plugins/{p}/")));
+                let other = brought
+                    .get(&extra)
+                    .filter(|(_, c)| *c != content)
+                    .map(|(p, _)| *p)
+                    .or(below);
                 if let Some(other) = other {
-                    let message =
-                        format!("{plugin} and {other} both contain {extra}, but with different content");
+                    let message = format!(
+                        "{plugin} and {other} both contain {extra}, but with different content"
+                    );
                     return Err(Failure::new(Code::MODULE_CONFLICT, message));
                 }
                 brought.entry(extra.clone()).or_insert((plugin, content));
-                let root = if links == Links::Placed { &placed } else { &kept };
-                planned.entry(extra.clone()).or_insert_with(|| root.join(&extra));
+                let root = if links == Links::Placed {
+                    &placed
+                } else {
+                    &kept
+                };
+                planned
+                    .entry(extra.clone())
+                    .or_insert_with(|| root.join(&extra));
             }
         }
 
@@ -186,7 +240,10 @@ impl Packages {
         for (plugin, release) in &wanted.listed {
             let extras = self.extras(plugin, &release.placement());
             if !extras.is_empty() {
-                lists.insert(extras_list(plugin), serde_json::to_string(&extras).unwrap_or_default());
+                lists.insert(
+                    extras_list(plugin),
+                    serde_json::to_string(&extras).unwrap_or_default(),
+                );
             }
         }
 
@@ -209,7 +266,10 @@ impl Packages {
                 durable::link("gen.link", &link, &place)?;
             }
 
-            for (path, content) in files.iter().filter(|(path, _)| !planned.contains_key(*path)).chain(&lists)
+            for (path, content) in files
+                .iter()
+                .filter(|(path, _)| !planned.contains_key(*path))
+                .chain(&lists)
             {
                 write_new(&tree.join(path), content.as_bytes())?;
             }
@@ -227,7 +287,9 @@ impl Packages {
 
     /// Whether `generation` links exactly what `wanted` lists.
     pub fn links_exactly(&self, generation: &Path, wanted: &WantedPlugins) -> bool {
-        let Ok(planned) = self.plan(wanted, Links::Placed) else { return false };
+        let Ok(planned) = self.plan(wanted, Links::Placed) else {
+            return false;
+        };
         let real = |path: &Path| fs::canonicalize(path).ok();
         let fits = |(path, to): (&String, &PathBuf)| {
             let found = real(&generation.join(path));
@@ -240,8 +302,14 @@ impl Packages {
 
     /// Generation directories that are not in `used`.
     pub fn idle_generations(&self, used: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.root.join("gen")).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path()).filter(|g| !used.contains(g)).collect()
+        let entries = fs::read_dir(self.root.join("gen"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .map(|entry| entry.path())
+            .filter(|g| !used.contains(g))
+            .collect()
     }
 
     /// # Errors
@@ -266,7 +334,13 @@ mod tests {
     #[test]
     fn no_path_leads_out_of_a_generation() {
         let links = BTreeMap::from([("resty/a.lua".to_owned(), PathBuf::from("/elsewhere"))]);
-        for path in ["../a.lua", "/a.lua", "resty/a.lua/b.lua", "resty//a.lua/b.lua", "resty/./a.lua/b.lua"] {
+        for path in [
+            "../a.lua",
+            "/a.lua",
+            "resty/a.lua/b.lua",
+            "resty//a.lua/b.lua",
+            "resty/./a.lua/b.lua",
+        ] {
             assert!(check_inside(path, &links).is_err(), "{path}");
         }
         check_inside("resty/a.lua", &links).unwrap();

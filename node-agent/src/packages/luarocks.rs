@@ -46,14 +46,21 @@ pub(super) struct Rock {
 
 impl Rock {
     pub fn of(plugin: &kctl_shared::name::PluginName, version: &str) -> Self {
-        Self { name: rock::name(plugin), version: rock::version(version) }
+        Self {
+            name: rock::name(plugin),
+            version: rock::version(version),
+        }
     }
 
     /// The prefix that LuaRocks adds to the first directory of the rock's modules while another version occupies their
     /// place.
     pub fn versioned_prefix(&self) -> String {
         let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
-        format!("{}_{}", self.name, self.version).chars().map(plain).chain(['-']).collect()
+        format!("{}_{}", self.name, self.version)
+            .chars()
+            .map(plain)
+            .chain(['-'])
+            .collect()
     }
 
     /// The directory with the tree's records about the rock.
@@ -71,12 +78,16 @@ pub(super) fn installed(tree: &Path) -> Vec<Rock> {
     let names = |dir: &Path| -> Vec<String> {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         let dirs = entries.filter(|e| e.file_type().is_ok_and(|t| t.is_dir()));
-        dirs.filter_map(|e| e.file_name().into_string().ok()).collect()
+        dirs.filter_map(|e| e.file_name().into_string().ok())
+            .collect()
     };
     let root = rocks(tree);
     let versions = |name: String| {
         let found = names(&root.join(&name));
-        found.into_iter().map(move |version| Rock { name: name.clone(), version })
+        found.into_iter().map(move |version| Rock {
+            name: name.clone(),
+            version,
+        })
     };
     names(&root).into_iter().flat_map(versions).collect()
 }
@@ -88,7 +99,9 @@ fn manifest(tree: &Path) -> String {
 /// Whether the tree has only this version of the rock, and its manifest agrees.
 pub(super) fn is_settled(tree: &Path, rock: &Rock) -> bool {
     let manifest = manifest(tree);
-    installed(tree).iter().all(|r| r.name != rock.name || r == rock)
+    installed(tree)
+        .iter()
+        .all(|r| r.name != rock.name || r == rock)
         && rock.dir(tree).join("rock_manifest").exists()
         && manifest.contains(&format!("\"{}/{}\"", rock.name, rock.version))
         && !is_stale(tree, &rock.name)
@@ -99,7 +112,9 @@ pub(super) fn is_settled(tree: &Path, rock: &Rock) -> bool {
 pub(super) fn is_stale(tree: &Path, name: &str) -> bool {
     let manifest = manifest(tree);
     let provider = format!("\"{name}/");
-    let told = manifest.match_indices(&provider).map(|(at, found)| &manifest[at + found.len()..]);
+    let told = manifest
+        .match_indices(&provider)
+        .map(|(at, found)| &manifest[at + found.len()..]);
     let mut versions = told.filter_map(|rest| rest.split('"').next());
     let place = rocks(tree).join(name);
     versions.any(|version| !place.join(version).join("rock_manifest").exists())
@@ -141,9 +156,17 @@ impl Luarocks {
     ) -> Result<(), Failure> {
         let stem = rock::stem(package);
         let (source, command, file) = if make {
-            (work.path().join("source"), "make", format!("{stem}.rockspec"))
+            (
+                work.path().join("source"),
+                "make",
+                format!("{stem}.rockspec"),
+            )
         } else {
-            (work.path().join("rock"), "install", format!("{stem}.all.rock"))
+            (
+                work.path().join("rock"),
+                "install",
+                format!("{stem}.all.rock"),
+            )
         };
 
         let (main, copy) = (source.join(&file), package.clone());
@@ -152,21 +175,30 @@ impl Luarocks {
         super::blocking(move || {
             let write = || {
                 if make {
-                    let files: Vec<_> = copy.placed().map(|(path, bytes)| (root.join(path), bytes)).collect();
-                    write_all_new(&files).and_then(|()| write_new(&main, rock::rockspec(&copy).as_bytes()))
+                    let files: Vec<_> = copy
+                        .placed()
+                        .map(|(path, bytes)| (root.join(path), bytes))
+                        .collect();
+                    write_all_new(&files)
+                        .and_then(|()| write_new(&main, rock::rockspec(&copy).as_bytes()))
                 } else {
                     rock::rock(&copy).and_then(|bytes| write_new(&main, &bytes))
                 }
             };
-            rights.act(write).map_err(|e| failed("cannot write", &root, &e))
+            rights
+                .act(write)
+                .map_err(|e| failed("cannot write", &root, &e))
         })
         .await?;
 
-        self.run(work, &source, tree, &[command, "--deps-mode=none", &file]).await?;
+        self.run(work, &source, tree, &[command, "--deps-mode=none", &file])
+            .await?;
 
         // Do not rely on the exit status: check that the tree lists the rock.
         let rock = Rock::of(&package.plugin, &package.version);
-        let listed = self.run(work, work.path(), tree, &["list", "--porcelain"]).await?;
+        let listed = self
+            .run(work, work.path(), tree, &["list", "--porcelain"])
+            .await?;
         let line = format!("{}\t{}\tinstalled\t", rock.name, rock.version);
         if listed.lines().any(|l| l.starts_with(&line)) {
             return Ok(());
@@ -185,19 +217,42 @@ impl Luarocks {
     /// # Errors
     /// As [`Self::install`].
     pub async fn remove(&self, work: &Workshop, tree: &Path, rock: &Rock) -> Result<(), Failure> {
-        self.run(work, work.path(), tree, &["remove", "--deps-mode=none", &rock.name, &rock.version])
-            .await
-            .map(drop)
+        self.run(
+            work,
+            work.path(),
+            tree,
+            &["remove", "--deps-mode=none", &rock.name, &rock.version],
+        )
+        .await
+        .map(drop)
     }
 
     /// The modules of a rock, according to the tree.
     ///
     /// # Errors
     /// As [`Self::install`].
-    pub async fn modules(&self, work: &Workshop, tree: &Path, rock: &Rock) -> Result<Vec<String>, Failure> {
-        let shown =
-            self.run(work, work.path(), tree, &["show", "--porcelain", &rock.name, &rock.version]).await?;
-        let module = |line: &str| Some(line.strip_prefix("module\t")?.split('\t').next()?.to_owned());
+    pub async fn modules(
+        &self,
+        work: &Workshop,
+        tree: &Path,
+        rock: &Rock,
+    ) -> Result<Vec<String>, Failure> {
+        let shown = self
+            .run(
+                work,
+                work.path(),
+                tree,
+                &["show", "--porcelain", &rock.name, &rock.version],
+            )
+            .await?;
+        let module = |line: &str| {
+            Some(
+                line.strip_prefix("module\t")?
+                    .split('\t')
+                    .next()?
+                    .to_owned(),
+            )
+        };
         Ok(shown.lines().filter_map(module).collect())
     }
 
@@ -207,10 +262,24 @@ impl Luarocks {
     /// As [`Self::install`].
     pub async fn rebuild(&self, work: &Workshop, tree: &Path) -> Result<(), Failure> {
         let bin = self.find()?.with_file_name("luarocks-admin");
-        self.run_bin(&bin, work, work.path(), tree, &["make_manifest", "--local-tree"]).await.map(drop)
+        self.run_bin(
+            &bin,
+            work,
+            work.path(),
+            tree,
+            &["make_manifest", "--local-tree"],
+        )
+        .await
+        .map(drop)
     }
 
-    async fn run(&self, work: &Workshop, dir: &Path, tree: &Path, args: &[&str]) -> Result<String, Failure> {
+    async fn run(
+        &self,
+        work: &Workshop,
+        dir: &Path,
+        tree: &Path,
+        args: &[&str],
+    ) -> Result<String, Failure> {
         self.run_bin(&self.find()?, work, dir, tree, args).await
     }
 
@@ -229,13 +298,21 @@ impl Luarocks {
                 .map_err(|e| failed("cannot write", &config, &e))?;
         }
 
-        let tree = work.view_of(tree).map_err(|e| failed("cannot work in", work.path(), &e))?;
+        let tree = work
+            .view_of(tree)
+            .map_err(|e| failed("cannot work in", work.path(), &e))?;
         let mut command = work.rights.command(Path::new("/bin/sh"), dir);
         // A distribution's LuaRocks looks for its modules in the tree of Kong's package too.
         let is_foreign = |path: &Path| guarded::find_other_owner(path).is_some();
-        if !work.rights.drops_root() && !is_foreign(bin) && is_foreign(Path::new("/usr/local/share/lua")) {
+        if !work.rights.drops_root()
+            && !is_foreign(bin)
+            && is_foreign(Path::new("/usr/local/share/lua"))
+        {
             command
-                .env("LUA_PATH", "/usr/share/lua/5.1/?.lua;/usr/share/lua/5.1/?/init.lua")
+                .env(
+                    "LUA_PATH",
+                    "/usr/share/lua/5.1/?.lua;/usr/share/lua/5.1/?/init.lua",
+                )
                 .env("LUA_CPATH", "/usr/lib/lua/5.1/?.so");
         }
         command
@@ -249,12 +326,16 @@ impl Luarocks {
             .env("LUAROCKS_CONFIG", &config);
 
         let not_run = |e: std::io::Error| {
-            Failure::new(Code::LUAROCKS_FAILED, format!("cannot run {} ({e})", bin.display()))
+            Failure::new(
+                Code::LUAROCKS_FAILED,
+                format!("cannot run {} ({e})", bin.display()),
+            )
         };
         let (child, group) = ProcessGroup::spawn(&mut command).map_err(not_run)?;
         let what = args.first().unwrap_or(&"");
         let Ok(ended) = tokio::time::timeout(LIMIT, child.wait_with_output()).await else {
-            let message = format!("`luarocks {what}` did not finish within {LIMIT:?} and was killed");
+            let message =
+                format!("`luarocks {what}` did not finish within {LIMIT:?} and was killed");
             return Err(Failure::new(Code::LUAROCKS_HANGS, message));
         };
         let ended = ended.map_err(not_run)?;
@@ -263,9 +344,16 @@ impl Luarocks {
         if ended.status.success() {
             return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
         }
-        let words = [&ended.stderr, &ended.stdout].map(|s| String::from_utf8_lossy(s).trim().to_owned());
-        let words = words.into_iter().find(|w| !w.is_empty()).unwrap_or_else(|| "no output".into());
+        let words =
+            [&ended.stderr, &ended.stdout].map(|s| String::from_utf8_lossy(s).trim().to_owned());
+        let words = words
+            .into_iter()
+            .find(|w| !w.is_empty())
+            .unwrap_or_else(|| "no output".into());
         let words: String = words.chars().take(MAX_WORDS).collect();
-        Err(Failure::new(Code::LUAROCKS_FAILED, format!("`luarocks {what}` failed: {words}")))
+        Err(Failure::new(
+            Code::LUAROCKS_FAILED,
+            format!("`luarocks {what}` failed: {words}"),
+        ))
     }
 }

@@ -29,7 +29,9 @@ impl Packages {
                 && other.digest == placement.digest
                 && other.method.shared_tree() == placement.method.shared_tree()
         };
-        self.stored().get(plugin).is_some_and(|all| all.iter().any(twin))
+        self.stored()
+            .get(plugin)
+            .is_some_and(|all| all.iter().any(twin))
     }
 
     /// Removes a placement by its method. Renames it out of the way first, so that no partial release is ever on a Lua
@@ -50,13 +52,21 @@ impl Packages {
             Method::Luarocks { tree: Some(_), .. } if self.is_twin(plugin, placement) => {
                 self.discard(&target)
             }
-            Method::Luarocks { tree: Some(tree), .. } => {
-                let (dir, root) = (self.kept_dir(plugin, placement), self.kept_root(plugin, placement));
+            Method::Luarocks {
+                tree: Some(tree), ..
+            } => {
+                let (dir, root) = (
+                    self.kept_dir(plugin, placement),
+                    self.kept_root(plugin, placement),
+                );
                 let kept = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
-                let (_, files, extras) = kept.unwrap_or_else(|_| (placement.digest, Vec::new(), Vec::new()));
+                let (_, files, extras) =
+                    kept.unwrap_or_else(|_| (placement.digest, Vec::new(), Vec::new()));
                 let work = self.workshop(Some(Path::new(tree)))?;
                 let tree = self.tree(plugin, Path::new(tree));
-                let left = tree.undeploy(&work, &placement.digest, &files, &extras).await?;
+                let left = tree
+                    .undeploy(&work, &placement.digest, &files, &extras)
+                    .await?;
 
                 if !left.is_empty() {
                     let message = format!(
@@ -79,12 +89,17 @@ impl Packages {
 
                 // The tree belongs to the agent and is deleted as a whole, even if LuaRocks fails.
                 let work = self.workshop(None)?;
-                for rock in luarocks::installed(&tree).into_iter().filter(|_| !work.rights.drops_root()) {
+                for rock in luarocks::installed(&tree)
+                    .into_iter()
+                    .filter(|_| !work.rights.drops_root())
+                {
                     if let Err(failure) = self.luarocks.remove(&work, &tree, &rock).await {
                         tracing::warn!(%plugin, %failure, "LuaRocks failed to remove the rock; deleting its tree anyway");
                     }
                 }
-                aside.close().map_err(|e| failed("cannot delete", &target, &e))
+                aside
+                    .close()
+                    .map_err(|e| failed("cannot delete", &target, &e))
             }
         }
     }
@@ -105,7 +120,9 @@ impl Packages {
 
     /// Makes the removal of a slot durable.
     fn forget(&self, target: &Path) {
-        let Some(parent) = target.parent() else { return };
+        let Some(parent) = target.parent() else {
+            return;
+        };
         if let Err(error) = durable::sync_directory(parent) {
             tracing::debug!(%error, "could not sync the parent of a deleted slot");
         }

@@ -59,7 +59,14 @@ impl Note {
 
 /// Whether the path of the slot alone identifies the method.
 fn is_plain(method: &Method) -> bool {
-    matches!(method, Method::Store | Method::Luarocks { tree: None, make: false })
+    matches!(
+        method,
+        Method::Store
+            | Method::Luarocks {
+                tree: None,
+                make: false
+            }
+    )
 }
 
 /// The path of the slot, relative to the Lua directory.
@@ -70,7 +77,9 @@ pub(super) fn slot(plugin: &PluginName, placement: &Placement) -> PathBuf {
         name.push('.');
         name.push_str(&hex::encode(Sha256::digest(text))[..TAG]);
     }
-    [placement.method.name(), plugin.as_str(), &name].iter().collect()
+    [placement.method.name(), plugin.as_str(), &name]
+        .iter()
+        .collect()
 }
 
 /// The directory of Lua modules, relative to the slot.
@@ -85,22 +94,34 @@ pub(super) fn modules(method: &Method) -> &'static str {
 pub(super) fn all(root: &Path) -> BTreeMap<PluginName, BTreeSet<Placement>> {
     let names = |dir: &Path| -> Vec<String> {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        entries.filter_map(|e| e.file_name().into_string().ok()).collect()
+        entries
+            .filter_map(|e| e.file_name().into_string().ok())
+            .collect()
     };
     let mut found: BTreeMap<PluginName, BTreeSet<Placement>> = BTreeMap::new();
     for kind in Method::NAMES {
         let kind_dir = root.join(kind);
-        for plugin in names(&kind_dir).into_iter().filter_map(|n| PluginName::parse(&n).ok()) {
+        for plugin in names(&kind_dir)
+            .into_iter()
+            .filter_map(|n| PluginName::parse(&n).ok())
+        {
             let dir = kind_dir.join(plugin.as_str());
             let placements = names(&dir).into_iter().filter_map(|name| {
-                let (digest, tagged) =
-                    name.split_once('.').map_or((name.as_str(), false), |(d, _)| (d, true));
+                let (digest, tagged) = name
+                    .split_once('.')
+                    .map_or((name.as_str(), false), |(d, _)| (d, true));
                 let method = match (kind, tagged) {
                     ("store", false) => Method::Store,
-                    ("luarocks", false) => Method::Luarocks { tree: None, make: false },
+                    ("luarocks", false) => Method::Luarocks {
+                        tree: None,
+                        make: false,
+                    },
                     _ => Note::read(&dir.join(&name))?.method,
                 };
-                Some(Placement { digest: digest.parse().ok()?, method })
+                Some(Placement {
+                    digest: digest.parse().ok()?,
+                    method,
+                })
             });
             let placements: BTreeSet<_> = placements.collect();
             if !placements.is_empty() {
@@ -121,7 +142,10 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let plugin = PluginName::parse("hello").unwrap();
         let digest = Digest::of(b"1");
-        let tree = |tree: Option<&str>, make| Method::Luarocks { tree: tree.map(str::to_owned), make };
+        let tree = |tree: Option<&str>, make| Method::Luarocks {
+            tree: tree.map(str::to_owned),
+            make,
+        };
         let methods = [
             Method::Store,
             tree(None, false),
@@ -129,16 +153,24 @@ mod tests {
             tree(Some("/usr/local"), false),
             tree(Some("/opt/tree"), false),
             Method::Path { dir: None },
-            Method::Path { dir: Some("/srv/lua".into()) },
+            Method::Path {
+                dir: Some("/srv/lua".into()),
+            },
         ];
-        let placements: BTreeSet<_> =
-            methods.into_iter().map(|method| Placement { digest, method }).collect();
+        let placements: BTreeSet<_> = methods
+            .into_iter()
+            .map(|method| Placement { digest, method })
+            .collect();
         let slots: BTreeSet<_> = placements.iter().map(|p| slot(&plugin, p)).collect();
         assert_eq!(slots.len(), placements.len());
         for placement in &placements {
             let dir = root.path().join(slot(&plugin, placement));
             fs::create_dir_all(&dir).unwrap();
-            let note = Note { method: placement.method.clone(), found: None, extras: Vec::new() };
+            let note = Note {
+                method: placement.method.clone(),
+                found: None,
+                extras: Vec::new(),
+            };
             if let Some((name, bytes)) = note.file() {
                 fs::write(dir.join(name), bytes).unwrap();
             }

@@ -28,9 +28,15 @@ const PER_FILE: u64 = 4096;
 
 fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &Blob) -> Result<Package, Failure> {
     let mut package = Package::outline(artifact.reader())?;
-    if package.digest() != release.digest || package.plugin != *plugin || package.runtime() != release.runtime
+    if package.digest() != release.digest
+        || package.plugin != *plugin
+        || package.runtime() != release.runtime
     {
-        let message = format!("the control plane sent {}, not {}", package.digest(), release.digest);
+        let message = format!(
+            "the control plane sent {}, not {}",
+            package.digest(),
+            release.digest
+        );
         return Err(Failure::new(Code::DIGEST_MISMATCH, message));
     }
     package.version.clone_from(&release.version);
@@ -61,7 +67,9 @@ fn write_executables(artifact: &Blob, dir: &Path) -> Result<(), Failure> {
             durable::sync(&file);
             Ok(())
         };
-        write().map_err(|e| failed("cannot write", &path, &e)).map_err(|f| Fault::new(f.code, f.message))
+        write()
+            .map_err(|e| failed("cannot write", &path, &e))
+            .map_err(|f| Fault::new(f.code, f.message))
     };
     Ok(Package::outline_with(artifact.reader(), &mut write).map(drop)?)
 }
@@ -99,21 +107,43 @@ impl Packages {
         let staging = self.staging()?;
         let root = staging.path().join("slot");
         make_dirs(&root).map_err(|e| failed("cannot work in", &root, &e))?;
-        let extras: Vec<String> = package.extras.iter().map(|f| f.entry.path.clone()).collect();
-        let mut note = Note { method: release.method.clone(), found: None, extras: extras.clone() };
+        let extras: Vec<String> = package
+            .extras
+            .iter()
+            .map(|f| f.entry.path.clone())
+            .collect();
+        let mut note = Note {
+            method: release.method.clone(),
+            found: None,
+            extras: extras.clone(),
+        };
 
         match &release.method {
             Method::Luarocks { tree: None, make } => {
                 self.install_privately(&root, &package, *make).await?;
-                if !(RockTree { extras, ..self.tree(plugin, &root) }).holds(&release.digest) {
-                    let message =
-                        format!("the files that LuaRocks installed differ from {plugin} {}", release.version);
+                if !(RockTree {
+                    extras,
+                    ..self.tree(plugin, &root)
+                })
+                .holds(&release.digest)
+                {
+                    let message = format!(
+                        "the files that LuaRocks installed differ from {plugin} {}",
+                        release.version
+                    );
                     return Err(Failure::new(Code::DIGEST_MISMATCH, message));
                 }
             }
-            Method::Luarocks { tree: Some(tree), .. } => {
+            Method::Luarocks {
+                tree: Some(tree), ..
+            } => {
                 let work = self.workshop(Some(Path::new(tree)))?;
-                RockTree { extras, ..self.tree(plugin, Path::new(tree)) }.check(&work, &package).await?
+                RockTree {
+                    extras,
+                    ..self.tree(plugin, Path::new(tree))
+                }
+                .check(&work, &package)
+                .await?
             }
             Method::Path { dir } => {
                 let found = path_method::find(plugin, dir.as_deref(), lua_path)?;
@@ -123,7 +153,10 @@ impl Packages {
             Method::Store => {}
         }
 
-        let unpacks = matches!(release.method, Method::Store | Method::Luarocks { tree: Some(_), .. });
+        let unpacks = matches!(
+            release.method,
+            Method::Store | Method::Luarocks { tree: Some(_), .. }
+        );
         let to = target.clone();
         let (packages, name, slot) = (self.clone(), plugin.clone(), placement.clone());
         let is_verified = blocking(move || {
@@ -133,8 +166,10 @@ impl Packages {
             }
             let write = || -> io::Result<()> {
                 let note = note.file().map(|(name, bytes)| (root.join(name), bytes));
-                let placed =
-                    package.placed().filter(|_| unpacks).map(|(path, bytes)| (root.join(path), bytes));
+                let placed = package
+                    .placed()
+                    .filter(|_| unpacks)
+                    .map(|(path, bytes)| (root.join(path), bytes));
                 let placed = placed.filter(|(path, _)| !(is_in_go && path.exists()));
                 let noted = note.iter().map(|(path, bytes)| (path.clone(), &**bytes));
                 write_all_new(&placed.chain(noted).collect::<Vec<_>>())?;
@@ -161,12 +196,20 @@ impl Packages {
         self.discard(&target)?;
         Err(Failure::new(
             Code::DIGEST_MISMATCH,
-            format!("the files in {} differ from what was written", target.display()),
+            format!(
+                "the files in {} differ from what was written",
+                target.display()
+            ),
         ))
     }
 
     /// Lets LuaRocks fill a tree of the agent's own.
-    async fn install_privately(&self, tree: &Path, package: &Package, make: bool) -> Result<(), Failure> {
+    async fn install_privately(
+        &self,
+        tree: &Path,
+        package: &Package,
+        make: bool,
+    ) -> Result<(), Failure> {
         let work = self.workshop(None)?;
         if !work.rights.drops_root() {
             return self.luarocks.install(&work, tree, package, make).await;
@@ -184,28 +227,50 @@ impl Packages {
     /// `FILES_CHANGED` and those of [`Self::stage`].
     pub async fn deploy(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         for (plugin, release) in &wanted.listed {
-            let Some(tree) = release.method.shared_tree() else { continue };
+            let Some(tree) = release.method.shared_tree() else {
+                continue;
+            };
             let work = self.workshop(Some(tree))?;
             let package = self.repack(plugin, release)?;
-            let extras = package.extras.iter().map(|f| f.entry.path.clone()).collect();
-            let tree = RockTree { extras, ..self.tree(plugin, tree) };
+            let extras = package
+                .extras
+                .iter()
+                .map(|f| f.entry.path.clone())
+                .collect();
+            let tree = RockTree {
+                extras,
+                ..self.tree(plugin, tree)
+            };
             tree.deploy(&work, &package, release.method.makes()).await?;
         }
         Ok(())
     }
 
     /// The package of a staged release in Lua, from its files.
-    pub(super) fn repack(&self, plugin: &PluginName, release: &ReleaseRef) -> Result<Package, Failure> {
+    pub(super) fn repack(
+        &self,
+        plugin: &PluginName,
+        release: &ReleaseRef,
+    ) -> Result<Package, Failure> {
         let placement = release.placement();
-        let (dir, root) = (self.kept_dir(plugin, &placement), self.kept_root(plugin, &placement));
-        let changed = |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", dir.display()));
+        let (dir, root) = (
+            self.kept_dir(plugin, &placement),
+            self.kept_root(plugin, &placement),
+        );
+        let changed =
+            |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", dir.display()));
         let found = hash_release(&dir, plugin, &root, &self.extras(plugin, &placement));
         let (digest, files, extras) = found.map_err(|e| changed(e.to_string()))?;
         if digest != release.digest {
-            return Err(changed(format!("the files no longer match {plugin} {}", release.version)));
+            return Err(changed(format!(
+                "the files no longer match {plugin} {}",
+                release.version
+            )));
         }
         let read = |root: &Path, list: Vec<FileEntry>| -> io::Result<Vec<(String, Vec<u8>)>> {
-            list.into_iter().map(|f| Ok((f.path.clone(), guarded::read(root.join(f.path))?))).collect()
+            list.into_iter()
+                .map(|f| Ok((f.path.clone(), guarded::read(root.join(f.path))?)))
+                .collect()
         };
         let (files, extras) = read(&dir, files)
             .and_then(|f| Ok((f, read(&root, extras)?)))

@@ -63,12 +63,18 @@ pub(super) struct RockTree<'a> {
 
 impl RockTree<'_> {
     fn claim_path(&self) -> PathBuf {
-        self.tree.join("lib/luarocks/kctl").join(format!("{}.json", self.plugin))
+        self.tree
+            .join("lib/luarocks/kctl")
+            .join(format!("{}.json", self.plugin))
     }
 
     fn claim(&self) -> Option<InstallRecord> {
         let mut claim: InstallRecord = durable::read_json(&self.claim_path())?;
-        let former = self.luarocks.agent.as_ref().and_then(|agent| agent.former_lua_dir.as_ref());
+        let former = self
+            .luarocks
+            .agent
+            .as_ref()
+            .and_then(|agent| agent.former_lua_dir.as_ref());
         if former.is_some_and(|former| claim.owners.remove(former)) {
             claim.owners.insert(self.owner.to_owned());
         }
@@ -78,21 +84,32 @@ impl RockTree<'_> {
     fn write_claim(&self, work: &Workshop, claim: &InstallRecord) -> Result<(), Failure> {
         let path = self.claim_path();
         let bytes = serde_json::to_vec(claim).unwrap_or_default();
-        work.rights.act(|| disk::replace(&path, &bytes)).map_err(|e| failed("cannot write", &path, &e))
+        work.rights
+            .act(|| disk::replace(&path, &bytes))
+            .map_err(|e| failed("cannot write", &path, &e))
     }
 
     pub fn dir(&self) -> PathBuf {
-        self.tree.join(TREE_LUA).join("kong/plugins").join(self.plugin.as_str())
+        self.tree
+            .join(TREE_LUA)
+            .join("kong/plugins")
+            .join(self.plugin.as_str())
     }
 
     pub fn holds(&self, digest: &Digest) -> bool {
-        let found = hash_release(&self.dir(), self.plugin, &self.tree.join(TREE_LUA), &self.extras);
+        let found = hash_release(
+            &self.dir(),
+            self.plugin,
+            &self.tree.join(TREE_LUA),
+            &self.extras,
+        );
         found.is_ok_and(|(found, ..)| found == *digest)
     }
 
     /// Whether kctl installed the release in the tree for this agent.
     pub fn is_ours(&self, digest: &Digest) -> bool {
-        self.claim().is_some_and(|c| c.digest == *digest && c.owners.contains(self.owner))
+        self.claim()
+            .is_some_and(|c| c.digest == *digest && c.owners.contains(self.owner))
     }
 
     /// Checks that the plugin can be installed. Changes nothing except creating the tree's own directories.
@@ -109,7 +126,12 @@ impl RockTree<'_> {
     ///
     /// # Errors
     /// As [`Self::check`] and [`Luarocks::install`], `DIGEST_MISMATCH`.
-    pub async fn deploy(&self, work: &Workshop, package: &Package, make: bool) -> Result<(), Failure> {
+    pub async fn deploy(
+        &self,
+        work: &Workshop,
+        package: &Package,
+        make: bool,
+    ) -> Result<(), Failure> {
         let digest = package.digest();
         let rock = Rock::of(self.plugin, &package.version);
         if self.is_ours(&digest) && is_settled(self.tree, &rock) && self.holds(&digest) {
@@ -127,16 +149,26 @@ impl RockTree<'_> {
         }
 
         // An earlier run of this was killed halfway.
-        let resumed = claim.as_ref().is_some_and(|c| c.digest == digest && c.owners.contains(self.owner));
-        let former: BTreeSet<String> =
-            claim.iter().flat_map(|c| c.former.iter().chain([&c.version])).cloned().collect();
+        let resumed = claim
+            .as_ref()
+            .is_some_and(|c| c.digest == digest && c.owners.contains(self.owner));
+        let former: BTreeSet<String> = claim
+            .iter()
+            .flat_map(|c| c.former.iter().chain([&c.version]))
+            .cloned()
+            .collect();
         let (mut owners, before) = claim.map(|c| (c.owners, c.extras)).unwrap_or_default();
         owners.insert(self.owner.to_path_buf());
         let extras: BTreeSet<String> = self.extras.iter().cloned().collect();
         // The modules of the former release also belong to kctl until they are removed.
         let both = extras.union(&before).cloned().collect();
-        let mut claim =
-            InstallRecord { version: package.version.clone(), digest, owners, extras: both, former };
+        let mut claim = InstallRecord {
+            version: package.version.clone(),
+            digest,
+            owners,
+            extras: both,
+            former,
+        };
 
         // Write the claim before LuaRocks runs. Otherwise the files of an interrupted install would look foreign.
         self.write_claim(work, &claim)?;
@@ -147,20 +179,34 @@ impl RockTree<'_> {
         if !claim.former.is_empty() {
             self.mend(work, &rock).await?;
         }
-        self.luarocks.install(work, self.tree, package, make).await?;
+        self.luarocks
+            .install(work, self.tree, package, make)
+            .await?;
         let dir = self.dir();
-        work.rights.act(|| disk::sync_all(&dir)).map_err(|e| failed("cannot sync", &dir, &e))?;
+        work.rights
+            .act(|| disk::sync_all(&dir))
+            .map_err(|e| failed("cannot sync", &dir, &e))?;
         for extra in &self.extras {
             let path = self.tree.join(TREE_LUA).join(extra);
-            let file = work.rights.open(&path).map_err(|e| failed("cannot sync", &path, &e))?;
+            let file = work
+                .rights
+                .open(&path)
+                .map_err(|e| failed("cannot sync", &path, &e))?;
             durable::sync(&file);
         }
 
         if resumed {
             // LuaRocks renamed the files that it found. They are parts of the same release, so delete them.
-            let own = package.files.iter().map(|f| dir.join(format!("{}~", f.entry.path)));
-            let beside = self.extras.iter().map(|e| self.tree.join(TREE_LUA).join(format!("{e}~")));
-            own.chain(beside).for_each(|backup| drop(work.remove_file(&backup)));
+            let own = package
+                .files
+                .iter()
+                .map(|f| dir.join(format!("{}~", f.entry.path)));
+            let beside = self
+                .extras
+                .iter()
+                .map(|e| self.tree.join(TREE_LUA).join(format!("{e}~")));
+            own.chain(beside)
+                .for_each(|backup| drop(work.remove_file(&backup)));
         }
 
         if self.holds(&digest) {
@@ -196,7 +242,9 @@ impl RockTree<'_> {
         }
 
         let _lock = self.lock(work).await?;
-        let Some(mut claim) = self.claim() else { return Ok(Vec::new()) };
+        let Some(mut claim) = self.claim() else {
+            return Ok(Vec::new());
+        };
         claim.owners.remove(self.owner);
         if !claim.owners.is_empty() {
             self.write_claim(work, &claim)?;
@@ -206,30 +254,49 @@ impl RockTree<'_> {
         let rock = Rock::of(self.plugin, &claim.version);
         self.mend(work, &rock).await?;
         // An interrupted upgrade leaves the former version too.
-        for version in installed(self.tree).into_iter().filter(|r| r.name == rock.name) {
+        for version in installed(self.tree)
+            .into_iter()
+            .filter(|r| r.name == rock.name)
+        {
             self.luarocks.remove(work, self.tree, &version).await?;
         }
         self.mend(work, &rock).await?;
         self.sweep(work, &claim)?;
 
         let dir = self.dir();
-        let found = hash_tree(&dir, self.plugin).map(|(_, found)| found).unwrap_or_default();
+        let found = hash_tree(&dir, self.plugin)
+            .map(|(_, found)| found)
+            .unwrap_or_default();
         let (own, left): (Vec<_>, Vec<_>) = found.into_iter().partition(|f| files.contains(f));
-        for path in own.into_iter().map(|f| dir.join(f.path)).chain(self.unchanged(extras)) {
+        for path in own
+            .into_iter()
+            .map(|f| dir.join(f.path))
+            .chain(self.unchanged(extras))
+        {
             // These files remain if LuaRocks was killed halfway before and no longer knows them.
-            work.remove_file(&path).map_err(|e| failed("cannot delete", &path, &e))?;
+            work.remove_file(&path)
+                .map_err(|e| failed("cannot delete", &path, &e))?;
             work.prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA));
         }
         if rock.dir(self.tree).is_dir() {
-            let message = format!("{} still lists {} {}", self.tree.display(), rock.name, rock.version);
+            let message = format!(
+                "{} still lists {} {}",
+                self.tree.display(),
+                rock.name,
+                rock.version
+            );
             return Err(Failure::new(Code::REMOVE_INCOMPLETE, message));
         }
 
         // Delete the claim last, so that a retry after a failure still treats the files as kctl's.
         work.prune(&dir, &self.tree.join(TREE_LUA));
         let claim = self.claim_path();
-        work.remove_file(&claim).map_err(|e| failed("cannot delete", &claim, &e))?;
-        work.prune(claim.parent().unwrap_or(&claim), &self.tree.join("lib/luarocks"));
+        work.remove_file(&claim)
+            .map_err(|e| failed("cannot delete", &claim, &e))?;
+        work.prune(
+            claim.parent().unwrap_or(&claim),
+            &self.tree.join("lib/luarocks"),
+        );
         Ok(left.into_iter().map(|f| f.path).collect())
     }
 
@@ -245,13 +312,16 @@ impl RockTree<'_> {
     /// Deletes the directories that LuaRocks moved aside if it was killed while it replaced a version.
     fn sweep(&self, work: &Workshop, claim: &InstallRecord) -> Result<(), Failure> {
         let versions = claim.former.iter().chain([&claim.version]);
-        let aside: Vec<String> = versions.map(|v| Rock::of(self.plugin, v).versioned_prefix()).collect();
+        let aside: Vec<String> = versions
+            .map(|v| Rock::of(self.plugin, v).versioned_prefix())
+            .collect();
         let root = self.tree.join(TREE_LUA);
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if aside.iter().any(|prefix| name.starts_with(prefix.as_str())) {
                 let path = entry.path();
-                work.remove_tree(&path).map_err(|e| failed("cannot delete", &path, &e))?;
+                work.remove_tree(&path)
+                    .map_err(|e| failed("cannot delete", &path, &e))?;
             }
         }
         Ok(())
@@ -260,8 +330,15 @@ impl RockTree<'_> {
     /// Deletes the records of a version whose install was interrupted. LuaRocks fails on a rock without a manifest.
     fn forget_half(&self, work: &Workshop, rock: &Rock) {
         let place = rock.dir(self.tree);
-        let versions = place.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten();
-        for version in versions.map(|e| e.path()).filter(|v| v.is_dir() && !v.join("rock_manifest").exists())
+        let versions = place
+            .parent()
+            .and_then(|dir| fs::read_dir(dir).ok())
+            .into_iter()
+            .flatten()
+            .flatten();
+        for version in versions
+            .map(|e| e.path())
+            .filter(|v| v.is_dir() && !v.join("rock_manifest").exists())
         {
             if let Err(error) = work.remove_tree(&version) {
                 tracing::warn!(%error, path = %version.display(), "could not delete an incomplete rock");
@@ -273,16 +350,24 @@ impl RockTree<'_> {
     fn unchanged(&self, extras: &[FileEntry]) -> Vec<PathBuf> {
         let root = self.tree.join(TREE_LUA);
         let same = |extra: &&FileEntry| {
-            guarded::read(root.join(&extra.path)).is_ok_and(|bytes| Digest::of(&bytes) == extra.sha256)
+            guarded::read(root.join(&extra.path))
+                .is_ok_and(|bytes| Digest::of(&bytes) == extra.sha256)
         };
-        extras.iter().filter(same).map(|extra| root.join(&extra.path)).collect()
+        extras
+            .iter()
+            .filter(same)
+            .map(|extra| root.join(&extra.path))
+            .collect()
     }
 
     /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn lock(&self, work: &Workshop) -> Result<LockFile, Failure> {
         let closed = |e: io::Error| {
-            let mut message = format!("the agent cannot write to the tree {} ({e})", self.tree.display());
+            let mut message = format!(
+                "the agent cannot write to the tree {} ({e})",
+                self.tree.display()
+            );
             if work.rights.drops_root() {
                 message += &format!(
                     "; it acts as user {}, who can replace LuaRocks or the tree, so give the tree to that user",
@@ -291,15 +376,24 @@ impl RockTree<'_> {
             }
             Failure::new(Code::TREE_NOT_WRITABLE, message)
         };
-        for part in [TREE_LUA, TREE_RECORDS].into_iter().filter(|_| work.rights.drops_root()) {
+        for part in [TREE_LUA, TREE_RECORDS]
+            .into_iter()
+            .filter(|_| work.rights.drops_root())
+        {
             let hand_back = |top| guarded::tree::hand_back(&top, &work.rights);
             let _checked_below = Place::to_change(&self.tree.join(part)).and_then(hand_back);
         }
         for place in [TREE_LUA, "lib/luarocks/rocks-5.1"] {
             let place = self.tree.join(place);
-            work.rights.act(|| disk::make_dirs(&place)).map_err(closed)?;
+            work.rights
+                .act(|| disk::make_dirs(&place))
+                .map_err(closed)?;
             // Only a real write also detects read-only mounts and quotas.
-            drop(work.rights.act(|| tempfile::tempfile_in(&place)).map_err(closed)?);
+            drop(
+                work.rights
+                    .act(|| tempfile::tempfile_in(&place))
+                    .map_err(closed)?,
+            );
         }
         let until = Instant::now() + LOCK;
         let file = loop {
@@ -307,7 +401,10 @@ impl RockTree<'_> {
                 Ok(file) => break file,
                 Err(TryLockError::Error(error)) => return Err(closed(error)),
                 Err(TryLockError::WouldBlock) if Instant::now() > until => {
-                    let message = format!("another process is changing the tree {}", self.tree.display());
+                    let message = format!(
+                        "another process is changing the tree {}",
+                        self.tree.display()
+                    );
                     return Err(Failure::new(Code::TREE_BUSY, message));
                 }
                 Err(TryLockError::WouldBlock) => tokio::time::sleep(POLL).await,
@@ -322,7 +419,8 @@ impl RockTree<'_> {
     async fn owned_by_others(&self, work: &Workshop, package: &Package) -> Result<(), Failure> {
         let claim = self.claim();
         let wanted = Rock::of(self.plugin, &package.version);
-        let same = claim.is_none() && wanted.dir(self.tree).is_dir() && self.holds(&package.digest());
+        let same =
+            claim.is_none() && wanted.dir(self.tree).is_dir() && self.holds(&package.digest());
 
         for rock in installed(self.tree) {
             if same && rock == wanted {
@@ -339,7 +437,11 @@ impl RockTree<'_> {
             }
         }
 
-        for extra in self.extras.iter().filter(|e| self.tree.join(TREE_LUA).join(e.as_str()).exists()) {
+        for extra in self
+            .extras
+            .iter()
+            .filter(|e| self.tree.join(TREE_LUA).join(e.as_str()).exists())
+        {
             if claim.as_ref().is_some_and(|c| c.extras.contains(extra)) || same {
                 continue;
             }
@@ -350,12 +452,16 @@ impl RockTree<'_> {
             return Err(Failure::new(Code::MODULE_OWNED_BY, message));
         }
 
-        let lib = self.tree.join("lib/lua/5.1/kong/plugins").join(self.plugin.as_str());
+        let lib = self
+            .tree
+            .join("lib/lua/5.1/kong/plugins")
+            .join(self.plugin.as_str());
         let copies = [self.dir(), self.dir().with_extension("lua"), lib];
         match copies.into_iter().find(|copy| copy.exists()) {
-            Some(copy) if claim.is_none() && !same => {
-                Err(self.owned(&format!("no rock: its files were copied to {}", copy.display())))
-            }
+            Some(copy) if claim.is_none() && !same => Err(self.owned(&format!(
+                "no rock: its files were copied to {}",
+                copy.display()
+            ))),
             _ => Ok(()),
         }
     }
@@ -371,12 +477,18 @@ impl RockTree<'_> {
 
     /// Whether the rock has modules of the plugin. LuaRocks is asked only if the rock's list of files has its name.
     async fn has_modules(&self, work: &Workshop, rock: &Rock) -> Result<bool, Failure> {
-        let manifest = guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
+        let manifest =
+            guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
         if !manifest.contains(self.plugin.as_str()) || !manifest.contains("plugins") {
             return Ok(false);
         }
-        let own = [format!("kong.plugins.{}.", self.plugin), format!("kong/plugins/{}/", self.plugin)];
+        let own = [
+            format!("kong.plugins.{}.", self.plugin),
+            format!("kong/plugins/{}/", self.plugin),
+        ];
         let modules = self.luarocks.modules(work, self.tree, rock).await?;
-        Ok(modules.iter().any(|module| own.iter().any(|own| module.starts_with(own))))
+        Ok(modules
+            .iter()
+            .any(|module| own.iter().any(|own| module.starts_with(own))))
     }
 }

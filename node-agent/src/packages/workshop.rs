@@ -27,10 +27,19 @@ pub(super) struct Workshop {
 impl Packages {
     /// For work on a shared `tree`, or on a tree of the agent's own.
     pub(super) fn workshop(&self, tree: Option<&Path>) -> Result<Workshop, Failure> {
-        let of_tree = tree.into_iter().flat_map(|tree| [TREE_LUA, TREE_RECORDS].map(|part| tree.join(part)));
-        let other = of_tree.chain(self.luarocks.find().ok()).find_map(|path| find_other_owner(&path));
-        let rights = other.filter(|_| !self.is_kong_root()).unwrap_or_else(Rights::own);
-        let workshop = Workshop { rights, directory: self.staging()? };
+        let of_tree = tree
+            .into_iter()
+            .flat_map(|tree| [TREE_LUA, TREE_RECORDS].map(|part| tree.join(part)));
+        let other = of_tree
+            .chain(self.luarocks.find().ok())
+            .find_map(|path| find_other_owner(&path));
+        let rights = other
+            .filter(|_| !self.is_kong_root())
+            .unwrap_or_else(Rights::own);
+        let workshop = Workshop {
+            rights,
+            directory: self.staging()?,
+        };
         if workshop.rights.drops_root() {
             let path = workshop.path();
             let give = || {
@@ -44,9 +53,14 @@ impl Packages {
 
     /// A master that is root runs the files of the same user at every start, so root loses nothing by running LuaRocks.
     fn is_kong_root(&self) -> bool {
-        let Some(agent) = &self.luarocks.agent else { return false };
+        let Some(agent) = &self.luarocks.agent else {
+            return false;
+        };
         let is_root = |kong: KongConfig| {
-            Identity::find(kong.clues(), ProcessTree::of(&kong.prefix).as_ref()).rights.user == 0
+            Identity::find(kong.clues(), ProcessTree::of(&kong.prefix).as_ref())
+                .rights
+                .user
+                == 0
         };
         agent.is_supervised || agent.kong().is_ok_and(is_root)
     }

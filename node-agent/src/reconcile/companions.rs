@@ -33,14 +33,27 @@ pub(super) fn add(
     let mut changed = BTreeSet::from([plugin.clone()]);
     let mut unchecked = vec![plugin.clone()];
     while let Some(one) = unchecked.pop() {
-        let Some(own) = wanted.listed.get(&one).map(ReleaseRef::placement) else { continue };
+        let Some(own) = wanted.listed.get(&one).map(ReleaseRef::placement) else {
+            continue;
+        };
         for (other, present) in wanted.listed.clone() {
-            let pair = [(one.clone(), own.clone()), (other.clone(), present.placement())];
+            let pair = [
+                (one.clone(), own.clone()),
+                (other.clone(), present.placement()),
+            ];
             let conflicts = !changed.contains(&other) && observed.conflicts.contains(&pair);
-            let Some(theirs) = spec.plugins.get(&other).filter(|_| conflicts) else { continue };
+            let Some(theirs) = spec.plugins.get(&other).filter(|_| conflicts) else {
+                continue;
+            };
 
-            let stays = theirs.enabled.as_ref().is_some_and(|enabled| enabled.is(&present));
-            let staged = theirs.staged.iter().find(|r| choice == Choice::Staged && !r.is(&present));
+            let stays = theirs
+                .enabled
+                .as_ref()
+                .is_some_and(|enabled| enabled.is(&present));
+            let staged = theirs
+                .staged
+                .iter()
+                .find(|r| choice == Choice::Staged && !r.is(&present));
             let next = match staged {
                 _ if !stays => theirs.enabled.as_ref(),
                 Some(staged) => Some(staged),

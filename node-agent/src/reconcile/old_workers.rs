@@ -13,12 +13,16 @@ use super::NodeObservation;
 const SETS_OF_A_ROLLBACK: usize = 2;
 
 /// Why the change that an operation wants for the plugin does not begin yet.
-pub fn obstacle(plugin: &PluginName, spec: &NodeSpec, observed: &NodeObservation) -> Option<Failure> {
+pub fn obstacle(
+    plugin: &PluginName,
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+) -> Option<Failure> {
     let wanted = spec.plugins.get(plugin)?;
     let kong = &observed.kong;
     // Outside of an operation, the node repairs itself or catches up, perhaps with a rollback.
-    let is_change =
-        !wanted.operation.is_empty() && wanted.enabled.as_ref() != observed.proven.listed.get(plugin);
+    let is_change = !wanted.operation.is_empty()
+        && wanted.enabled.as_ref() != observed.proven.listed.get(plugin);
     // After a crash of the agent, Kong may run the change already.
     let has_begun = kong.armed_generation != observed.proven.generation;
     if !is_change || has_begun {
@@ -36,8 +40,11 @@ pub fn obstacle(plugin: &PluginName, spec: &NodeSpec, observed: &NodeObservation
         return None;
     }
     let sets = plural::count(kong.old_sets, "earlier configuration");
-    let memory =
-        if kong.lacks_memory { ", and leave too little memory for a change and its rollback" } else { "" };
+    let memory = if kong.lacks_memory {
+        ", and leave too little memory for a change and its rollback"
+    } else {
+        ""
+    };
     let message = format!(
         "workers of {sets} still serve long requests{memory}; the next reload waits for them \
          (nginx_main_worker_shutdown_timeout limits how long)"

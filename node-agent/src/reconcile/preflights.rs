@@ -12,13 +12,22 @@ use crate::attempts::Attempts;
 /// Merges the preflights among `actions` that are equally thorough. Those of plugins that must go alone come first.
 ///
 /// Nothing is merged while Kong is down: then other plugins may be broken too, and each has to be judged by itself.
-pub(super) fn shared(actions: Vec<Action>, observed: &NodeObservation, attempts: &Attempts) -> Vec<Action> {
+pub(super) fn shared(
+    actions: Vec<Action>,
+    observed: &NodeObservation,
+    attempts: &Attempts,
+) -> Vec<Action> {
     let (mut others, mut groups) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for action in actions {
         match action {
-            Action::Preflight { plugins, wanted, how }
-                if observed.kong.facts.state == KongState::Running
-                    && plugins.iter().all(|(plugin, grant)| !attempts.must_go_alone(plugin, *grant)) =>
+            Action::Preflight {
+                plugins,
+                wanted,
+                how,
+            } if observed.kong.facts.state == KongState::Running
+                && plugins
+                    .iter()
+                    .all(|(plugin, grant)| !attempts.must_go_alone(plugin, *grant)) =>
             {
                 groups.entry(how).or_default().push((plugins, wanted));
             }
@@ -33,16 +42,22 @@ pub(super) fn shared(actions: Vec<Action>, observed: &NodeObservation, attempts:
         // Companions first, so that a plugin's own preflight decides its release.
         for (_, part) in &group {
             let named = part.listed.keys().chain(&part.unlisted);
-            let changed =
-                named.filter(|plugin| part.listed.get(*plugin) != observed.proven.listed.get(*plugin));
+            let changed = named
+                .filter(|plugin| part.listed.get(*plugin) != observed.proven.listed.get(*plugin));
             changed.for_each(|plugin| wanted.change(plugin, part.listed.get(plugin)));
         }
         for (plugins, part) in &group {
-            plugins.keys().for_each(|plugin| wanted.change(plugin, part.listed.get(plugin)));
+            plugins
+                .keys()
+                .for_each(|plugin| wanted.change(plugin, part.listed.get(plugin)));
         }
 
         let plugins = group.into_iter().flat_map(|(plugins, _)| plugins).collect();
-        others.push(Action::Preflight { plugins, wanted, how });
+        others.push(Action::Preflight {
+            plugins,
+            wanted,
+            how,
+        });
     }
     others
 }

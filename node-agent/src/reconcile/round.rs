@@ -41,31 +41,50 @@ impl PluginRound<'_> {
     pub(super) fn next(&self) -> Option<Next> {
         if self.is_held() {
             // An operation may prepare another release, but the present state stays.
-            return if self.spec.operation.is_empty() || !self.may_try() { None } else { self.work() };
+            return if self.spec.operation.is_empty() || !self.may_try() {
+                None
+            } else {
+                self.work()
+            };
         }
         self.towards().or_else(|| self.delete().map(Next::now))
     }
 
     /// The next step towards the wanted files and list.
     fn towards(&self) -> Option<Next> {
-        self.may_try().then(|| self.work().or_else(|| self.arrange()).or_else(|| self.list()))?
+        self.may_try().then(|| {
+            self.work()
+                .or_else(|| self.arrange())
+                .or_else(|| self.list())
+        })?
     }
 
     fn may_try(&self) -> bool {
-        self.attempts.may_try(self.plugin, self.spec.grant, self.now)
+        self.attempts
+            .may_try(self.plugin, self.spec.grant, self.now)
     }
 
     /// Fetches missing files and runs the preflight that the spec asks for.
     fn work(&self) -> Option<Next> {
         let (plugin, grant) = (self.plugin, self.spec.grant);
-        if let Some(release) =
-            self.spec.staged.iter().find(|r| !self.observed.has_stored(plugin, r) || self.is_damaged(r))
+        if let Some(release) = self
+            .spec
+            .staged
+            .iter()
+            .find(|r| !self.observed.has_stored(plugin, r) || self.is_damaged(r))
         {
             let release = release.clone();
-            return Some(Next::now(Action::Fetch { plugin: plugin.clone(), grant, release }));
+            return Some(Next::now(Action::Fetch {
+                plugin: plugin.clone(),
+                grant,
+                release,
+            }));
         }
-        let is_due =
-            |release: &&ReleaseRef| !self.attempts.has_passed_step(plugin, grant, release, how(self.spec));
+        let is_due = |release: &&ReleaseRef| {
+            !self
+                .attempts
+                .has_passed_step(plugin, grant, release, how(self.spec))
+        };
         let release = self.spec.preflight.as_ref().filter(is_due)?;
         Some(Next::now(self.preflight(Some(release), how(self.spec))))
     }
@@ -79,19 +98,28 @@ impl PluginRound<'_> {
         let awaits = seen.next_start.awaits(self.plugin);
         let is_due = match enabled {
             Some(_) => {
-                !self.has_release() || (awaits && seen.policy.heal && undone(seen).any(|p| p == self.plugin))
+                !self.has_release()
+                    || (awaits && seen.policy.heal && undone(seen).any(|p| p == self.plugin))
             }
             // Only a name that Kong has never read. Any other removal needs a running Kong as its proof.
             None => awaits && !self.is_named_in(&seen.kong.armed_plugins),
         };
         let (plugin, grant) = (self.plugin.clone(), self.spec.grant);
-        is_due.then(|| Next::now(Action::Arrange { plugin, grant, wanted: self.wanted(enabled) }))
+        is_due.then(|| {
+            Next::now(Action::Arrange {
+                plugin,
+                grant,
+                wanted: self.wanted(enabled),
+            })
+        })
     }
 
     /// Whether the release to enable is the proven or arranged one.
     fn has_release(&self) -> bool {
         let listed = self.observed.proven.listed.get(self.plugin);
-        listed.zip(self.spec.enabled.as_ref()).is_some_and(|(listed, enabled)| listed.is(enabled))
+        listed
+            .zip(self.spec.enabled.as_ref())
+            .is_some_and(|(listed, enabled)| listed.is(enabled))
     }
 
     /// Whether Kong is down, and both its written and its prepared configuration have the release to enable.
@@ -104,17 +132,25 @@ impl PluginRound<'_> {
 
     fn list(&self) -> Option<Next> {
         // Kong must run for this; the status says why it does not.
-        if self.observed.kong.facts.state != KongState::Running || self.is_as_wanted() || self.is_foreign() {
+        if self.observed.kong.facts.state != KongState::Running
+            || self.is_as_wanted()
+            || self.is_foreign()
+        {
             return None;
         }
-        if self.observed.repairs_stopped.is_some() && self.needs_repair() && !self.only_conf_differs() {
+        if self.observed.repairs_stopped.is_some()
+            && self.needs_repair()
+            && !self.only_conf_differs()
+        {
             return None;
         }
         let enabled = self.spec.enabled.as_ref();
         let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_release();
         if !is_arranged
             && !self.gives_back()
-            && !self.attempts.has_passed(self.plugin, enabled, Preflight::Parse)
+            && !self
+                .attempts
+                .has_passed(self.plugin, enabled, Preflight::Parse)
         {
             return Some(Next::now(self.preflight(enabled, Preflight::Parse)));
         }
@@ -142,18 +178,27 @@ impl PluginRound<'_> {
     /// Whether the plugin is in use and ready, but not in the directive. Kong rejects every list without it.
     pub(super) fn is_missed(&self) -> bool {
         let kong = &self.observed.kong;
-        kong.enabled_in_cluster.as_ref().is_some_and(|used| used.contains(self.plugin.as_str()))
+        kong.enabled_in_cluster
+            .as_ref()
+            .is_some_and(|used| used.contains(self.plugin.as_str()))
             && self.spec.enabled.is_some()
             && !self.is_named_in(&kong.conf_plugins)
             && !self.is_held()
-            && self.attempts.failure(self.plugin, self.spec.grant).is_none()
+            && self
+                .attempts
+                .failure(self.plugin, self.spec.grant)
+                .is_none()
             && self.work().is_none()
             && matches!(self.list(), Some(Next::Turn))
     }
 
     fn preflight(&self, release: Option<&ReleaseRef>, how: Preflight) -> Action {
         let plugins = [(self.plugin.clone(), self.spec.grant)].into();
-        Action::Preflight { plugins, wanted: self.wanted(release), how }
+        Action::Preflight {
+            plugins,
+            wanted: self.wanted(release),
+            how,
+        }
     }
 
     /// Whether others changed the release's files and the agent should restore them.
@@ -161,7 +206,8 @@ impl PluginRound<'_> {
         let damaged = self.observed.damaged.get(self.plugin);
         // With method `path`, others own the files.
         let ours = !matches!(release.method, Method::Path { .. });
-        ours && self.observed.policy.heal && damaged.is_some_and(|d| d.contains(&release.placement()))
+        ours && self.observed.policy.heal
+            && damaged.is_some_and(|d| d.contains(&release.placement()))
     }
 
     /// The last proven configuration with only this plugin changed, so that a failure is attributed to the right
@@ -176,7 +222,13 @@ impl PluginRound<'_> {
     /// The plugins that a reload for this one has to change, itself included; `None` while files of one are missing.
     pub(super) fn companions(&self, spec: &NodeSpec) -> Option<BTreeSet<PluginName>> {
         let mut wanted = self.wanted(self.spec.enabled.as_ref());
-        companions::add(&mut wanted, self.plugin, Choice::Enabled, spec, self.observed)
+        companions::add(
+            &mut wanted,
+            self.plugin,
+            Choice::Enabled,
+            spec,
+            self.observed,
+        )
     }
 
     fn is_as_wanted(&self) -> bool {
@@ -184,10 +236,13 @@ impl PluginRound<'_> {
         match &self.spec.enabled {
             Some(_) => {
                 let drifted = seen.policy.heal
-                    && (seen.tainted.contains(self.plugin) || undone(seen).any(|p| p == self.plugin));
+                    && (seen.tainted.contains(self.plugin)
+                        || undone(seen).any(|p| p == self.plugin));
                 self.was_proven() && seen.proof_holds && !drifted
             }
-            None => self.was_proven() && (self.is_foreign() || (self.is_gone() && !self.is_unsure())),
+            None => {
+                self.was_proven() && (self.is_foreign() || (self.is_gone() && !self.is_unsure()))
+            }
         }
     }
 
@@ -196,9 +251,13 @@ impl PluginRound<'_> {
     pub(super) fn is_gone(&self) -> bool {
         let kong = &self.observed.kong;
         let ours = self.observed.managed.contains(self.plugin);
-        let runs = kong.loaded.as_ref().is_some_and(|l| l.contains_key(self.plugin.as_str()));
+        let runs = kong
+            .loaded
+            .as_ref()
+            .is_some_and(|l| l.contains_key(self.plugin.as_str()));
         let settled = kong.facts.old_workers == 0;
-        !self.is_listed() && !(ours && (kong.unproven.contains(self.plugin.as_str()) || (runs && settled)))
+        !self.is_listed()
+            && !(ours && (kong.unproven.contains(self.plugin.as_str()) || (runs && settled)))
     }
 
     /// Whether it is unknown what the workers have loaded. Only a reload settles that.
@@ -225,7 +284,8 @@ impl PluginRound<'_> {
         if seen.held.get(self.plugin) != Some(&self.spec.enabled) {
             return false;
         }
-        let wanted: BTreeSet<Placement> = self.spec.staged.iter().map(ReleaseRef::placement).collect();
+        let wanted: BTreeSet<Placement> =
+            self.spec.staged.iter().map(ReleaseRef::placement).collect();
         let stored = seen.stored.get(self.plugin);
         !self.was_proven() || stored.map_or(!wanted.is_empty(), |stored| *stored != wanted)
     }
@@ -245,16 +305,28 @@ impl PluginRound<'_> {
     /// Deletes files that neither the directive, nor a proof, nor a running worker of any age needs.
     fn delete(&self) -> Option<Action> {
         let keep: BTreeSet<_> = self.spec.staged.iter().map(ReleaseRef::placement).collect();
-        let proven = self.observed.proven.listed.get(self.plugin).map(ReleaseRef::placement);
+        let proven = self
+            .observed
+            .proven
+            .listed
+            .get(self.plugin)
+            .map(ReleaseRef::placement);
         let kong = &self.observed.kong;
         let old_workers = kong.facts.old_workers > 0 && !Mutant::OldWorkersIgnored.is_planted();
-        if old_workers || self.attempts.is_pausing(self.plugin, self.spec.grant, self.now) {
+        if old_workers
+            || self
+                .attempts
+                .is_pausing(self.plugin, self.spec.grant, self.now)
+        {
             return None;
         }
         // A plugin that others listed is not loaded from kctl's files, which were never linked.
         if self.spec.enabled.is_none() && !self.is_foreign() {
             // Keep the files while Kong could still load the plugin.
-            let running = kong.loaded.as_ref().is_none_or(|l| l.contains_key(self.plugin.as_str()));
+            let running = kong
+                .loaded
+                .as_ref()
+                .is_none_or(|l| l.contains_key(self.plugin.as_str()));
             let unknown = kong.facts.state == KongState::Running && running;
             if self.is_listed() || unknown || proven.is_some() {
                 return None;
@@ -263,7 +335,12 @@ impl PluginRound<'_> {
             return None;
         }
         let stored = self.observed.stored.get(self.plugin)?;
-        let placement = stored.iter().find(|p| !keep.contains(*p) && Some(*p) != proven.as_ref())?;
-        Some(Action::Delete { plugin: self.plugin.clone(), placement: placement.clone() })
+        let placement = stored
+            .iter()
+            .find(|p| !keep.contains(*p) && Some(*p) != proven.as_ref())?;
+        Some(Action::Delete {
+            plugin: self.plugin.clone(),
+            placement: placement.clone(),
+        })
     }
 }

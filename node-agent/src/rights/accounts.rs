@@ -18,7 +18,11 @@ impl Rights {
     pub fn of_account(name: &str) -> Option<Self> {
         let mut known = KNOWN.lock();
         known.retain(|_, (asked, _)| asked.elapsed() < VALID_FOR);
-        known.entry(name.to_owned()).or_insert_with(|| (Instant::now(), find_user(name))).1.clone()
+        known
+            .entry(name.to_owned())
+            .or_insert_with(|| (Instant::now(), find_user(name)))
+            .1
+            .clone()
     }
 
     /// The rights of a file's owner. The file's group counts only for a user without an account.
@@ -29,16 +33,28 @@ impl Rights {
 
 fn find_user(name: &str) -> Option<Rights> {
     let ask = |option: &str| -> Option<BTreeSet<u32>> {
-        run("id", &[option, "--", name])?.split_whitespace().map(|number| number.parse().ok()).collect()
+        run("id", &[option, "--", name])?
+            .split_whitespace()
+            .map(|number| number.parse().ok())
+            .collect()
     };
     let user = *ask("-u")?.first()?;
     let group = *ask("-g")?.first()?;
-    Some(Rights { groups: ask("-G")?, ..Rights::new(user, group) })
+    Some(Rights {
+        groups: ask("-G")?,
+        ..Rights::new(user, group)
+    })
 }
 
 /// The number of the group with this name or number.
 pub(crate) fn find_group(name: &str) -> Option<u32> {
-    name.parse().ok().or_else(|| run("getent", &["group", name])?.split(':').nth(2)?.parse().ok())
+    name.parse().ok().or_else(|| {
+        run("getent", &["group", name])?
+            .split(':')
+            .nth(2)?
+            .parse()
+            .ok()
+    })
 }
 
 fn run(program: &str, args: &[&str]) -> Option<String> {

@@ -56,7 +56,11 @@ impl Clients {
     /// Keeps only the old workers. Call it once the serving workers use other servers.
     #[must_use]
     pub fn retire(&self, tree: &ProcessTree) -> Self {
-        Self::Only(tree.draining().filter(|worker| self.include(*worker)).collect())
+        Self::Only(
+            tree.draining()
+                .filter(|worker| self.include(*worker))
+                .collect(),
+        )
     }
 }
 
@@ -72,7 +76,9 @@ impl Server {
             return Ok(());
         }
         let path = self.home().join(FILE);
-        replace(&path, 0o644, |file| file.write_all(&serde_json::to_vec(clients)?))
-            .map_err(|error| packages::failed("cannot write", &path, &error))
+        replace(&path, 0o644, |file| {
+            file.write_all(&serde_json::to_vec(clients)?)
+        })
+        .map_err(|error| packages::failed("cannot write", &path, &error))
     }
 }

@@ -52,7 +52,12 @@ impl Server {
 
         // The copy in the home runs only after this program has switched to the user of the server.
         let mut detach = Command::new(OWN_PROGRAM);
-        detach.arg0(self.keeper()).arg(keeper::DETACH).env_clear().current_dir("/").stdin(Stdio::null());
+        detach
+            .arg0(self.keeper())
+            .arg(keeper::DETACH)
+            .env_clear()
+            .current_dir("/")
+            .stdin(Stdio::null());
         let why = match detach.output() {
             Ok(ended) if ended.status.success() => return Ok(true),
             Ok(ended) => String::from_utf8_lossy(&ended.stderr).trim().to_owned(),
@@ -83,11 +88,14 @@ impl Server {
     }
 
     fn start_despite(&self, allowed_exits: u64, limit: Duration) -> Result<(), Failure> {
-        let Some(user) = self.user() else { return Ok(()) };
+        let Some(user) = self.user() else {
+            return Ok(());
+        };
         if self.connect().err() == Some(Errno::ACCESS) {
-            return Err(
-                self.down(&format!("runs as user {}; only that user and root can load the plugin", user.id))
-            );
+            return Err(self.down(&format!(
+                "runs as user {}; only that user and root can load the plugin",
+                user.id
+            )));
         }
         let before = self.exits().count;
         let deadline = Instant::now() + limit;
@@ -95,13 +103,17 @@ impl Server {
 
         while self.connect().is_err() {
             let exits = self.exits();
-            let (new_exits, is_late) = (exits.count.saturating_sub(before), Instant::now() > deadline);
+            let (new_exits, is_late) = (
+                exits.count.saturating_sub(before),
+                Instant::now() > deadline,
+            );
             if new_exits > allowed_exits || (is_late && new_exits > 0) {
                 return Err(self.down(&format!("does not start: it {}", exits.last)));
             } else if is_late {
-                return Err(
-                    self.down(&format!("does not listen on {} after {limit:?}", self.socket().display()))
-                );
+                return Err(self.down(&format!(
+                    "does not listen on {} after {limit:?}",
+                    self.socket().display()
+                )));
             }
             sleep(POLL);
         }
@@ -113,12 +125,24 @@ impl Server {
     /// # Errors
     /// `PREFLIGHT_FAILED`, `PLUGIN_SERVER_DOWN`.
     pub fn try_out(&self) -> Result<(), Failure> {
-        let Some(user) = self.user().filter(|_| !self.is_running()) else { return Ok(()) };
+        let Some(user) = self.user().filter(|_| !self.is_running()) else {
+            return Ok(());
+        };
         let (plugin, own) = (&self.plugin, Architecture::own_name());
 
-        let described = fs::read(self.files().join(DUMP)).ok().and_then(|text| Dump::parse(&text).ok());
-        let why = match Dump::query(&self.executable(), Some((user.id, user.group)), &self.variables()) {
-            Ok(dump) if described.as_ref().is_some_and(|described| described.plugin() == dump.plugin()) => {
+        let described = fs::read(self.files().join(DUMP))
+            .ok()
+            .and_then(|text| Dump::parse(&text).ok());
+        let why = match Dump::query(
+            &self.executable(),
+            Some((user.id, user.group)),
+            &self.variables(),
+        ) {
+            Ok(dump)
+                if described
+                    .as_ref()
+                    .is_some_and(|described| described.plugin() == dump.plugin()) =>
+            {
                 None
             }
             Ok(dump) => Some(format!(
@@ -144,7 +168,9 @@ impl Server {
 
     /// The latest exit, if the server has had more than `count`.
     pub fn exit_since(&self, count: u64) -> Option<Failure> {
-        Some(self.exits()).filter(|exits| exits.count > count).map(|exits| self.down(&exits.last))
+        Some(self.exits())
+            .filter(|exits| exits.count > count)
+            .map(|exits| self.down(&exits.last))
     }
 
     /// Proves that the socket accepts, and that the release's executable listens on it.
@@ -153,9 +179,12 @@ impl Server {
     /// `PLUGIN_SERVER_DOWN`, `FILES_CHANGED`.
     pub fn prove(&self) -> Result<(), Failure> {
         let socket = self.socket();
-        let peer = self.connect().and_then(rustix::net::sockopt::socket_peercred);
-        let peer =
-            peer.map_err(|error| self.down(&format!("does not accept on {}: {error}", socket.display())))?;
+        let peer = self
+            .connect()
+            .and_then(rustix::net::sockopt::socket_peercred);
+        let peer = peer.map_err(|error| {
+            self.down(&format!("does not accept on {}: {error}", socket.display()))
+        })?;
 
         let (pid, expected) = (peer.pid.as_raw_pid(), self.executable());
         let is_expected = match is_same_file(Path::new(&format!("/proc/{pid}/exe")), &expected) {
@@ -169,8 +198,11 @@ impl Server {
         if is_expected {
             return Ok(());
         }
-        let message =
-            format!("process {pid} listens on {}, but does not run {}", socket.display(), expected.display());
+        let message = format!(
+            "process {pid} listens on {}, but does not run {}",
+            socket.display(),
+            expected.display()
+        );
         Err(Failure::new(Code::FILES_CHANGED, message))
     }
 
@@ -201,16 +233,22 @@ impl Server {
     /// # Errors
     /// `PLUGIN_SERVER_MAY_END`.
     pub fn join(&self, kong: i32) -> Result<(), Failure> {
-        let Some(user) = self.user() else { return Ok(()) };
+        let Some(user) = self.user() else {
+            return Ok(());
+        };
         // Any user can give a process the same command line.
         let is_own = |pid: &i32| process::credentials(*pid).is_some_and(|(id, _)| id == user.id);
         // A parent moves first, so that its later children are born in the right group.
         let move_family = |pid| {
             control_groups::join(pid, kong)?;
-            process::descendants(pid).into_iter().try_for_each(|child| control_groups::join(child, kong))
+            process::descendants(pid)
+                .into_iter()
+                .try_for_each(|child| control_groups::join(child, kong))
         };
 
-        let pids = [self.keeper(), self.executable()].into_iter().flat_map(|program| self.running(&program));
+        let pids = [self.keeper(), self.executable()]
+            .into_iter()
+            .flat_map(|program| self.running(&program));
         pids.map(Pid::as_raw_pid).filter(is_own).try_for_each(move_family).map_err(|stray| {
             let message = format!(
                 "the server of {} ends with the login or unit of the control group {}, because kctl cannot move it to Kong's \
@@ -230,7 +268,9 @@ impl Server {
     }
 
     pub(super) fn runs(&self, pid: Pid, program: &Path) -> bool {
-        let words = Process::new(pid.as_raw_pid()).and_then(|process| process.cmdline()).unwrap_or_default();
+        let words = Process::new(pid.as_raw_pid())
+            .and_then(|process| process.cmdline())
+            .unwrap_or_default();
         match &words[..] {
             [first, ..] if Path::new(first) != program => false,
             [_, verb] => verb == keeper::KEEP,
@@ -243,12 +283,16 @@ impl Server {
     /// Does not wait for a server whose queue of connections is full.
     pub(super) fn connect(&self) -> Result<OwnedFd, Errno> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-        let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+        let socket =
+            rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
         rustix::net::connect(&socket, &SocketAddrUnix::new(self.socket())?).map(|()| socket)
     }
 
     fn down(&self, what: &str) -> Failure {
-        Failure::new(Code::PLUGIN_SERVER_DOWN, format!("the server of {} {what}", self.plugin))
+        Failure::new(
+            Code::PLUGIN_SERVER_DOWN,
+            format!("the server of {} {what}", self.plugin),
+        )
     }
 }
 
@@ -257,7 +301,10 @@ pub(super) fn patiently<T>(mut run: impl FnMut() -> io::Result<T>) -> io::Result
     let deadline = Instant::now() + STOP;
     loop {
         match run() {
-            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy && Instant::now() < deadline => {
+            Err(error)
+                if error.kind() == io::ErrorKind::ExecutableFileBusy
+                    && Instant::now() < deadline =>
+            {
                 sleep(POLL)
             }
             outcome => return outcome,

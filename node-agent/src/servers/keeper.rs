@@ -47,7 +47,10 @@ const RESTART: Duration = Duration::from_secs(1);
 
 /// Runs the keeper in the home that has the program.
 pub fn main(args: &[OsString]) -> ExitCode {
-    let program = args.first().and_then(|program| std::path::absolute(program).ok()).unwrap_or_default();
+    let program = args
+        .first()
+        .and_then(|program| std::path::absolute(program).ok())
+        .unwrap_or_default();
     let home = program.parent().unwrap_or(Path::new("/"));
     let outcome = match (Server::at(home), args.get(1).and_then(|verb| verb.to_str())) {
         (Some(server), Some(QUERY)) => query(&server),
@@ -57,12 +60,13 @@ pub fn main(args: &[OsString]) -> ExitCode {
             server.stop();
             Ok(())
         }
-        (Some(_), _) => {
-            Err(io::Error::other("the only command for people is `stop`; an agent starts the server again"))
-        }
-        (None, _) => {
-            Err(io::Error::other(format!("cannot read {}; start the agent", home.join(RECORD).display())))
-        }
+        (Some(_), _) => Err(io::Error::other(
+            "the only command for people is `stop`; an agent starts the server again",
+        )),
+        (None, _) => Err(io::Error::other(format!(
+            "cannot read {}; start the agent",
+            home.join(RECORD).display()
+        ))),
     };
     outcome.map_or_else(
         |error| {
@@ -74,7 +78,9 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 fn query(server: &Server) -> io::Result<()> {
-    server.start().map_err(|failure| io::Error::other(failure.message))?;
+    server
+        .start()
+        .map_err(|failure| io::Error::other(failure.message))?;
 
     // A command such as `kong migrations` may have started the server. While no master runs, the caller may become one.
     let tree = server.prefix().and_then(|prefix| ProcessTree::of(&prefix));
@@ -89,16 +95,28 @@ fn detach(server: &Server) -> io::Result<()> {
     drop_inheritance()?;
     rustix::process::setsid()?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    let user = server.user().ok_or_else(|| io::Error::other(format!("{RECORD} names no user")))?;
+    let user = server
+        .user()
+        .ok_or_else(|| io::Error::other(format!("{RECORD} names no user")))?;
     if user.id != 0 && geteuid().is_root() {
-        set_thread_groups(&Vec::from_iter(user.groups.iter().copied().map(Gid::from_raw)))?;
+        set_thread_groups(&Vec::from_iter(
+            user.groups.iter().copied().map(Gid::from_raw),
+        ))?;
         set_thread_gid(Gid::from_raw(user.group))?;
         set_thread_uid(Uid::from_raw(user.id))?;
     }
 
     // Root runs no copy, because other users may be able to replace it.
-    let mut keep = Command::new(if user.id == 0 { OWN_PROGRAM.into() } else { server.keeper() });
-    keep.arg0(server.keeper()).arg(KEEP).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut keep = Command::new(if user.id == 0 {
+        OWN_PROGRAM.into()
+    } else {
+        server.keeper()
+    });
+    keep.arg0(server.keeper())
+        .arg(KEEP)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     patiently(|| keep.spawn()).map(drop)
 }
 
@@ -106,7 +124,9 @@ fn detach(server: &Server) -> io::Result<()> {
 #[expect(unsafe_code, reason = "the standard library has no calls for this")]
 fn drop_inheritance() -> io::Result<()> {
     let open = fs::read_dir("/proc/self/fd")?.flatten();
-    let open: Vec<i32> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let open: Vec<i32> = open
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect();
 
     // SAFETY: Marking a descriptor closes it only in the next program, and `none` is initialised before its use.
     unsafe {
@@ -127,7 +147,10 @@ fn keep(server: &Server) -> io::Result<()> {
         return Ok(());
     }
     let program = server.executable();
-    let mut orphan = server.running(&program).into_iter().find(|_| server.connect().is_ok());
+    let mut orphan = server
+        .running(&program)
+        .into_iter()
+        .find(|_| server.connect().is_ok());
 
     loop {
         let (started, mut output) = (Instant::now(), Output::open(server));
@@ -140,7 +163,9 @@ fn keep(server: &Server) -> io::Result<()> {
             Err(error) => Some(format!("cannot run {} ({error})", program.display())),
         };
 
-        let Some(how) = how.filter(|_| has_home(server)) else { return Ok(()) };
+        let Some(how) = how.filter(|_| has_home(server)) else {
+            return Ok(());
+        };
         output.record_exit(&how);
         sleep(RESTART.saturating_sub(started.elapsed()));
     }
@@ -158,8 +183,15 @@ fn spawn(server: &Server, program: &Path, output: &Output) -> io::Result<Child> 
     let _absent = fs::remove_file(server.socket());
 
     let mut command = Command::new(program);
-    command.arg(SERVE).arg(server.work()).env("PATH", DEFAULT_PATH).envs(server.variables());
-    command.process_group(0).stdout(output.stream()).stderr(output.stream());
+    command
+        .arg(SERVE)
+        .arg(server.work())
+        .env("PATH", DEFAULT_PATH)
+        .envs(server.variables());
+    command
+        .process_group(0)
+        .stdout(output.stream())
+        .stderr(output.stream());
     patiently(|| command.spawn())
 }
 
@@ -172,10 +204,16 @@ fn watch(server: &Server, program: &Path, mut life: Life, output: &mut Output) -
 
         let ended = match &mut life {
             Life::Adopted(pid) => (!server.runs(*pid, program)).then(|| "exited".to_owned()),
-            Life::Child(child) => child.try_wait().ok().flatten().map(|status| match status.signal() {
-                Some(signal) => format!("was killed by signal {signal}"),
-                None => format!("exited with code {}", status.code().unwrap_or_default()),
-            }),
+            Life::Child(child) => {
+                child
+                    .try_wait()
+                    .ok()
+                    .flatten()
+                    .map(|status| match status.signal() {
+                        Some(signal) => format!("was killed by signal {signal}"),
+                        None => format!("exited with code {}", status.code().unwrap_or_default()),
+                    })
+            }
         };
         let listens = socket.exists();
         if ended.is_some() || (!listens && !has_home(server)) {

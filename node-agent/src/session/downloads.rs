@@ -39,8 +39,12 @@ impl ArtifactSource for Downloads {
         };
 
         let mut member = ArtifactServiceClient::new(channel);
-        let request = DownloadRequest { digest: digest.to_string() };
-        let mut chunks = unless_stalled(&url, member.download(request)).await?.into_inner();
+        let request = DownloadRequest {
+            digest: digest.to_string(),
+        };
+        let mut chunks = unless_stalled(&url, member.download(request))
+            .await?
+            .into_inner();
         let mut arrived = Spool::new(temporary, MAX_ARTIFACT);
         while let Some(chunk) = unless_stalled(&url, chunks.message()).await? {
             arrived.push(&chunk.data).await?;
@@ -49,8 +53,12 @@ impl ArtifactSource for Downloads {
     }
 }
 
-async fn unless_stalled<T>(url: &str, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Fault> {
+async fn unless_stalled<T>(
+    url: &str,
+    answer: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Fault> {
     let answer = tokio::time::timeout(STALL, answer).await;
-    let answer = answer.map_err(|_| Fault::new(Code::UNREACHABLE, format!("{url}: the download stalled")))?;
+    let answer = answer
+        .map_err(|_| Fault::new(Code::UNREACHABLE, format!("{url}: the download stalled")))?;
     answer.map_err(leader::fault)
 }

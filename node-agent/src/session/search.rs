@@ -25,7 +25,13 @@ enum Next {
 
 impl MemberSearch {
     pub(super) fn new(turn: usize, configured: String) -> Self {
-        Self { turn, next: None, entry: Some(configured), leader: None, unreachable: None }
+        Self {
+            turn,
+            next: None,
+            entry: Some(configured),
+            leader: None,
+            unreachable: None,
+        }
     }
 
     /// The address to try. `at`: the known member for a turn.

@@ -13,9 +13,10 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
     let running = kong.facts.state == KongState::Running;
     match kong.facts.state {
         KongState::Down => say(Code::KONG_DOWN, "no Kong runs on this node".into()),
-        KongState::Stopped => {
-            say(Code::KONG_STOPPED, "Kong's master is suspended (SIGSTOP or a debugger)".into())
-        }
+        KongState::Stopped => say(
+            Code::KONG_STOPPED,
+            "Kong's master is suspended (SIGSTOP or a debugger)".into(),
+        ),
         KongState::Running | KongState::Unknown => {}
     }
 
@@ -30,7 +31,11 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
     };
 
     if let (Some(used), Some(written)) = (&kong.enabled_in_cluster, &written) {
-        let missing: Vec<&str> = used.difference(written).filter(|n| !came(n)).map(String::as_str).collect();
+        let missing: Vec<&str> = used
+            .difference(written)
+            .filter(|n| !came(n))
+            .map(String::as_str)
+            .collect();
         if !missing.is_empty() {
             let message = format!(
                 "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
@@ -41,8 +46,11 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
     }
 
     if let (Some(used), Some(loaded)) = (&kong.enabled_in_cluster, &kong.loaded) {
-        let missing: Vec<&str> =
-            used.iter().filter(|n| !loaded.contains_key(*n)).map(String::as_str).collect();
+        let missing: Vec<&str> = used
+            .iter()
+            .filter(|n| !loaded.contains_key(*n))
+            .map(String::as_str)
+            .collect();
         if !missing.is_empty() {
             let message = format!(
                 "{} is in use but not loaded: this node ignores all changes of plugin configurations",
@@ -53,19 +61,27 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
     }
 
     if let (Some(written), Some(armed)) = (&written, &armed) {
-        let names: Vec<&str> = written.symmetric_difference(armed).map(String::as_str).collect();
+        let names: Vec<&str> = written
+            .symmetric_difference(armed)
+            .map(String::as_str)
+            .collect();
         // A start reads kong.conf anew.
         if !names.is_empty() && kong.facts.state != KongState::Down {
             let names = names.join(", ");
             say(
                 Code::CONF_NOT_IN_EFFECT,
-                format!("these plugins differ between kong.conf and what the next reload loads: {names}"),
+                format!(
+                    "these plugins differ between kong.conf and what the next reload loads: {names}"
+                ),
             );
         }
     }
 
     if running && !kong.facts.ready && !kong.facts.awaits_config() {
-        say(Code::NOT_READY, "Kong reports that it is not ready, or does not answer".into());
+        say(
+            Code::NOT_READY,
+            "Kong reports that it is not ready, or does not answer".into(),
+        );
     }
     found
 }

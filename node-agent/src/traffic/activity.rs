@@ -22,7 +22,11 @@ impl Activity {
     /// Requests have arrived since the last sample.
     pub fn record(&mut self, now: Timestamp) {
         self.last_request = now;
-        if self.bursts.back().is_none_or(|latest| now < *latest || now.since(*latest) >= BURST_MS) {
+        if self
+            .bursts
+            .back()
+            .is_none_or(|latest| now < *latest || now.since(*latest) >= BURST_MS)
+        {
             self.bursts.push_back(now);
         }
         if self.bursts.len() > BURSTS {
@@ -32,7 +36,9 @@ impl Activity {
 
     /// Whether a watch would probably see a request: the silence is shorter than the last two pauses together.
     pub fn is_busy(&self, now: Timestamp) -> bool {
-        let (Some(first), Some(latest)) = (self.bursts.front(), self.bursts.back()) else { return false };
+        let (Some(first), Some(latest)) = (self.bursts.front(), self.bursts.back()) else {
+            return false;
+        };
         let pauses = latest.since(*first);
         let has_rhythm = self.bursts.len() == BURSTS && pauses <= 2 * WATCH_MS;
         if has_rhythm {
@@ -69,8 +75,14 @@ mod tests {
             (&[0, 60, 120], 122, false),
         ] {
             let mut activity = Activity::default();
-            seconds.iter().for_each(|second| activity.record(Timestamp(second * 1000)));
-            assert_eq!(activity.is_busy(Timestamp(now * 1000)), busy, "{seconds:?} {now}");
+            seconds
+                .iter()
+                .for_each(|second| activity.record(Timestamp(second * 1000)));
+            assert_eq!(
+                activity.is_busy(Timestamp(now * 1000)),
+                busy,
+                "{seconds:?} {now}"
+            );
         }
     }
 }

@@ -67,11 +67,16 @@ struct ActiveWatch {
 
 impl Recorder {
     pub fn pace(&self, now: Timestamp) -> Pace {
-        let is_watching =
-            self.watches.values().any(|watching| now.since(watching.began) < WATCH_MS + SLICE_MS);
+        let is_watching = self
+            .watches
+            .values()
+            .any(|watching| now.since(watching.began) < WATCH_MS + SLICE_MS);
         let is_changed = is_watching || self.has_reloaded;
-        let expects_traffic =
-            self.busy_before_drain || self.watches.values().any(|watching| watching.expects_traffic);
+        let expects_traffic = self.busy_before_drain
+            || self
+                .watches
+                .values()
+                .any(|watching| watching.expects_traffic);
         match (self.is_active(now), self.has_operation) {
             (false, _) if is_changed && !expects_traffic => Pace::ChangedIdle,
             _ if is_changed => Pace::Changed,
@@ -97,7 +102,8 @@ impl Recorder {
             let release = coming.get(plugin.as_str());
             // An earlier attempt may have left errors of this release.
             if release != self.workers.running.get(plugin.as_str()) {
-                self.errors.retain(|error| error.release.as_ref() != release);
+                self.errors
+                    .retain(|error| error.release.as_ref() != release);
                 self.introduced.insert(plugin.clone());
             }
         }
@@ -122,16 +128,30 @@ impl Recorder {
         if !lacked_database {
             self.has_news = true;
             let timeline = &mut self.next.timeline;
-            let unnoticed =
-                timeline.ending_at(timeline.until).within(now.minus_ms(UNNOTICED_MS)..now).count();
-            timeline.slices.iter_mut().rev().take(unnoticed).for_each(forget_answers);
+            let unnoticed = timeline
+                .ending_at(timeline.until)
+                .within(now.minus_ms(UNNOTICED_MS)..now)
+                .count();
+            timeline
+                .slices
+                .iter_mut()
+                .rev()
+                .take(unnoticed)
+                .for_each(forget_answers);
         }
     }
 
     /// The outage, also until the probes that it has put off are answered: the leader has to wait for them.
     pub fn reported_outage(&self) -> Option<&Failure> {
-        let has_put_off = self.watches.values().any(|watching| watching.are_probes_due);
-        if self.lacks_database || has_put_off { self.last_outage.as_ref() } else { None }
+        let has_put_off = self
+            .watches
+            .values()
+            .any(|watching| watching.are_probes_due);
+        if self.lacks_database || has_put_off {
+            self.last_outage.as_ref()
+        } else {
+            None
+        }
     }
 
     /// Takes what the agent has observed. Returns the watches that begin, with their probes.
@@ -144,23 +164,37 @@ impl Recorder {
     ) -> Vec<(&'a PluginName, &'a [Probe])> {
         let kong = &observed.kong;
         let is_proven = observed.proof_holds || kong.armed_generation == observed.proven.generation;
-        let running = if is_proven { digests(&observed.proven.listed) } else { Releases::default() };
+        let running = if is_proven {
+            digests(&observed.proven.listed)
+        } else {
+            Releases::default()
+        };
         if self.reported.is_none() {
             self.workers.running = running.clone();
-            self.introduced.extend(observed.proven.listed.keys().cloned());
+            self.introduced
+                .extend(observed.proven.listed.keys().cloned());
         }
-        sample.into_iter().for_each(|sample| self.record(sample, now));
+        sample
+            .into_iter()
+            .for_each(|sample| self.record(sample, now));
         (self.workers.running, self.workers.coming) = (running, None);
         self.has_news |= std::mem::take(&mut self.has_reloaded);
-        self.has_operation = spec.is_some_and(|spec| spec.plugins.values().any(|p| !p.operation.is_empty()));
+        self.has_operation =
+            spec.is_some_and(|spec| spec.plugins.values().any(|p| !p.operation.is_empty()));
         self.drains = observed.policy.drains;
 
-        let due = spec.map(|spec| due(spec, &observed.proven.listed)).unwrap_or_default();
-        self.watches.retain(|plugin, w| due.get(plugin).is_some_and(|(grant, _)| *grant == w.watch.grant));
+        let due = spec
+            .map(|spec| due(spec, &observed.proven.listed))
+            .unwrap_or_default();
+        self.watches.retain(|plugin, w| {
+            due.get(plugin)
+                .is_some_and(|(grant, _)| *grant == w.watch.grant)
+        });
         let mut begun = Vec::new();
         for (plugin, (grant, probes)) in due {
             if kong.facts.state == KongState::Running && !self.watches.contains_key(plugin) {
-                self.watches.insert(plugin.clone(), self.begin(plugin, grant, now));
+                self.watches
+                    .insert(plugin.clone(), self.begin(plugin, grant, now));
             }
             if !self.lacks_database
                 && let Some(watching) = self.watches.get_mut(plugin)
@@ -174,8 +208,10 @@ impl Recorder {
         self.busy_before_reload &= begun.is_empty();
 
         for (plugin, watching) in &mut self.watches {
-            watching.watch.configured |=
-                kong.enabled_in_cluster.iter().any(|used| used.contains(plugin.as_str()));
+            watching.watch.configured |= kong
+                .enabled_in_cluster
+                .iter()
+                .any(|used| used.contains(plugin.as_str()));
             if observed.traffic != DrainState::In {
                 watching.began = now;
             }
@@ -188,14 +224,29 @@ impl Recorder {
 
     fn begin(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
         // The release has served requests while the agent proved it.
-        let (mut errors, release) = (self.errors.clone(), self.workers.running.get(plugin.as_str()));
+        let (mut errors, release) = (
+            self.errors.clone(),
+            self.workers.running.get(plugin.as_str()),
+        );
         errors.retain(|error| {
-            self.introduced.contains(plugin) && release.is_some() && error.release.as_ref() == release
+            self.introduced.contains(plugin)
+                && release.is_some()
+                && error.release.as_ref() == release
         });
 
-        let watch = Watch { grant, requests: self.is_counted.then_some(0), ..Watch::default() };
+        let watch = Watch {
+            grant,
+            requests: self.is_counted.then_some(0),
+            ..Watch::default()
+        };
         let expects_traffic = self.busy_before_drain || self.busy_before_reload || !self.is_counted;
-        ActiveWatch { watch, began: now, expects_traffic, are_probes_due: true, errors }
+        ActiveWatch {
+            watch,
+            began: now,
+            expects_traffic,
+            are_probes_due: true,
+            errors,
+        }
     }
 
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
@@ -224,11 +275,23 @@ impl Recorder {
                 .entry(exit.plugin.clone())
                 .and_modify(|watching| watching.errors.record_exit(exit, None));
         }
-        for line in sample.logged.iter().filter(|line| self.workers.serves(line.pid)) {
-            self.logged.record(line, self.workers.running.get(&line.plugin).copied(), Some(now));
+        for line in sample
+            .logged
+            .iter()
+            .filter(|line| self.workers.serves(line.pid))
+        {
+            self.logged.record(
+                line,
+                self.workers.running.get(&line.plugin).copied(),
+                Some(now),
+            );
         }
         // Old workers may crash while they exit.
-        for crash in sample.crashes.iter().filter(|crash| self.workers.serves(crash.pid)) {
+        for crash in sample
+            .crashes
+            .iter()
+            .filter(|crash| self.workers.serves(crash.pid))
+        {
             counts.crashes += 1;
             self.next.last_crash.clone_from(&crash.how);
         }
@@ -236,15 +299,26 @@ impl Recorder {
         let is_first_crash =
             counts.crashes > 0 && self.next.timeline.ending_at(now).last(QUIET_MS).crashes == 0;
         self.has_news |= is_reload || is_first_crash;
-        let TrafficSample { least_in_flight, memory, .. } = sample;
+        let TrafficSample {
+            least_in_flight,
+            memory,
+            ..
+        } = sample;
         let has_old_workers = !sample.draining.is_empty();
-        let mut slice = Slice { counts, least_in_flight, memory, is_reload, has_old_workers };
+        let mut slice = Slice {
+            counts,
+            least_in_flight,
+            memory,
+            is_reload,
+            has_old_workers,
+        };
         if self.lacks_database {
             slice.counts.ms = now.since(self.next.timeline.until);
             forget_answers(&mut slice);
         }
         self.next.timeline.push(slice, now);
-        (self.next.unreadable, self.next.config_delay_ms) = (sample.unreadable, sample.config_delay_ms);
+        (self.next.unreadable, self.next.config_delay_ms) =
+            (sample.unreadable, sample.config_delay_ms);
         (self.is_counted, self.restarts) = (sample.is_counted, sample.restarts);
     }
 
@@ -254,16 +328,28 @@ impl Recorder {
         let mut is_reload = false;
         for (second, counts) in past.answers.iter().filter(|(second, _)| *second <= now) {
             let end = second.plus_ms(1_000).min(now).max(timeline.until);
-            if let Some(at) = reload.take_if(|at| *at < end).filter(|_| !timeline.slices.is_empty()) {
+            if let Some(at) = reload
+                .take_if(|at| *at < end)
+                .filter(|_| !timeline.slices.is_empty())
+            {
                 timeline.push(Slice::default(), at.max(timeline.until));
                 is_reload = true;
             }
             if *second > timeline.until {
-                timeline
-                    .push(Slice { is_reload: std::mem::take(&mut is_reload), ..Slice::default() }, *second);
+                timeline.push(
+                    Slice {
+                        is_reload: std::mem::take(&mut is_reload),
+                        ..Slice::default()
+                    },
+                    *second,
+                );
             }
             timeline.push(
-                Slice { counts: *counts, is_reload: std::mem::take(&mut is_reload), ..Slice::default() },
+                Slice {
+                    counts: *counts,
+                    is_reload: std::mem::take(&mut is_reload),
+                    ..Slice::default()
+                },
                 end,
             );
             self.activity.record(end);
@@ -279,13 +365,23 @@ impl Recorder {
         if self.lacks_database {
             return false;
         }
-        let Some(releases) = self.workers.releases_of(error.pid) else { return false };
-        let (release, serves) = (releases.get(&error.plugin).copied(), self.workers.serves(error.pid));
+        let Some(releases) = self.workers.releases_of(error.pid) else {
+            return false;
+        };
+        let (release, serves) = (
+            releases.get(&error.plugin).copied(),
+            self.workers.serves(error.pid),
+        );
         self.errors.record(error, release, serves.then_some(at));
 
-        let is_concerned =
-            |plugin: &PluginName| serves && (plugin.as_str() == error.plugin || error.plugin.is_empty());
-        for (_, watching) in self.watches.iter_mut().filter(|(plugin, _)| is_concerned(plugin)) {
+        let is_concerned = |plugin: &PluginName| {
+            serves && (plugin.as_str() == error.plugin || error.plugin.is_empty())
+        };
+        for (_, watching) in self
+            .watches
+            .iter_mut()
+            .filter(|(plugin, _)| is_concerned(plugin))
+        {
             watching.errors.record(error, release, None);
         }
         serves
@@ -296,13 +392,21 @@ impl Recorder {
         let probes = self.uncounted_probes.min(counts.requests);
         self.uncounted_probes -= probes;
         let (successes, client_errors, server_errors) = (probes, probes, probes);
-        let own = Counts { requests: probes, successes, client_errors, server_errors, ..Counts::default() };
+        let own = Counts {
+            requests: probes,
+            successes,
+            client_errors,
+            server_errors,
+            ..Counts::default()
+        };
         counts.zip(own, u64::saturating_sub)
     }
 
     pub fn probed(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
         self.uncounted_probes = 0;
-        let Some(watching) = self.watches.get_mut(plugin) else { return };
+        let Some(watching) = self.watches.get_mut(plugin) else {
+            return;
+        };
         if self.lacks_database {
             return;
         }
@@ -329,9 +433,16 @@ impl Recorder {
                 .logged
                 .list()
                 .into_iter()
-                .map(|line| LuaError { words: String::new(), ..line })
+                .map(|line| LuaError {
+                    words: String::new(),
+                    ..line
+                })
                 .collect(),
-            watches: self.watches.iter().map(|(plugin, w)| (plugin.clone(), w.report(busy, now))).collect(),
+            watches: self
+                .watches
+                .iter()
+                .map(|(plugin, w)| (plugin.clone(), w.report(busy, now)))
+                .collect(),
             ..self.next.clone()
         };
 
@@ -340,8 +451,8 @@ impl Recorder {
             Pace::Busy | Pace::Idle => 6 * SLICE_MS,
         };
         let is_due = self.reported.as_ref().is_none_or(|(at, last)| {
-            let has_counts =
-                self.is_active(now) || (&last.errors, &last.watches) != (&report.errors, &report.watches);
+            let has_counts = self.is_active(now)
+                || (&last.errors, &last.watches) != (&report.errors, &report.watches);
             self.has_news
                 || (has_counts && now.0.abs_diff(at.0) >= interval)
                 || without_counts(last) != without_counts(&report)
@@ -355,7 +466,9 @@ impl Recorder {
     /// Whether anything has happened lately. A Kong that hangs ends no request.
     fn is_active(&self, now: Timestamp) -> bool {
         let timeline = &self.next.timeline;
-        let last = timeline.ending_at(timeline.until).since(now.minus_ms(QUIET_MS));
+        let last = timeline
+            .ending_at(timeline.until)
+            .since(now.minus_ms(QUIET_MS));
         last.requests + last.crashes + last.lua_errors > 0
             || 2 * last.waited_ms > last.ms
             || (self.lacks_database && self.activity.is_busy(now))
@@ -364,20 +477,35 @@ impl Recorder {
 
 impl ActiveWatch {
     fn report(&self, busy: bool, now: Timestamp) -> Watch {
-        let watched_ms = (busy || self.expects_traffic).then(|| now.0.abs_diff(self.began.0).min(WATCH_MS));
-        Watch { watched_ms, errors: self.errors.list(), ..self.watch.clone() }
+        let watched_ms =
+            (busy || self.expects_traffic).then(|| now.0.abs_diff(self.began.0).min(WATCH_MS));
+        Watch {
+            watched_ms,
+            errors: self.errors.list(),
+            ..self.watch.clone()
+        }
     }
 }
 
 /// Keeps of a slice only what does not depend on Kong's database.
 fn forget_answers(slice: &mut Slice) {
     let Counts { ms, crashes, .. } = slice.counts;
-    slice.counts = Counts { ms, outage_ms: ms, crashes, ..Counts::default() };
+    slice.counts = Counts {
+        ms,
+        outage_ms: ms,
+        crashes,
+        ..Counts::default()
+    };
     slice.least_in_flight = None;
 }
 
 fn digests(releases: &BTreeMap<PluginName, ReleaseRef>) -> Releases {
-    Releases::new(releases.iter().map(|(plugin, release)| (plugin.to_string(), release.digest)).collect())
+    Releases::new(
+        releases
+            .iter()
+            .map(|(plugin, release)| (plugin.to_string(), release.digest))
+            .collect(),
+    )
 }
 
 /// The plugins to watch whose new release is among `listed`, with their grants and probes.
@@ -395,12 +523,23 @@ fn due<'a>(
 
 /// The part of a report whose changes the leader needs at once.
 fn without_counts(report: &TrafficReport) -> TrafficReport {
-    let mut report = TrafficReport { timeline: Default::default(), logged: Vec::new(), ..report.clone() };
+    let mut report = TrafficReport {
+        timeline: Default::default(),
+        logged: Vec::new(),
+        ..report.clone()
+    };
     for watch in report.watches.values_mut() {
-        watch.requests = watch.requests.map(|count| u64::from(count >= WATCH_REQUESTS));
+        watch.requests = watch
+            .requests
+            .map(|count| u64::from(count >= WATCH_REQUESTS));
         watch.watched_ms = watch.watched_ms.map(|ms| ms / WATCH_MS);
     }
-    for error in report.watches.values_mut().flat_map(|watch| &mut watch.errors).chain(&mut report.errors) {
+    for error in report
+        .watches
+        .values_mut()
+        .flat_map(|watch| &mut watch.errors)
+        .chain(&mut report.errors)
+    {
         error.words.clear();
         (error.count, error.ongoing) = (0, error.ongoing.map(|(first, _)| (first, first)));
     }

@@ -22,21 +22,64 @@ pub struct Tally {
 
 impl Tally {
     /// `now` is `None` for an error that says nothing about the present.
-    pub fn record(&mut self, seen: &UncaughtError, release: Option<Digest>, now: Option<Timestamp>) {
-        let UncaughtError { plugin, file, line, words, .. } = seen.clone();
-        self.add(LuaError { plugin, release, file, line, words, ..LuaError::default() }, now);
+    pub fn record(
+        &mut self,
+        seen: &UncaughtError,
+        release: Option<Digest>,
+        now: Option<Timestamp>,
+    ) {
+        let UncaughtError {
+            plugin,
+            file,
+            line,
+            words,
+            ..
+        } = seen.clone();
+        self.add(
+            LuaError {
+                plugin,
+                release,
+                file,
+                line,
+                words,
+                ..LuaError::default()
+            },
+            now,
+        );
     }
 
     pub fn record_exit(&mut self, exit: &ServerExit, now: Option<Timestamp>) {
-        let (plugin, release, words) = (exit.plugin.to_string(), Some(exit.release), exit.words.clone());
-        self.add(LuaError { plugin, release, words, is_exit: true, ..LuaError::default() }, now);
+        let (plugin, release, words) = (
+            exit.plugin.to_string(),
+            Some(exit.release),
+            exit.words.clone(),
+        );
+        self.add(
+            LuaError {
+                plugin,
+                release,
+                words,
+                is_exit: true,
+                ..LuaError::default()
+            },
+            now,
+        );
     }
 
     fn add(&mut self, seen: LuaError, now: Option<Timestamp>) {
         let (ongoing, plugin) = (now.map(|now| (now, now)), seen.plugin.clone());
-        let mut error = LuaError { pattern: pattern(&seen.words), count: 1, ongoing, ..seen };
+        let mut error = LuaError {
+            pattern: pattern(&seen.words),
+            count: 1,
+            ongoing,
+            ..seen
+        };
 
-        if let Some(at) = self.errors.iter().position(|known| key(known) == key(&error)) {
+        if let Some(at) = self
+            .errors
+            .iter()
+            .position(|known| key(known) == key(&error))
+        {
             let known = self.errors.remove(at);
             error.pattern = shared_pattern(&known, &error);
             error.count += known.count;
@@ -50,7 +93,9 @@ impl Tally {
         }
         self.errors.push(error);
 
-        let its: Vec<_> = (0..self.errors.len()).filter(|at| self.errors[*at].plugin == plugin).collect();
+        let its: Vec<_> = (0..self.errors.len())
+            .filter(|at| self.errors[*at].plugin == plugin)
+            .collect();
         if its.len() > KEPT.0 {
             self.errors.remove(its[0]);
         } else if self.errors.len() > KEPT.1 {
@@ -60,10 +105,15 @@ impl Tally {
 
     pub fn expire(&mut self, now: Timestamp) {
         for error in &mut self.errors {
-            let ended = error.ongoing.take_if(|(_, latest)| now.since(*latest) >= ENDED_MS);
+            let ended = error
+                .ongoing
+                .take_if(|(_, latest)| now.since(*latest) >= ENDED_MS);
             // An error of unknown age may be as recent as its discovery.
             let unknown = error.ongoing.is_none().then_some(now);
-            error.earlier = ended.map(|(_, latest)| latest).or(error.earlier).or(unknown);
+            error.earlier = ended
+                .map(|(_, latest)| latest)
+                .or(error.earlier)
+                .or(unknown);
         }
     }
 
@@ -80,7 +130,13 @@ impl Tally {
 }
 
 fn key(error: &LuaError) -> (&str, Option<Digest>, &str, u32, bool) {
-    (&error.plugin, error.release, &error.file, error.line, error.is_exit)
+    (
+        &error.plugin,
+        error.release,
+        &error.file,
+        error.line,
+        error.is_exit,
+    )
 }
 
 fn shared_pattern(known: &LuaError, new: &LuaError) -> String {
@@ -90,14 +146,25 @@ fn shared_pattern(known: &LuaError, new: &LuaError) -> String {
     if known.is_scrubbed_from(new) {
         return new.pattern.clone();
     }
-    known.pattern.chars().zip(new.pattern.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect()
+    known
+        .pattern
+        .chars()
+        .zip(new.pattern.chars())
+        .take_while(|(a, b)| a == b)
+        .map(|(a, _)| a)
+        .collect()
 }
 
 /// The words with `#` for each that has a digit: addresses, ids and paths of generations differ every time. Names in
 /// Lua's quotes stay.
 fn pattern(words: &str) -> String {
-    let varies = |word: &str| word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with('\'');
-    words.split(' ').map(|word| if varies(word) { "#" } else { word }).collect::<Vec<_>>().join(" ")
+    let varies =
+        |word: &str| word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with('\'');
+    words
+        .split(' ')
+        .map(|word| if varies(word) { "#" } else { word })
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[cfg(test)]
@@ -105,12 +172,19 @@ mod tests {
     use super::*;
 
     fn seen(plugin: &str, line: u32, words: &str) -> UncaughtError {
-        UncaughtError { pid: 1, plugin: plugin.into(), file: "handler.lua".into(), line, words: words.into() }
+        UncaughtError {
+            pid: 1,
+            plugin: plugin.into(),
+            file: "handler.lua".into(),
+            line,
+            words: words.into(),
+        }
     }
 
     fn counted(line: u32, all: &[&str]) -> LuaError {
         let mut tally = Tally::default();
-        all.iter().for_each(|words| tally.record(&seen("moody", line, words), None, None));
+        all.iter()
+            .for_each(|words| tally.record(&seen("moody", line, words), None, None));
         tally.list().remove(0)
     }
 
@@ -127,7 +201,11 @@ mod tests {
             (&["no …", "no such user"], "no route", false),
             (&["ann", "bob"], "index field 'a'", false),
         ] {
-            assert_eq!(counted(9, &[new]).repeats(&counted(2, former)), same, "{former:?} {new}");
+            assert_eq!(
+                counted(9, &[new]).repeats(&counted(2, former)),
+                same,
+                "{former:?} {new}"
+            );
         }
     }
 
@@ -135,11 +213,15 @@ mod tests {
     fn a_noisy_plugin_displaces_only_its_own_errors() {
         let mut tally = Tally::default();
         tally.record(&seen("calm", 1, "boom"), None, Some(Timestamp(0)));
-        (0..1000).for_each(|line| tally.record(&seen("noisy", line, "boom"), None, Some(Timestamp(1))));
+        (0..1000)
+            .for_each(|line| tally.record(&seen("noisy", line, "boom"), None, Some(Timestamp(1))));
         tally.expire(Timestamp(ENDED_MS));
 
         let list = tally.list();
         assert_eq!((list.len(), &*list[0].plugin), (KEPT.0 + 1, "calm"));
-        assert_eq!((list[0].ongoing.is_some(), list[1].ongoing.is_some()), (false, true));
+        assert_eq!(
+            (list[0].ongoing.is_some(), list[1].ongoing.is_some()),
+            (false, true)
+        );
     }
 }

@@ -32,22 +32,37 @@ impl Workers {
     /// Returns whether the workers of a reload have taken over.
     pub fn observe(&mut self, sample: &TrafficSample, now: Timestamp) -> bool {
         let crashed = sample.crashes.iter().map(|crash| crash.pid);
-        let mut present: BTreeSet<_> = sample.serving.iter().copied().chain(crashed.clone()).collect();
+        let mut present: BTreeSet<_> = sample
+            .serving
+            .iter()
+            .copied()
+            .chain(crashed.clone())
+            .collect();
         let is_new = |pid: &i32| {
-            !(self.serving.contains(pid) || sample.predecessors.contains(pid) || self.was_replaced(*pid))
+            !(self.serving.contains(pid)
+                || sample.predecessors.contains(pid)
+                || self.was_replaced(*pid))
         };
         let is_recent = |at: Option<Timestamp>| at.is_some_and(|at| now.since(at) < SAME_CAUSE_MS);
-        let is_explained = !sample.crashes.is_empty() || is_recent(self.crashed_at.max(self.reloaded_at));
-        let is_reload =
-            present.iter().any(is_new) && (self.coming.is_some() || !(is_explained || sample.past.is_some()));
+        let is_explained =
+            !sample.crashes.is_empty() || is_recent(self.crashed_at.max(self.reloaded_at));
+        let is_reload = present.iter().any(is_new)
+            && (self.coming.is_some() || !(is_explained || sample.past.is_some()));
 
         if is_reload {
-            let predecessors =
-                sample.predecessors.iter().filter(|pid| self.coming.is_some() && !self.was_replaced(**pid));
-            let mut former: BTreeSet<_> = self.serving.iter().chain(predecessors).copied().collect();
+            let predecessors = sample
+                .predecessors
+                .iter()
+                .filter(|pid| self.coming.is_some() && !self.was_replaced(**pid));
+            let mut former: BTreeSet<_> =
+                self.serving.iter().chain(predecessors).copied().collect();
             // While workers crash, one of them may come and go between two samples.
             former.extend(crashed.filter(|_| is_recent(self.crashed_at)));
-            self.replaced.extend(former.into_iter().map(|pid| (pid, (self.running.clone(), now))));
+            self.replaced.extend(
+                former
+                    .into_iter()
+                    .map(|pid| (pid, (self.running.clone(), now))),
+            );
             self.running = self.coming.take().unwrap_or_else(|| self.running.clone());
             self.reloaded_at = Some(now);
         }
@@ -88,8 +103,15 @@ mod tests {
     use crate::gateway::logs::error_log::Crash;
 
     fn sample(serving: i32, crashed: Option<i32>) -> TrafficSample {
-        let crashes = Vec::from_iter(crashed.map(|pid| Crash { pid, how: "on signal 11".into() }));
-        TrafficSample { serving: [serving].into(), crashes, ..TrafficSample::default() }
+        let crashes = Vec::from_iter(crashed.map(|pid| Crash {
+            pid,
+            how: "on signal 11".into(),
+        }));
+        TrafficSample {
+            serving: [serving].into(),
+            crashes,
+            ..TrafficSample::default()
+        }
     }
 
     #[test]

@@ -29,8 +29,11 @@ impl Access {
     pub fn new(dir: &Path) -> Result<Self, Fault> {
         let authority = Authority::new(None)?;
         let pin = fingerprint(&authority.certificate)?;
-        let access =
-            Self { authority, token: Token::new(rand::random(), Some(pin), Vec::new()), dir: dir.to_owned() };
+        let access = Self {
+            authority,
+            token: Token::new(rand::random(), Some(pin), Vec::new()),
+            dir: dir.to_owned(),
+        };
         private(&access.file("ca.pem"), &access.authority.certificate)?;
         private(&access.file("ca-key.pem"), &access.authority.key)?;
         private(&access.file("admin-token"), &access.token.to_string())?;
@@ -49,7 +52,10 @@ impl Access {
 
     /// The credentials in a context of kctl.
     pub fn context_toml(&self) -> String {
-        format!("token = \"{}\"\nca = \"\"\"\n{}\"\"\"\n", self.token, self.authority.certificate)
+        format!(
+            "token = \"{}\"\nca = \"\"\"\n{}\"\"\"\n",
+            self.token, self.authority.certificate
+        )
     }
 
     /// The certificate of a node's agent.
@@ -59,9 +65,16 @@ impl Access {
     pub fn certify(&self, node: &str) -> Result<Material, Fault> {
         let subject: Subject = format!("node/{node}").parse()?;
         let (key, request) = new_key()?;
-        let chain = self.authority.issue(&subject.into(), &request, &[], VALID)?;
+        let chain = self
+            .authority
+            .issue(&subject.into(), &request, &[], VALID)?;
         let trusted = self.authority.certificate.clone();
-        Ok(Material { chain, key, trusted, ..Material::default() })
+        Ok(Material {
+            chain,
+            key,
+            trusted,
+            ..Material::default()
+        })
     }
 }
 
@@ -71,6 +84,12 @@ impl Access {
 /// `CERTIFICATE_INVALID`, `TOKEN_MISTYPED`.
 pub fn administrator(dir: &Path) -> Result<(Dialer, Bearer), Fault> {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
-    let keys = Keys::new(Material { trusted: read("ca.pem"), ..Material::default() })?;
-    Ok((dialer(std::sync::Arc::new(Tcp), false).with_keys(keys), Bearer::new(&read("admin-token"))?))
+    let keys = Keys::new(Material {
+        trusted: read("ca.pem"),
+        ..Material::default()
+    })?;
+    Ok((
+        dialer(std::sync::Arc::new(Tcp), false).with_keys(keys),
+        Bearer::new(&read("admin-token"))?,
+    ))
 }

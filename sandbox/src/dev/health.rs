@@ -24,16 +24,25 @@ const REQUEST: Duration = Duration::from_secs(5);
 /// # Errors
 /// `INTERNAL`.
 pub fn http() -> Result<reqwest::Client, Fault> {
-    let client = kctl_net::http::direct().timeout(REQUEST).pool_max_idle_per_host(0).build();
+    let client = kctl_net::http::direct()
+        .timeout(REQUEST)
+        .pool_max_idle_per_host(0)
+        .build();
     client.map_err(|e| Fault::new(Code::INTERNAL, format!("http client: {e}")))
 }
 
 /// The view of the member, if it leads.
 async fn status(access: &(Dialer, Bearer), url: &str) -> Option<StatusView> {
-    let timeouts = Timeouts { connect: REQUEST, keepalive: REQUEST };
+    let timeouts = Timeouts {
+        connect: REQUEST,
+        keepalive: REQUEST,
+    };
     let channel = access.0.connect(url, timeouts).await.ok()?;
     let client = ClusterServiceClient::with_interceptor(channel, access.1.clone());
-    let answer = client.max_decoding_message_size(MAX_MESSAGE).status(StatusRequest {}).await;
+    let answer = client
+        .max_decoding_message_size(MAX_MESSAGE)
+        .status(StatusRequest {})
+        .await;
     answer.ok().map(Response::into_inner)
 }
 
@@ -47,13 +56,18 @@ pub async fn wait(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
     loop {
         let mut missing = "no member leads".to_owned();
         for member in &plan.members {
-            let Some(view) = status(&access, &member.grpc).await else { continue };
+            let Some(view) = status(&access, &member.grpc).await else {
+                continue;
+            };
             let down: Vec<_> = plan
                 .nodes
                 .iter()
                 .filter(|n| {
                     !view.nodes.iter().any(|v| {
-                        v.id == n.id && v.state == NodeState::Live && v.kong_state == "running" && v.ready
+                        v.id == n.id
+                            && v.state == NodeState::Live
+                            && v.kong_state == "running"
+                            && v.ready
                     })
                 })
                 .map(|n| n.id.as_str())
@@ -75,10 +89,20 @@ pub async fn wait(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
 ///
 /// # Errors
 /// `UNREACHABLE`.
-pub async fn loaded(http: &reqwest::Client, admin: &str, plugin: &str) -> Result<Option<String>, Fault> {
+pub async fn loaded(
+    http: &reqwest::Client,
+    admin: &str,
+    plugin: &str,
+) -> Result<Option<String>, Fault> {
     let unreachable = |e: reqwest::Error| Fault::new(Code::UNREACHABLE, format!("{admin}: {e}"));
-    let root: Value =
-        http.get(format!("{admin}/")).send().await.map_err(unreachable)?.json().await.map_err(unreachable)?;
+    let root: Value = http
+        .get(format!("{admin}/"))
+        .send()
+        .await
+        .map_err(unreachable)?
+        .json()
+        .await
+        .map_err(unreachable)?;
     let entry = &root["plugins"]["available_on_server"][plugin];
     Ok((!entry.is_null()).then(|| entry["version"].as_str().unwrap_or_default().to_owned()))
 }

@@ -70,7 +70,8 @@ pub struct Node {
 }
 
 fn failed(what: &Path, e: &io::Error) -> Fault {
-    Fault::new(Code::DEV_DIR, format!("{}: {e}", what.display())).hint("choose another directory with --dir")
+    Fault::new(Code::DEV_DIR, format!("{}: {e}", what.display()))
+        .hint("choose another directory with --dir")
 }
 
 /// Creates a directory with mode 0755, because Kong's workers may run as another user.
@@ -90,15 +91,21 @@ pub(super) fn private(path: &Path, text: &str) -> Result<(), Fault> {
 
 /// The name of the stand-in's executable. Fails for versions before 1.2, in which the sample plugin does not load.
 fn played(version: Option<&str>) -> Result<String, Fault> {
-    let Some(version) = version else { return Ok("kong".into()) };
-    let old = ["0.", "1.0", "1.1"].iter().any(|old| version.starts_with(old));
-    kong::executable_name(version).filter(|_| !old).ok_or_else(|| {
-        Fault::new(
-            Code::KONG_VERSION_UNKNOWN,
-            format!("{version:?} is not a version of Kong from 1.2 on, such as 2.8.5"),
-        )
-        .hint("kctl dev --kong-version 2.8.5")
-    })
+    let Some(version) = version else {
+        return Ok("kong".into());
+    };
+    let old = ["0.", "1.0", "1.1"]
+        .iter()
+        .any(|old| version.starts_with(old));
+    kong::executable_name(version)
+        .filter(|_| !old)
+        .ok_or_else(|| {
+            Fault::new(
+                Code::KONG_VERSION_UNKNOWN,
+                format!("{version:?} is not a version of Kong from 1.2 on, such as 2.8.5"),
+            )
+            .hint("kctl dev --kong-version 2.8.5")
+        })
 }
 
 impl Plan {
@@ -109,8 +116,11 @@ impl Plan {
     pub fn make(request: &Request, executable: &Path) -> Result<Self, Fault> {
         let dir = &request.dir;
         if !matches!(request.members, 1 | 3 | 5) || !(1..=100).contains(&request.nodes) {
-            return Err(Fault::new(Code::DEV_SIZE, "a cluster has 1, 3 or 5 members and 1 to 100 nodes")
-                .hint("kctl dev --help"));
+            return Err(Fault::new(
+                Code::DEV_SIZE,
+                "a cluster has 1, 3 or 5 members and 1 to 100 nodes",
+            )
+            .hint("kctl dev --help"));
         }
         if dir.join("plan.json").exists() {
             return Err(Fault::new(
@@ -120,12 +130,16 @@ impl Plan {
             .hint(format!("kctl dev down --dir {}", dir.display())));
         }
         let kept = fs::read_dir(dir).map_err(|e| failed(dir, &e))?;
-        let kept = kept.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>();
+        let kept = kept
+            .map(|entry| Ok(entry?.file_name()))
+            .collect::<io::Result<_>>();
         let kept = kept.map_err(|e| failed(dir, &e))?;
         for sub in ["", "bin", "log", "members", "nodes", "datastore"] {
             make(&dir.join(sub))?;
         }
-        let stand_in = dir.join("bin").join(played(request.kong_version.as_deref())?);
+        let stand_in = dir
+            .join("bin")
+            .join(played(request.kong_version.as_deref())?);
         symlink(executable, &stand_in).map_err(|e| failed(&stand_in, &e))?;
         let mut ports = ports::reserve(request.members * 3 + request.nodes * 3)?.into_iter();
         let mut url = || format!("http://127.0.0.1:{}", ports.next().unwrap_or_default());
@@ -140,14 +154,25 @@ impl Plan {
             }
             let config = home.join("member.toml");
             let (grpc, raft) = (member_url(url()), member_url(url()));
-            members.push(Member { id, grpc, http, raft, data_dir: home.join("data"), config });
+            members.push(Member {
+                id,
+                grpc,
+                http,
+                raft,
+                data_dir: home.join("data"),
+                config,
+            });
         }
         let mut nodes = Vec::new();
         for n in 1..=request.nodes {
             let id = format!("kong-{n}");
             let home = dir.join("nodes").join(&id);
             let node = Node {
-                kong: request.kong.as_ref().map_or(&stand_in, |(bin, _)| bin).clone(),
+                kong: request
+                    .kong
+                    .as_ref()
+                    .map_or(&stand_in, |(bin, _)| bin)
+                    .clone(),
                 conf: home.join("kong.conf"),
                 prefix: home.join("prefix"),
                 admin: url(),
@@ -165,7 +190,14 @@ impl Plan {
         }
         let database = request.kong.as_ref().map(|(_, database)| database.clone());
         let (dir, restart) = (dir.clone(), request.restart);
-        let plan = Self { dir, restart, members, nodes, database, kept };
+        let plan = Self {
+            dir,
+            restart,
+            members,
+            nodes,
+            database,
+            kept,
+        };
         let access = Access::new(&plan.dir)?;
         plan.write_configs(&access)?;
         let text = serde_json::to_string_pretty(&plan).unwrap_or_default();
@@ -199,8 +231,11 @@ impl Plan {
     /// `DEV_NOT_FOUND` when the directory holds no cluster.
     pub fn load(dir: &Path) -> Result<Self, Fault> {
         let missing = || {
-            Fault::new(Code::DEV_NOT_FOUND, format!("{} contains no development cluster", dir.display()))
-                .hint("check --dir")
+            Fault::new(
+                Code::DEV_NOT_FOUND,
+                format!("{} contains no development cluster", dir.display()),
+            )
+            .hint("check --dir")
         };
         let text = fs::read_to_string(dir.join("plan.json")).map_err(|_| missing())?;
         serde_json::from_str(&text).map_err(|_| missing())
@@ -209,7 +244,10 @@ impl Plan {
     fn write_configs(&self, access: &Access) -> Result<(), Fault> {
         let port = |url: &str| url.rsplit(':').next().unwrap_or_default().to_owned();
         let table = |m: &Member| {
-            format!("[members.{}]\ngrpc = {:?}\nhttp = {:?}\nraft = {:?}\n", m.id, m.grpc, m.http, m.raft)
+            format!(
+                "[members.{}]\ngrpc = {:?}\nhttp = {:?}\nraft = {:?}\n",
+                m.id, m.grpc, m.http, m.raft
+            )
         };
         let members: String = self.members.iter().map(table).collect();
         for m in &self.members {
@@ -256,7 +294,9 @@ impl Plan {
                 n.id, n.agent_dir, n.lua_dir, n.kong, n.conf, n.prefix
             );
             write(&n.agent_config, &agent)?;
-            access.certify(&n.id)?.save(&n.agent_dir.join("certificates"))?;
+            access
+                .certify(&n.id)?
+                .save(&n.agent_dir.join("certificates"))?;
         }
         Ok(())
     }

@@ -32,7 +32,10 @@ pub fn reserve(count: usize) -> Result<Vec<u16>, Fault> {
         let port = rand::rng().random_range(RANGE);
         match take(port) {
             Ok(name) => {
-                RESERVED.lock().unwrap_or_else(PoisonError::into_inner).push(name);
+                RESERVED
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(name);
                 found.push(port);
             }
             Err(error) => why = error,

@@ -18,8 +18,9 @@ pub struct Database {
 }
 
 fn failed(e: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::POSTGRES, format!("{e}"))
-        .hint("check --pg: postgres://user:password@127.0.0.1:5432, a user who may create databases")
+    Fault::new(Code::POSTGRES, format!("{e}")).hint(
+        "check --pg: postgres://user:password@127.0.0.1:5432, a user who may create databases",
+    )
 }
 
 impl Database {
@@ -32,7 +33,9 @@ impl Database {
         let host = match config.get_hosts() {
             [Host::Tcp(host)]
                 if host == "localhost"
-                    || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback()) =>
+                    || host
+                        .parse::<std::net::IpAddr>()
+                        .is_ok_and(|ip| ip.is_loopback()) =>
             {
                 host.clone()
             }
@@ -43,17 +46,24 @@ impl Database {
             host,
             port: config.get_ports().first().copied().unwrap_or(5432),
             user: config.get_user().unwrap_or("postgres").to_owned(),
-            password: String::from_utf8_lossy(config.get_password().unwrap_or_default()).into_owned(),
+            password: String::from_utf8_lossy(config.get_password().unwrap_or_default())
+                .into_owned(),
             name: format!("kctl_dev_{}", uuid::Uuid::new_v4().simple()),
         };
-        database.execute(&format!("CREATE DATABASE {}", database.name)).await?;
+        database
+            .execute(&format!("CREATE DATABASE {}", database.name))
+            .await?;
         Ok(database)
     }
 
     /// # Errors
     /// `POSTGRES`.
     pub async fn drop(&self) -> Result<(), Fault> {
-        self.execute(&format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", self.name)).await
+        self.execute(&format!(
+            "DROP DATABASE IF EXISTS {} WITH (FORCE)",
+            self.name
+        ))
+        .await
     }
 
     async fn execute(&self, statement: &str) -> Result<(), Fault> {

@@ -64,7 +64,10 @@ impl PidBoard {
 /// Replaces the file atomically.
 fn replace(path: &Path, value: &Value) -> io::Result<()> {
     let temporary = path.with_extension("json.new");
-    fs::write(&temporary, serde_json::to_string_pretty(value).unwrap_or_default())?;
+    fs::write(
+        &temporary,
+        serde_json::to_string_pretty(value).unwrap_or_default(),
+    )?;
     fs::rename(temporary, path)
 }
 
@@ -72,21 +75,38 @@ fn replace(path: &Path, value: &Value) -> io::Result<()> {
 ///
 /// # Errors
 /// `DEV_START` when something cannot be started at all.
-pub async fn run(plan: Plan, executable: PathBuf, shutdown: CancellationToken) -> Result<(), Fault> {
+pub async fn run(
+    plan: Plan,
+    executable: PathBuf,
+    shutdown: CancellationToken,
+) -> Result<(), Fault> {
     let pids = Pids {
         members: vec![0; plan.members.len()],
         agents: vec![0; plan.nodes.len()],
         kongs: vec![0; plan.nodes.len()],
     };
-    let board = Arc::new(PidBoard { pids: Mutex::new(pids), plan });
+    let board = Arc::new(PidBoard {
+        pids: Mutex::new(pids),
+        plan,
+    });
     bootstrap(&board.plan).await?;
     let mut tasks = JoinSet::new();
     for index in 0..board.plan.members.len() {
-        tasks.spawn(member(board.clone(), index, executable.clone(), shutdown.clone()));
+        tasks.spawn(member(
+            board.clone(),
+            index,
+            executable.clone(),
+            shutdown.clone(),
+        ));
     }
     for index in 0..board.plan.nodes.len() {
         tasks.spawn(kong(board.clone(), index, shutdown.clone()));
-        tasks.spawn(agent(board.clone(), index, executable.clone(), shutdown.clone()));
+        tasks.spawn(agent(
+            board.clone(),
+            index,
+            executable.clone(),
+            shutdown.clone(),
+        ));
     }
     while tasks.join_next().await.is_some() {}
     for keeper in keepers(&board.plan) {
@@ -100,13 +120,20 @@ pub async fn run(plan: Plan, executable: PathBuf, shutdown: CancellationToken) -
 
 /// The programs that run the servers of plugins in Go. These outlive Kong and the agent.
 fn keepers(plan: &Plan) -> Vec<PathBuf> {
-    let homes = plan.nodes.iter().flat_map(|node| fs::read_dir(node.lua_dir.join("run"))).flatten().flatten();
+    let homes = plan
+        .nodes
+        .iter()
+        .flat_map(|node| fs::read_dir(node.lua_dir.join("run")))
+        .flatten()
+        .flatten();
     homes.map(|home| home.path().join("kctl-keeper")).collect()
 }
 
 /// Creates the tables in the new database of a real Kong.
 async fn bootstrap(plan: &Plan) -> Result<(), Fault> {
-    let (Some(_), Some(node)) = (&plan.database, plan.nodes.first()) else { return Ok(()) };
+    let (Some(_), Some(node)) = (&plan.database, plan.nodes.first()) else {
+        return Ok(());
+    };
     kong_cli(node, &["migrations", "bootstrap"], &plan.dir).await
 }
 
@@ -117,18 +144,38 @@ async fn kong_cli(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
     if verb != ["stop"] {
         command.arg("-c").arg(&node.conf);
     }
-    command.arg("-p").arg(&node.prefix).env_clear().env("PATH", path()).env("HOME", dir).current_dir("/");
+    command
+        .arg("-p")
+        .arg(&node.prefix)
+        .env_clear()
+        .env("PATH", path())
+        .env("HOME", dir)
+        .current_dir("/");
     let failed = |e: &dyn std::fmt::Display| {
-        Fault::new(Code::DEV_START, format!("kong {} on {}: {e}", verb.join(" "), node.id))
+        Fault::new(
+            Code::DEV_START,
+            format!("kong {} on {}: {e}", verb.join(" "), node.id),
+        )
     };
-    let done = command.stdin(Stdio::null()).output().await.map_err(|e| failed(&e))?;
+    let done = command
+        .stdin(Stdio::null())
+        .output()
+        .await
+        .map_err(|e| failed(&e))?;
     if done.status.success() {
         // Tells the agent that this master got no variables. After a stop there is no pid file to copy.
-        let _ = std::fs::copy(node.prefix.join("pids/nginx.pid"), node.prefix.join("pids/plain-start.pid"));
+        let _ = std::fs::copy(
+            node.prefix.join("pids/nginx.pid"),
+            node.prefix.join("pids/plain-start.pid"),
+        );
         return Ok(());
     }
-    Err(failed(&String::from_utf8_lossy(&done.stderr).trim())
-        .hint(format!("see {}", node.prefix.join("logs/error.log").display())))
+    Err(
+        failed(&String::from_utf8_lossy(&done.stderr).trim()).hint(format!(
+            "see {}",
+            node.prefix.join("logs/error.log").display()
+        )),
+    )
 }
 
 fn path() -> String {
@@ -137,26 +184,69 @@ fn path() -> String {
 }
 
 fn log_file(dir: &Path, name: &str) -> io::Result<File> {
-    File::options().create(true).append(true).open(dir.join("log").join(format!("{name}.log")))
+    File::options()
+        .create(true)
+        .append(true)
+        .open(dir.join("log").join(format!("{name}.log")))
 }
 
 fn daemon(executable: &Path, verb: &str, config: &Path, log: File) -> io::Result<Child> {
     let mut command = Command::new(executable);
-    command.arg(verb).arg("--config").arg(config).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    command
+        .arg(verb)
+        .arg("--config")
+        .arg(config)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(log);
     // A separate process group: Ctrl-C only reaches the supervisor, which then ends everything in order.
-    command.process_group(0).kill_on_drop(true).current_dir("/").spawn()
+    command
+        .process_group(0)
+        .kill_on_drop(true)
+        .current_dir("/")
+        .spawn()
 }
 
-async fn member(board: Arc<PidBoard>, index: usize, executable: PathBuf, shutdown: CancellationToken) {
+async fn member(
+    board: Arc<PidBoard>,
+    index: usize,
+    executable: PathBuf,
+    shutdown: CancellationToken,
+) {
     let Member { id, config, .. } = board.plan.members[index].clone();
     let set = |pid| board.set(|p| p.members[index] = pid);
-    keep(&board.plan, &format!("member-{id}"), "control-plane", &executable, &config, set, shutdown).await;
+    keep(
+        &board.plan,
+        &format!("member-{id}"),
+        "control-plane",
+        &executable,
+        &config,
+        set,
+        shutdown,
+    )
+    .await;
 }
 
-async fn agent(board: Arc<PidBoard>, index: usize, executable: PathBuf, shutdown: CancellationToken) {
-    let Node { id, agent_config, .. } = board.plan.nodes[index].clone();
+async fn agent(
+    board: Arc<PidBoard>,
+    index: usize,
+    executable: PathBuf,
+    shutdown: CancellationToken,
+) {
+    let Node {
+        id, agent_config, ..
+    } = board.plan.nodes[index].clone();
     let set = |pid| board.set(|p| p.agents[index] = pid);
-    keep(&board.plan, &format!("agent-{id}"), "node-agent", &executable, &agent_config, set, shutdown).await;
+    keep(
+        &board.plan,
+        &format!("agent-{id}"),
+        "node-agent",
+        &executable,
+        &agent_config,
+        set,
+        shutdown,
+    )
+    .await;
 }
 
 async fn keep(
@@ -170,7 +260,8 @@ async fn keep(
 ) {
     loop {
         let next = Instant::now() + RESTART;
-        let started = log_file(&plan.dir, name).and_then(|log| daemon(executable, verb, config, log));
+        let started =
+            log_file(&plan.dir, name).and_then(|log| daemon(executable, verb, config, log));
         match started {
             Ok(mut child) => {
                 set(child.id().unwrap_or(0));
@@ -193,7 +284,10 @@ async fn keep(
 }
 
 async fn end(mut child: Child) {
-    if let Some(pid) = child.id().and_then(|p| rustix::process::Pid::from_raw(p as i32)) {
+    if let Some(pid) = child
+        .id()
+        .and_then(|p| rustix::process::Pid::from_raw(p as i32))
+    {
         // A stopped process only handles SIGTERM after SIGCONT.
         let _gone = rustix::process::kill_process(pid, rustix::process::Signal::CONT);
         let _gone = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
@@ -205,9 +299,15 @@ async fn end(mut child: Child) {
 
 /// Kong's master by its pid file and its title.
 fn master(prefix: &Path) -> Option<u32> {
-    let pid: u32 = fs::read_to_string(prefix.join("pids/nginx.pid")).ok()?.trim().parse().ok()?;
+    let pid: u32 = fs::read_to_string(prefix.join("pids/nginx.pid"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()?;
     let title = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    String::from_utf8_lossy(&title).starts_with("nginx: master").then_some(pid)
+    String::from_utf8_lossy(&title)
+        .starts_with("nginx: master")
+        .then_some(pid)
 }
 
 async fn kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
@@ -245,7 +345,8 @@ async fn kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
 }
 
 async fn stop(node: &Node, dir: &Path) {
-    let Some(pid) = master(&node.prefix).and_then(|p| rustix::process::Pid::from_raw(p as i32)) else {
+    let Some(pid) = master(&node.prefix).and_then(|p| rustix::process::Pid::from_raw(p as i32))
+    else {
         return;
     };
     let _gone = rustix::process::kill_process(pid, rustix::process::Signal::CONT);

@@ -37,13 +37,20 @@ pub async fn admin(node: &Rc<Node>, request: Incoming) -> Response {
     warn_if_unsafe(node, &request);
     if node.admin.get() == AdminApi::Unloaded {
         let loaded = node.engine.call::<()>("load_api", ());
-        node.admin.set(if loaded.is_ok() { AdminApi::Loaded } else { AdminApi::Broken });
+        node.admin.set(if loaded.is_ok() {
+            AdminApi::Loaded
+        } else {
+            AdminApi::Broken
+        });
         if let Err(error) = loaded {
             let error = error.to_string();
             let error = error.trim_start_matches("runtime error: ");
             log::write(
                 "error",
-                &format!("*2 lua entry thread aborted: runtime error: {error}{}", tail(&request)),
+                &format!(
+                    "*2 lua entry thread aborted: runtime error: {error}{}",
+                    tail(&request)
+                ),
             );
         }
     } else if node.admin.get() == AdminApi::Broken {
@@ -59,12 +66,14 @@ pub async fn admin(node: &Rc<Node>, request: Incoming) -> Response {
     if node.admin.get() == AdminApi::Broken {
         let mut response = Response::new(Body::from(BROKEN_PAGE));
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=UTF-8"));
+        response.headers_mut().insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/html; charset=UTF-8"),
+        );
         return response;
     }
-    if let Err(refusal) = enterprise::check_token(&node.engine.host().conf, &request.parts.headers) {
+    if let Err(refusal) = enterprise::check_token(&node.engine.host().conf, &request.parts.headers)
+    {
         return respond(Err(refusal));
     }
 
@@ -72,7 +81,10 @@ pub async fn admin(node: &Rc<Node>, request: Incoming) -> Response {
     if let Some(response) = metrics(node, &request) {
         return response;
     }
-    let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+    let segments: Vec<&str> = path
+        .split('/')
+        .filter(|segment| !segment.is_empty())
+        .collect();
     let answer = match route(node, &request, &segments) {
         Some(answer) => answer,
         None => match plugin_routes::call(node, &request).await {
@@ -89,7 +101,10 @@ pub fn status(node: &Rc<Node>, request: Incoming) -> Response {
     if let Some(response) = metrics(node, &request) {
         return response;
     }
-    let answer = match (&request.parts.method, request.parts.uri.path().trim_end_matches('/')) {
+    let answer = match (
+        &request.parts.method,
+        request.parts.uri.path().trim_end_matches('/'),
+    ) {
         (&Method::GET, "/status") => Ok((200, root::status(node))),
         (_, "/status/ready") if !version::since(3, 3, 0) => Err(ApiError::not_found()),
         (&Method::GET, "/status/ready") => match node.ready() {
@@ -137,13 +152,19 @@ fn route(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answe
         ["config"] => config::handle(node, request),
         ["plugins", "enabled"] => only(Method::GET, &|| root::enabled(node)),
         ["schemas", ..] if !version::since(1, 2, 0) => return None,
-        ["schemas", kind, "validate"] => only(Method::POST, &|| schemas::validate(node, request, kind)),
-        ["schemas", "plugins", name] => only(Method::GET, &|| schemas::plugin(node, "plugins", name)),
-        ["plugins", "schema", name] => only(Method::GET, &|| schemas::plugin(node, "configs", name)),
-        ["schemas", name] => only(Method::GET, &|| schemas::entity(node, name)),
-        ["clustering", "data-planes"] => {
-            only(Method::GET, &|| hybrid::data_planes(node, &crud::page_query(request)))
+        ["schemas", kind, "validate"] => {
+            only(Method::POST, &|| schemas::validate(node, request, kind))
         }
+        ["schemas", "plugins", name] => {
+            only(Method::GET, &|| schemas::plugin(node, "plugins", name))
+        }
+        ["plugins", "schema", name] => {
+            only(Method::GET, &|| schemas::plugin(node, "configs", name))
+        }
+        ["schemas", name] => only(Method::GET, &|| schemas::entity(node, name)),
+        ["clustering", "data-planes"] => only(Method::GET, &|| {
+            hybrid::data_planes(node, &crud::page_query(request))
+        }),
         ["workspaces", rest @ ..] => return workspaces::handle(request, rest),
         _ => return crud::handle(node, request, segments),
     })
@@ -160,17 +181,28 @@ fn respond(answer: Answer) -> Response {
 /// A JSON response with the headers Kong adds.
 pub fn json_response(status: u16, body: &Value) -> Response {
     let empty = matches!(status, 204 | 304);
-    let mut response = Response::new(if empty { Body::empty() } else { Body::from(body.to_string()) });
-    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = Response::new(if empty {
+        Body::empty()
+    } else {
+        Body::from(body.to_string())
+    });
+    *response.status_mut() =
+        StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let headers = response.headers_mut();
     if !empty {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/json; charset=utf-8"),
+        );
     }
     if let Ok(server) = HeaderValue::try_from(format!("kong/{}", version::simulated())) {
         headers.insert(header::SERVER, server);
     }
     headers.insert("x-kong-admin-latency", HeaderValue::from_static("1"));
-    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_ORIGIN,
+        HeaderValue::from_static("*"),
+    );
     response
 }
 
@@ -189,8 +221,12 @@ fn warn_if_unsafe(node: &Node, request: &Incoming) {
 
 /// What nginx appends to a line about a request.
 fn tail(request: &Incoming) -> String {
-    let host =
-        request.parts.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let host = request
+        .parts
+        .headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
     format!(
         ", client: {}, server: kong_admin, request: \"{} {} HTTP/1.1\", host: \"{host}\"",
         request.peer.ip(),

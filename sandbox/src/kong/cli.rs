@@ -51,7 +51,11 @@ fn usage() -> String {
         " prepare" => !version::since(0, 11, 0),
         _ => false,
     };
-    USAGE.lines().filter(|line| !lacks(line)).collect::<Vec<_>>().join("\n")
+    USAGE
+        .lines()
+        .filter(|line| !lacks(line))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// What a command printed and how it ended; the text is written in one go at the end, as Kong's is.
@@ -149,7 +153,9 @@ pub fn main(words: Vec<String>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(CommandError::Error(message)) => {
-            eprintln!("Error: {message}\n\n  Run with --v (verbose) or --vv (debug) for more details");
+            eprintln!(
+                "Error: {message}\n\n  Run with --v (verbose) or --vv (debug) for more details"
+            );
             ExitCode::FAILURE
         }
         Err(CommandError::Code(code)) => ExitCode::from(code),

@@ -46,10 +46,18 @@ pub struct Conf {
     listeners: BTreeMap<&'static str, Vec<Listener>>,
 }
 
-const LISTENS: [&str; 6] =
-    ["proxy_listen", "admin_listen", "status_listen", "stream_listen", "cluster_listen", "admin_gui_listen"];
+const LISTENS: [&str; 6] = [
+    "proxy_listen",
+    "admin_listen",
+    "status_listen",
+    "stream_listen",
+    "cluster_listen",
+    "admin_gui_listen",
+];
 
-const LOG_LEVELS: [&str; 8] = ["debug", "info", "notice", "warn", "error", "crit", "alert", "emerg"];
+const LOG_LEVELS: [&str; 8] = [
+    "debug", "info", "notice", "warn", "error", "crit", "alert", "emerg",
+];
 
 impl Conf {
     /// Merges the sources. The error is the list of Kong's complaints, one line each.
@@ -62,7 +70,9 @@ impl Conf {
         }
         if sources.environment {
             for (key, value) in std::env::vars() {
-                let Some(key) = key.strip_prefix("KONG_") else { continue };
+                let Some(key) = key.strip_prefix("KONG_") else {
+                    continue;
+                };
                 set(&mut values, key.to_ascii_lowercase(), value);
             }
         }
@@ -109,9 +119,18 @@ impl Conf {
             }
         }
         choice(&values, "log_level", &LOG_LEVELS, &mut errors);
-        let databases: &[&str] = if version::since(1, 1, 0) { &["postgres", "off"] } else { &["postgres"] };
+        let databases: &[&str] = if version::since(1, 1, 0) {
+            &["postgres", "off"]
+        } else {
+            &["postgres"]
+        };
         choice(&values, "database", databases, &mut errors);
-        choice(&values, "role", &["data_plane", "control_plane", "traditional"], &mut errors);
+        choice(
+            &values,
+            "role",
+            &["data_plane", "control_plane", "traditional"],
+            &mut errors,
+        );
         choice(
             &values,
             "router_flavor",
@@ -132,7 +151,9 @@ impl Conf {
             match listen::parse(key, values.get(key).map_or("off", String::as_str)) {
                 Ok(parsed) => {
                     let ssl = parsed.iter().any(|listener| listener.ssl);
-                    let flag = key.replace("_listen", "_ssl_enabled").replace("stream_", "stream_proxy_");
+                    let flag = key
+                        .replace("_listen", "_ssl_enabled")
+                        .replace("stream_", "stream_proxy_");
                     if key != "cluster_listen" {
                         values.insert(flag, ssl.to_string());
                     }
@@ -151,7 +172,11 @@ impl Conf {
                 values.insert(derived.to_owned(), value);
             }
         }
-        if errors.is_empty() { Ok(Self { values, listeners }) } else { Err(errors) }
+        if errors.is_empty() {
+            Ok(Self { values, listeners })
+        } else {
+            Err(errors)
+        }
     }
 
     /// A setting's text; lists are comma joined, booleans `true` or `false`.
@@ -221,12 +246,16 @@ impl Conf {
 
     /// The body of `.kong_env`: every setting that has a value.
     pub fn settings(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.values.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+        self.values
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()))
     }
 }
 
 fn set(values: &mut BTreeMap<String, String>, key: String, value: String) {
-    let dynamic = ["nginx_", "pluginserver_", "vault_"].iter().any(|family| key.starts_with(family));
+    let dynamic = ["nginx_", "pluginserver_", "vault_"]
+        .iter()
+        .any(|family| key.starts_with(family));
     if dynamic || kind(&key).is_some() {
         values.insert(key, value);
     }
@@ -243,7 +272,10 @@ fn defaults() -> BTreeMap<String, String> {
         values.insert("status_listen".to_owned(), "off".to_owned());
     }
     if !version::since(0, 11, 1) {
-        values.insert("lua_package_path".to_owned(), "?/init.lua;./kong/?.lua".to_owned());
+        values.insert(
+            "lua_package_path".to_owned(),
+            "?/init.lua;./kong/?.lua".to_owned(),
+        );
     }
     if !version::since(3, 0, 0) {
         values.insert("admin_gui_listen".to_owned(), "off".to_owned());
@@ -256,17 +288,35 @@ fn kind(key: &str) -> Option<Kind> {
     match key {
         "custom_plugins" => return (!version::since(1, 0, 0)).then_some(Kind::List),
         "plugins" if !version::since(0, 14, 0) => return None,
-        _ if enterprise::SETTINGS.contains(&key) => return version::is_enterprise().then_some(Kind::Text),
+        _ if enterprise::SETTINGS.contains(&key) => {
+            return version::is_enterprise().then_some(Kind::Text);
+        }
         _ => {}
     }
-    let default = defaults::DEFAULTS.iter().find(|(name, _, _)| *name == key).map(|(_, kind, _)| *kind);
-    default.or_else(|| defaults::OPTIONAL.iter().find(|(name, _)| *name == key).map(|(_, kind)| *kind))
+    let default = defaults::DEFAULTS
+        .iter()
+        .find(|(name, _, _)| *name == key)
+        .map(|(_, kind, _)| *kind);
+    default.or_else(|| {
+        defaults::OPTIONAL
+            .iter()
+            .find(|(name, _)| *name == key)
+            .map(|(_, kind)| *kind)
+    })
 }
 
-fn choice(values: &BTreeMap<String, String>, key: &str, allowed: &[&str], errors: &mut Vec<String>) {
+fn choice(
+    values: &BTreeMap<String, String>,
+    key: &str,
+    allowed: &[&str],
+    errors: &mut Vec<String>,
+) {
     if let Some(value) = values.get(key)
         && !allowed.contains(&value.as_str())
     {
-        errors.push(format!("{key} has an invalid value: '{value}' ({})", allowed.join(", ")));
+        errors.push(format!(
+            "{key} has an invalid value: '{value}' ({})",
+            allowed.join(", ")
+        ));
     }
 }

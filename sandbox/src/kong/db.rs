@@ -28,7 +28,13 @@ pub use errors::ApiError;
 pub use operations::{PageQuery, Scope, name_field};
 
 /// The entity kinds a store can hold.
-pub const KINDS: [&str; 5] = ["services", "routes", "consumers", "plugins", "keyauth_credentials"];
+pub const KINDS: [&str; 5] = [
+    "services",
+    "routes",
+    "consumers",
+    "plugins",
+    "keyauth_credentials",
+];
 
 /// The hash of an empty configuration.
 pub const EMPTY_HASH: &str = "00000000000000000000000000000000";
@@ -71,13 +77,19 @@ impl Default for Data {
 impl Data {
     /// The entities of one kind in id order.
     pub fn all<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-        self.entities.get(kind).into_iter().flat_map(|table| table.values())
+        self.entities
+            .get(kind)
+            .into_iter()
+            .flat_map(|table| table.values())
     }
 
     /// The distinct names of all plugin rows, enabled or not.
     pub fn plugin_names(&self) -> Vec<String> {
-        let mut names: Vec<String> =
-            self.all("plugins").filter_map(|row| row["name"].as_str()).map(str::to_owned).collect();
+        let mut names: Vec<String> = self
+            .all("plugins")
+            .filter_map(|row| row["name"].as_str())
+            .map(str::to_owned)
+            .collect();
         names.sort();
         names.dedup();
         names
@@ -85,7 +97,10 @@ impl Data {
 
     /// Kong's complaint about the first plugin row whose plugin is not among `loaded`.
     pub fn in_use_but_not_enabled(&self, loaded: &[String]) -> Option<String> {
-        let missing = self.plugin_names().into_iter().find(|name| !loaded.contains(name))?;
+        let missing = self
+            .plugin_names()
+            .into_iter()
+            .find(|name| !loaded.contains(name))?;
         Some(format!("{missing} plugin is in use but not enabled"))
     }
 }
@@ -108,14 +123,25 @@ impl Store {
         let shared = conf.has_database();
         let path = if shared {
             let directory = PathBuf::from(conf.text("pg_host"));
-            let schema = conf.get("pg_schema").map(|schema| format!(".{schema}")).unwrap_or_default();
+            let schema = conf
+                .get("pg_schema")
+                .map(|schema| format!(".{schema}"))
+                .unwrap_or_default();
             directory
                 .is_absolute()
                 .then(|| directory.join(format!("{}{schema}.kongdb", conf.text("pg_database"))))
         } else {
-            Some(conf.prefix().join(conf.text("lmdb_environment_path")).join("data.mdb"))
+            Some(
+                conf.prefix()
+                    .join(conf.text("lmdb_environment_path"))
+                    .join("data.mdb"),
+            )
         };
-        Self { path, shared, cache: RefCell::new(None) }
+        Self {
+            path,
+            shared,
+            cache: RefCell::new(None),
+        }
     }
 
     /// Whether other nodes may share this store.
@@ -125,7 +151,10 @@ impl Store {
 
     /// Whether the database answers.
     pub fn reachable(&self) -> bool {
-        self.path.as_ref().and_then(|path| path.parent()).is_some_and(std::path::Path::is_dir)
+        self.path
+            .as_ref()
+            .and_then(|path| path.parent())
+            .is_some_and(std::path::Path::is_dir)
     }
 
     /// The present data. Fails when the database is down.
@@ -180,6 +209,8 @@ impl Store {
     }
 
     fn path(&self) -> io::Result<&PathBuf> {
-        self.path.as_ref().ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused))
+        self.path
+            .as_ref()
+            .ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused))
     }
 }

@@ -145,17 +145,30 @@ pub fn shared_dicts(conf: &Conf) -> Vec<String> {
     let value = conf.text("nginx_http_lua_shared_dict");
     let name = |(at, part): (usize, &str)| {
         let part = part.trim();
-        let made = if at == 0 { part } else { part.strip_prefix("lua_shared_dict ")? };
+        let made = if at == 0 {
+            part
+        } else {
+            part.strip_prefix("lua_shared_dict ")?
+        };
         made.split_whitespace().next().map(str::to_owned)
     };
-    value.split(';').enumerate().filter_map(name).chain(template::shared_dicts(conf)).collect()
+    value
+        .split(';')
+        .enumerate()
+        .filter_map(name)
+        .chain(template::shared_dicts(conf))
+        .collect()
 }
 
 /// The complaint of `nginx -t` about the first injected directive that nginx does not know.
 pub fn check(conf: &Conf) -> Result<(), String> {
     for (key, value) in conf.settings() {
-        let Some(rest) = key.strip_prefix("nginx_") else { continue };
-        let Some((block, directive)) = rest.split_once('_') else { continue };
+        let Some(rest) = key.strip_prefix("nginx_") else {
+            continue;
+        };
+        let Some((block, directive)) = rest.split_once('_') else {
+            continue;
+        };
         if OWN.contains(&rest) || !BLOCKS.contains(&block) {
             continue;
         }
@@ -166,8 +179,14 @@ pub fn check(conf: &Conf) -> Result<(), String> {
             ));
         }
         let file = Path::new(value);
-        if directive == "include" && file.is_absolute() && !value.contains(['*', ';']) && !file.exists() {
-            return Err(format!("open() \"{value}\" failed (2: No such file or directory)"));
+        if directive == "include"
+            && file.is_absolute()
+            && !value.contains(['*', ';'])
+            && !file.exists()
+        {
+            return Err(format!(
+                "open() \"{value}\" failed (2: No such file or directory)"
+            ));
         }
     }
     Ok(())
@@ -176,8 +195,21 @@ pub fn check(conf: &Conf) -> Result<(), String> {
 /// Whether a request passes an injected `if ($http_NAME != VALUE) { return 403; }` of the server `block`.
 pub fn admits(conf: &Conf, block: &str, headers: &http::HeaderMap) -> bool {
     let family = format!("nginx_{block}_");
-    let values = conf.settings().filter(|(key, _)| key.starts_with(&family)).map(|(_, value)| value);
-    let mut demands =
-        values.filter_map(|value| value.split_once("if ($http_")?.1.split_once(')')?.0.split_once(" != "));
-    demands.all(|(name, wanted)| headers.get(name.replace('_', "-")).is_some_and(|sent| sent == wanted))
+    let values = conf
+        .settings()
+        .filter(|(key, _)| key.starts_with(&family))
+        .map(|(_, value)| value);
+    let mut demands = values.filter_map(|value| {
+        value
+            .split_once("if ($http_")?
+            .1
+            .split_once(')')?
+            .0
+            .split_once(" != ")
+    });
+    demands.all(|(name, wanted)| {
+        headers
+            .get(name.replace('_', "-"))
+            .is_some_and(|sent| sent == wanted)
+    })
 }

@@ -20,7 +20,9 @@ pub fn base64(bytes: &[u8]) -> String {
 
 /// Decodes standard or URL-safe base64, padded or not.
 pub fn base64_decode(text: &str) -> Option<Vec<u8>> {
-    LENIENT.decode(text.replace('-', "+").replace('_', "/")).ok()
+    LENIENT
+        .decode(text.replace('-', "+").replace('_', "/"))
+        .ok()
 }
 
 /// The MD5 of `bytes` as 32 hexadecimal digits.
@@ -36,7 +38,11 @@ mod tests {
     fn offsets_survive_every_form_of_base64() {
         assert_eq!(base64(b"[\"a?>\"]"), "WyJhPz4iXQ==");
         for text in ["WyJhPz4iXQ==", "WyJhPz4iXQ", "WyJhPz4iXR"] {
-            assert_eq!(base64_decode(text).as_deref(), Some(&b"[\"a?>\"]"[..]), "{text}");
+            assert_eq!(
+                base64_decode(text).as_deref(),
+                Some(&b"[\"a?>\"]"[..]),
+                "{text}"
+            );
         }
         assert_eq!(base64_decode("_-8"), base64_decode("/+8="));
         assert_eq!(base64_decode("no base64!"), None);

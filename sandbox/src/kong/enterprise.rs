@@ -8,12 +8,20 @@ use super::db::ApiError;
 use super::version;
 
 /// Its settings that the stand-in knows.
-pub const SETTINGS: [&str; 4] = ["enforce_rbac", "rbac_auth_header", "license_data", "license_path"];
+pub const SETTINGS: [&str; 4] = [
+    "enforce_rbac",
+    "rbac_auth_header",
+    "license_data",
+    "license_path",
+];
 
 /// From 3.10 on, a Kong starts only with a licence, unless a database or a control plane can bring one. Any text is a licence.
 pub fn check_licence(conf: &Conf) -> Result<(), String> {
     let is_alone = !conf.has_database() && conf.text("role") == "traditional";
-    let has_one = conf.get("license_data").or(conf.get("license_path")).is_some();
+    let has_one = conf
+        .get("license_data")
+        .or(conf.get("license_path"))
+        .is_some();
     if version::is_enterprise() && version::since(3, 10, 0) && is_alone && !has_one {
         return Err(
             "nginx: [alert] Error validating Kong license: license path environment variable not set".into(),

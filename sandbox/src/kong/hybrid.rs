@@ -33,5 +33,12 @@ struct Hello {
 
 /// Versions of the plugins that a node has loaded.
 fn loaded(node: &Node) -> Option<BTreeMap<String, String>> {
-    Some(node.engine.available().ok()?.into_iter().map(|(name, version, _)| (name, version)).collect())
+    Some(
+        node.engine
+            .available()
+            .ok()?
+            .into_iter()
+            .map(|(name, version, _)| (name, version))
+            .collect(),
+    )
 }

@@ -8,7 +8,9 @@ use std::sync::Mutex;
 use jiff::Zoned;
 
 /// Severities from loudest to quietest, as nginx numbers them.
-const LEVELS: [&str; 8] = ["emerg", "alert", "crit", "error", "warn", "notice", "info", "debug"];
+const LEVELS: [&str; 8] = [
+    "emerg", "alert", "crit", "error", "warn", "notice", "info", "debug",
+];
 
 /// The process's log, inherited over forks; lines go out in one write each.
 static SINK: Mutex<Option<Sink>> = Mutex::new(None);
@@ -20,7 +22,11 @@ struct Sink {
 
 /// The file that a setting like `proxy_error_log` names.
 pub fn path(prefix: &Path, setting: &str) -> PathBuf {
-    prefix.join(if setting == "stderr" { "/dev/stderr" } else { setting })
+    prefix.join(if setting == "stderr" {
+        "/dev/stderr"
+    } else {
+        setting
+    })
 }
 
 /// Opens the log of a node and keeps everything at `level` or louder.
@@ -39,7 +45,11 @@ pub fn write(level: &str, message: &str) {
     let Ok(mut sink) = SINK.lock() else { return };
     let Some(sink) = sink.as_mut() else { return };
     if rank <= sink.threshold {
-        let line = format!("{} [{level}] {}#0: {message}\n", timestamp(), std::process::id());
+        let line = format!(
+            "{} [{level}] {}#0: {message}\n",
+            timestamp(),
+            std::process::id()
+        );
         // A full disk must not take the node down; nginx drops the line too.
         let _ = sink.file.write_all(line.as_bytes());
     }
@@ -49,17 +59,26 @@ static ACCESS: Mutex<Option<File>> = Mutex::new(None);
 
 /// Opens the file that `proxy_access_log` names.
 pub fn open_access(prefix: &Path, setting: &str) {
-    let name =
-        setting.split_whitespace().next().filter(|name| *name != "off" && !name.starts_with("syslog:"));
+    let name = setting
+        .split_whitespace()
+        .next()
+        .filter(|name| *name != "off" && !name.starts_with("syslog:"));
     if let Ok(mut access) = ACCESS.lock() {
-        *access =
-            name.and_then(|name| OpenOptions::new().create(true).append(true).open(prefix.join(name)).ok());
+        *access = name.and_then(|name| {
+            OpenOptions::new()
+                .create(true)
+                .append(true)
+                .open(prefix.join(name))
+                .ok()
+        });
     }
 }
 
 /// Logs one request to the proxy.
 pub fn access(client: std::net::IpAddr, request: &str, status: u16) {
-    let Ok(mut access) = ACCESS.lock() else { return };
+    let Ok(mut access) = ACCESS.lock() else {
+        return;
+    };
     let Some(file) = access.as_mut() else { return };
     let time = Zoned::now().strftime("%d/%b/%Y:%H:%M:%S %z");
     let _ = file.write_all(format!("{client} - - [{time}] \"{request}\" {status}\n").as_bytes());

@@ -130,7 +130,11 @@ impl Engine {
         options.set("bundled", bundled().collect::<Vec<_>>())?;
         let boot: Function = load_source.call("boot")?;
         boot.call::<()>((functions, &load_source, options))?;
-        Ok(Self { lua, host, load_source })
+        Ok(Self {
+            lua,
+            host,
+            load_source,
+        })
     }
 
     /// The VM's host.
@@ -146,8 +150,17 @@ impl Engine {
     /// Runs Kong's init phase. The error is the text that nginx prints after `init_by_lua error: `.
     pub fn init_by_lua(&self) -> Result<(), String> {
         // The prometheus plugin adds a shared dictionary, which moves the block down by a line.
-        let line =
-            if self.host.conf.loaded_plugins().iter().any(|name| name == "prometheus") { 44 } else { 43 };
+        let line = if self
+            .host
+            .conf
+            .loaded_plugins()
+            .iter()
+            .any(|name| name == "prometheus")
+        {
+            44
+        } else {
+            43
+        };
         let run = || -> mlua::Result<Option<String>> {
             let (_, text) = sources::find("init_by_lua").unwrap_or_default();
             let main = self
@@ -179,8 +192,16 @@ impl Engine {
                 )
                 .into_function()?;
             let (chunk, text) = sources::find("cmd_worker").unwrap_or_default();
-            let line = if self.host.conf.has_database() { "154" } else { "158" };
-            let worker = self.lua.load(text).set_name(chunk.replace("NNN", line)).into_function()?;
+            let line = if self.host.conf.has_database() {
+                "154"
+            } else {
+                "158"
+            };
+            let worker = self
+                .lua
+                .load(text)
+                .set_name(chunk.replace("NNN", line))
+                .into_function()?;
             guarded.call((&self.load_source, worker))
         };
         match run() {
@@ -203,7 +224,11 @@ impl Engine {
             .map(|entry| {
                 // A VERSION that passed the loader always cleans; `scm` never gets here.
                 let version: Option<String> = entry.get("version")?;
-                Ok((entry.get("name")?, version.unwrap_or_default(), entry.get("priority")?))
+                Ok((
+                    entry.get("name")?,
+                    version.unwrap_or_default(),
+                    entry.get("priority")?,
+                ))
             })
             .collect()
     }
@@ -216,11 +241,16 @@ impl Engine {
     /// Rebuilds the plugins iterator from the datastore's rows.
     pub fn build_iterator(&self, data: &Data) -> mlua::Result<()> {
         let rows: Vec<Value> = data.all("plugins").cloned().collect();
-        self.runtime("build_iterator")?.call(json::to_lua(&self.lua, &Value::Array(rows))?)
+        self.runtime("build_iterator")?
+            .call(json::to_lua(&self.lua, &Value::Array(rows))?)
     }
 
     /// Calls a runtime function that takes a request.
-    pub fn call<R: mlua::FromLuaMulti>(&self, name: &str, args: impl mlua::IntoLuaMulti) -> mlua::Result<R> {
+    pub fn call<R: mlua::FromLuaMulti>(
+        &self,
+        name: &str,
+        args: impl mlua::IntoLuaMulti,
+    ) -> mlua::Result<R> {
         self.runtime(name)?.call(args)
     }
 
@@ -240,9 +270,15 @@ pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
         return CoroutineStop::Finished(values);
     }
     let mut values = values.into_iter();
-    match values.next().and_then(|kind| kind.as_string().map(mlua::LuaString::to_string_lossy)).as_deref() {
+    match values
+        .next()
+        .and_then(|kind| kind.as_string().map(mlua::LuaString::to_string_lossy))
+        .as_deref()
+    {
         Some("sleep") => {
-            let seconds = values.next().and_then(|value| value.as_f64().or(value.as_i32().map(f64::from)));
+            let seconds = values
+                .next()
+                .and_then(|value| value.as_f64().or(value.as_i32().map(f64::from)));
             CoroutineStop::Sleeping(seconds.unwrap_or_default())
         }
         _ => CoroutineStop::Exited,
@@ -253,7 +289,10 @@ pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
 pub async fn drive(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
     let mut stop = step(thread, args);
     while let CoroutineStop::Sleeping(seconds) = stop {
-        tokio::time::sleep(std::time::Duration::from_secs_f64(seconds.clamp(0.0, 86_400.0))).await;
+        tokio::time::sleep(std::time::Duration::from_secs_f64(
+            seconds.clamp(0.0, 86_400.0),
+        ))
+        .await;
         stop = step(thread, ());
     }
     stop

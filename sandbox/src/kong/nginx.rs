@@ -50,7 +50,12 @@ pub fn command(prefix: &std::path::Path) -> Command {
 pub fn from_command_line(args: impl Iterator<Item = OsString>) -> ExitCode {
     use std::os::unix::process::CommandExt;
     let args: Vec<OsString> = args.collect();
-    let complaint = match args.iter().skip_while(|arg| *arg != "-p").nth(1).map(PathBuf::from) {
+    let complaint = match args
+        .iter()
+        .skip_while(|arg| *arg != "-p")
+        .nth(1)
+        .map(PathBuf::from)
+    {
         Some(prefix) if args.iter().any(|arg| arg == "-t") => {
             match cycle::read_conf(&prefix).and_then(|conf| directives::check(&conf)) {
                 Ok(()) => return ExitCode::SUCCESS,
@@ -66,7 +71,9 @@ pub fn from_command_line(args: impl Iterator<Item = OsString>) -> ExitCode {
 
 /// Runs as the nginx of a prefix: `prefix` is what follows [`VERB`].
 pub fn main(prefix: Option<OsString>) -> ExitCode {
-    let Some(prefix) = prefix.map(PathBuf::from) else { return ExitCode::FAILURE };
+    let Some(prefix) = prefix.map(PathBuf::from) else {
+        return ExitCode::FAILURE;
+    };
     raw::block_signals();
     let title = raw::Title::claim();
     if let Some(title) = &title {
@@ -87,14 +94,19 @@ pub fn main(prefix: Option<OsString>) -> ExitCode {
 fn node_id(prefix: &std::path::Path, conf: &Conf) -> Result<String, String> {
     let file = prefix.join("kong.id");
     let keeps = conf.text("role") == "data_plane" && version::since(3, 1, 0);
-    let kept = || std::fs::read_to_string(&file).ok().filter(|id| keeps && uuid::Uuid::parse_str(id).is_ok());
+    let kept = || {
+        std::fs::read_to_string(&file)
+            .ok()
+            .filter(|id| keeps && uuid::Uuid::parse_str(id).is_ok())
+    };
     if let Some(id) = conf.get("node_id").map(str::to_owned).or_else(kept) {
         return Ok(id);
     }
     let id = uuid::Uuid::new_v4().to_string();
     if keeps {
-        std::fs::write(&file, &id)
-            .map_err(|error| format!("failed to persist node_id to {}: {error}\n", file.display()))?;
+        std::fs::write(&file, &id).map_err(|error| {
+            format!("failed to persist node_id to {}: {error}\n", file.display())
+        })?;
     }
     Ok(id)
 }
@@ -104,30 +116,40 @@ fn start(prefix: &std::path::Path, title: Option<raw::Title>) -> Result<(), Stri
     let level = conf.text("log_level").to_owned();
     let log_path = log::path(prefix, conf.text("proxy_error_log"));
     log::open(&log_path, &level).map_err(|error| {
-        format!("nginx: [alert] could not open error log file: {}: {error}\n", log_path.display())
+        format!(
+            "nginx: [alert] could not open error log file: {}: {error}\n",
+            log_path.display()
+        )
     })?;
     log::open_access(prefix, conf.text("proxy_access_log"));
-    let shared =
-        shm::SharedMemory::new().map_err(|error| format!("nginx: [emerg] mmap() failed: {error}\n"))?;
+    let shared = shm::SharedMemory::new()
+        .map_err(|error| format!("nginx: [emerg] mmap() failed: {error}\n"))?;
     let node_id = node_id(prefix, &conf)?;
-    let mut cycle = Cycle::init(prefix, conf, shared, &node_id, true).map_err(|failure| match failure {
-        CycleError::Lua(error) => {
-            if version::is_ancient() {
-                log::write("error", &format!("[lua] kong.lua:141: init(): Startup error: {error}"));
-                return format!("nginx: [error] Startup error: {error}\n");
+    let mut cycle =
+        Cycle::init(prefix, conf, shared, &node_id, true).map_err(|failure| match failure {
+            CycleError::Lua(error) => {
+                if version::is_ancient() {
+                    log::write(
+                        "error",
+                        &format!("[lua] kong.lua:141: init(): Startup error: {error}"),
+                    );
+                    return format!("nginx: [error] Startup error: {error}\n");
+                }
+                log::write("error", &format!("init_by_lua error: {error}"));
+                format!("nginx: [error] init_by_lua error: {error}\n")
             }
-            log::write("error", &format!("init_by_lua error: {error}"));
-            format!("nginx: [error] init_by_lua error: {error}\n")
-        }
-        CycleError::Conf(error) => format!("nginx: [emerg] {error}\n"),
-    })?;
+            CycleError::Conf(error) => format!("nginx: [emerg] {error}\n"),
+        })?;
     cycle.listeners = binds::open(&cycle.conf, &[], |line| eprintln!("nginx: [emerg] {line}"))
         .map_err(|()| "nginx: [emerg] still could not bind()\n".to_owned())?;
     let pid_file = prefix::pid_file(prefix);
-    let own =
-        |pid: i32| std::fs::write(&pid_file, format!("{pid}\n")).map_err(|e| format!("nginx: [emerg] {e}\n"));
+    let own = |pid: i32| {
+        std::fs::write(&pid_file, format!("{pid}\n")).map_err(|e| format!("nginx: [emerg] {e}\n"))
+    };
     if cycle.conf.text("nginx_main_daemon") == "on" {
-        match raw::fork_process().map_err(|error| format!("nginx: [emerg] fork() failed: {error}\n"))? {
+        match raw::fork_process()
+            .map_err(|error| format!("nginx: [emerg] fork() failed: {error}\n"))?
+        {
             raw::Fork::Parent(pid) => return own(pid),
             raw::Fork::Child => {
                 // This only fails if the process already is a session leader, which is fine.

@@ -85,7 +85,8 @@ impl Node {
     /// Whether any entity of `plugin` is in service.
     pub fn configures(&self, plugin: &str) -> bool {
         let data = self.iterated.borrow();
-        data.all("plugins").any(|row| row["name"] == plugin && row["enabled"] != false)
+        data.all("plugins")
+            .any(|row| row["name"] == plugin && row["enabled"] != false)
     }
 
     /// Kong's init_worker phase.
@@ -93,7 +94,9 @@ impl Node {
         self.shared.set_worker(number, std::process::id());
         let data = self.store().read().unwrap_or_default();
         self.build_router(&data);
-        if let Some(complaint) = data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins()) {
+        if let Some(complaint) =
+            data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins())
+        {
             let error = if self.store().is_shared() {
                 format!("failed to build the plugins iterator: {complaint}")
             } else {
@@ -178,10 +181,15 @@ impl Node {
         if !local && !behind {
             return;
         }
-        let Ok(data) = self.store().read() else { return };
+        let Ok(data) = self.store().read() else {
+            return;
+        };
         let table = |data: &Data, kind: &str| data.entities.get(kind).cloned().unwrap_or_default();
-        let differs =
-            |built: &Data, kinds: &[&str]| kinds.iter().any(|kind| table(built, kind) != table(&data, kind));
+        let differs = |built: &Data, kinds: &[&str]| {
+            kinds
+                .iter()
+                .any(|kind| table(built, kind) != table(&data, kind))
+        };
         let reroute = differs(&self.routed.borrow(), &["services", "routes"]);
         if reroute || self.routed.borrow().version != data.version {
             self.build_router(&data);
@@ -194,7 +202,9 @@ impl Node {
             *self.iterated.borrow_mut() = Rc::clone(&data);
             return;
         }
-        if let Some(complaint) = data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins()) {
+        if let Some(complaint) =
+            data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins())
+        {
             log::write(
                 "error",
                 &format!(
@@ -209,11 +219,12 @@ impl Node {
 
     /// Replaces the configuration of a node without a database: in this worker at once, in the others soon.
     pub fn replace(&self, new: Data) -> Result<(), ApiError> {
-        self.store().write(|data: &mut Data| -> Result<(), ApiError> {
-            data.entities = new.entities;
-            data.hash = new.hash;
-            Ok(())
-        })?;
+        self.store()
+            .write(|data: &mut Data| -> Result<(), ApiError> {
+                data.entities = new.entities;
+                data.hash = new.hash;
+                Ok(())
+            })?;
         self.shared.bump_config();
         self.adopt(&self.store().read()?);
         Ok(())
@@ -257,7 +268,11 @@ impl Node {
             return Ok(());
         }
         let workers = self.workers as u64;
-        if self.store().read().map_or(true, |data| data.hash == EMPTY_HASH) {
+        if self
+            .store()
+            .read()
+            .map_or(true, |data| data.hash == EMPTY_HASH)
+        {
             return Err("no configuration available (empty configuration present)".to_owned());
         }
         if routers < workers {

@@ -30,11 +30,18 @@ pub struct Server {
 pub fn of(conf: &Conf) -> Vec<Server> {
     let server = |name: &str| {
         let name = name.to_lowercase();
-        let setting = |key: &str| conf.get(&format!("pluginserver_{}_{key}", name.replace('-', "_")));
-        let sockets = if version::since(3, 9, 0) { conf.prefix() } else { "/usr/local/kong".into() };
-        let program = Some(format!("/usr/local/bin/{name}")).filter(|path| Path::new(path).exists());
+        let setting =
+            |key: &str| conf.get(&format!("pluginserver_{}_{key}", name.replace('-', "_")));
+        let sockets = if version::since(3, 9, 0) {
+            conf.prefix()
+        } else {
+            "/usr/local/kong".into()
+        };
+        let program =
+            Some(format!("/usr/local/bin/{name}")).filter(|path| Path::new(path).exists());
         Server {
-            socket: setting("socket").map_or_else(|| sockets.join(format!("{name}.socket")), PathBuf::from),
+            socket: setting("socket")
+                .map_or_else(|| sockets.join(format!("{name}.socket")), PathBuf::from),
             start: setting("start_cmd").map(str::to_owned).or(program),
             query: setting("query_cmd").map(str::to_owned),
             name,
@@ -57,17 +64,27 @@ pub fn are_started(conf: &Conf) -> bool {
 pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, String> {
     for server in servers {
         let Some(query) = &server.query else { continue };
-        let ended = std::process::Command::new("/bin/sh").args(["-c", query]).output();
-        let dump: Value = serde_json::from_slice(&ended.map(|ended| ended.stdout).unwrap_or_default())
-            .map_err(|error| {
-                format!("failed loading external plugins: failed decoding plugin info: {error}")
-            })?;
+        let ended = std::process::Command::new("/bin/sh")
+            .args(["-c", query])
+            .output();
+        let dump: Value = serde_json::from_slice(
+            &ended.map(|ended| ended.stdout).unwrap_or_default(),
+        )
+        .map_err(|error| {
+            format!("failed loading external plugins: failed decoding plugin info: {error}")
+        })?;
 
         let mut plugins = dump["Plugins"].as_array().into_iter().flatten();
         if let Some(mut found) = plugins.find(|found| found["Name"] == plugin).cloned() {
             // These versions use a server only after they have checked it, which they do only for one that they start.
-            let is_ready = server.start.is_some() || !version::since(3, 1, 0) || version::since(3, 5, 0);
-            found["Socket"] = if is_ready { server.socket.to_string_lossy() } else { "".into() }.into();
+            let is_ready =
+                server.start.is_some() || !version::since(3, 1, 0) || version::since(3, 5, 0);
+            found["Socket"] = if is_ready {
+                server.socket.to_string_lossy()
+            } else {
+                "".into()
+            }
+            .into();
             return Ok(Some(found));
         }
     }
@@ -94,14 +111,27 @@ pub fn start(conf: &Conf) {
         tokio::task::spawn_local(async move {
             loop {
                 let mut command = tokio::process::Command::new("/bin/sh");
-                command.args(["-c", &format!("exec {start}")]).stdin(Stdio::null()).kill_on_drop(true);
-                let Ok(status) = command.stdout(Stdio::null()).stderr(Stdio::null()).status().await else {
+                command
+                    .args(["-c", &format!("exec {start}")])
+                    .stdin(Stdio::null())
+                    .kill_on_drop(true);
+                let Ok(status) = command
+                    .stdout(Stdio::null())
+                    .stderr(Stdio::null())
+                    .status()
+                    .await
+                else {
                     return;
                 };
 
-                let how = status.code().map_or("signal 9".to_owned(), |code| format!("exit {code}"));
+                let how = status
+                    .code()
+                    .map_or("signal 9".to_owned(), |code| format!("exit {code}"));
                 let words = format!("external pluginserver '{name}' terminated: {how}");
-                log::write("notice", &format!("*5 [kong] process.lua:176 {words}, context: ngx.timer"));
+                log::write(
+                    "notice",
+                    &format!("*5 [kong] process.lua:176 {words}, context: ngx.timer"),
+                );
                 tokio::time::sleep(RESPAWN_PAUSE).await;
             }
         });

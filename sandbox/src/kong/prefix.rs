@@ -23,12 +23,20 @@ const HEADER: &str = "\
 
 /// Path of `.kong_env` in a prefix.
 pub fn kong_env(prefix: &Path) -> PathBuf {
-    prefix.join(if version::since(0, 10, 0) { ".kong_env" } else { "kong.conf" })
+    prefix.join(if version::since(0, 10, 0) {
+        ".kong_env"
+    } else {
+        "kong.conf"
+    })
 }
 
 /// Pid file of the master.
 pub fn pid_file(prefix: &Path) -> PathBuf {
-    prefix.join(if version::is_ancient() { "nginx.pid" } else { "pids/nginx.pid" })
+    prefix.join(if version::is_ancient() {
+        "nginx.pid"
+    } else {
+        "pids/nginx.pid"
+    })
 }
 
 /// Creates the directories and log files of a prefix without touching its configuration. True if the prefix was new.
@@ -36,50 +44,83 @@ pub fn create(conf: &Conf) -> io::Result<bool> {
     let prefix = conf.prefix();
     let new = !prefix.exists();
     let lmdb = prefix.join(conf.text("lmdb_environment_path"));
-    for directory in [prefix.join("logs"), prefix.join("pids"), prefix.join("sockets"), lmdb.clone()] {
+    for directory in [
+        prefix.join("logs"),
+        prefix.join("pids"),
+        prefix.join("sockets"),
+        lmdb.clone(),
+    ] {
         fs::create_dir_all(directory)?;
     }
-    for file in ["logs/access.log", "logs/admin_access.log", "logs/error.log", ".ca_combined"] {
-        OpenOptions::new().create(true).append(true).open(prefix.join(file))?;
+    for file in [
+        "logs/access.log",
+        "logs/admin_access.log",
+        "logs/error.log",
+        ".ca_combined",
+    ] {
+        OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(prefix.join(file))?;
     }
     for file in ["data.mdb", "lock.mdb"] {
-        OpenOptions::new().create(true).append(true).open(lmdb.join(file))?;
+        OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(lmdb.join(file))?;
     }
     Ok(new)
 }
 
 /// Writes `.kong_env` and the nginx configuration, then tests the latter as `nginx -t` would.
 pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
-    let custom = template.map(|path| template::render(path, conf)).transpose()?;
+    let custom = template
+        .map(|path| template::render(path, conf))
+        .transpose()?;
     let prefix = conf.prefix();
-    let failed = |error: io::Error| format!("could not prepare Kong prefix at {}: {error}", prefix.display());
+    let failed = |error: io::Error| {
+        format!(
+            "could not prepare Kong prefix at {}: {error}",
+            prefix.display()
+        )
+    };
     create(conf).map_err(failed)?;
     let conf = &conf.with_certificate_files().map_err(failed)?;
     write_conf(conf, &prefix, custom).map_err(failed)?;
     write_env(conf, &prefix).map_err(failed)?;
-    directives::check(conf).and_then(|()| check_rights(conf)).map_err(|complaint| {
-        format!(
-            "nginx configuration is invalid (exit code 1):\nnginx: [emerg] {complaint}\n\
+    directives::check(conf)
+        .and_then(|()| check_rights(conf))
+        .map_err(|complaint| {
+            format!(
+                "nginx configuration is invalid (exit code 1):\nnginx: [emerg] {complaint}\n\
              nginx: configuration file {}/nginx.conf test failed\n",
-            prefix.display()
-        )
-    })
+                prefix.display()
+            )
+        })
 }
 
 /// `nginx -t` opens the keys and binds the ports. It accepts a port that is in use.
 fn check_rights(conf: &Conf) -> Result<(), String> {
     let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-    if let Some(key) =
-        grammar::items(conf.text("ssl_cert_key")).iter().find(|key| fs::File::open(key).is_err_and(is_denied))
+    if let Some(key) = grammar::items(conf.text("ssl_cert_key"))
+        .iter()
+        .find(|key| fs::File::open(key).is_err_and(is_denied))
     {
-        return Err(format!("cannot load certificate key \"{key}\": Permission denied"));
+        return Err(format!(
+            "cannot load certificate key \"{key}\": Permission denied"
+        ));
     }
-    let addresses = conf.listeners("proxy_listen").iter().map(|listener| listener.address);
+    let addresses = conf
+        .listeners("proxy_listen")
+        .iter()
+        .map(|listener| listener.address);
     match addresses
         .filter(|address| address.port() < 1024)
         .find(|address| TcpListener::bind(address).is_err_and(is_denied))
     {
-        Some(address) => Err(format!("bind() to {address} failed (13: Permission denied)")),
+        Some(address) => Err(format!(
+            "bind() to {address} failed (13: Permission denied)"
+        )),
         None => Ok(()),
     }
 }
@@ -91,7 +132,12 @@ fn write_env(conf: &Conf, prefix: &Path) -> io::Result<()> {
         text.push_str(&format!("{key} = {}\n", grammar::escape(value)));
     }
     let scratch = prefix.join(format!(".kong_env.{}", std::process::id()));
-    let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o640).open(&scratch)?;
+    let mut file = OpenOptions::new()
+        .create(true)
+        .truncate(true)
+        .write(true)
+        .mode(0o640)
+        .open(&scratch)?;
     file.write_all(text.as_bytes())?;
     fs::rename(scratch, kong_env(prefix))
 }
@@ -101,7 +147,8 @@ fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<
         let family = format!("nginx_{block}_");
         conf.settings()
             .filter_map(|(key, value)| {
-                key.strip_prefix(&family).map(|directive| format!("{directive} {value};\n"))
+                key.strip_prefix(&family)
+                    .map(|directive| format!("{directive} {value};\n"))
             })
             .collect::<String>()
     };
@@ -110,7 +157,9 @@ fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<
          # injected nginx_events_* directives\n    {}}}\n\nhttp {{\n    include 'nginx-kong.conf';\n}}\n",
         conf.text("lmdb_environment_path"),
         conf.text("lmdb_map_size"),
-        inject("events").replace('\n', "\n    ").trim_end_matches("    "),
+        inject("events")
+            .replace('\n', "\n    ")
+            .trim_end_matches("    "),
     );
     let listens = |key: &str| {
         conf.listeners(key)
@@ -118,7 +167,10 @@ fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<
             .map(|listener| format!("    listen {};\n", listener.text))
             .collect::<String>()
     };
-    let prometheus = conf.loaded_plugins().iter().any(|name| name == "prometheus");
+    let prometheus = conf
+        .loaded_plugins()
+        .iter()
+        .any(|name| name == "prometheus");
     let http = format!(
         "server_tokens off;\n\nerror_log {} {};\n\nlua_package_path       '{}';\nlua_package_cpath      '{}';\n\
          lua_socket_pool_size   {};\nlua_shared_dict kong 5m;\n{}\ninit_by_lua_block {{\n    Kong = require 'kong'\n    \
@@ -129,7 +181,11 @@ fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<
         paths::rendered_path(conf),
         paths::rendered_cpath(conf),
         conf.text("lua_socket_pool_size"),
-        if prometheus { "lua_shared_dict prometheus_metrics 5m;\n" } else { "" },
+        if prometheus {
+            "lua_shared_dict prometheus_metrics 5m;\n"
+        } else {
+            ""
+        },
         listens("proxy_listen"),
         listens("admin_listen"),
         listens("status_listen"),
@@ -152,16 +208,26 @@ fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<
 
 /// The search paths that were rendered into `nginx-kong.conf`.
 pub fn rendered_search(prefix: &Path) -> io::Result<paths::SearchPaths> {
-    let name = if version::is_ancient() { "nginx.conf" } else { "nginx-kong.conf" };
+    let name = if version::is_ancient() {
+        "nginx.conf"
+    } else {
+        "nginx-kong.conf"
+    };
     let text = fs::read_to_string(prefix.join(name))?;
     let quoted = |directive: &str| {
-        let line = text.lines().find(|line| line.trim_start().starts_with(directive)).unwrap_or_default();
+        let line = text
+            .lines()
+            .find(|line| line.trim_start().starts_with(directive))
+            .unwrap_or_default();
         line.split_once('\'')
             .and_then(|(_, rest)| rest.rsplit_once('\''))
             .map_or("", |(value, _)| value)
             .to_owned()
     };
-    Ok(paths::nginx(&quoted("lua_package_path"), &quoted("lua_package_cpath")))
+    Ok(paths::nginx(
+        &quoted("lua_package_path"),
+        &quoted("lua_package_cpath"),
+    ))
 }
 
 /// Pid of the running master, by the pid file and a signal 0.

@@ -27,7 +27,11 @@ pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
     log::access(
         client,
         &request,
-        if let Reply::Response(response) = &reply { response.status().as_u16() } else { 500 },
+        if let Reply::Response(response) = &reply {
+            response.status().as_u16()
+        } else {
+            500
+        },
     );
     reply
 }
@@ -37,7 +41,11 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
     let router = node.router();
     let Some(found) = router.find(&incoming) else {
         let id = uuid::Uuid::new_v4().simple().to_string();
-        return Reply::Response(error_response(404, "no Route matched with those values", &id));
+        return Reply::Response(error_response(
+            404,
+            "no Route matched with those values",
+            &id,
+        ));
     };
     let request = match LuaRequest::new(node, &incoming, Some(&found)) {
         Ok(request) => request,
@@ -77,7 +85,10 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
 
 /// rewrite and access of every plugin in scope.
 async fn access(node: &Node, request: &LuaRequest) -> Result<(), String> {
-    let thread = node.engine.coroutine("access").map_err(|error| error.to_string())?;
+    let thread = node
+        .engine
+        .coroutine("access")
+        .map_err(|error| error.to_string())?;
     match drive(&thread, request.table()).await {
         CoroutineStop::Failed(error) => Err(error),
         _ => Ok(()),
@@ -91,7 +102,10 @@ async fn finish(node: &Rc<Node>, request: &LuaRequest, response: Option<Response
         request.absorb(&response);
         response
     });
-    match node.engine.call::<Option<String>>("header_filter", request.table()) {
+    match node
+        .engine
+        .call::<Option<String>>("header_filter", request.table())
+    {
         Ok(None) => {}
         Ok(Some(error)) => {
             log::write(
@@ -105,7 +119,10 @@ async fn finish(node: &Rc<Node>, request: &LuaRequest, response: Option<Response
         }
         Err(error) => return internal(&error.to_string()),
     }
-    let needs_body = node.engine.call::<bool>("needs_body", request.table()).unwrap_or_default();
+    let needs_body = node
+        .engine
+        .call::<bool>("needs_body", request.table())
+        .unwrap_or_default();
     let (parts, body) = response.into_parts();
     let body = if needs_body {
         match axum::body::to_bytes(body, usize::MAX).await {
@@ -129,7 +146,10 @@ async fn finish(node: &Rc<Node>, request: &LuaRequest, response: Option<Response
 }
 
 fn internal(error: &str) -> Reply {
-    log::write("error", &format!("*5 [kong] init.lua:406 {error}, client: 127.0.0.1, server: kong"));
+    log::write(
+        "error",
+        &format!("*5 [kong] init.lua:406 {error}, client: 127.0.0.1, server: kong"),
+    );
     Reply::Response(error_response(
         500,
         "An unexpected error occurred",
@@ -139,7 +159,10 @@ fn internal(error: &str) -> Reply {
 
 /// Kong's own error body.
 fn error_response(status: u16, message: &str, request_id: &str) -> Response {
-    let body = format!("{{\n  \"message\":{},\n  \"request_id\":\"{request_id}\"\n}}", json!(message));
+    let body = format!(
+        "{{\n  \"message\":{},\n  \"request_id\":\"{request_id}\"\n}}",
+        json!(message)
+    );
     let mut response = crate::kong::api::json_response(status, &Value::Null);
     *response.body_mut() = axum::body::Body::from(body);
     let headers = response.headers_mut();

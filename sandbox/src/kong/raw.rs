@@ -40,7 +40,14 @@ unsafe extern "C" {
     fn sigaddset(set: *mut SigSet, signo: c_int) -> c_int;
     fn sigprocmask(how: c_int, set: *const SigSet, old: *mut SigSet) -> c_int;
     fn sigtimedwait(set: *const SigSet, info: *mut SigInfo, timeout: *const TimeSpec) -> c_int;
-    fn mmap(addr: *mut c_void, len: usize, prot: c_int, flags: c_int, fd: c_int, off: i64) -> *mut c_void;
+    fn mmap(
+        addr: *mut c_void,
+        len: usize,
+        prot: c_int,
+        flags: c_int,
+        fd: c_int,
+        off: i64,
+    ) -> *mut c_void;
 }
 
 /// The signals an nginx master listens to: HUP, INT, QUIT, USR1, ALRM, TERM, CHLD, WINCH.
@@ -84,14 +91,24 @@ fn master_set() -> SigSet {
 /// Waits for the next blocked signal, at most `timeout`. Signals of one kind that pile up are one signal, as for nginx.
 pub fn wait_signal(timeout: Duration) -> Option<Signal> {
     let set = master_set();
-    let mut info = SigInfo { signo: 0, errno: 0, code: 0, pad: 0, pid: 0, rest: [0; 108] };
+    let mut info = SigInfo {
+        signo: 0,
+        errno: 0,
+        code: 0,
+        pad: 0,
+        pid: 0,
+        rest: [0; 108],
+    };
     let timeout = TimeSpec {
         sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
         nsec: i64::from(timeout.subsec_nanos()),
     };
     // SAFETY: all three pointers are to live, initialised values of the layouts the kernel expects.
     let signo = unsafe { sigtimedwait(&set, &mut info, &timeout) };
-    (signo > 0).then_some(Signal { number: signo, sender: info.pid })
+    (signo > 0).then_some(Signal {
+        number: signo,
+        sender: info.pid,
+    })
 }
 
 /// Which side of a [`fork_process`] the caller is on.
@@ -144,7 +161,9 @@ impl Title {
     pub fn claim() -> Option<Self> {
         // qemu-user fakes the second file, without the addresses. Linux before 3.17 lacks the first.
         let files = ["/proc/thread-self/stat", "/proc/self/stat"];
-        let stat = files.into_iter().find_map(|file| std::fs::read_to_string(file).ok())?;
+        let stat = files
+            .into_iter()
+            .find_map(|file| std::fs::read_to_string(file).ok())?;
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         // Fields are numbered from 1 in proc(5) and the first one after the name is field 3.
         let field = |number: usize| fields.get(number - 3)?.parse::<usize>().ok();
@@ -155,7 +174,11 @@ impl Title {
             // SAFETY: called before any thread exists; replacing a variable by its own value copies it to the heap.
             unsafe { std::env::set_var(key, value) };
         }
-        let capacity = if contiguous { env_end - start } else { arg_end.checked_sub(start)? };
+        let capacity = if contiguous {
+            env_end - start
+        } else {
+            arg_end.checked_sub(start)?
+        };
         Some(Self { start, capacity })
     }
 

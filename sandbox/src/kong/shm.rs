@@ -32,7 +32,9 @@ pub struct SharedMemory {
 impl SharedMemory {
     /// Memory for a new master, shared with all of its forks.
     pub fn new() -> std::io::Result<Self> {
-        Ok(Self { cells: raw::shared_cells(COUNTERS + counters::CELLS)? })
+        Ok(Self {
+            cells: raw::shared_cells(COUNTERS + counters::CELLS)?,
+        })
     }
 
     fn get(self, cell: usize) -> u64 {
@@ -45,7 +47,10 @@ impl SharedMemory {
 
     /// Empties the `kong` dictionary, all but the request counters.
     pub fn flush(self) {
-        for cell in [ROUTER_BUILDS, ITERATOR_BUILDS, DRAINING].into_iter().chain(PIDS..PIDS + MAX_WORKERS) {
+        for cell in [ROUTER_BUILDS, ITERATOR_BUILDS, DRAINING]
+            .into_iter()
+            .chain(PIDS..PIDS + MAX_WORKERS)
+        {
             self.cells[cell].store(0, Ordering::SeqCst);
         }
         self.add(FLUSHES, 1);
@@ -80,7 +85,11 @@ impl SharedMemory {
 
     /// The recorded pid of a worker.
     pub fn worker(self, worker: usize) -> Option<u64> {
-        let pid = if worker < MAX_WORKERS { self.get(PIDS + worker) } else { 0 };
+        let pid = if worker < MAX_WORKERS {
+            self.get(PIDS + worker)
+        } else {
+            0
+        };
         (pid != 0).then_some(pid)
     }
 

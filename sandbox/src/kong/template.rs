@@ -8,8 +8,11 @@ use crate::kong::conf::Conf;
 
 /// Fills in `${{SETTING}}`. Lines of Lua are left out.
 pub fn render(template: &Path, conf: &Conf) -> Result<String, String> {
-    let text = fs::read_to_string(template).map_err(|_| format!("no such file: {}", template.display()))?;
-    let lines = text.split_inclusive('\n').filter(|line| !line.starts_with('>') && !line.contains("$("));
+    let text = fs::read_to_string(template)
+        .map_err(|_| format!("no such file: {}", template.display()))?;
+    let lines = text
+        .split_inclusive('\n')
+        .filter(|line| !line.starts_with('>') && !line.contains("$("));
     let filled = |text: String, (key, value): (&str, &str)| {
         text.replace(&["${{", &key.to_uppercase(), "}}"].concat(), value)
     };
@@ -29,7 +32,10 @@ pub fn has_lmdb(conf: &Conf) -> bool {
 
 /// Addresses in the rendered template that no setting names.
 pub fn listeners(conf: &Conf) -> Vec<SocketAddr> {
-    let is_kongs = |address: &String| conf.settings().any(|(_, value)| value.contains(address.as_str()));
+    let is_kongs = |address: &String| {
+        conf.settings()
+            .any(|(_, value)| value.contains(address.as_str()))
+    };
     arguments(conf, "listen")
         .iter()
         .filter(|a| !is_kongs(a))
@@ -41,8 +47,10 @@ pub fn listeners(conf: &Conf) -> Vec<SocketAddr> {
 fn arguments(conf: &Conf, directive: &str) -> Vec<String> {
     let in_file = |name: &str, directive: &str| -> Vec<String> {
         let text = fs::read_to_string(conf.prefix().join(name)).unwrap_or_default();
-        let statements =
-            text.lines().filter_map(|line| line.split('#').next()).flat_map(|l| l.split([';', '{', '}']));
+        let statements = text
+            .lines()
+            .filter_map(|line| line.split('#').next())
+            .flat_map(|l| l.split([';', '{', '}']));
         let first = |statement: &str| {
             let mut words = statement.split_whitespace();
             words.next().filter(|word| *word == directive)?;
@@ -50,6 +58,11 @@ fn arguments(conf: &Conf, directive: &str) -> Vec<String> {
         };
         statements.filter_map(first).collect()
     };
-    let included = in_file("nginx.conf", "include").into_iter().filter(|name| !name.starts_with("nginx-"));
-    included.chain(["nginx.conf".to_owned()]).flat_map(|name| in_file(&name, directive)).collect()
+    let included = in_file("nginx.conf", "include")
+        .into_iter()
+        .filter(|name| !name.starts_with("nginx-"));
+    included
+        .chain(["nginx.conf".to_owned()])
+        .flat_map(|name| in_file(&name, directive))
+        .collect()
 }

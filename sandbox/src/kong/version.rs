@@ -22,7 +22,12 @@ impl Version {
         }
         let mut parts = rest.strip_prefix('-')?.split('.').map(str::parse);
         let (major, minor) = (parts.next()?.ok()?, parts.next()?.ok()?);
-        let version = Self(major, minor, parts.next().unwrap_or(Ok(0)).ok()?, parts.next().transpose().ok()?);
+        let version = Self(
+            major,
+            minor,
+            parts.next().unwrap_or(Ok(0)).ok()?,
+            parts.next().transpose().ok()?,
+        );
         parts.next().is_none().then_some(version)
     }
 

@@ -26,7 +26,10 @@ fn schema_violations_name_every_field() {
             "4 schema violations (config.limit: value should be between 1 and 10; config.mode: expected one of: a, b; \
              config.nosuch: unknown field; config.value: required field missing)",
         ),
-        ("{\"name\":\"golden\",\"config\":\"str\"}", "schema violation (config: expected a record)"),
+        (
+            "{\"name\":\"golden\",\"config\":\"str\"}",
+            "schema violation (config: expected a record)",
+        ),
         (
             "{\"name\":\"golden\",\"protocols\":[\"tcp\"]}",
             "schema violation (protocols.1: expected one of: grpc, grpcs, http, https)",
@@ -41,7 +44,10 @@ fn schema_violations_name_every_field() {
             "2 schema violations (config.minute: value must be greater than 0; config.policy: expected one of: local, \
              cluster, redis)",
         ),
-        ("{\"name\":\"golden\",\"foo\":\"bar\"}", "schema violation (foo: unknown field)"),
+        (
+            "{\"name\":\"golden\",\"foo\":\"bar\"}",
+            "schema violation (foo: unknown field)",
+        ),
         ("{}", "schema violation (name: required field missing)"),
         ("[]", "schema violation (name: required field missing)"),
         (
@@ -50,15 +56,27 @@ fn schema_violations_name_every_field() {
         ),
     ] {
         let refused = node.post("/plugins", body);
-        assert_eq!((refused.status, &refused.json()["message"]), (400, &json!(message)), "{body}");
+        assert_eq!(
+            (refused.status, &refused.json()["message"]),
+            (400, &json!(message)),
+            "{body}"
+        );
         assert_eq!(
             (&refused.json()["code"], &refused.json()["name"]),
             (&json!(2), &json!("schema violation"))
         );
     }
-    let fields =
-        node.post("/plugins", "{\"name\":\"golden\",\"config\":{\"limit\":99}}").json()["fields"].clone();
-    assert_eq!(fields, json!({"config": {"limit": "value should be between 1 and 10"}}));
+    let fields = node
+        .post(
+            "/plugins",
+            "{\"name\":\"golden\",\"config\":{\"limit\":99}}",
+        )
+        .json()["fields"]
+        .clone();
+    assert_eq!(
+        fields,
+        json!({"config": {"limit": "value should be between 1 and 10"}})
+    );
 }
 
 #[test]
@@ -66,19 +84,65 @@ fn invalid_bodies_paths_and_verbs_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
     for (method, path, body, status, message) in [
-        ("POST", "/plugins", "{bad json", 400, "Cannot parse JSON body"),
-        ("POST", "/plugins", "{\"name\":42}", 500, "An unexpected error occurred"),
+        (
+            "POST",
+            "/plugins",
+            "{bad json",
+            400,
+            "Cannot parse JSON body",
+        ),
+        (
+            "POST",
+            "/plugins",
+            "{\"name\":42}",
+            500,
+            "An unexpected error occurred",
+        ),
         ("PATCH", "/plugins", "{\"x\":1}", 405, "Method not allowed"),
         ("GET", "/nope", "", 404, "Not found"),
-        ("POST", "/consumer_groups", "{\"name\":\"g1\"}", 404, "Not found"),
-        ("POST", "/services/nope/plugins", "{\"name\":\"cors\"}", 404, "Not found"),
-        ("GET", "/plugins/11111111-1111-4111-8111-111111111111", "", 404, "Not found"),
+        (
+            "POST",
+            "/consumer_groups",
+            "{\"name\":\"g1\"}",
+            404,
+            "Not found",
+        ),
+        (
+            "POST",
+            "/services/nope/plugins",
+            "{\"name\":\"cors\"}",
+            404,
+            "Not found",
+        ),
+        (
+            "GET",
+            "/plugins/11111111-1111-4111-8111-111111111111",
+            "",
+            404,
+            "Not found",
+        ),
         ("GET", "/schemas/nope", "", 404, "No entity named 'nope'"),
-        ("POST", "/schemas/nope/validate", "{}", 404, "No entity named 'nope'"),
-        ("GET", "/schemas/plugins/validate", "", 405, "Method not allowed"),
+        (
+            "POST",
+            "/schemas/nope/validate",
+            "{}",
+            404,
+            "No entity named 'nope'",
+        ),
+        (
+            "GET",
+            "/schemas/plugins/validate",
+            "",
+            405,
+            "Method not allowed",
+        ),
     ] {
         let answer = node.send(method, path, body);
-        assert_eq!((answer.status, answer.json()), (status, json!({"message": message})), "{method} {path}");
+        assert_eq!(
+            (answer.status, answer.json()),
+            (status, json!({"message": message})),
+            "{method} {path}"
+        );
     }
     let refused = node.post(
         "/plugins",
@@ -99,9 +163,13 @@ fn invalid_bodies_paths_and_verbs_are_refused() {
 fn plugins_that_are_not_enabled_are_unknown_to_every_verb() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    node.plugin("ondisk", &[("handler", GOLDEN_HANDLER), ("schema", GOLDEN_SCHEMA)]);
+    node.plugin(
+        "ondisk",
+        &[("handler", GOLDEN_HANDLER), ("schema", GOLDEN_SCHEMA)],
+    );
     for name in ["ondisk", "doesnotexist"] {
-        let words = format!("plugin '{name}' not enabled; add it to the 'plugins' configuration property");
+        let words =
+            format!("plugin '{name}' not enabled; add it to the 'plugins' configuration property");
         let wanted = json!({
             "message": format!("schema violation (name: {words})"), "code": 2, "name": "schema violation",
             "fields": {"name": words},
@@ -109,7 +177,11 @@ fn plugins_that_are_not_enabled_are_unknown_to_every_verb() {
         let body = format!("{{\"name\":\"{name}\"}}");
         for answer in [
             node.post("/plugins", &body),
-            node.send("PUT", "/plugins/44444444-4444-4444-8444-444444444444", &body),
+            node.send(
+                "PUT",
+                "/plugins/44444444-4444-4444-8444-444444444444",
+                &body,
+            ),
             node.post("/schemas/plugins/validate", &body),
         ] {
             assert_eq!((answer.status, answer.json()), (400, wanted.clone()));
@@ -127,22 +199,52 @@ fn a_node_without_a_database_refuses_entity_writes() {
     let node = Node::dbless();
     let id = "11111111-1111-4111-8111-111111111111";
     for (method, path, body, message) in [
-        ("POST", "/plugins", "{\"name\":\"golden\"}", "cannot create 'plugins' entities"),
+        (
+            "POST",
+            "/plugins",
+            "{\"name\":\"golden\"}",
+            "cannot create 'plugins' entities",
+        ),
         (
             "PUT",
             &format!("/plugins/{id}"),
             "{\"name\":\"golden\"}",
             "cannot create or update 'plugins' entities",
         ),
-        ("PATCH", "/services/s1", "{\"retries\":1}", "cannot update 'services' entities by 'name'"),
-        ("DELETE", "/services/s1", "", "cannot remove 'services' entities by 'name'"),
+        (
+            "PATCH",
+            "/services/s1",
+            "{\"retries\":1}",
+            "cannot update 'services' entities by 'name'",
+        ),
+        (
+            "DELETE",
+            "/services/s1",
+            "",
+            "cannot remove 'services' entities by 'name'",
+        ),
     ] {
         let refused = node.send(method, path, body);
-        assert_eq!((refused.status, refused.json()["code"].as_u64()), (405, Some(12)), "{method}");
-        assert_eq!(refused.json()["message"], format!("{message} when not using a database"));
+        assert_eq!(
+            (refused.status, refused.json()["code"].as_u64()),
+            (405, Some(12)),
+            "{method}"
+        );
+        assert_eq!(
+            refused.json()["message"],
+            format!("{message} when not using a database")
+        );
     }
-    assert_eq!(node.post("/plugins", "{\"name\":\"nosuch\"}").status, 400, "it validates first");
-    assert_eq!(node.send("PATCH", &format!("/plugins/{id}"), "{\"enabled\":true}").status, 404);
+    assert_eq!(
+        node.post("/plugins", "{\"name\":\"nosuch\"}").status,
+        400,
+        "it validates first"
+    );
+    assert_eq!(
+        node.send("PATCH", &format!("/plugins/{id}"), "{\"enabled\":true}")
+            .status,
+        404
+    );
     assert_eq!(node.delete(&format!("/plugins/{id}")).status, 204);
 }
 
@@ -166,6 +268,12 @@ fn schemas_are_shown_with_defaults_and_without_functions() {
         key_auth["fields"][0]["consumer"]["eq"].is_null()
             && key_auth["fields"][0]["consumer"]["reference"] == "consumers"
     );
-    let valid = node.post("/schemas/plugins/validate", "{\"name\":\"golden\",\"config\":{\"limit\":2}}");
-    assert_eq!((valid.status, valid.json()), (200, json!({"message": "schema validation successful"})));
+    let valid = node.post(
+        "/schemas/plugins/validate",
+        "{\"name\":\"golden\",\"config\":{\"limit\":2}}",
+    );
+    assert_eq!(
+        (valid.status, valid.json()),
+        (200, json!({"message": "schema validation successful"}))
+    );
 }

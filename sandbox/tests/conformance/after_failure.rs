@@ -3,7 +3,9 @@
 use crate::node::Node;
 
 fn pids(node: &Node) -> usize {
-    node.get("/").json()["pids"]["workers"].as_array().map_or(0, Vec::len)
+    node.get("/").json()["pids"]["workers"]
+        .as_array()
+        .map_or(0, Vec::len)
 }
 
 #[test]
@@ -13,19 +15,34 @@ fn on_a_database_nothing_but_a_good_reload_heals_readiness() {
     assert_eq!((node.ready().0, pids(&node)), (200, 2));
     node.set("plugins", "bundled,golden,absent");
     node.reload_refused();
-    assert_eq!(node.ready(), (503, "router builds not yet complete".to_owned()));
+    assert_eq!(
+        node.ready(),
+        (503, "router builds not yet complete".to_owned())
+    );
     assert_eq!((node.proxy("/a").status, pids(&node)), (200, 0));
     for worker in 0..2 {
-        let line = format!("could not get worker process id for worker #{worker}: not found, client: 127.");
+        let line = format!(
+            "could not get worker process id for worker #{worker}: not found, client: 127."
+        );
         assert!(node.log().contains(&line), "{line}");
     }
     node.until("the cluster events lost their place", || {
-        node.log().contains("[cluster_events] no 'at' in shm, polling events from: ")
+        node.log()
+            .contains("[cluster_events] no 'at' in shm, polling events from: ")
     });
 
     // A new route counts as a router build and nothing more.
-    assert_eq!(node.post("/services/s1/routes", "{\"name\":\"r2\",\"paths\":[\"/b\"]}").status, 201);
-    node.until("the router was rebuilt", || node.ready().1 == "plugins iterator build not yet complete");
+    assert_eq!(
+        node.post(
+            "/services/s1/routes",
+            "{\"name\":\"r2\",\"paths\":[\"/b\"]}"
+        )
+        .status,
+        201
+    );
+    node.until("the router was rebuilt", || {
+        node.ready().1 == "plugins iterator build not yet complete"
+    });
     node.until("the route is in service", || node.proxy("/b").status == 200);
     assert_eq!(node.ready().0, 503);
 
@@ -91,9 +108,14 @@ fn a_database_that_is_down_stops_reloads_and_not_prepares() {
     // A manual HUP makes the node not ready, even after the database is back.
     let master = rustix::process::Pid::from_raw(node.master().unwrap()).unwrap();
     rustix::process::kill_process(master, rustix::process::Signal::HUP).unwrap();
-    node.until("the HUP is refused", || node.log().contains("init_by_lua error: "));
+    node.until("the HUP is refused", || {
+        node.log().contains("init_by_lua error: ")
+    });
     std::fs::rename(&away, &store).unwrap();
-    assert_eq!(node.ready(), (503, "router builds not yet complete".to_owned()));
+    assert_eq!(
+        node.ready(),
+        (503, "router builds not yet complete".to_owned())
+    );
     node.reload_through();
     assert_eq!(node.get("/plugins").status, 200);
 }

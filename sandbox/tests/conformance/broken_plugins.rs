@@ -17,7 +17,8 @@ struct Broken {
 
 const GOOD: &str = "return { PRIORITY = 10, VERSION = \"1.0.0\" }\n";
 const NIL_KONG: &str = "attempt to index upvalue 'kong' (a nil value)\n";
-const LOADING: &str = "<KONG_LUA>/kong/init.lua:708: error loading plugin schemas: on plugin 'broken': ";
+const LOADING: &str =
+    "<KONG_LUA>/kong/init.lua:708: error loading plugin schemas: on plugin 'broken': ";
 
 const BROKEN: &[Broken] = &[
     Broken {
@@ -44,7 +45,10 @@ const BROKEN: &[Broken] = &[
     Broken {
         name: "handler syntax error",
         modules: &[
-            ("handler", "local H = {}\nfunction H:access(conf\nreturn H\n"),
+            (
+                "handler",
+                "local H = {}\nfunction H:access(conf\nreturn H\n",
+            ),
             ("schema", GOLDEN_SCHEMA),
         ],
         refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module 'kong.plugins.broken.handler':\n\
@@ -61,7 +65,10 @@ const BROKEN: &[Broken] = &[
     Broken {
         name: "missing dependency",
         modules: &[
-            ("handler", "local x = require \"no.such.module\"\nreturn {}\n"),
+            (
+                "handler",
+                "local x = require \"no.such.module\"\nreturn {}\n",
+            ),
             ("schema", GOLDEN_SCHEMA),
         ],
         refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module 'kong.plugins.broken.handler':\n\
@@ -76,7 +83,10 @@ const BROKEN: &[Broken] = &[
     },
     Broken {
         name: "schema syntax error",
-        modules: &[("handler", GOOD), ("schema", "return { name = \"broken\", fields = {\n")],
+        modules: &[
+            ("handler", GOOD),
+            ("schema", "return { name = \"broken\", fields = {\n"),
+        ],
         refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module 'kong.plugins.broken.schema':\n\
                   error loading module 'kong.plugins.broken.schema' from file '<LUA_PATH>/kong/plugins/broken/schema.lua':\n\
                   \t<LUA_PATH>/kong/plugins/broken/schema.lua:2: unexpected symbol near '<eof>'\nstack traceback:\n",
@@ -100,7 +110,10 @@ const BROKEN: &[Broken] = &[
     },
     Broken {
         name: "no PRIORITY",
-        modules: &[("handler", "return { VERSION = \"1.0.0\" }\n"), ("schema", GOLDEN_SCHEMA)],
+        modules: &[
+            ("handler", "return { VERSION = \"1.0.0\" }\n"),
+            ("schema", GOLDEN_SCHEMA),
+        ],
         refusal: "Plugin \"broken\" cannot be loaded because its PRIORITY field is not a valid integer number, got: \"nil\".\n\n\
                   stack traceback:\n\t[C]: in function 'assert'\n",
         frames: "",
@@ -109,7 +122,10 @@ const BROKEN: &[Broken] = &[
     },
     Broken {
         name: "no VERSION",
-        modules: &[("handler", "return { PRIORITY = 10 }\n"), ("schema", GOLDEN_SCHEMA)],
+        modules: &[
+            ("handler", "return { PRIORITY = 10 }\n"),
+            ("schema", GOLDEN_SCHEMA),
+        ],
         refusal: "Plugin \"broken\" cannot be loaded because its VERSION field does not follow the \"x.y.z\" format, got: \"nil\".\n\n",
         frames: "",
         parse: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot be loaded because its VERSION \
@@ -118,7 +134,10 @@ const BROKEN: &[Broken] = &[
     Broken {
         name: "handler returns nothing",
         modules: &[
-            ("handler", "local H = { PRIORITY = 10, VERSION = \"1.0.0\" }\n"),
+            (
+                "handler",
+                "local H = { PRIORITY = 10, VERSION = \"1.0.0\" }\n",
+            ),
             ("schema", GOLDEN_SCHEMA),
         ],
         refusal: "<KONG_LUA>/kong/db/dao/plugins.lua:331: attempt to index local 'handler' (a boolean value)\n\
@@ -148,14 +167,27 @@ const INIT: &str = "\t<KONG_LUA>/kong/init.lua:708: in function 'init'\n\tinit_b
 
 impl Broken {
     fn refusal(&self, strategy: &str) -> String {
-        let head = if self.refusal.starts_with("<KONG_LUA>") { "" } else { LOADING };
+        let head = if self.refusal.starts_with("<KONG_LUA>") {
+            ""
+        } else {
+            LOADING
+        };
         format!("{head}{}", self.refusal).replace("<STRATEGY>", strategy)
     }
 
     fn assert_in(&self, text: &str, before: &str, strategy: &str) {
         let wanted = format!("{before}{}", self.refusal(strategy));
-        assert!(text.contains(&wanted), "{}: no\n{wanted}\nin\n{text}", self.name);
-        assert!(text.contains(self.frames), "{}: no\n{}\nin\n{text}", self.name, self.frames);
+        assert!(
+            text.contains(&wanted),
+            "{}: no\n{wanted}\nin\n{text}",
+            self.name
+        );
+        assert!(
+            text.contains(self.frames),
+            "{}: no\n{}\nin\n{text}",
+            self.name,
+            self.frames
+        );
         assert!(text.contains(INIT), "{}: no\n{INIT}\nin\n{text}", self.name);
     }
 }
@@ -184,16 +216,29 @@ fn refused_everywhere(node: &Node, strategy: &str) {
 
         let log = node.reload_refused();
         assert!(log.contains("signal 1 (SIGHUP) received from "), "{log}");
-        assert!(log.contains("[notice] ") && log.contains(": reconfiguring\n"), "{log}");
+        assert!(
+            log.contains("[notice] ") && log.contains(": reconfiguring\n"),
+            "{log}"
+        );
         broken.assert_in(&log, "init_by_lua error: ", strategy);
-        assert_eq!(node.proxy("/a").status, 200, "{}: the old workers serve", broken.name);
+        assert_eq!(
+            node.proxy("/a").status,
+            200,
+            "{}: the old workers serve",
+            broken.name
+        );
         assert_eq!(node.ready().0, 503, "{}", broken.name);
         let root = node.get("/").json();
         assert!(
-            root["pids"].get("workers").is_none() && root["pids"]["master"] == node.master().unwrap(),
+            root["pids"].get("workers").is_none()
+                && root["pids"]["master"] == node.master().unwrap(),
             "{root}"
         );
-        assert!(root["plugins"]["available_on_server"].get("broken").is_none());
+        assert!(
+            root["plugins"]["available_on_server"]
+                .get("broken")
+                .is_none()
+        );
         let schema = node.get("/schemas/plugins/broken");
         assert_eq!(
             (schema.status, schema.body.as_str()),
@@ -203,7 +248,15 @@ fn refused_everywhere(node: &Node, strategy: &str) {
         // With a correct list, a successful reload repairs everything.
         node.set("plugins", "bundled,golden");
         node.reload_through();
-        assert_eq!(node.get("/").json()["pids"]["workers"].as_array().unwrap().len(), 2, "{}", broken.name);
+        assert_eq!(
+            node.get("/").json()["pids"]["workers"]
+                .as_array()
+                .unwrap()
+                .len(),
+            2,
+            "{}",
+            broken.name
+        );
     }
 }
 
@@ -225,19 +278,27 @@ fn restart_and_start_with_a_broken_plugin_leave_the_node_down() {
         node.set("plugins", "bundled,golden,broken");
         node.plugin("broken", broken.modules);
         let restart = node.kong("restart -c <CONF> -p <PREFIX>");
-        assert_eq!((restart.code, restart.out.as_str()), (1, "Kong stopped\n"), "{}", broken.name);
+        assert_eq!(
+            (restart.code, restart.out.as_str()),
+            (1, "Kong stopped\n"),
+            "{}",
+            broken.name
+        );
         broken.assert_in(
             &restart.err,
             "Error: <KONG_LUA>/kong/cmd/start.lua:99: nginx: [error] init_by_lua error: ",
             "off",
         );
-        assert!(
-            restart
-                .err
-                .ends_with(&format!("{INIT}\n\n  Run with --v (verbose) or --vv (debug) for more details\n"))
-        );
+        assert!(restart.err.ends_with(&format!(
+            "{INIT}\n\n  Run with --v (verbose) or --vv (debug) for more details\n"
+        )));
         assert_eq!(node.master(), None, "{}", broken.name);
-        assert_eq!(node.proxy("/a").status, 0, "{}: nobody listens", broken.name);
+        assert_eq!(
+            node.proxy("/a").status,
+            0,
+            "{}: nobody listens",
+            broken.name
+        );
         let start = node.kong("start -c <CONF>");
         assert_eq!((start.code, start.out.as_str()), (1, ""), "{}", broken.name);
         broken.assert_in(&start.err, "init_by_lua error: ", "off");
@@ -254,35 +315,57 @@ fn config_parse_in_a_scratch_prefix_refuses_what_does_not_load() {
     for broken in BROKEN {
         node.plugin("broken", broken.modules);
         let _ = std::fs::remove_dir_all(node.path("scratch"));
-        let parse =
-            format!("config parse {0}/config.yml -c <CONF> -p {0}/scratch", node.root.path().display());
+        let parse = format!(
+            "config parse {0}/config.yml -c <CONF> -p {0}/scratch",
+            node.root.path().display()
+        );
         let ran = node.kong(&parse);
         assert_eq!(ran.code, 1, "{}: {ran:?}", broken.name);
-        assert!(ran.err.starts_with(&format!("Error: {}", broken.parse)), "{}: {}", broken.name, ran.err);
         assert!(
-            ran.err.ends_with("  Run with --v (verbose) or --vv (debug) for more details\n"),
+            ran.err.starts_with(&format!("Error: {}", broken.parse)),
+            "{}: {}",
+            broken.name,
+            ran.err
+        );
+        assert!(
+            ran.err
+                .ends_with("  Run with --v (verbose) or --vv (debug) for more details\n"),
             "{}",
             ran.err
         );
-        assert_eq!(ran.out, "prefix directory <TMP>/scratch not found, trying to create it\n");
+        assert_eq!(
+            ran.out,
+            "prefix directory <TMP>/scratch not found, trying to create it\n"
+        );
         assert!(!node.path("scratch/.kong_env").exists());
         // A start in a scratch prefix gives the real error.
         let _ = std::fs::remove_dir_all(node.path("boot"));
-        let boot = node.kong(&format!("start -c <CONF> -p {}/boot", node.root.path().display()));
+        let boot = node.kong(&format!(
+            "start -c <CONF> -p {}/boot",
+            node.root.path().display()
+        ));
         assert_eq!(boot.code, 1, "{}", broken.name);
         broken.assert_in(&boot.err, "nginx: [error] init_by_lua error: ", "off");
     }
     node.plugin("broken", &[("handler", GOOD), ("schema", GOLDEN_SCHEMA)]);
-    let ran = node
-        .kong(&format!("config parse {0}/config.yml -c <CONF> -p {0}/scratch", node.root.path().display()));
-    assert_eq!((ran.code, ran.out.as_str(), ran.err.as_str()), (0, "parse successful\n", ""));
+    let ran = node.kong(&format!(
+        "config parse {0}/config.yml -c <CONF> -p {0}/scratch",
+        node.root.path().display()
+    ));
+    assert_eq!(
+        (ran.code, ran.out.as_str(), ran.err.as_str()),
+        (0, "parse successful\n", "")
+    );
 }
 
 #[test]
 fn names_in_the_list_are_used_verbatim() {
     let node = Node::new(&Datastore::Declarative("_format_version: \"3.0\"\n"));
     for (value, complaint) in [
-        ("bundled,,golden", "on plugin '':  plugin is enabled but not installed;\nno plugin found\nstack"),
+        (
+            "bundled,,golden",
+            "on plugin '':  plugin is enabled but not installed;\nno plugin found\nstack",
+        ),
         (
             "bundled golden",
             "on plugin 'bundled golden': bundled golden plugin is enabled but not installed;\n",
@@ -296,14 +379,22 @@ fn names_in_the_list_are_used_verbatim() {
         node.set("plugins", value);
         assert_eq!(node.kong("check <CONF>").code, 0);
         let ran = node.kong("start -c <CONF>");
-        assert!(ran.code == 1 && ran.err.contains(complaint), "{value}: {}", ran.err);
+        assert!(
+            ran.code == 1 && ran.err.contains(complaint),
+            "{value}: {}",
+            ran.err
+        );
     }
-    for (value, loaded) in
-        [(" golden , key-auth ", vec!["golden", "key-auth"]), ("golden,golden", vec!["golden"])]
-    {
+    for (value, loaded) in [
+        (" golden , key-auth ", vec!["golden", "key-auth"]),
+        ("golden,golden", vec!["golden"]),
+    ] {
         node.set("plugins", value);
         node.start();
-        assert_eq!(node.get("/plugins/enabled").json()["enabled_plugins"], serde_json::json!(loaded));
+        assert_eq!(
+            node.get("/plugins/enabled").json()["enabled_plugins"],
+            serde_json::json!(loaded)
+        );
         assert_eq!(node.kong("quit -p <PREFIX>").code, 0);
     }
 }
@@ -314,12 +405,18 @@ fn a_version_with_a_suffix_is_cleaned_and_a_foreign_name_in_the_schema_is_ignore
     node.plugin(
         "broken",
         &[
-            ("handler", "return { PRIORITY = 10, VERSION = \"1.0-beta\" }\n"),
+            (
+                "handler",
+                "return { PRIORITY = 10, VERSION = \"1.0-beta\" }\n",
+            ),
             ("schema", "return { name = \"other\", fields = {} }\n"),
         ],
     );
     node.set("plugins", "bundled,golden,broken");
     node.reload_through();
     let available = node.get("/").json()["plugins"]["available_on_server"]["broken"].clone();
-    assert_eq!(available, serde_json::json!({"version": "1.0", "priority": 10}));
+    assert_eq!(
+        available,
+        serde_json::json!({"version": "1.0", "priority": 10})
+    );
 }

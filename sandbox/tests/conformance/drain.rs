@@ -5,13 +5,18 @@ use std::thread;
 use crate::node::{DECLARATIVE, Datastore, GOLDEN_HANDLER, GOLDEN_SCHEMA, Node};
 
 fn golden_node() -> Node {
-    let node = Node::new(&Datastore::Declarative(&format!("{DECLARATIVE}plugins:\n- name: golden\n")));
+    let node = Node::new(&Datastore::Declarative(&format!(
+        "{DECLARATIVE}plugins:\n- name: golden\n"
+    )));
     node.start();
     node
 }
 
 fn shutting_down(node: &Node) -> usize {
-    node.workers().values().filter(|title| *title == "nginx: worker process is shutting down").count()
+    node.workers()
+        .values()
+        .filter(|title| *title == "nginx: worker process is shutting down")
+        .count()
 }
 
 #[test]
@@ -25,13 +30,20 @@ fn a_long_request_keeps_its_worker_and_its_code() {
         });
         node.plugin(
             "golden",
-            &[("handler", &GOLDEN_HANDLER.replace("1.0.0", "2.0.0")), ("schema", GOLDEN_SCHEMA)],
+            &[
+                ("handler", &GOLDEN_HANDLER.replace("1.0.0", "2.0.0")),
+                ("schema", GOLDEN_SCHEMA),
+            ],
         );
         node.reload();
         node.until("one old worker stays, draining", || {
             node.workers().len() == 3 && shutting_down(&node) == 1
         });
-        assert_eq!(node.golden().as_deref(), Some("golden 2.0.0 hi"), "new requests run on the new code");
+        assert_eq!(
+            node.golden().as_deref(),
+            Some("golden 2.0.0 hi"),
+            "new requests run on the new code"
+        );
         let answer = request.join().unwrap();
         assert_eq!((answer.status, answer.body.as_str()), (200, "slow done"));
         assert_eq!(answer.headers["x-golden"], "golden 1.0.0 hi");
@@ -59,7 +71,9 @@ fn generations_pile_up_behind_endless_connections() {
         });
     }
     held.clear();
-    node.until("closed connections let them go", || node.workers().len() == 2);
+    node.until("closed connections let them go", || {
+        node.workers().len() == 2
+    });
 }
 
 #[test]
@@ -74,7 +88,11 @@ fn a_shutdown_timeout_cuts_requests_off() {
             node.get("/status").json()["server"]["connections_active"].as_u64() > Some(1)
         });
         node.reload_through();
-        assert_eq!(request.join().unwrap().status, 0, "closed without an answer");
+        assert_eq!(
+            request.join().unwrap().status,
+            0,
+            "closed without an answer"
+        );
     });
 }
 
@@ -119,7 +137,10 @@ fn reloads_at_the_same_moment_all_succeed_and_coalesce() {
 fn draining_is_announced_and_ended_by_a_reload() {
     let node = golden_node();
     let ran = node.kong("drain -c <CONF> -p <PREFIX>");
-    assert_eq!((ran.code, ran.out.as_str()), (0, "Kong's status successfully changed to 'draining'\n"));
+    assert_eq!(
+        (ran.code, ran.out.as_str()),
+        (0, "Kong's status successfully changed to 'draining'\n")
+    );
     assert_eq!(node.ready(), (503, "draining".to_owned()));
     assert_eq!(node.proxy("/a").status, 200);
     node.reload_through();
@@ -128,8 +149,9 @@ fn draining_is_announced_and_ended_by_a_reload() {
 #[test]
 fn a_connection_without_a_request_does_not_hold_a_worker() {
     let node = golden_node();
-    let _idle: Vec<_> =
-        (0..8).map(|_| std::net::TcpStream::connect(format!("{}:8000", node.ip)).unwrap()).collect();
+    let _idle: Vec<_> = (0..8)
+        .map(|_| std::net::TcpStream::connect(format!("{}:8000", node.ip)).unwrap())
+        .collect();
     node.reload_through();
 }
 
@@ -147,7 +169,9 @@ fn echo_upstream() -> std::net::SocketAddr {
             head.push(byte[0]);
         }
         stream
-            .write_all(b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n")
+            .write_all(
+                b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n",
+            )
             .unwrap();
         while stream.read(&mut byte).is_ok_and(|read| read == 1) {
             stream.write_all(&byte).unwrap();
@@ -164,14 +188,22 @@ fn an_upgraded_connection_holds_its_worker_until_it_closes() {
     let node = Node::new(&Datastore::Declarative(&text));
     node.start();
     let mut stream = std::net::TcpStream::connect(format!("{}:8000", node.ip)).unwrap();
-    write!(stream, "GET /a HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n").unwrap();
+    write!(
+        stream,
+        "GET /a HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
+    )
+    .unwrap();
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
         stream.read_exact(&mut byte).unwrap();
         head.push(byte[0]);
     }
-    assert!(head.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&head));
+    assert!(
+        head.starts_with(b"HTTP/1.1 101 "),
+        "{}",
+        String::from_utf8_lossy(&head)
+    );
     let mut echo = |text: &[u8]| {
         stream.write_all(text).unwrap();
         let mut back = vec![0; text.len()];
@@ -180,7 +212,9 @@ fn an_upgraded_connection_holds_its_worker_until_it_closes() {
     };
     echo(b"before");
     node.reload();
-    node.until("one old worker stays", || node.workers().len() == 3 && shutting_down(&node) == 1);
+    node.until("one old worker stays", || {
+        node.workers().len() == 3 && shutting_down(&node) == 1
+    });
     echo(b"after");
     drop(stream);
     node.until("it is gone", || node.workers().len() == 2);
@@ -204,15 +238,31 @@ fn requests_reach_a_real_upstream_and_its_absence_is_a_502() {
         String::from_utf8_lossy(&head[..length]).into_owned()
     });
     let answer = node.proxy("/a/rest?x=1");
-    assert_eq!((answer.status, answer.body.as_str(), answer.headers["x-up"].as_str()), (201, "up", "1"));
+    assert_eq!(
+        (
+            answer.status,
+            answer.body.as_str(),
+            answer.headers["x-up"].as_str()
+        ),
+        (201, "up", "1")
+    );
     assert_eq!(answer.headers["via"], "1.1 kong/3.9.1");
     let head = server.join().unwrap();
-    assert!(head.starts_with("GET /base/rest?x=1 HTTP/1.1\r\n"), "{head}");
-    assert!(head.to_ascii_lowercase().contains(&format!("host: {address}\r\n")), "{head}");
+    assert!(
+        head.starts_with("GET /base/rest?x=1 HTTP/1.1\r\n"),
+        "{head}"
+    );
+    assert!(
+        head.to_ascii_lowercase()
+            .contains(&format!("host: {address}\r\n")),
+        "{head}"
+    );
     let refused = node.proxy("/a");
     assert_eq!(refused.status, 502);
     assert!(
-        refused.body.contains("\"message\":\"An invalid response was received from the upstream server\""),
+        refused
+            .body
+            .contains("\"message\":\"An invalid response was received from the upstream server\""),
         "{refused:?}"
     );
     assert_eq!(node.proxy("/elsewhere").status, 404);

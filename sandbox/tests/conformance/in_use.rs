@@ -7,7 +7,11 @@ fn a_plugin_in_use_cannot_be_dropped_on_a_database() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
     // Disabled rows count too.
-    assert_eq!(node.post("/plugins", "{\"name\":\"golden\",\"enabled\":false}").status, 201);
+    assert_eq!(
+        node.post("/plugins", "{\"name\":\"golden\",\"enabled\":false}")
+            .status,
+        201
+    );
     node.set("plugins", "bundled");
     assert_eq!(node.kong("check <CONF>").code, 0);
     assert_eq!(node.kong("prepare -c <CONF> -p <PREFIX>").code, 0);
@@ -18,7 +22,10 @@ fn a_plugin_in_use_cannot_be_dropped_on_a_database() {
     assert!(log.contains(words), "{log}");
     assert!(node.enabled("golden"));
     assert_eq!(node.kong("health -p <PREFIX>").code, 0);
-    assert_eq!(node.get("/").json()["plugins"]["enabled_in_cluster"], serde_json::json!(["golden"]));
+    assert_eq!(
+        node.get("/").json()["plugins"]["enabled_in_cluster"],
+        serde_json::json!(["golden"])
+    );
     let ran = node.kong("restart -c <CONF>");
     assert_eq!((ran.code, ran.out.as_str()), (1, "Kong stopped\n"));
     assert!(ran.err.contains(words), "{}", ran.err);
@@ -29,7 +36,8 @@ fn a_plugin_in_use_cannot_be_dropped_on_a_database() {
 
 #[test]
 fn a_plugin_in_a_declarative_file_cannot_be_dropped() {
-    let text = format!("{DECLARATIVE}plugins:\n- name: golden\n  config:\n    value: one\n    limit: 5\n");
+    let text =
+        format!("{DECLARATIVE}plugins:\n- name: golden\n  config:\n    value: one\n    limit: 5\n");
     let node = Node::new(&Datastore::Declarative(&text));
     node.start();
     assert_eq!(node.golden().as_deref(), Some("golden 1.0.0 one"));
@@ -52,7 +60,10 @@ fn a_kept_configuration_that_uses_a_dropped_plugin_breaks_the_workers() {
     node.unset("declarative_config");
     node.set("plugins", "bundled");
     let ran = node.kong("restart -c <CONF>");
-    assert_eq!(ran.code, 0, "the mistake only shows in the workers: {ran:?}");
+    assert_eq!(
+        ran.code, 0,
+        "the mistake only shows in the workers: {ran:?}"
+    );
     node.until("the workers complain", || {
         node.log().contains(
             "worker initialization error: failed to initialize declarative config: error building initial plugins \

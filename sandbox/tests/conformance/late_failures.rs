@@ -12,7 +12,11 @@ fn add(node: &Node, modules: &[(&str, &str)]) {
 fn a_throwing_init_worker_leaves_only_log_lines() {
     for database in [false, true] {
         let directory = tempfile::tempdir().unwrap();
-        let node = if database { Node::database(directory.path()) } else { Node::dbless() };
+        let node = if database {
+            Node::database(directory.path())
+        } else {
+            Node::dbless()
+        };
         add(
             &node,
             &[
@@ -31,7 +35,9 @@ fn a_throwing_init_worker_leaves_only_log_lines() {
         let crit = format!(
             "init_worker(): worker initialization error: {complaint}; this node must be restarted, context: init_worker_by_lua*"
         );
-        node.until("both workers have complained", || node.log().matches(&crit).count() >= 2);
+        node.until("both workers have complained", || {
+            node.log().matches(&crit).count() >= 2
+        });
         assert!(node.enabled("broken"), "it is listed all the same");
         let alert = format!(
             "unsafe request processing due to earlier initialization errors; this node must be restarted ({complaint})"
@@ -41,7 +47,10 @@ fn a_throwing_init_worker_leaves_only_log_lines() {
         });
         assert_eq!(node.proxy("/a").status, 200);
         let ran = node.kong("restart -c <CONF> -p <PREFIX>");
-        assert_eq!((ran.code, ran.out.as_str()), (0, "Kong stopped\nKong started\n"));
+        assert_eq!(
+            (ran.code, ran.out.as_str()),
+            (0, "Kong stopped\nKong started\n")
+        );
     }
 }
 
@@ -49,7 +58,11 @@ fn a_throwing_init_worker_leaves_only_log_lines() {
 fn a_throwing_api_takes_the_whole_admin_api_down() {
     for database in [false, true] {
         let directory = tempfile::tempdir().unwrap();
-        let node = if database { Node::database(directory.path()) } else { Node::dbless() };
+        let node = if database {
+            Node::database(directory.path())
+        } else {
+            Node::dbless()
+        };
         add(
             &node,
             &[
@@ -63,9 +76,19 @@ fn a_throwing_api_takes_the_whole_admin_api_down() {
             let answer = node.get(path);
             assert_eq!(answer.status, 500, "{path}");
             assert_eq!(answer.headers["content-type"], "text/html; charset=UTF-8");
-            assert!(answer.body.contains("<title>500 Internal Server Error</title>"), "{}", answer.body);
+            assert!(
+                answer
+                    .body
+                    .contains("<title>500 Internal Server Error</title>"),
+                "{}",
+                answer.body
+            );
         }
-        assert_eq!(node.ready().0, 200, "readiness does not look at the Admin API");
+        assert_eq!(
+            node.ready().0,
+            200,
+            "readiness does not look at the Admin API"
+        );
         assert_eq!(node.proxy("/a").status, 200);
         let log = node.log();
         assert!(log.contains(
@@ -117,10 +140,9 @@ fn a_throwing_access_phase_answers_500_and_is_logged() {
     );
     node.apply("{\"name\":\"broken\"}");
     node.until("the plugin acts", || node.proxy("/a").status == 500);
-    assert!(
-        node.log()
-            .contains("[broken] <LUA_PATH>/kong/plugins/broken/handler.lua:2: boom in access, client: ")
-    );
+    assert!(node.log().contains(
+        "[broken] <LUA_PATH>/kong/plugins/broken/handler.lua:2: boom in access, client: "
+    ));
 }
 
 #[test]
@@ -152,7 +174,10 @@ return H
     node.until("the plugin acts", || node.proxy("/a").body == "SLOW DONE");
     assert_eq!(node.proxy("/a").headers["x-seen"], "nothing");
     let stopped = node.proxy("/a?stop=1");
-    assert_eq!((stopped.status, stopped.headers["x-stop"].as_str()), (403, "yes"));
+    assert_eq!(
+        (stopped.status, stopped.headers["x-stop"].as_str()),
+        (403, "yes")
+    );
     assert_eq!(stopped.body, "{\"MESSAGE\":\"STOPPED BY ME\"}");
 }
 
@@ -181,13 +206,25 @@ fn files_that_only_root_can_read_load_in_the_master_and_fail_in_workers() {
     std::fs::set_permissions(&plugin, std::fs::Permissions::from_mode(0o700)).unwrap();
     node.reload_through();
     assert!(node.enabled("broken"), "every proof of a load passes");
-    assert_eq!(node.get("/golden-hello").status, 404, "the routes are silently absent");
+    assert_eq!(
+        node.get("/golden-hello").status,
+        404,
+        "the routes are silently absent"
+    );
     assert_eq!(node.post("/plugins", "{\"name\":\"broken\"}").status, 201);
     node.until("requests break off", || node.proxy("/a").status == 0);
-    assert!(node.log().contains("module 'kong.plugins.broken.lazy' not found:"));
+    assert!(
+        node.log()
+            .contains("module 'kong.plugins.broken.lazy' not found:")
+    );
     std::fs::set_permissions(&plugin, std::fs::Permissions::from_mode(0o755)).unwrap();
     // Each worker loads the routes with its first request, and any worker may answer.
-    node.until("the one that loaded them answers", || node.get("/golden-hello").status == 404);
+    node.until("the one that loaded them answers", || {
+        node.get("/golden-hello").status == 404
+    });
     node.reload_through();
-    assert_eq!((node.get("/golden-hello").status, node.proxy("/a").status), (200, 200));
+    assert_eq!(
+        (node.get("/golden-hello").status, node.proxy("/a").status),
+        (200, 200)
+    );
 }

@@ -5,19 +5,59 @@ use crate::node::{Datastore, GOLDEN_SCHEMA, Node};
 /// Statement, then whether parse, start and reload accept it.
 const STATEMENTS: &[(&str, bool, bool, bool)] = &[
     ("local v = ngx.shared.nosuch and 1", true, true, true),
-    ("assert(ngx.timer.at(0, function() end))", true, false, false),
+    (
+        "assert(ngx.timer.at(0, function() end))",
+        true,
+        false,
+        false,
+    ),
     ("kong.timer:at(0, function() end)", false, false, false),
     ("local dao = kong.db.plugins", false, true, true),
-    ("for p in kong.db.plugins:each() do break end", false, true, true),
-    ("kong.cache:get(\"k\", nil, function() return 1 end)", false, false, false),
+    (
+        "for p in kong.db.plugins:each() do break end",
+        false,
+        true,
+        true,
+    ),
+    (
+        "kong.cache:get(\"k\", nil, function() return 1 end)",
+        false,
+        false,
+        false,
+    ),
     ("ngx.sleep(0.001)", true, true, true),
-    ("assert(kong.configuration.role == \"traditional\")", true, true, true),
-    ("assert(kong.configuration.database == \"postgres\")", false, false, false),
+    (
+        "assert(kong.configuration.role == \"traditional\")",
+        true,
+        true,
+        true,
+    ),
+    (
+        "assert(kong.configuration.database == \"postgres\")",
+        false,
+        false,
+        false,
+    ),
     ("assert(os.getenv(\"STANDIN_UNSET\"))", false, false, false),
     ("local f = io.popen(\"true\"):close()", true, true, true),
-    ("require(\"ffi\").cdef[[ int standin_nothing(void); ]]", true, true, true),
-    ("require(\"ffi\").load(\"standin-no-such-library\")", false, false, false),
-    ("local http = require \"resty.http\" local c = http.new()", true, true, true),
+    (
+        "require(\"ffi\").cdef[[ int standin_nothing(void); ]]",
+        true,
+        true,
+        true,
+    ),
+    (
+        "require(\"ffi\").load(\"standin-no-such-library\")",
+        false,
+        false,
+        false,
+    ),
+    (
+        "local http = require \"resty.http\" local c = http.new()",
+        true,
+        true,
+        true,
+    ),
     ("require \"nosuch\"", false, false, false),
     ("require \"kong.plugins.broken.util\"", false, false, false),
     ("local u = require \"kong.tools.utils\"", true, true, true),
@@ -25,19 +65,34 @@ const STATEMENTS: &[(&str, bool, bool, bool)] = &[
     ("local h = ngx.var.host", false, false, false),
     ("local h = ngx.req.get_headers()", false, false, false),
     ("kong.log.notice(\"hello\")", true, true, true),
-    ("kong.response.set_header(\"X\", \"y\")", false, false, false),
+    (
+        "kong.response.set_header(\"X\", \"y\")",
+        false,
+        false,
+        false,
+    ),
     ("local id = ngx.worker.id()", true, true, true),
     ("local id = \"w\" .. ngx.worker.id()", true, true, false),
     ("local id = assert(kong.node.get_id())", true, true, true),
     ("golden_global = 1", true, true, true),
-    ("local B = require(\"kong.plugins.base_plugin\"):extend()", false, false, false),
+    (
+        "local B = require(\"kong.plugins.base_plugin\"):extend()",
+        false,
+        false,
+        false,
+    ),
     (
         "local cjson = require \"cjson.safe\" assert(cjson.decode(cjson.encode({ a = { 1 } })).a[1] == 1)",
         true,
         true,
         true,
     ),
-    ("assert(ngx.re.match(\"a1\", [[\\d]])[0] == \"1\")", true, true, true),
+    (
+        "assert(ngx.re.match(\"a1\", [[\\d]])[0] == \"1\")",
+        true,
+        true,
+        true,
+    ),
 ];
 
 fn handler(statement: &str) -> String {
@@ -50,13 +105,21 @@ fn top_level_statements_pass_and_fail_as_in_kong() {
     std::fs::write(node.path("empty.yml"), "_format_version: \"3.0\"\n").unwrap();
     let root = node.root.path().display().to_string();
     for (statement, parse, boot, reload) in STATEMENTS {
-        node.plugin("broken", &[("handler", &handler(statement)), ("schema", GOLDEN_SCHEMA)]);
+        node.plugin(
+            "broken",
+            &[("handler", &handler(statement)), ("schema", GOLDEN_SCHEMA)],
+        );
         node.set("plugins", "bundled,golden,broken");
-        let ran = node.kong(&format!("config parse {root}/empty.yml -c <CONF> -p {root}/scratch"));
+        let ran = node.kong(&format!(
+            "config parse {root}/empty.yml -c <CONF> -p {root}/scratch"
+        ));
         assert_eq!(ran.code == 0, *parse, "parse of {statement}: {ran:?}");
 
         let scratch = Node::new(&Datastore::Declarative("_format_version: \"3.0\"\n"));
-        scratch.plugin("broken", &[("handler", &handler(statement)), ("schema", GOLDEN_SCHEMA)]);
+        scratch.plugin(
+            "broken",
+            &[("handler", &handler(statement)), ("schema", GOLDEN_SCHEMA)],
+        );
         scratch.set("plugins", "broken");
         let ran = scratch.kong("start -c <CONF>");
         assert_eq!(ran.code == 0, *boot, "boot of {statement}: {ran:?}");
@@ -79,14 +142,28 @@ fn top_level_statements_pass_and_fail_as_in_kong() {
 fn exit_at_top_level_ends_the_master_and_leaves_the_workers() {
     let node = Node::dbless();
     let old = node.workers();
-    node.plugin("broken", &[("handler", &handler("os.exit(0)")), ("schema", GOLDEN_SCHEMA)]);
+    node.plugin(
+        "broken",
+        &[
+            ("handler", &handler("os.exit(0)")),
+            ("schema", GOLDEN_SCHEMA),
+        ],
+    );
     node.set("plugins", "bundled,golden,broken");
     std::fs::write(node.path("empty.yml"), "_format_version: \"3.0\"\n").unwrap();
     let root = node.root.path().display().to_string();
-    assert_eq!(node.kong(&format!("config parse {root}/empty.yml -c <CONF> -p {root}/scratch")).code, 0);
+    assert_eq!(
+        node.kong(&format!(
+            "config parse {root}/empty.yml -c <CONF> -p {root}/scratch"
+        ))
+        .code,
+        0
+    );
     let master = node.master().unwrap();
     node.reload();
-    node.until("the master is gone", || !std::path::Path::new(&format!("/proc/{master}")).exists());
+    node.until("the master is gone", || {
+        !std::path::Path::new(&format!("/proc/{master}")).exists()
+    });
     assert_eq!(node.get("/status").status, 200, "the old workers live on");
     assert_eq!(node.ready().0, 503);
     for pid in old.keys() {
@@ -106,8 +183,17 @@ fn a_lazy_require_finds_what_is_on_disk_at_that_moment() {
     node.set("plugins", "bundled,golden,broken");
     node.apply("{\"name\":\"broken\"}");
     node.until("the plugin acts", || node.proxy("/a").status == 500);
-    assert!(node.log().contains("module 'kong.plugins.broken.late' not found:"), "{}", node.log());
-    std::fs::write(node.lua().join("kong/plugins/broken/late.lua"), "return { text = \"late\" }\n").unwrap();
+    assert!(
+        node.log()
+            .contains("module 'kong.plugins.broken.late' not found:"),
+        "{}",
+        node.log()
+    );
+    std::fs::write(
+        node.lua().join("kong/plugins/broken/late.lua"),
+        "return { text = \"late\" }\n",
+    )
+    .unwrap();
     assert_eq!(node.proxy("/a").body, "late");
 }
 
@@ -173,9 +259,13 @@ return {
 fn a_typical_plugin_loads_validates_and_runs() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    node.plugin("usual", &[("handler", USUAL_HANDLER), ("schema", USUAL_SCHEMA)]);
+    node.plugin(
+        "usual",
+        &[("handler", USUAL_HANDLER), ("schema", USUAL_SCHEMA)],
+    );
     node.set("plugins", "bundled,golden,usual");
-    let entity = node.apply("{\"name\":\"usual\",\"config\":{\"limits\":{\"a\":1.5},\"inner\":{}}}");
+    let entity =
+        node.apply("{\"name\":\"usual\",\"config\":{\"limits\":{\"a\":1.5},\"inner\":{}}}");
     assert_eq!(
         entity["config"],
         serde_json::json!({
@@ -184,16 +274,28 @@ fn a_typical_plugin_loads_validates_and_runs() {
         })
     );
     node.until("the timer has ticked in the answering worker", || {
-        node.proxy("/a").headers.get("x-tick").is_some_and(|tick| tick == "ticked")
+        node.proxy("/a")
+            .headers
+            .get("x-tick")
+            .is_some_and(|tick| tick == "ticked")
     });
     let answer = node.proxy("/a?k=v&n=1");
     assert_eq!(answer.headers["x-query"], "v:k&1:n");
     let note: serde_json::Value = serde_json::from_str(&answer.headers["bye-world"]).unwrap();
     assert_eq!(note, serde_json::json!({"path": "/a", "none": null}));
-    assert_eq!(node.get("/").json()["plugins"]["available_on_server"]["usual"]["version"], "0.3.1");
+    assert_eq!(
+        node.get("/").json()["plugins"]["available_on_server"]["usual"]["version"],
+        "0.3.1"
+    );
     for (config, message) in [
-        (r#"{"ttl":0}"#, "schema violation (config.ttl: value must be greater than 0)"),
-        (r#"{"url":"nothing"}"#, "schema violation (config.url: missing host in url)"),
+        (
+            r#"{"ttl":0}"#,
+            "schema violation (config.ttl: value must be greater than 0)",
+        ),
+        (
+            r#"{"url":"nothing"}"#,
+            "schema violation (config.url: missing host in url)",
+        ),
         (
             r#"{"request_header":"a b"}"#,
             "schema violation (config.request_header: bad header name 'a b', allowed characters are A-Z, a-z, 0-9, '_', and '-')",
@@ -202,20 +304,32 @@ fn a_typical_plugin_loads_validates_and_runs() {
             r#"{"hosts":["ok","b d"]}"#,
             "schema violation (config.hosts: {\n  [2] = \"invalid value: b d\"\n})",
         ),
-        (r#"{"inner":{"on":1}}"#, "schema violation (config.inner: {\n  on = \"expected a boolean\"\n})"),
+        (
+            r#"{"inner":{"on":1}}"#,
+            "schema violation (config.inner: {\n  on = \"expected a boolean\"\n})",
+        ),
         (
             r#"{"request_header":"x","response_header":"x"}"#,
             "schema violation (config.@entity: {\n  \"values of these fields must be distinct: 'request_header', \
              'response_header'\"\n})",
         ),
     ] {
-        let refused =
-            node.post("/schemas/plugins/validate", &format!("{{\"name\":\"usual\",\"config\":{config}}}"));
-        assert_eq!((refused.status, refused.json()["message"].as_str()), (400, Some(message)), "{refused:?}");
+        let refused = node.post(
+            "/schemas/plugins/validate",
+            &format!("{{\"name\":\"usual\",\"config\":{config}}}"),
+        );
+        assert_eq!(
+            (refused.status, refused.json()["message"].as_str()),
+            (400, Some(message)),
+            "{refused:?}"
+        );
     }
     let refused = node.post(
         "/plugins",
         "{\"name\":\"usual\",\"consumer\":{\"id\":\"11111111-1111-4111-8111-111111111111\"}}",
     );
-    assert_eq!(refused.json()["message"], "schema violation (consumer: value must be null)");
+    assert_eq!(
+        refused.json()["message"],
+        "schema violation (consumer: value must be null)"
+    );
 }

@@ -9,7 +9,9 @@ const ROUTES: &str =
 
 fn node(plugins: &str) -> Node {
     let broken = "  - name: broken\n    paths: [\"/broken\"]\n";
-    let node = Node::new(&Datastore::Declarative(&format!("{DECLARATIVE}{broken}{ROUTES}{plugins}")));
+    let node = Node::new(&Datastore::Declarative(&format!(
+        "{DECLARATIVE}{broken}{ROUTES}{plugins}"
+    )));
     node.start();
     node
 }
@@ -20,11 +22,22 @@ fn metrics(node: &Node, port: u16) -> Answer {
 
 fn counters(node: &Node) -> Vec<String> {
     let [admin, status] = [8001, 8007].map(|port| metrics(node, port));
-    assert_eq!((admin.status, status.status), (200, 200), "{admin:?} {status:?}");
+    assert_eq!(
+        (admin.status, status.status),
+        (200, 200),
+        "{admin:?} {status:?}"
+    );
     assert_eq!(admin.body, status.body);
     assert_eq!(admin.headers["content-type"], "text/plain; charset=UTF-8");
-    assert!(admin.body.contains("# TYPE kong_datastore_reachable gauge\nkong_datastore_reachable 1\n"));
-    let lines = admin.body.lines().filter(|line| line.starts_with("kong_http"));
+    assert!(
+        admin
+            .body
+            .contains("# TYPE kong_datastore_reachable gauge\nkong_datastore_reachable 1\n")
+    );
+    let lines = admin
+        .body
+        .lines()
+        .filter(|line| line.starts_with("kong_http"));
     lines.map(str::to_owned).collect()
 }
 
@@ -63,5 +76,8 @@ fn metrics_need_prometheus_loaded_and_configured() {
     let none = Node::new(&Datastore::Declarative(DECLARATIVE));
     none.set("plugins", "golden");
     none.start();
-    assert_eq!((metrics(&none, 8001).status, metrics(&none, 8007).status), (404, 404));
+    assert_eq!(
+        (metrics(&none, 8001).status, metrics(&none, 8007).status),
+        (404, 404)
+    );
 }

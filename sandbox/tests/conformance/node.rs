@@ -89,7 +89,11 @@ impl Node {
         let pid = std::process::id();
         let last = COUNT.fetch_add(1, Ordering::Relaxed);
         let ip = format!("127.{}.{}.{last}", 1 + (pid >> 8) % 254, pid & 0xff);
-        let node = Self { root, ip, conf: Mutex::new(BTreeMap::new()) };
+        let node = Self {
+            root,
+            ip,
+            conf: Mutex::new(BTreeMap::new()),
+        };
         let lua_path = format!("{}/?.lua;;", node.lua().display());
         for (key, value) in [
             ("prefix", node.prefix().display().to_string()),
@@ -118,7 +122,10 @@ impl Node {
                 node.set("pg_host", &directory.display().to_string());
             }
         }
-        node.plugin("golden", &[("handler", GOLDEN_HANDLER), ("schema", GOLDEN_SCHEMA)]);
+        node.plugin(
+            "golden",
+            &[("handler", GOLDEN_HANDLER), ("schema", GOLDEN_SCHEMA)],
+        );
         node
     }
 
@@ -133,8 +140,16 @@ impl Node {
     pub fn database(directory: &Path) -> Self {
         let node = Self::new(&Datastore::Database(directory));
         node.start();
-        assert_eq!(node.post("/services", r#"{"name":"s1","url":"http://standin-delay"}"#).status, 201);
-        assert_eq!(node.post("/services/s1/routes", r#"{"name":"r1","paths":["/a"]}"#).status, 201);
+        assert_eq!(
+            node.post("/services", r#"{"name":"s1","url":"http://standin-delay"}"#)
+                .status,
+            201
+        );
+        assert_eq!(
+            node.post("/services/s1/routes", r#"{"name":"r1","paths":["/a"]}"#)
+                .status,
+            201
+        );
         node.reload_through();
         node
     }
@@ -157,7 +172,10 @@ impl Node {
 
     /// Sets a line of kong.conf.
     pub fn set(&self, key: &str, value: &str) {
-        self.conf.lock().unwrap().insert(key.to_owned(), value.to_owned());
+        self.conf
+            .lock()
+            .unwrap()
+            .insert(key.to_owned(), value.to_owned());
         self.write_conf();
     }
 
@@ -168,8 +186,13 @@ impl Node {
     }
 
     fn write_conf(&self) {
-        let text: String =
-            self.conf.lock().unwrap().iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+        let text: String = self
+            .conf
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|(key, value)| format!("{key} = {value}\n"))
+            .collect();
         fs::write(self.conf_file(), text).unwrap();
     }
 
@@ -200,7 +223,11 @@ impl Node {
                     .replace("<PREFIX>", &prefix.display().to_string()),
             );
         }
-        command.env_clear().env("PATH", "/usr/bin:/bin").envs(env.iter().copied()).current_dir("/");
+        command
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .envs(env.iter().copied())
+            .current_dir("/");
         let output = command.output().unwrap();
         Ran {
             code: output.status.code().unwrap_or(-1),
@@ -222,13 +249,19 @@ impl Node {
     pub fn start(&self) {
         let ran = self.kong("start -c <CONF>");
         assert_eq!(ran.code, 0, "{ran:?}");
-        self.until("the Admin API answers", || self.get("/status").status == 200);
+        self.until("the Admin API answers", || {
+            self.get("/status").status == 200
+        });
     }
 
     /// Runs `kong reload` like an operator. It exits 0 even if the reload fails.
     pub fn reload(&self) {
         let ran = self.kong("reload -c <CONF> -p <PREFIX>");
-        assert_eq!((ran.code, ran.out.as_str(), ran.err.as_str()), (0, "Kong reloaded\n", ""), "{ran:?}");
+        assert_eq!(
+            (ran.code, ran.out.as_str(), ran.err.as_str()),
+            (0, "Kong reloaded\n", ""),
+            "{ran:?}"
+        );
     }
 
     /// Reloads and waits until only a complete new generation of workers is left.
@@ -265,12 +298,18 @@ impl Node {
     }
 
     pub fn master(&self) -> Option<i32> {
-        fs::read_to_string(self.prefix().join("pids/nginx.pid")).ok()?.trim().parse().ok()
+        fs::read_to_string(self.prefix().join("pids/nginx.pid"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 
     /// Children of the master with their titles.
     pub fn workers(&self) -> BTreeMap<i32, String> {
-        let Some(master) = self.master() else { return BTreeMap::new() };
+        let Some(master) = self.master() else {
+            return BTreeMap::new();
+        };
         children(master)
     }
 
@@ -283,7 +322,9 @@ impl Node {
     pub fn kong_env_line(&self, key: &str) -> Option<String> {
         let text = fs::read_to_string(self.prefix().join(".kong_env")).ok()?;
         let start = format!("{key} = ");
-        text.lines().find_map(|line| line.strip_prefix(&start)).map(str::to_owned)
+        text.lines()
+            .find_map(|line| line.strip_prefix(&start))
+            .map(str::to_owned)
     }
 
     pub fn get(&self, path: &str) -> Answer {
@@ -315,7 +356,10 @@ impl Node {
     pub fn ready(&self) -> (u16, String) {
         let answer = self.http("GET", 8007, "/status/ready", None);
         let message = serde_json::from_str::<Value>(&answer.body).unwrap_or_default();
-        (answer.status, message["message"].as_str().unwrap_or_default().to_owned())
+        (
+            answer.status,
+            message["message"].as_str().unwrap_or_default().to_owned(),
+        )
     }
 
     /// Whether the answering worker has loaded a plugin.
@@ -366,7 +410,12 @@ impl Drop for Node {
 }
 
 /// Sends a request on a connection of its own. A body is JSON or a form.
-pub fn http(address: SocketAddr, method: &str, path: &str, body: Option<&str>) -> std::io::Result<Answer> {
+pub fn http(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    body: Option<&str>,
+) -> std::io::Result<Answer> {
     let kind = if body.is_some_and(|body| body.starts_with(['{', '['])) {
         "application/json"
     } else {
@@ -384,26 +433,48 @@ pub fn http(address: SocketAddr, method: &str, path: &str, body: Option<&str>) -
     let mut text = Vec::new();
     stream.read_to_end(&mut text)?;
     let text = String::from_utf8_lossy(&text);
-    let (head, body) = text.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
+    let (head, body) = text
+        .split_once("\r\n\r\n")
+        .ok_or(std::io::ErrorKind::UnexpectedEof)?;
     let mut lines = head.lines();
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok()).unwrap_or_default();
+    let status = lines
+        .next()
+        .and_then(|line| line.split(' ').nth(1)?.parse().ok())
+        .unwrap_or_default();
     let headers = lines
         .filter_map(|line| line.split_once(": "))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()))
         .collect();
-    Ok(Answer { status, headers, body: body.to_owned() })
+    Ok(Answer {
+        status,
+        headers,
+        body: body.to_owned(),
+    })
 }
 
 /// Pids and titles of a process's children.
 pub fn children(parent: i32) -> BTreeMap<i32, String> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir("/proc").unwrap().filter_map(Result::ok) {
-        let Ok(pid) = entry.file_name().to_string_lossy().parse::<i32>() else { continue };
-        let Ok(stat) = fs::read_to_string(entry.path().join("stat")) else { continue };
-        let fields: Vec<&str> = stat.rsplit_once(')').unwrap_or_default().1.split_whitespace().collect();
-        if fields.get(1).and_then(|ppid| ppid.parse().ok()) == Some(parent) && fields.first() != Some(&"Z") {
+        let Ok(pid) = entry.file_name().to_string_lossy().parse::<i32>() else {
+            continue;
+        };
+        let Ok(stat) = fs::read_to_string(entry.path().join("stat")) else {
+            continue;
+        };
+        let fields: Vec<&str> = stat
+            .rsplit_once(')')
+            .unwrap_or_default()
+            .1
+            .split_whitespace()
+            .collect();
+        if fields.get(1).and_then(|ppid| ppid.parse().ok()) == Some(parent)
+            && fields.first() != Some(&"Z")
+        {
             let title = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-            let title = String::from_utf8_lossy(&title).trim_end_matches('\0').to_owned();
+            let title = String::from_utf8_lossy(&title)
+                .trim_end_matches('\0')
+                .to_owned();
             found.insert(pid, title);
         }
     }

@@ -16,8 +16,15 @@ fn config_parse_reads_the_kong_env_of_a_prefix_that_has_one() {
     assert_eq!(ran.code, 1);
     let ran = node.kong(&format!("prepare -c <CONF> -p {scratch}"));
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert_eq!(node.kong_env_line("plugins").as_deref(), Some("bundled,golden"));
-    assert_eq!(node.ready(), (200, "ready".to_owned()), "the running node is untouched");
+    assert_eq!(
+        node.kong_env_line("plugins").as_deref(),
+        Some("bundled,golden")
+    );
+    assert_eq!(
+        node.ready(),
+        (200, "ready".to_owned()),
+        "the running node is untouched"
+    );
 }
 
 #[test]
@@ -39,11 +46,20 @@ fn config_parse_reports_a_bad_file_by_its_place() {
             "in 'services':\n  - in entry 1 of 'services':\n    in 'bogus': unknown field\n",
         ),
     ] {
-        std::fs::write(node.path("bad.yml"), format!("_format_version: \"3.0\"\n{text}")).unwrap();
-        let ran =
-            node.kong(&format!("config parse {}/bad.yml -c <CONF> -p {scratch}", node.root.path().display()));
+        std::fs::write(
+            node.path("bad.yml"),
+            format!("_format_version: \"3.0\"\n{text}"),
+        )
+        .unwrap();
+        let ran = node.kong(&format!(
+            "config parse {}/bad.yml -c <CONF> -p {scratch}",
+            node.root.path().display()
+        ));
         assert_eq!(ran.code, 1);
-        assert_eq!(ran.err, crate::node::error(&format!("Failed parsing:\n{}", complaint.trim_end())));
+        assert_eq!(
+            ran.err,
+            crate::node::error(&format!("Failed parsing:\n{}", complaint.trim_end()))
+        );
     }
 }
 
@@ -59,7 +75,13 @@ fn a_scratch_boot_runs_beside_the_node() {
     ]);
     boot.set("plugins", "bundled,noisy");
     boot.start();
-    assert_eq!(boot.ready(), (503, "no configuration available (empty configuration present)".to_owned()));
+    assert_eq!(
+        boot.ready(),
+        (
+            503,
+            "no configuration available (empty configuration present)".to_owned()
+        )
+    );
     boot.until("the failure is logged", || boot.log().contains("worker initialization error: failed to execute the \"init_worker\" handler for plugin \"noisy\": "));
     assert_eq!(boot.kong("quit -p <PREFIX>").code, 0);
     assert_eq!(node.proxy("/a").status, 200);

@@ -13,7 +13,10 @@ fn only_a_good_reload_brings_readiness_back() {
     node.reload_refused();
     assert_eq!(
         node.ready(),
-        (503, "router builds not yet complete, router ready in 0 of 2 workers".to_owned())
+        (
+            503,
+            "router builds not yet complete, router ready in 0 of 2 workers".to_owned()
+        )
     );
     assert_eq!(node.http("GET", 8007, "/status", None).status, 200);
     node.set("plugins", "bundled,golden");
@@ -24,7 +27,9 @@ fn only_a_good_reload_brings_readiness_back() {
         rustix::process::Signal::KILL,
     )
     .unwrap();
-    node.until("the worker is back", || node.workers().len() == 2 && !node.workers().contains_key(&worker));
+    node.until("the worker is back", || {
+        node.workers().len() == 2 && !node.workers().contains_key(&worker)
+    });
     node.until("nothing has changed", || node.ready().0 == 200);
 }
 
@@ -38,8 +43,14 @@ fn an_empty_configuration_is_not_ready_until_one_is_posted_and_kept() {
     std::fs::remove_dir_all(node.prefix()).unwrap();
     node.start();
     assert_eq!(node.ready(), (503, EMPTY.to_owned()));
-    assert_eq!(node.get("/status").json()["configuration_hash"], "0".repeat(32));
-    let posted = node.post("/config", &serde_json::json!({"config": DECLARATIVE}).to_string());
+    assert_eq!(
+        node.get("/status").json()["configuration_hash"],
+        "0".repeat(32)
+    );
+    let posted = node.post(
+        "/config",
+        &serde_json::json!({"config": DECLARATIVE}).to_string(),
+    );
     assert_eq!(posted.status, 201, "{posted:?}");
     assert_eq!(posted.json()["services"].as_object().unwrap().len(), 1);
     node.until("every worker has it", || node.ready().0 == 200);
@@ -49,13 +60,20 @@ fn an_empty_configuration_is_not_ready_until_one_is_posted_and_kept() {
     assert_eq!(node.kong("restart -c <CONF>").code, 0);
     node.until("kept over a restart", || node.proxy("/a").status == 200);
     let refused = node.post("/config", "{\"config\":\"a: [\"}");
-    assert_eq!((refused.status, refused.json()["code"].as_u64()), (400, Some(14)));
+    assert_eq!(
+        (refused.status, refused.json()["code"].as_u64()),
+        (400, Some(14))
+    );
 }
 
 #[test]
 fn files_that_do_not_parse_are_refused_by_the_master() {
     let node = Node::dbless();
-    std::fs::write(node.path("config.yml"), "_format_version: \"3.0\"\nservices: [").unwrap();
+    std::fs::write(
+        node.path("config.yml"),
+        "_format_version: \"3.0\"\nservices: [",
+    )
+    .unwrap();
     let log = node.reload_refused();
     assert!(
         log.contains("init.lua:731: error parsing declarative config file <TMP>/config.yml:\nfailed parsing declarative configuration: "),
@@ -64,7 +82,9 @@ fn files_that_do_not_parse_are_refused_by_the_master() {
     std::fs::remove_file(node.path("config.yml")).unwrap();
     let log = node.reload_refused();
     assert!(
-        log.contains("<TMP>/config.yml:\n<TMP>/config.yml: No such file or directory\nstack traceback:\n"),
+        log.contains(
+            "<TMP>/config.yml:\n<TMP>/config.yml: No such file or directory\nstack traceback:\n"
+        ),
         "{log}"
     );
     assert_eq!(node.proxy("/a").status, 200);
@@ -85,7 +105,9 @@ fn settings_that_nginx_refuses_are_seen_by_the_command() {
         ran.err
     );
     assert!(
-        ran.err.contains("nginx: configuration file <PREFIX>/nginx.conf test failed\n\n\n  Run with --v"),
+        ran.err.contains(
+            "nginx: configuration file <PREFIX>/nginx.conf test failed\n\n\n  Run with --v"
+        ),
         "{}",
         ran.err
     );
@@ -104,12 +126,18 @@ fn listeners_move_with_a_reload_unless_their_address_is_taken() {
     node.set("proxy_listen", &format!("{}:8000", other.ip));
     let from = node.log().len();
     node.reload();
-    node.until("nginx gives up binding", || node.log()[from..].contains("still could not bind()"));
+    node.until("nginx gives up binding", || {
+        node.log()[from..].contains("still could not bind()")
+    });
     assert_eq!(node.ready().0, 503);
     assert_eq!(node.proxy("/a").status, 200, "the old socket is kept");
     node.set("proxy_listen", &format!("{}:8000", node.ip));
     node.set("admin_listen", &format!("{}:9001", node.ip));
     node.reload();
-    node.until("the Admin API moved", || node.http("GET", 9001, "/status", None).status == 200);
-    node.until("the old address is closed", || node.get("/status").status == 0);
+    node.until("the Admin API moved", || {
+        node.http("GET", 9001, "/status", None).status == 200
+    });
+    node.until("the old address is closed", || {
+        node.get("/status").status == 0
+    });
 }

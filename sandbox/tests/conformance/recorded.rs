@@ -25,7 +25,10 @@ pub fn read(text: &str) -> Vec<Exchange> {
     let mut answering = false;
     for line in text.lines() {
         if let Some(request) = line.strip_prefix("> ") {
-            match found.last_mut().filter(|last| !answering && last.body.is_empty()) {
+            match found
+                .last_mut()
+                .filter(|last| !answering && last.body.is_empty())
+            {
                 Some(last) => last.body = request.to_owned(),
                 None => {
                     let (method, path) = request.split_once(' ').unwrap();
@@ -59,7 +62,9 @@ struct Ids(BTreeMap<String, String>);
 
 impl Ids {
     fn translate(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old, new))
+        self.0
+            .iter()
+            .fold(text.to_owned(), |text, (old, new)| text.replace(old, new))
     }
 }
 
@@ -77,7 +82,9 @@ pub fn compare(exchanges: &[Exchange], send: impl Fn(&Exchange) -> (u16, String)
         let expected = parse(&ids.translate(&recorded.answer));
         let actual = parse(&answer);
         if status != recorded.status || !same(&expected, &actual, &mut ids) {
-            let Exchange { method, path, body, .. } = &request;
+            let Exchange {
+                method, path, body, ..
+            } = &request;
             differences.push(format!(
                 "{method} {path} {body}\n  recorded {} {expected}\n  answered {status} {actual}",
                 recorded.status
@@ -92,7 +99,9 @@ fn parse(text: &str) -> Value {
 }
 
 fn is_id(text: &str) -> bool {
-    Regex::new("^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$").unwrap().is_match(text)
+    Regex::new("^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
+        .unwrap()
+        .is_match(text)
 }
 
 /// The keys that count, sorted. In schemas, Kong adds two attributes when it first uses a definition.
@@ -104,7 +113,11 @@ fn keys(map: &Map<String, Value>) -> Vec<&str> {
         "required" => !is_element,
         _ => true,
     };
-    let mut keys: Vec<&str> = map.keys().map(String::as_str).filter(|key| counts(key)).collect();
+    let mut keys: Vec<&str> = map
+        .keys()
+        .map(String::as_str)
+        .filter(|key| counts(key))
+        .collect();
     keys.sort_unstable();
     keys
 }
@@ -122,7 +135,9 @@ fn same(expected: &Value, actual: &Value, ids: &mut Ids) -> bool {
                     }
                     // The YAML of a declarative configuration.
                     "config" if old[key].is_string() => {
-                        let yaml = |text: &Value| serde_norway::from_str(text.as_str().unwrap_or_default());
+                        let yaml = |text: &Value| {
+                            serde_norway::from_str(text.as_str().unwrap_or_default())
+                        };
                         same(&yaml(&old[key]).unwrap(), &yaml(&new[key]).unwrap(), ids)
                     }
                     _ => same(&old[key], &new[key], ids),
@@ -132,7 +147,8 @@ fn same(expected: &Value, actual: &Value, ids: &mut Ids) -> bool {
             old.len() == new.len() && old.iter().zip(new).all(|(old, new)| same(old, new, ids))
         }
         (Value::String(old), Value::String(new)) if old != new && is_id(old) && is_id(new) => {
-            !ids.0.values().any(|known| known == old) && ids.0.insert(old.clone(), new.clone()).is_none()
+            !ids.0.values().any(|known| known == old)
+                && ids.0.insert(old.clone(), new.clone()).is_none()
         }
         (old, new) => old == new,
     }
@@ -140,7 +156,9 @@ fn same(expected: &Value, actual: &Value, ids: &mut Ids) -> bool {
 
 /// Compares lists whose order follows from the ids.
 fn same_members(expected: &Value, actual: &Value, ids: &mut Ids) -> bool {
-    let (Value::Array(old), Value::Array(new)) = (expected, actual) else { return false };
+    let (Value::Array(old), Value::Array(new)) = (expected, actual) else {
+        return false;
+    };
     let mut left: Vec<&Value> = new.iter().collect();
     old.len() == new.len()
         && old.iter().all(|old| {

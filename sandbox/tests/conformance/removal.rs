@@ -15,7 +15,13 @@ fn entities_first_then_the_list_then_the_files() {
     node.set("plugins", "bundled");
     std::fs::write(node.path("empty.yml"), "_format_version: \"3.0\"\n").unwrap();
     let root = node.root.path().display();
-    assert_eq!(node.kong(&format!("config parse {root}/empty.yml -c <CONF> -p {root}/scratch")).code, 0);
+    assert_eq!(
+        node.kong(&format!(
+            "config parse {root}/empty.yml -c <CONF> -p {root}/scratch"
+        ))
+        .code,
+        0
+    );
     node.reload_through();
     assert!(!node.enabled("golden"));
     assert_eq!(node.get("/schemas/plugins/golden").status, 404);

@@ -8,8 +8,16 @@ use crate::node::Node;
 fn the_root_shows_identity_plugins_processes_and_configuration() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    assert_eq!(node.post("/plugins", "{\"name\":\"golden\",\"enabled\":false}").status, 201);
-    assert_eq!(node.post("/plugins", "{\"name\":\"correlation-id\"}").status, 201);
+    assert_eq!(
+        node.post("/plugins", "{\"name\":\"golden\",\"enabled\":false}")
+            .status,
+        201
+    );
+    assert_eq!(
+        node.post("/plugins", "{\"name\":\"correlation-id\"}")
+            .status,
+        201
+    );
     let root = node.get("/").json();
     for (key, value) in [
         ("version", json!("3.9.1")),
@@ -37,12 +45,19 @@ fn the_root_shows_identity_plugins_processes_and_configuration() {
         ]
     );
     let plugins = &root["plugins"];
-    assert_eq!(plugins["enabled_in_cluster"], json!(["correlation-id", "golden"]), "disabled rows count too");
+    assert_eq!(
+        plugins["enabled_in_cluster"],
+        json!(["correlation-id", "golden"]),
+        "disabled rows count too"
+    );
     let available = plugins["available_on_server"].as_object().unwrap();
     assert_eq!(available.len(), 46);
-    for (name, priority) in
-        [("pre-function", 1_000_000), ("post-function", -1000), ("acl", 950), ("golden", 1000)]
-    {
+    for (name, priority) in [
+        ("pre-function", 1_000_000),
+        ("post-function", -1000),
+        ("acl", 950),
+        ("golden", 1000),
+    ] {
         assert_eq!(available[name]["priority"], priority, "{name}");
     }
     let conf = &root["configuration"];
@@ -69,7 +84,9 @@ fn the_root_shows_identity_plugins_processes_and_configuration() {
     node.reload_through();
     assert_eq!(node.get("/").json()["node_id"], id);
     assert_eq!(node.kong("restart -c <CONF>").code, 0);
-    node.until("the Admin API answers", || node.get("/status").status == 200);
+    node.until("the Admin API answers", || {
+        node.get("/status").status == 200
+    });
     assert_ne!(node.get("/").json()["node_id"], id);
 }
 
@@ -78,8 +95,16 @@ fn status_tells_databases_from_configurations() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
     let status = node.get("/status").json();
-    assert_eq!((&status["database"], status.get("configuration_hash")), (&json!({"reachable": true}), None));
-    for key in ["connections_active", "connections_accepted", "connections_handled", "total_requests"] {
+    assert_eq!(
+        (&status["database"], status.get("configuration_hash")),
+        (&json!({"reachable": true}), None)
+    );
+    for key in [
+        "connections_active",
+        "connections_accepted",
+        "connections_handled",
+        "total_requests",
+    ] {
         assert!(status["server"][key].is_u64(), "{key}");
     }
     let dbless = Node::dbless();
@@ -94,7 +119,10 @@ fn the_environment_configures_a_node_as_the_file_does() {
     assert_eq!(node.kong("quit -p <PREFIX>").code, 0);
     node.unset("status_listen");
     let listen = format!("{}:9007", node.ip);
-    let ran = node.kong_env("start -c <CONF>", &[("KONG_STATUS_LISTEN", &listen), ("KONG_NO_SUCH_KEY", "x")]);
+    let ran = node.kong_env(
+        "start -c <CONF>",
+        &[("KONG_STATUS_LISTEN", &listen), ("KONG_NO_SUCH_KEY", "x")],
+    );
     assert_eq!(ran.code, 0, "{ran:?}");
     assert_eq!(node.kong_env_line("status_listen"), Some(listen));
     assert_eq!(node.kong_env_line("no_such_key"), None);
@@ -103,5 +131,9 @@ fn the_environment_configures_a_node_as_the_file_does() {
     });
     // Preparing again without that environment resets the setting to Kong's default.
     assert_eq!(node.kong("prepare -c <CONF> -p <PREFIX>").code, 0);
-    assert!(node.kong_env_line("status_listen").unwrap().starts_with("127.0.0.1:8007"));
+    assert!(
+        node.kong_env_line("status_listen")
+            .unwrap()
+            .starts_with("127.0.0.1:8007")
+    );
 }

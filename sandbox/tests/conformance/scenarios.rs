@@ -26,7 +26,8 @@ const PREFLIGHT: How = Played(&[
     "preflight::a_scratch_boot_runs_beside_the_node",
 ]);
 const ADDED: How = Played(&["add_plugin::a_reload_enables_a_plugin_that_was_refused_before"]);
-const UPGRADED: How = Played(&["add_plugin::new_code_comes_with_a_reload_and_not_with_a_new_worker"]);
+const UPGRADED: How =
+    Played(&["add_plugin::new_code_comes_with_a_reload_and_not_with_a_new_worker"]);
 const DELETED: How = Played(&["add_plugin::deleted_files_are_missed_at_the_next_init_only"]);
 const KEY_REMOVED: How =
     Played(&["prefix_writes::a_key_deleted_from_the_file_survives_a_reload_but_not_a_prepare"]);
@@ -99,8 +100,14 @@ const SCENARIOS: &[(&str, How)] = &[
     ("36-pg-plugin-api-error.txt", API),
     ("37-dbless-plugin-daos-error.txt", BROKEN),
     ("37-pg-plugin-daos-error.txt", BROKEN),
-    ("38-dbless-preflight-without-touching-the-running-kong.txt", PREFLIGHT),
-    ("38-pg-preflight-without-touching-the-running-kong.txt", PREFLIGHT),
+    (
+        "38-dbless-preflight-without-touching-the-running-kong.txt",
+        PREFLIGHT,
+    ),
+    (
+        "38-pg-preflight-without-touching-the-running-kong.txt",
+        PREFLIGHT,
+    ),
     (
         "38-preflight-config-parse-needs-a-scratch-prefix.txt",
         Played(&["preflight::config_parse_reads_the_kong_env_of_a_prefix_that_has_one"]),
@@ -115,7 +122,9 @@ const SCENARIOS: &[(&str, How)] = &[
     ("41-pg-upgrade-in-place.txt", UPGRADED),
     (
         "42-dbless-upgrade-schema-change-with-entities.txt",
-        Played(&["schema_change::a_declarative_file_is_judged_by_the_new_schema_and_refused_as_a_whole"]),
+        Played(&[
+            "schema_change::a_declarative_file_is_judged_by_the_new_schema_and_refused_as_a_whole",
+        ]),
     ),
     (
         "42-pg-upgrade-schema-change-with-entities.txt",
@@ -134,7 +143,10 @@ const SCENARIOS: &[(&str, How)] = &[
         "43-pg-in-use-but-not-in-plugins.txt",
         Played(&["in_use::a_plugin_in_use_cannot_be_dropped_on_a_database"]),
     ),
-    ("44-dbless-reload-after-plugins-key-removed.txt", KEY_REMOVED),
+    (
+        "44-dbless-reload-after-plugins-key-removed.txt",
+        KEY_REMOVED,
+    ),
     ("44-pg-reload-after-plugins-key-removed.txt", KEY_REMOVED),
     ("45-dbless-files-of-loaded-plugin-deleted.txt", DELETED),
     ("45-pg-files-of-loaded-plugin-deleted.txt", DELETED),
@@ -150,7 +162,10 @@ const SCENARIOS: &[(&str, How)] = &[
             "add_plugin::the_first_entry_of_the_path_wins_over_bundled_plugins_too",
         ]),
     ),
-    ("48-pg-remove-in-good-order.txt", Played(&["removal::entities_first_then_the_list_then_the_files"])),
+    (
+        "48-pg-remove-in-good-order.txt",
+        Played(&["removal::entities_first_then_the_list_then_the_files"]),
+    ),
     (
         "50-pg-plugins-crud.txt",
         Played(&[
@@ -185,7 +200,10 @@ const SCENARIOS: &[(&str, How)] = &[
     ("54-get-plugins-enabled.json", ROOT),
     ("54-get-root.json", ROOT),
     ("54-pg-root-and-enabled.txt", ROOT),
-    ("55-pg-plugins-pagination.txt", Played(&["plugins_crud::lists_come_in_pages"])),
+    (
+        "55-pg-plugins-pagination.txt",
+        Played(&["plugins_crud::lists_come_in_pages"]),
+    ),
     (
         "56-debug-log-loading-plugin.txt",
         Played(&["lifecycle::at_level_debug_the_log_names_every_plugin_as_it_is_loaded"]),
@@ -197,7 +215,10 @@ const SCENARIOS: &[(&str, How)] = &[
             "transcripts::the_debug_output_has_the_recorded_configuration",
         ]),
     ),
-    ("58-pg-plugins-value-forms.txt", Played(&["broken_plugins::names_in_the_list_are_used_verbatim"])),
+    (
+        "58-pg-plugins-value-forms.txt",
+        Played(&["broken_plugins::names_in_the_list_are_used_verbatim"]),
+    ),
     (
         "60-pg-migrations-plugin.txt",
         Played(&[
@@ -220,7 +241,10 @@ const SCENARIOS: &[(&str, How)] = &[
         "71-dbless-concurrent-reloads.txt",
         Played(&["drain::reloads_at_the_same_moment_all_succeed_and_coalesce"]),
     ),
-    ("72-dbless-load-20-reloads.txt", Played(&["drain::requests_do_not_fail_over_reloads"])),
+    (
+        "72-dbless-load-20-reloads.txt",
+        Played(&["drain::requests_do_not_fail_over_reloads"]),
+    ),
     (
         "73-dbless-status-ready-during-lifecycle.txt",
         Played(&["readiness::only_a_good_reload_brings_readiness_back"]),
@@ -233,7 +257,10 @@ const SCENARIOS: &[(&str, How)] = &[
         "74-pg-after-a-failed-reload.txt",
         Played(&["after_failure::on_a_database_nothing_but_a_good_reload_heals_readiness"]),
     ),
-    ("75-dbless-kong-drain.txt", Played(&["drain::draining_is_announced_and_ended_by_a_reload"])),
+    (
+        "75-dbless-kong-drain.txt",
+        Played(&["drain::draining_is_announced_and_ended_by_a_reload"]),
+    ),
     (
         "80-hybrid-plugin-missing-on-dp.txt",
         Played(&[
@@ -280,15 +307,22 @@ fn every_scenario_has_a_test_or_a_reason() {
 #[test]
 #[ignore = "needs the recordings themselves: KONG_GOLDEN=DIR"]
 fn every_recording_is_a_scenario() {
-    let directory = std::env::var_os("KONG_GOLDEN").expect("KONG_GOLDEN names a directory of recordings");
+    let directory =
+        std::env::var_os("KONG_GOLDEN").expect("KONG_GOLDEN names a directory of recordings");
     let recorded: BTreeSet<String> = std::fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned())
         .filter(|name| name != "README.md")
         .collect();
-    let known: BTreeSet<String> = SCENARIOS.iter().map(|(file, _)| (*file).to_owned()).collect();
+    let known: BTreeSet<String> = SCENARIOS
+        .iter()
+        .map(|(file, _)| (*file).to_owned())
+        .collect();
     assert_eq!(known.len(), SCENARIOS.len(), "a scenario is listed twice");
     let unknown: Vec<_> = recorded.difference(&known).collect();
     let gone: Vec<_> = known.difference(&recorded).collect();
-    assert!(unknown.is_empty() && gone.is_empty(), "not listed: {unknown:?}; not recorded: {gone:?}");
+    assert!(
+        unknown.is_empty() && gone.is_empty(),
+        "not listed: {unknown:?}; not recorded: {gone:?}"
+    );
 }

@@ -9,7 +9,10 @@ const LIMIT: &str = "          { limit = { type = \"integer\", between = { 1, 10
 /// Upgrades the golden plugin to a version with other `fields` of its configuration.
 fn upgrade(node: &Node, fields: &str) {
     assert!(GOLDEN_SCHEMA.contains(LIMIT));
-    let (handler, schema) = (GOLDEN_HANDLER.replace("1.0.0", "3.0.0"), GOLDEN_SCHEMA.replace(LIMIT, fields));
+    let (handler, schema) = (
+        GOLDEN_HANDLER.replace("1.0.0", "3.0.0"),
+        GOLDEN_SCHEMA.replace(LIMIT, fields),
+    );
     node.plugin("golden", &[("handler", &handler), ("schema", &schema)]);
 }
 
@@ -27,7 +30,10 @@ const NARROW: &str = "{ limit = { type = \"integer\", between = { 1, 3 } } },";
 fn a_database_shows_stored_entities_in_their_new_shape_and_judges_them_when_they_change() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    let created = node.post("/plugins", r#"{"name": "golden", "config": {"value": "one", "limit": 5}}"#);
+    let created = node.post(
+        "/plugins",
+        r#"{"name": "golden", "config": {"value": "one", "limit": 5}}"#,
+    );
     assert_eq!(
         (created.status, &created.json()["config"]),
         (201, &json!({"limit": 5, "mode": null, "value": "one"}))
@@ -40,11 +46,17 @@ fn a_database_shows_stored_entities_in_their_new_shape_and_judges_them_when_they
     };
     let served = |value: &str| {
         let expected = format!("golden 3.0.0 {value}");
-        node.until("the new code serves", || node.golden().as_deref() == Some(&*expected));
+        node.until("the new code serves", || {
+            node.golden().as_deref() == Some(&*expected)
+        });
     };
     let changed = |body: Value, config: Value| {
         let answer = node.send("PATCH", &path, &body.to_string());
-        assert_eq!((answer.status, &answer.json()["config"]), (200, &config), "{answer:?}");
+        assert_eq!(
+            (answer.status, &answer.json()["config"]),
+            (200, &config),
+            "{answer:?}"
+        );
     };
     let refused = |body: Value, field: &str, why: &str| {
         let answer = node.send("PATCH", &path, &body.to_string());
@@ -54,22 +66,38 @@ fn a_database_shows_stored_entities_in_their_new_shape_and_judges_them_when_they
         });
         assert_eq!((answer.status, answer.json()), (400, expected));
     };
-    let (two, one) = (json!({"config": {"value": "two"}}), json!({"config": {"value": "one", "limit": 5}}));
+    let (two, one) = (
+        json!({"config": {"value": "two"}}),
+        json!({"config": {"value": "one", "limit": 5}}),
+    );
 
     upgrade(&node, REMOVED);
     node.reload_through();
     assert_eq!(shown()["config"], json!({"mode": null, "value": "one"}));
-    assert_eq!(shown()["updated_at"], created.json()["updated_at"], "nothing was written");
+    assert_eq!(
+        shown()["updated_at"],
+        created.json()["updated_at"],
+        "nothing was written"
+    );
     served("one");
     changed(two.clone(), json!({"value": "two", "mode": null}));
     refused(one.clone(), "limit", "unknown field");
 
     upgrade(&node, &more(EXTRA));
     node.reload_through();
-    assert_eq!(shown()["config"], json!({"value": "two", "mode": null, "extra": "dflt", "limit": null}));
+    assert_eq!(
+        shown()["config"],
+        json!({"value": "two", "mode": null, "extra": "dflt", "limit": null})
+    );
     served("two");
-    changed(two.clone(), json!({"value": "two", "mode": null, "extra": "dflt", "limit": null}));
-    changed(one.clone(), json!({"value": "one", "mode": null, "extra": "dflt", "limit": 5}));
+    changed(
+        two.clone(),
+        json!({"value": "two", "mode": null, "extra": "dflt", "limit": null}),
+    );
+    changed(
+        one.clone(),
+        json!({"value": "one", "mode": null, "extra": "dflt", "limit": 5}),
+    );
 
     for (fields, field, why) in [
         (more(MUST).as_str(), "must", "required field missing"),
@@ -78,17 +106,25 @@ fn a_database_shows_stored_entities_in_their_new_shape_and_judges_them_when_they
     ] {
         upgrade(&node, fields);
         node.reload_through();
-        assert_eq!(shown()["config"], json!({"mode": null, "limit": 5, "value": "one"}), "{fields}");
+        assert_eq!(
+            shown()["config"],
+            json!({"mode": null, "limit": 5, "value": "one"}),
+            "{fields}"
+        );
         served("one");
         refused(two.clone(), field, why);
         refused(one.clone(), field, why);
     }
-    assert!(!node.log().contains("init_by_lua error"), "no reload was refused");
+    assert!(
+        !node.log().contains("init_by_lua error"),
+        "no reload was refused"
+    );
 }
 
 #[test]
 fn a_declarative_file_is_judged_by_the_new_schema_and_refused_as_a_whole() {
-    let text = format!("{DECLARATIVE}plugins:\n- name: golden\n  config:\n    value: one\n    limit: 5\n");
+    let text =
+        format!("{DECLARATIVE}plugins:\n- name: golden\n  config:\n    value: one\n    limit: 5\n");
     let node = Node::new(&Datastore::Declarative(&text));
     node.start();
     let config = || node.get("/plugins").json()["data"][0]["config"].clone();
@@ -115,7 +151,10 @@ fn a_declarative_file_is_judged_by_the_new_schema_and_refused_as_a_whole() {
 
     upgrade(&node, &more(EXTRA));
     node.reload_through();
-    assert_eq!(config(), json!({"mode": null, "value": "one", "limit": 5, "extra": "dflt"}));
+    assert_eq!(
+        config(),
+        json!({"mode": null, "value": "one", "limit": 5, "extra": "dflt"})
+    );
     assert_eq!(node.golden().as_deref(), Some("golden 3.0.0 one"));
 
     upgrade(&node, NARROW);

@@ -9,7 +9,9 @@ use crate::node::{DECLARATIVE, Datastore, Node};
 use crate::recorded::{compare, read};
 
 fn recordings() -> PathBuf {
-    std::env::var_os("KONG_GOLDEN").map(PathBuf::from).expect("KONG_GOLDEN names a directory of recordings")
+    std::env::var_os("KONG_GOLDEN")
+        .map(PathBuf::from)
+        .expect("KONG_GOLDEN names a directory of recordings")
 }
 
 /// The text without what differs between runs: addresses, the order of type names, Kong's default search path.
@@ -57,18 +59,29 @@ fn refused_starts_read_as_recorded() {
             continue;
         }
         let recording = std::fs::read_to_string(entry.path()).unwrap();
-        let Some(recorded) = recorded_start(&recording) else { continue };
+        let Some(recorded) = recorded_start(&recording) else {
+            continue;
+        };
         let node = Node::new(&Datastore::Declarative(DECLARATIVE));
         let modules = modules(&recording);
-        let modules: Vec<(&str, &str)> =
-            modules.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
+        let modules: Vec<(&str, &str)> = modules
+            .iter()
+            .map(|(name, text)| (name.as_str(), text.as_str()))
+            .collect();
         node.plugin("broken", &modules);
         node.set("plugins", "bundled,golden,broken");
         let ran = node.kong("start -c <CONF>");
-        assert_eq!(stable(ran.err.trim_end()), stable(recorded.trim_end()), "{name}");
+        assert_eq!(
+            stable(ran.err.trim_end()),
+            stable(recorded.trim_end()),
+            "{name}"
+        );
         compared += 1;
     }
-    assert!(compared >= 10, "only {compared} recordings of refused starts");
+    assert!(
+        compared >= 10,
+        "only {compared} recordings of refused starts"
+    );
 }
 
 #[test]
@@ -90,7 +103,11 @@ fn the_admin_api_answers_as_recorded() {
             let answer = node.http(&request.method, 8001, &request.path, body);
             (answer.status, answer.body)
         });
-        assert!(differences.is_empty(), "{name}:\n{}", differences.join("\n"));
+        assert!(
+            differences.is_empty(),
+            "{name}:\n{}",
+            differences.join("\n")
+        );
     }
 }
 
@@ -99,18 +116,35 @@ fn the_admin_api_answers_as_recorded() {
 fn the_root_has_every_recorded_field() {
     let directory = recordings();
     let recorded: Value =
-        serde_json::from_str(&std::fs::read_to_string(directory.join("54-get-root.json")).unwrap()).unwrap();
+        serde_json::from_str(&std::fs::read_to_string(directory.join("54-get-root.json")).unwrap())
+            .unwrap();
     let database = tempfile::tempdir().unwrap();
     let node = Node::database(database.path());
     let shown = node.get("/").json();
-    assert_eq!(shown["plugins"]["available_on_server"], recorded["plugins"]["available_on_server"]);
-    let keys = |value: &Value| value.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
-    let missing: Vec<_> =
-        keys(&recorded["configuration"]).difference(&keys(&shown["configuration"])).cloned().collect();
+    assert_eq!(
+        shown["plugins"]["available_on_server"],
+        recorded["plugins"]["available_on_server"]
+    );
+    let keys = |value: &Value| {
+        value
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect::<BTreeSet<_>>()
+    };
+    let missing: Vec<_> = keys(&recorded["configuration"])
+        .difference(&keys(&shown["configuration"]))
+        .cloned()
+        .collect();
     assert!(missing.is_empty(), "{missing:?}");
     for (key, value) in recorded["configuration"].as_object().unwrap() {
         let ours = &shown["configuration"][key];
-        assert_eq!(std::mem::discriminant(ours), std::mem::discriminant(value), "{key}: {ours} for {value}");
+        assert_eq!(
+            std::mem::discriminant(ours),
+            std::mem::discriminant(value),
+            "{key}: {ours} for {value}"
+        );
     }
 }
 
@@ -141,8 +175,10 @@ fn the_debug_output_has_the_recorded_configuration() {
         Some('t' | 'f') => 't',
         _ => '0',
     };
-    let ours: std::collections::BTreeMap<String, String> =
-        entry.captures_iter(&ran.out).map(|c| (c[1].to_owned(), c[2].to_owned())).collect();
+    let ours: std::collections::BTreeMap<String, String> = entry
+        .captures_iter(&ran.out)
+        .map(|c| (c[1].to_owned(), c[2].to_owned()))
+        .collect();
     let mut compared = 0;
     for found in entry.captures_iter(&recorded) {
         let (key, value) = (&found[1], &found[2]);

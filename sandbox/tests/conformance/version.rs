@@ -6,11 +6,20 @@ use crate::node::{Datastore, Node};
 fn version_prints_just_the_number() {
     let node = Node::new(&Datastore::Declarative(""));
     let ran = node.kong("version");
-    assert_eq!((ran.code, ran.out.as_str(), ran.err.as_str()), (0, "3.9.1\n", ""));
+    assert_eq!(
+        (ran.code, ran.out.as_str(), ran.err.as_str()),
+        (0, "3.9.1\n", "")
+    );
     let all = node.kong("version -a");
-    assert_eq!(all.out, "Kong: 3.9.1\nngx_lua: 10026\nnginx: 1025003\nLua: LuaJIT 2.1-20231117\n");
+    assert_eq!(
+        all.out,
+        "Kong: 3.9.1\nngx_lua: 10026\nnginx: 1025003\nLua: LuaJIT 2.1-20231117\n"
+    );
     let verbose = node.kong("version --v");
-    assert!(verbose.out.ends_with(" [verbose] Kong: 3.9.1\n3.9.1\n"), "{verbose:?}");
+    assert!(
+        verbose.out.ends_with(" [verbose] Kong: 3.9.1\n3.9.1\n"),
+        "{verbose:?}"
+    );
 }
 
 #[test]
@@ -24,7 +33,11 @@ fn unknown_commands_print_the_usage_to_stderr_and_exit_1() {
         let ran = node.kong(line);
         assert_eq!((ran.code, ran.out.as_str()), (1, ""), "{line}");
         assert!(ran.err.starts_with(start), "{line}: {}", ran.err);
-        assert!(ran.err.contains("\n prepare\n quit\n reload\n restart\n"), "{}", ran.err);
+        assert!(
+            ran.err.contains("\n prepare\n quit\n reload\n restart\n"),
+            "{}",
+            ran.err
+        );
     }
 }
 
@@ -35,14 +48,21 @@ fn verbose_lines_have_their_level() {
     let said = |line: &str| {
         let ran = node.kong(line);
         assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran:?}");
-        assert_eq!(stamps.find_iter(&ran.out).count(), ran.out.lines().count(), "{line}: {}", ran.out);
+        assert_eq!(
+            stamps.find_iter(&ran.out).count(),
+            ran.out.lines().count(),
+            "{line}: {}",
+            ran.out
+        );
         stamps.replace_all(&ran.out, "").into_owned()
     };
     let versions = "[verbose] Kong: 3.9.1\n[debug] ngx_lua: 10026\n[debug] nginx: 1025003\n[debug] Lua: LuaJIT \
                     2.1-20231117\n";
     let reload = said("reload -c <CONF> -p <PREFIX> --vv");
     assert!(
-        reload.starts_with(&format!("{versions}[verbose] prefix in use: <PREFIX>\n[debug] ")),
+        reload.starts_with(&format!(
+            "{versions}[verbose] prefix in use: <PREFIX>\n[debug] "
+        )),
         "{reload}"
     );
     let end = "[debug] sending signal to pid at: <PREFIX>/pids/nginx.pid\n[debug] reloading nginx: \
@@ -56,7 +76,10 @@ fn verbose_lines_have_their_level() {
         "cluster_data_plane_purge_delay = 1209600",
         "nginx_worker_processes = \"2\"",
     ] {
-        assert!(reload.contains(&format!("[debug] {line}\n")), "{line}: {reload}");
+        assert!(
+            reload.contains(&format!("[debug] {line}\n")),
+            "{line}: {reload}"
+        );
     }
     let check = said("check <CONF> --vv");
     let start = format!(
@@ -64,6 +87,9 @@ fn verbose_lines_have_their_level() {
          <PREFIX>\n"
     );
     assert!(check.starts_with(&start), "{check}");
-    assert!(check.ends_with("[info] configuration at <CONF> is valid\n"), "{check}");
+    assert!(
+        check.ends_with("[info] configuration at <CONF> is valid\n"),
+        "{check}"
+    );
     assert_eq!(said("check <CONF> --v").lines().count(), 4);
 }

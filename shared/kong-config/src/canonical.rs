@@ -35,7 +35,11 @@ pub(crate) fn canonical_field(field: &Field, given: &Value) -> Value {
 
 fn record(record: &Record, given: &Map<String, Value>) -> Map<String, Value> {
     let given = rename::renamed(record, given);
-    record.fields.iter().map(|(name, field)| (name.clone(), value(field, given.get(name)))).collect()
+    record
+        .fields
+        .iter()
+        .map(|(name, field)| (name.clone(), value(field, given.get(name))))
+        .collect()
 }
 
 fn value(field: &Field, given: Option<&Value>) -> Value {
@@ -50,7 +54,9 @@ fn value(field: &Field, given: Option<&Value>) -> Value {
 pub(crate) fn is_unset(field: &Field, value: &Value) -> bool {
     match value {
         Value::Null => true,
-        Value::String(text) => text.is_empty() && field.kind == Kind::String && field.len_min != Some(0),
+        Value::String(text) => {
+            text.is_empty() && field.kind == Kind::String && field.len_min != Some(0)
+        }
         _ => false,
     }
 }
@@ -76,10 +82,13 @@ fn filled(field: &Field, value: &Value) -> Value {
             list.dedup();
             Value::Array(list)
         }
-        (Kind::Array(_) | Kind::Set(_), Value::Object(map)) if map.is_empty() => Value::Array(Vec::new()),
-        (Kind::Map(values), Value::Object(map)) => {
-            map.iter().map(|(key, value)| (key.clone(), filled(values, value))).collect()
+        (Kind::Array(_) | Kind::Set(_), Value::Object(map)) if map.is_empty() => {
+            Value::Array(Vec::new())
         }
+        (Kind::Map(values), Value::Object(map)) => map
+            .iter()
+            .map(|(key, value)| (key.clone(), filled(values, value)))
+            .collect(),
         (Kind::Map(_), Value::Array(list)) if list.is_empty() => Value::Object(Map::new()),
         (Kind::Record(inner), Value::Object(map)) => Value::Object(record(inner, map)),
         (Kind::Record(inner), Value::Array(list)) if list.is_empty() => {
@@ -87,9 +96,10 @@ fn filled(field: &Field, value: &Value) -> Value {
         }
         // In a value of unknown type, only the numbers have one form.
         (Kind::Any, Value::Array(list)) => list.iter().map(|value| filled(field, value)).collect(),
-        (Kind::Any, Value::Object(map)) => {
-            map.iter().map(|(key, value)| (key.clone(), filled(field, value))).collect()
-        }
+        (Kind::Any, Value::Object(map)) => map
+            .iter()
+            .map(|(key, value)| (key.clone(), filled(field, value)))
+            .collect(),
         (_, Value::Number(number)) => self::number(number),
         _ => value.clone(),
     }
@@ -98,7 +108,9 @@ fn filled(field: &Field, value: &Value) -> Value {
 /// Kong writes numbers with 14 significant digits, and integers without a fraction.
 fn number(number: &Number) -> Value {
     const EXACT: f64 = 1e14;
-    let Some(float) = number.as_f64() else { return Value::Number(number.clone()) };
+    let Some(float) = number.as_f64() else {
+        return Value::Number(number.clone());
+    };
     if !number.is_f64() && float.abs() < EXACT {
         return Value::Number(number.clone());
     }

@@ -30,7 +30,11 @@ struct Checker {
 
 impl Checker {
     fn report(&mut self, code: Code, path: &str, message: String) {
-        self.found.push(Finding { code, path: path.to_owned(), message });
+        self.found.push(Finding {
+            code,
+            path: path.to_owned(),
+            message,
+        });
     }
 
     fn record(&mut self, record: &Record, given: &Map<String, Value>, path: &str) {
@@ -43,8 +47,9 @@ impl Checker {
                 self.alias(record, alias, given, value, &path);
             } else {
                 let names = record.fields.keys().chain(record.aliases.keys());
-                let hint =
-                    nearest(name, names).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
+                let hint = nearest(name, names)
+                    .map(|near| format!("; did you mean `{near}`?"))
+                    .unwrap_or_default();
                 self.report(
                     Code::CONFIG_FIELD_UNKNOWN,
                     &path,
@@ -75,8 +80,12 @@ impl Checker {
             }
         };
         for new in paths {
-            let Some(field) = record.at(new) else { continue };
-            let Some(present) = at(given, new).filter(|present| !present.is_null()) else { continue };
+            let Some(field) = record.at(new) else {
+                continue;
+            };
+            let Some(present) = at(given, new).filter(|present| !present.is_null()) else {
+                continue;
+            };
             let translated = alias.translate(value, new, field);
             if !value.is_null()
                 && !is_masked(value)
@@ -84,8 +93,9 @@ impl Checker {
             {
                 let parent = path.rsplit_once('.').map_or("", |(parent, _)| parent);
                 let new = format!("{parent}.{}", new.join("."));
-                let message =
-                    format!("`{path}` is an old name of `{new}`, and their values differ; remove `{path}`");
+                let message = format!(
+                    "`{path}` is an old name of `{new}`, and their values differ; remove `{path}`"
+                );
                 self.report(Code::CONFIG_FIELD_CONFLICT, path, message);
             }
         }
@@ -94,7 +104,11 @@ impl Checker {
     /// An element of a list or map. Unlike a field, it cannot be unset.
     fn element(&mut self, field: &Field, value: &Value, path: &str) {
         if is_unset(field, value) && field.kind != Kind::Any {
-            self.report(Code::CONFIG_FIELD_TYPE, path, format!("`{path}` must not be empty"));
+            self.report(
+                Code::CONFIG_FIELD_TYPE,
+                path,
+                format!("`{path}` must not be empty"),
+            );
         } else {
             self.value(field, value, path);
         }
@@ -106,8 +120,8 @@ impl Checker {
             return;
         }
         // Lua has one type for lists and maps: Kong accepts an empty one for the other.
-        let is_empty =
-            value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
+        let is_empty = value.as_array().is_some_and(Vec::is_empty)
+            || value.as_object().is_some_and(Map::is_empty);
         match (&field.kind, value) {
             (Kind::Array(element) | Kind::Set(element), Value::Array(list)) => {
                 for (index, value) in list.iter().enumerate() {
@@ -137,7 +151,10 @@ fn mismatch(kind: &Kind, value: &Value) -> Option<&'static str> {
         Kind::String => ("a string", value.is_string()),
         Kind::Boolean => ("true or false", value.is_boolean()),
         Kind::Number => ("a number", value.is_number()),
-        Kind::Integer => ("an integer", value.as_f64().is_some_and(|number| number.fract() == 0.0)),
+        Kind::Integer => (
+            "an integer",
+            value.as_f64().is_some_and(|number| number.fract() == 0.0),
+        ),
         Kind::Array(_) | Kind::Set(_) => ("a list", false),
         Kind::Map(_) | Kind::Record(_) => ("a map", false),
         Kind::Any => ("", true),
@@ -150,7 +167,9 @@ fn describe(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "true or false",
-        Value::Number(number) if number.as_f64().is_some_and(|number| number.fract() != 0.0) => "a fraction",
+        Value::Number(number) if number.as_f64().is_some_and(|number| number.fract() != 0.0) => {
+            "a fraction"
+        }
         Value::Number(_) => "a number",
         Value::String(_) => "a string",
         Value::Array(_) => "a list",
@@ -160,7 +179,8 @@ fn describe(value: &Value) -> &'static str {
 
 fn at<'a>(given: &'a Map<String, Value>, path: &[String]) -> Option<&'a Value> {
     let (first, rest) = path.split_first()?;
-    rest.iter().try_fold(given.get(first)?, |value, name| value.get(name))
+    rest.iter()
+        .try_fold(given.get(first)?, |value, name| value.get(name))
 }
 
 /// The name that `written` most likely means.
@@ -181,23 +201,36 @@ mod tests {
     fn found(plugin: &str, config: Value) -> Vec<(Code, String, String)> {
         let schema = Schema::parse(&Kong::new().schemas[plugin]).unwrap();
         let found = check(&schema, config.as_object().unwrap());
-        found.into_iter().map(|finding| (finding.code, finding.path, finding.message)).collect()
+        found
+            .into_iter()
+            .map(|finding| (finding.code, finding.path, finding.message))
+            .collect()
     }
 
     #[test]
     fn an_unknown_field_is_reported_with_the_nearest_name() {
-        let (code, path, message) = found("rate-limiting", json!({"redis": {"hosts": "r"}})).remove(0);
-        assert_eq!((code, path.as_str()), (Code::CONFIG_FIELD_UNKNOWN, "config.redis.hosts"));
-        assert_eq!(message, "the plugin has no field `config.redis.hosts`; did you mean `host`?");
+        let (code, path, message) =
+            found("rate-limiting", json!({"redis": {"hosts": "r"}})).remove(0);
+        assert_eq!(
+            (code, path.as_str()),
+            (Code::CONFIG_FIELD_UNKNOWN, "config.redis.hosts")
+        );
+        assert_eq!(
+            message,
+            "the plugin has no field `config.redis.hosts`; did you mean `host`?"
+        );
         let (_, _, message) = found("rate-limiting", json!({"something_else": 1})).remove(0);
         assert_eq!(message, "the plugin has no field `config.something_else`");
     }
 
     #[test]
     fn a_value_of_a_wrong_type_is_reported_without_the_value() {
-        let wrong = json!({"minute": "5", "redis": {"port": 1.5, "password": 4711}, "fault_tolerant": []});
-        let messages: Vec<String> =
-            found("rate-limiting", wrong).into_iter().map(|(_, _, message)| message).collect();
+        let wrong =
+            json!({"minute": "5", "redis": {"port": 1.5, "password": 4711}, "fault_tolerant": []});
+        let messages: Vec<String> = found("rate-limiting", wrong)
+            .into_iter()
+            .map(|(_, _, message)| message)
+            .collect();
         let expected = [
             "`config.minute` must be a number, not a string",
             "`config.redis.port` must be an integer, not a fraction",
@@ -215,17 +248,47 @@ mod tests {
     fn values_that_kong_accepts_are_fine() {
         let fine = json!({"minute": null, "redis": {"port": 1.0, "password": "{vault://env/p}", "username": "****"}});
         assert_eq!(found("rate-limiting", fine), []);
-        assert_eq!(found("shapes", json!({"headers": [], "methods": {}, "queue": []})), []);
+        assert_eq!(
+            found("shapes", json!({"headers": [], "methods": {}, "queue": []})),
+            []
+        );
     }
 
     #[test]
     fn an_old_name_may_not_contradict_the_new_one() {
-        assert_eq!(found("rate-limiting", json!({"redis_host": "r", "redis": {"host": "r"}})), []);
-        assert_eq!(found("rate-limiting", json!({"redis_port": 1.0, "redis": {"port": 1}})), []);
-        assert_eq!(found("rate-limiting", json!({"redis_host": "****", "redis": {"host": "r"}})), []);
-        let (code, path, message) =
-            found("rate-limiting", json!({"redis_host": "r", "redis": {"host": "s"}})).remove(0);
-        assert_eq!((code, path.as_str()), (Code::CONFIG_FIELD_CONFLICT, "config.redis_host"));
-        assert!(message.ends_with("their values differ; remove `config.redis_host`"), "{message}");
+        assert_eq!(
+            found(
+                "rate-limiting",
+                json!({"redis_host": "r", "redis": {"host": "r"}})
+            ),
+            []
+        );
+        assert_eq!(
+            found(
+                "rate-limiting",
+                json!({"redis_port": 1.0, "redis": {"port": 1}})
+            ),
+            []
+        );
+        assert_eq!(
+            found(
+                "rate-limiting",
+                json!({"redis_host": "****", "redis": {"host": "r"}})
+            ),
+            []
+        );
+        let (code, path, message) = found(
+            "rate-limiting",
+            json!({"redis_host": "r", "redis": {"host": "s"}}),
+        )
+        .remove(0);
+        assert_eq!(
+            (code, path.as_str()),
+            (Code::CONFIG_FIELD_CONFLICT, "config.redis_host")
+        );
+        assert!(
+            message.ends_with("their values differ; remove `config.redis_host`"),
+            "{message}"
+        );
     }
 }

@@ -119,25 +119,44 @@ pub fn compare(input: &Input) -> Comparison {
         }
     }
     result.changes.extend(
-        live.all.iter().filter(|live| matches.gone.contains(live.id.as_str())).map(|live| maker.delete(live)),
+        live.all
+            .iter()
+            .filter(|live| matches.gone.contains(live.id.as_str()))
+            .map(|live| maker.delete(live)),
     );
 
-    result.problems.sort_by(|a, b| a.position().cmp(&b.position()));
-    result.changes.sort_by(|a, b| a.position().cmp(&b.position()));
+    result
+        .problems
+        .sort_by(|a, b| a.position().cmp(&b.position()));
+    result
+        .changes
+        .sort_by(|a, b| a.position().cmp(&b.position()));
     result
 }
 
 impl Change {
     /// Whether Kong's entity lacks nothing but kctl's tag. decK drops it whenever it writes the same configuration.
     pub fn only_adds_tag(&self) -> bool {
-        let [FieldChange { path, old, new, .. }] = &self.fields[..] else { return false };
-        let [old, new] =
-            [old, new].map(|tags| tags.as_array().into_iter().flatten().filter(|tag| *tag != TAG));
+        let [FieldChange { path, old, new, .. }] = &self.fields[..] else {
+            return false;
+        };
+        let [old, new] = [old, new].map(|tags| {
+            tags.as_array()
+                .into_iter()
+                .flatten()
+                .filter(|tag| *tag != TAG)
+        });
         self.action == Action::Update && path == "tags" && old.eq(new)
     }
 
     fn position(&self) -> (&str, &Scope, &Scope, Action, &str) {
-        (&self.plugin, &self.names, &self.scope, self.action, &self.id)
+        (
+            &self.plugin,
+            &self.names,
+            &self.scope,
+            self.action,
+            &self.id,
+        )
     }
 }
 

@@ -78,10 +78,21 @@ impl LocatedEntry {
     /// nearest field around it if the file does not have it. Values from `_plugin_configs` are found there.
     pub fn place_of(&self, field: &str) -> FilePosition {
         let at = self.lines.find(field);
-        let file = self.files.get(at.file as usize).cloned().unwrap_or_default();
-        let path =
-            if field.is_empty() { self.place.path.clone() } else { format!("{}.{field}", self.place.path) };
-        FilePosition { file, line: at.line as usize, path }
+        let file = self
+            .files
+            .get(at.file as usize)
+            .cloned()
+            .unwrap_or_default();
+        let path = if field.is_empty() {
+            self.place.path.clone()
+        } else {
+            format!("{}.{field}", self.place.path)
+        };
+        FilePosition {
+            file,
+            line: at.line as usize,
+            path,
+        }
     }
 }
 
@@ -122,21 +133,35 @@ pub fn read(
         }
     }
     header.check(&mut problems);
-    header.selection.lend(&roots, entities.plugins.iter().map(|found| found.node.at), &mut problems);
+    header.selection.lend(
+        &roots,
+        entities.plugins.iter().map(|found| found.node.at),
+        &mut problems,
+    );
 
     let names: Arc<[String]> = files.iter().map(|source| source.name.to_owned()).collect();
     let mut entries = Vec::new();
     for found in &entities.plugins {
         // Each entry gets a copy of the tags and of the name of the entity around it.
-        let tags = header.selection.of(found.node.at.file).map(|tag| size_of::<String>() + tag.len());
-        let bytes = tags.chain(found.parent.map(|parent| parent.reference().len())).sum();
+        let tags = header
+            .selection
+            .of(found.node.at.file)
+            .map(|tag| size_of::<String>() + tag.len());
+        let bytes = tags
+            .chain(found.parent.map(|parent| parent.reference().len()))
+            .sum();
         if let Err((message, hint)) = budget.copy(budget::weight(bytes)) {
             problems.add(FILE_INVALID, found.node.at, &found.path, message, hint);
             break;
         }
         let (entry, lines) = plugin::read(found, &header, &mut budget, &mut problems);
         let place = problems.place(found.node.at, &found.path);
-        entries.push(LocatedEntry { entry, place, lines, files: names.clone() });
+        entries.push(LocatedEntry {
+            entry,
+            place,
+            lines,
+            files: names.clone(),
+        });
     }
     if !problems.is_empty() {
         return Err(problems.into_sorted());

@@ -50,25 +50,39 @@ const PRECEDENCE: [&[ScopeKind]; 12] = {
 /// The configuration that Kong uses for `request`, of the enabled configurations of one plugin with these scopes (ids).
 /// `None`: the plugin does not run.
 pub fn effective(scopes: &[Scope], request: &Request) -> Option<Effective> {
-    let ranks = scopes.iter().enumerate().filter_map(|(index, scope)| Some((rank(scope, request)?, index)));
+    let ranks = scopes
+        .iter()
+        .enumerate()
+        .filter_map(|(index, scope)| Some((rank(scope, request)?, index)));
     let mut ranks: Vec<_> = ranks.collect();
     ranks.sort();
     let mut order = ranks.into_iter().map(|(_, index)| index);
-    Some(Effective { winner: order.next()?, losers: order.collect() })
+    Some(Effective {
+        winner: order.next()?,
+        losers: order.collect(),
+    })
 }
 
 /// How specific a matching scope is; lower wins.
 fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
-    let matches = |wanted: &Option<String>, given: &Option<String>| wanted.is_none() || wanted == given;
+    let matches =
+        |wanted: &Option<String>, given: &Option<String>| wanted.is_none() || wanted == given;
     let group = match &scope.consumer_group {
-        Some(group) => Some(request.consumer_groups.iter().position(|given| given == group)?),
+        Some(group) => Some(
+            request
+                .consumer_groups
+                .iter()
+                .position(|given| given == group)?,
+        ),
         None => None,
     };
     let does_match = matches(&scope.service, &request.service)
         && matches(&scope.route, &request.route)
         && matches(&scope.consumer, &request.consumer);
     let parts: Vec<ScopeKind> = scope.parts().map(|(part, _)| part).collect();
-    let rank = PRECEDENCE.iter().position(|combination| *combination == parts.as_slice())?;
+    let rank = PRECEDENCE
+        .iter()
+        .position(|combination| *combination == parts.as_slice())?;
     does_match.then_some((rank, group))
 }
 
@@ -78,7 +92,12 @@ mod tests {
 
     fn scope(parts: &str) -> Scope {
         let id = |part: char| parts.contains(part).then(|| part.to_string());
-        Scope { service: id('s'), route: id('r'), consumer: id('c'), consumer_group: id('g') }
+        Scope {
+            service: id('s'),
+            route: id('r'),
+            consumer: id('c'),
+            consumer_group: id('g'),
+        }
     }
 
     fn request(parts: &str) -> Request {
@@ -94,9 +113,14 @@ mod tests {
 
     #[test]
     fn the_most_specific_configuration_wins() {
-        let order = ["src", "srg", "rc", "sc", "rg", "sg", "sr", "c", "g", "r", "s", ""];
+        let order = [
+            "src", "srg", "rc", "sc", "rg", "sg", "sr", "c", "g", "r", "s", "",
+        ];
         let scopes = order.map(scope);
-        let expected = Effective { winner: 0, losers: (1..order.len()).collect() };
+        let expected = Effective {
+            winner: 0,
+            losers: (1..order.len()).collect(),
+        };
         assert_eq!(effective(&scopes, &request("src")), Some(expected));
         let reversed: Vec<Scope> = scopes.into_iter().rev().collect();
         assert_eq!(effective(&reversed, &request("src")).unwrap().winner, 11);
@@ -105,13 +129,27 @@ mod tests {
     #[test]
     fn configurations_for_other_requests_do_not_count() {
         let scopes = ["c", "r", ""].map(scope);
-        assert_eq!(effective(&scopes, &request("r")), Some(Effective { winner: 1, losers: vec![2] }));
+        assert_eq!(
+            effective(&scopes, &request("r")),
+            Some(Effective {
+                winner: 1,
+                losers: vec![2]
+            })
+        );
         assert_eq!(effective(&scopes[..1], &request("r")), None);
     }
 
     #[test]
     fn the_first_consumer_group_wins() {
-        let group = |id: &str| Scope { consumer_group: Some(id.to_owned()), ..Scope::default() };
-        assert_eq!(effective(&[group("h"), group("g")], &request("")).unwrap().winner, 1);
+        let group = |id: &str| Scope {
+            consumer_group: Some(id.to_owned()),
+            ..Scope::default()
+        };
+        assert_eq!(
+            effective(&[group("h"), group("g")], &request(""))
+                .unwrap()
+                .winner,
+            1
+        );
     }
 }

@@ -70,7 +70,10 @@ impl KongSnapshot {
     /// Adds a row of `GET /plugins` without what it has by default, which is most of it, and without its dates.
     pub fn add_row(&mut self, row: &Value) {
         self.digest = self.digest.wrapping_add(row_digest(row));
-        let schema = row.get("name").and_then(Value::as_str).and_then(|name| self.schemas.get(name));
+        let schema = row
+            .get("name")
+            .and_then(Value::as_str)
+            .and_then(|name| self.schemas.get(name));
         let config = row.get("config").and_then(Value::as_object);
         let config = match (schema, config) {
             (Some(schema), Some(config)) => Some(Value::Object(minimal(schema, config))),
@@ -80,8 +83,11 @@ impl KongSnapshot {
         let fields = row.as_object().into_iter().flatten();
         let fields = fields.filter(|(name, value)| !is_left_out(name) && !value.is_null());
         let fields = fields.map(|(name, value)| (name.clone(), value.clone()));
-        self.rows
-            .extend(Row::new(fields.chain(config.map(|config| ("config".to_owned(), config))).collect()));
+        self.rows.extend(Row::new(
+            fields
+                .chain(config.map(|config| ("config".to_owned(), config)))
+                .collect(),
+        ));
     }
 
     /// Adds these to the secret fields that the schemas mark.
@@ -140,7 +146,11 @@ pub struct Listing {
 impl Listing {
     /// The fields to mask.
     fn secrets(&self, schema: Option<&Schema>) -> Secrets {
-        if self.with_secrets { Secrets::NONE } else { Secrets::new(schema) }
+        if self.with_secrets {
+            Secrets::NONE
+        } else {
+            Secrets::new(schema)
+        }
     }
 }
 
@@ -204,9 +214,13 @@ pub fn compare_usable(
             adopt,
             delete: true,
         });
-        let found = comparison.problems.iter().filter(|problem| problem.entry >= from);
-        let found: BTreeMap<usize, EntryProblem> =
-            found.map(|problem| (problem.entry, problem.clone())).collect();
+        let found = comparison
+            .problems
+            .iter()
+            .filter(|problem| problem.entry >= from);
+        let found: BTreeMap<usize, EntryProblem> = found
+            .map(|problem| (problem.entry, problem.clone()))
+            .collect();
         if found.is_empty() {
             return (comparison, set_aside);
         }
@@ -223,22 +237,37 @@ pub fn compare_usable(
 
 impl Question {
     pub fn needs(&self) -> Needs {
-        let mut needs: Needs = self.stored.entries.iter().chain(&self.request.entries).collect();
+        let mut needs: Needs = self
+            .stored
+            .entries
+            .iter()
+            .chain(&self.request.entries)
+            .collect();
         needs.plugins.extend(self.secrets.keys().cloned());
         let earlier = self.request.parents.iter().flat_map(Parents::values);
-        let scopes = self.list.iter().flat_map(|listing| &listing.request).chain(earlier);
-        needs.consumers.extend(scopes.filter_map(|scope| scope.consumer.clone()));
+        let scopes = self
+            .list
+            .iter()
+            .flat_map(|listing| &listing.request)
+            .chain(earlier);
+        needs
+            .consumers
+            .extend(scopes.filter_map(|scope| scope.consumer.clone()));
         needs
     }
 
     /// The first requested entry with a secret value, if the caller may not compare one: that would confirm a guess.
     pub fn guess(&self, kong: &KongSnapshot) -> Option<&Entry> {
-        self.request.entries.iter().filter(|_| self.blind).find(|entry| {
-            let body = serde_json::json!({ "config": entry.config.to_value() });
-            kong.schemas
-                .get(&entry.name)
-                .is_some_and(|schema| Secrets::new(Some(schema)).is_revealed_in(&body))
-        })
+        self.request
+            .entries
+            .iter()
+            .filter(|_| self.blind)
+            .find(|entry| {
+                let body = serde_json::json!({ "config": entry.config.to_value() });
+                kong.schemas
+                    .get(&entry.name)
+                    .is_some_and(|schema| Secrets::new(Some(schema)).is_revealed_in(&body))
+            })
     }
 
     pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
@@ -247,7 +276,12 @@ impl Question {
         let whole = self.fit(kong);
 
         let requested = self.request.entries.len();
-        let entries: Vec<&Entry> = self.request.entries.iter().chain(self.kept(&index)).collect();
+        let entries: Vec<&Entry> = self
+            .request
+            .entries
+            .iter()
+            .chain(self.kept(&index))
+            .collect();
         // Stored entries that Kong cannot have now must not keep a request about others from being applied.
         let wanted = entries.iter().copied().enumerate().collect();
         let (mut comparison, set_aside) = compare_usable(
@@ -263,35 +297,69 @@ impl Question {
                 .changes
                 .iter_mut()
                 .for_each(|change| change.fields.retain(|field| field.path != "tags"));
-            comparison.changes.retain(|change| change.action != Action::Update || !change.fields.is_empty());
+            comparison
+                .changes
+                .retain(|change| change.action != Action::Update || !change.fields.is_empty());
         }
         // What others changed in the remaining stored entries is drift, not a part of this request.
-        let kept: BTreeSet<&str> = entries[requested..].iter().filter_map(|e| e.id.as_deref()).collect();
+        let kept: BTreeSet<&str> = entries[requested..]
+            .iter()
+            .filter_map(|e| e.id.as_deref())
+            .collect();
         comparison.changes.retain(|change| match change.entry {
             Some(_) if change.only_adds_tag() && self.stored.owned.contains(&change.id) => false,
             Some(number) => number < requested,
             None => !kept.contains(change.id.as_str()),
         });
-        comparison.unchanged = requested
-            .saturating_sub(comparison.changes.iter().filter(|change| change.entry.is_some()).count());
+        comparison.unchanged = requested.saturating_sub(
+            comparison
+                .changes
+                .iter()
+                .filter(|change| change.entry.is_some())
+                .count(),
+        );
         let mut set = self.changed(&entries, &comparison, kong, &index);
         set.carry_over(&whole, kong);
         // Kong deletes a plugin entity together with the object that it is limited to.
-        let gone = set_aside.iter().filter(|(_, problem)| problem.code == Code::CONFIG_REFERENCE_UNKNOWN);
+        let gone = set_aside
+            .iter()
+            .filter(|(_, problem)| problem.code == Code::CONFIG_REFERENCE_UNKNOWN);
         let gone: BTreeSet<_> = gone.map(|(number, _)| &entries[*number].id).collect();
         // An entity that is still there has an object that kctl may not read.
-        let is_live = |entry: &Entry| kong.rows.iter().any(|row| Some(&row.id) == entry.id.as_ref());
+        let is_live = |entry: &Entry| {
+            kong.rows
+                .iter()
+                .any(|row| Some(&row.id) == entry.id.as_ref())
+        };
         set.forget(|entry| gone.contains(&entry.id) && !is_live(entry));
 
-        let listed = self.list.as_ref().map(|listing| self.listed(kong, &index, listing)).unwrap_or_default();
+        let listed = self
+            .list
+            .as_ref()
+            .map(|listing| self.listed(kong, &index, listing))
+            .unwrap_or_default();
         let unknown = |(plugin, paths): (&String, &BTreeSet<String>)| {
             let schema = kong.schemas.get(plugin);
-            let unknown = paths.iter().filter(|path| schema.is_some_and(|schema| !schema.has(path)));
-            unknown.map(|path| format!("{plugin} has no field {path}")).collect::<Vec<_>>()
+            let unknown = paths
+                .iter()
+                .filter(|path| schema.is_some_and(|schema| !schema.has(path)));
+            unknown
+                .map(|path| format!("{plugin} has no field {path}"))
+                .collect::<Vec<_>>()
         };
         let unknown_secrets = self.secrets.iter().flat_map(unknown).collect();
-        let unusable = set_aside.keys().filter_map(|number| entries[*number].id.clone()).collect();
-        Answer { comparison, set, listed, unknown_secrets, digest: 0, unusable }
+        let unusable = set_aside
+            .keys()
+            .filter_map(|number| entries[*number].id.clone())
+            .collect();
+        Answer {
+            comparison,
+            set,
+            listed,
+            unknown_secrets,
+            digest: 0,
+            unusable,
+        }
     }
 
     /// Follows renamed objects, and gives up entries whose place others have taken.
@@ -299,7 +367,8 @@ impl Question {
         let located = self.stored.located(kong);
         let taken = &self.stored.owned - &located.owned;
         self.stored = located;
-        self.stored.forget(|entry| entry.id.as_ref().is_some_and(|id| taken.contains(id)));
+        self.stored
+            .forget(|entry| entry.id.as_ref().is_some_and(|id| taken.contains(id)));
 
         if let Some(parents) = &self.request.parents {
             set::follow_renames(&mut self.request.entries, parents, kong, index);
@@ -311,7 +380,11 @@ impl Question {
     fn fit(&mut self, kong: &KongSnapshot) -> BTreeMap<String, PackedJson> {
         let mut whole = BTreeMap::new();
         let is_earlier_revision = self.request.parents.is_some();
-        let earlier = if is_earlier_revision { &mut self.request.entries[..] } else { &mut [] };
+        let earlier = if is_earlier_revision {
+            &mut self.request.entries[..]
+        } else {
+            &mut []
+        };
         for entry in self.stored.entries.iter_mut().chain(earlier) {
             let id = entry.id.clone().unwrap_or_default();
             match entry.fit(&kong.schemas) {
@@ -324,13 +397,21 @@ impl Question {
 
     /// The stored entries that the request neither replaces nor drops.
     fn kept(&self, index: &Index<'_>) -> Vec<&Entry> {
-        let Request { entries, delete, prune, .. } = &self.request;
-        let scopes: BTreeSet<_> =
-            entries.iter().map(|e| (e.name.as_str(), index.resolved(&e.scope))).collect();
+        let Request {
+            entries,
+            delete,
+            prune,
+            ..
+        } = &self.request;
+        let scopes: BTreeSet<_> = entries
+            .iter()
+            .map(|e| (e.name.as_str(), index.resolved(&e.scope)))
+            .collect();
         let ids: BTreeSet<_> = entries.iter().filter_map(|e| e.id.as_deref()).collect();
         let stays = |e: &&Entry| {
             let id = e.id.as_deref().unwrap_or_default();
-            let replaced = ids.contains(id) || scopes.contains(&(e.name.as_str(), index.resolved(&e.scope)));
+            let replaced =
+                ids.contains(id) || scopes.contains(&(e.name.as_str(), index.resolved(&e.scope)));
             let pruned = prune.as_ref().is_some_and(|tags| tags.is_subset(&e.tags));
             !(replaced || pruned || delete.contains(id))
         };
@@ -345,14 +426,21 @@ impl Question {
         kong: &KongSnapshot,
         index: &Index<'_>,
     ) -> ConfigSet {
-        let live: HashMap<&str, &Row> = kong.rows.iter().map(|row| (row.id.as_str(), row)).collect();
+        let live: HashMap<&str, &Row> =
+            kong.rows.iter().map(|row| (row.id.as_str(), row)).collect();
         let written: HashMap<&str, &PackedJson> = comparison
             .changes
             .iter()
             .filter_map(|change| Some((change.id.as_str(), change.body.as_ref()?)))
             .collect();
-        let complete = Listing { with_secrets: true, request: None };
-        let mut set = ConfigSet { entries: Vec::with_capacity(entries.len()), ..self.stored.clone() };
+        let complete = Listing {
+            with_secrets: true,
+            request: None,
+        };
+        let mut set = ConfigSet {
+            entries: Vec::with_capacity(entries.len()),
+            ..self.stored.clone()
+        };
         for Change { id, action, .. } in &comparison.changes {
             set.changed.insert(id.clone());
             if *action == Action::Delete {
@@ -373,14 +461,17 @@ impl Question {
                     entry.scope = index.portable(&entry.scope);
                 }
                 if set.owned.insert(id.clone())
-                    && let Some(before) =
-                        live.get(id.as_str()).and_then(|row| from_row(row, index, kong, &complete))
+                    && let Some(before) = live
+                        .get(id.as_str())
+                        .and_then(|row| from_row(row, index, kong, &complete))
                 {
                     set.adopted.insert(id.clone(), before);
                 }
                 // The body that kctl writes has no masks. Without a change, Kong has the complete values.
-                let complete =
-                    written.get(id.as_str()).copied().or(live.get(id.as_str()).map(|row| &row.fields));
+                let complete = written
+                    .get(id.as_str())
+                    .copied()
+                    .or(live.get(id.as_str()).map(|row| &row.fields));
                 if contains_mask(&entry.config.to_value())
                     && let Some(Value::Object(config)) =
                         complete.and_then(|body| body.unpack().remove("config"))
@@ -393,9 +484,18 @@ impl Question {
         set
     }
 
-    fn listed(&self, kong: &KongSnapshot, index: &Index<'_>, listing: &Listing) -> Vec<ListedConfig> {
-        let stored =
-            self.stored.entries.iter().enumerate().filter(|(_, e)| kong.schemas.contains_key(&e.name));
+    fn listed(
+        &self,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+        listing: &Listing,
+    ) -> Vec<ListedConfig> {
+        let stored = self
+            .stored
+            .entries
+            .iter()
+            .enumerate()
+            .filter(|(_, e)| kong.schemas.contains_key(&e.name));
         let stored = compare(&Input {
             wanted: stored.collect(),
             live: &kong.rows,
@@ -406,12 +506,27 @@ impl Question {
             delete: false,
         });
 
-        let changed = stored.changes.iter().filter(|change| !change.only_adds_tag());
+        let changed = stored
+            .changes
+            .iter()
+            .filter(|change| !change.only_adds_tag());
         let changed: BTreeSet<&str> = changed.map(|change| change.id.as_str()).collect();
-        let problems = stored.problems.iter().filter_map(|p| self.stored.entries.get(p.entry)?.id.as_deref());
+        let problems = stored
+            .problems
+            .iter()
+            .filter_map(|p| self.stored.entries.get(p.entry)?.id.as_deref());
         let invalid: BTreeSet<&str> = problems.collect();
-        let ours: BTreeSet<&str> = self.stored.entries.iter().filter_map(|e| e.id.as_deref()).collect();
-        let used = listing.request.as_ref().map(|r| used(kong, index, r)).unwrap_or_default();
+        let ours: BTreeSet<&str> = self
+            .stored
+            .entries
+            .iter()
+            .filter_map(|e| e.id.as_deref())
+            .collect();
+        let used = listing
+            .request
+            .as_ref()
+            .map(|r| used(kong, index, r))
+            .unwrap_or_default();
 
         let mut listed = Vec::new();
         for row in &kong.rows {
@@ -422,19 +537,38 @@ impl Question {
                 (true, true) => State::Drift,
                 (true, false) => State::InSync,
             };
-            let Some(entry) = from_row(row, index, kong, listing) else { continue };
-            listed.push(ListedConfig { entry, state, effective: used.get(id).copied() });
+            let Some(entry) = from_row(row, index, kong, listing) else {
+                continue;
+            };
+            listed.push(ListedConfig {
+                entry,
+                state,
+                effective: used.get(id).copied(),
+            });
         }
 
         let there: BTreeSet<&str> = kong.rows.iter().map(|row| row.id.as_str()).collect();
-        let missing =
-            self.stored.entries.iter().filter(|e| e.id.as_deref().is_none_or(|id| !there.contains(id)));
+        let missing = self
+            .stored
+            .entries
+            .iter()
+            .filter(|e| e.id.as_deref().is_none_or(|id| !there.contains(id)));
         listed.extend(missing.map(|entry| {
-            let config = listing.secrets(kong.schemas.get(&entry.name)).masked_config(entry.config.unpack());
-            ListedConfig { entry: Entry { config, ..entry.clone() }, state: State::Missing, effective: None }
+            let config = listing
+                .secrets(kong.schemas.get(&entry.name))
+                .masked_config(entry.config.unpack());
+            ListedConfig {
+                entry: Entry {
+                    config,
+                    ..entry.clone()
+                },
+                state: State::Missing,
+                effective: None,
+            }
         }));
 
-        listed.sort_by(|a, b| (&a.entry.name, &a.entry.scope).cmp(&(&b.entry.name, &b.entry.scope)));
+        listed
+            .sort_by(|a, b| (&a.entry.name, &a.entry.scope).cmp(&(&b.entry.name, &b.entry.scope)));
         listed
     }
 }
@@ -442,9 +576,15 @@ impl Question {
 /// For each entity that applies to the request, by id: whether Kong uses it, or a more specific one of the same plugin.
 fn used<'a>(kong: &'a KongSnapshot, index: &Index<'_>, request: &Scope) -> HashMap<&'a str, bool> {
     let ids = index.resolved(request);
-    let route = kong.objects.routes.iter().find(|route| Some(&route.id) == ids.route.as_ref());
+    let route = kong
+        .objects
+        .routes
+        .iter()
+        .find(|route| Some(&route.id) == ids.route.as_ref());
     let request = effective::Request {
-        service: ids.service.or_else(|| Some(route?.service.as_ref()?.id.clone())),
+        service: ids
+            .service
+            .or_else(|| Some(route?.service.as_ref()?.id.clone())),
         route: ids.route,
         consumer: ids.consumer,
         consumer_groups: ids.consumer_group.into_iter().collect(),
@@ -452,7 +592,10 @@ fn used<'a>(kong: &'a KongSnapshot, index: &Index<'_>, request: &Scope) -> HashM
     let mut plugins: BTreeMap<&str, Vec<(&str, Scope)>> = BTreeMap::new();
     for row in &kong.rows {
         if row.fields.unpack().get("enabled").and_then(Value::as_bool) != Some(false) {
-            plugins.entry(&row.plugin).or_default().push((&row.id, row.scope.clone()));
+            plugins
+                .entry(&row.plugin)
+                .or_default()
+                .push((&row.id, row.scope.clone()));
         }
     }
     let mut used = HashMap::new();
@@ -469,8 +612,16 @@ fn used<'a>(kong: &'a KongSnapshot, index: &Index<'_>, request: &Scope) -> HashM
 /// Describes an entity as a user would, with its id.
 fn from_row(row: &Row, index: &Index<'_>, kong: &KongSnapshot, listing: &Listing) -> Option<Entry> {
     let schema = kong.schemas.get(&row.plugin);
-    let entry = export(&row.fields.unpack(), schema, &listing.secrets(schema), index)?;
-    Some(Entry { id: Some(row.id.clone()), ..entry })
+    let entry = export(
+        &row.fields.unpack(),
+        schema,
+        &listing.secrets(schema),
+        index,
+    )?;
+    Some(Entry {
+        id: Some(row.id.clone()),
+        ..entry
+    })
 }
 
 #[cfg(test)]

@@ -24,18 +24,30 @@ pub fn export(
         Some(list.map(str::to_owned).collect::<BTreeSet<_>>())
     };
     let ids = live_scope(row);
-    let config = row.get("config").and_then(Value::as_object).cloned().unwrap_or_default();
+    let config = row
+        .get("config")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default();
     let mut tags = names("tags").unwrap_or_default();
     tags.remove(TAG);
     Some(Entry {
         name: row.get("name")?.as_str()?.to_owned(),
         id: None,
         scope: Scope::from_fn(|part| Some(objects.reference(part, ids.get(part)?))),
-        instance_name: row.get("instance_name").and_then(Value::as_str).map(str::to_owned),
-        config: secrets.masked_config(schema.map_or(config.clone(), |schema| minimal(schema, &config))),
+        instance_name: row
+            .get("instance_name")
+            .and_then(Value::as_str)
+            .map(str::to_owned),
+        config: secrets
+            .masked_config(schema.map_or(config.clone(), |schema| minimal(schema, &config))),
         enabled: row.get("enabled").and_then(Value::as_bool).unwrap_or(true),
-        protocols: names("protocols").filter(|names| schema.is_none_or(|schema| schema.protocols != *names)),
+        protocols: names("protocols")
+            .filter(|names| schema.is_none_or(|schema| schema.protocols != *names)),
         tags,
-        ordering: row.get("ordering").filter(|ordering| !ordering.is_null()).cloned(),
+        ordering: row
+            .get("ordering")
+            .filter(|ordering| !ordering.is_null())
+            .cloned(),
     })
 }

@@ -22,7 +22,10 @@ impl Kong {
     pub fn new() -> Self {
         let schemas: BTreeMap<String, Value> =
             serde_json::from_str(include_str!("../testdata/schemas.json")).unwrap();
-        Self { schemas, ..Self::default() }
+        Self {
+            schemas,
+            ..Self::default()
+        }
     }
 
     /// `PUT /plugins/ID`, with Kong's reasons to reject it.
@@ -30,26 +33,43 @@ impl Kong {
         let body = body.as_object().unwrap();
         let name = body["name"].as_str().unwrap().to_owned();
         let schema = &self.schemas[&name];
-        let field =
-            |name: &str| schema["fields"].as_array().unwrap().iter().find_map(|field| field.get(name));
+        let field = |name: &str| {
+            schema["fields"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find_map(|field| field.get(name))
+        };
         let get = |name: &str, default: Value| body.get(name).cloned().unwrap_or(default);
         let config = field("config").unwrap().clone();
         let mut row = Map::new();
         row.insert("id".to_owned(), json!(id));
         row.insert("name".to_owned(), json!(name));
-        for name in SCOPE.into_iter().chain(["instance_name", "tags", "ordering"]) {
+        for name in SCOPE
+            .into_iter()
+            .chain(["instance_name", "tags", "ordering"])
+        {
             row.insert(name.to_owned(), get(name, Value::Null));
         }
         row.insert("enabled".to_owned(), get("enabled", json!(true)));
-        row.insert("protocols".to_owned(), get("protocols", field("protocols").unwrap()["default"].clone()));
+        row.insert(
+            "protocols".to_owned(),
+            get("protocols", field("protocols").unwrap()["default"].clone()),
+        );
         let given = get("config", json!({}));
-        row.insert("config".to_owned(), self.insert(&config, given.as_object().unwrap())?);
+        row.insert(
+            "config".to_owned(),
+            self.insert(&config, given.as_object().unwrap())?,
+        );
         for other in self.plugins.values().filter(|other| other["id"] != id) {
             if other["name"] == row["name"] && SCOPE.iter().all(|part| other[*part] == row[*part]) {
                 return Err(format!("409: the scope of {id} belongs to {}", other["id"]));
             }
             if !row["instance_name"].is_null() && other["instance_name"] == row["instance_name"] {
-                return Err(format!("409: {} belongs to {}", row["instance_name"], other["id"]));
+                return Err(format!(
+                    "409: {} belongs to {}",
+                    row["instance_name"], other["id"]
+                ));
             }
         }
         self.plugins.insert(id.to_owned(), row);
@@ -65,7 +85,11 @@ impl Kong {
         let rows = self.plugins.values().map(|row| {
             let mut row = row.clone();
             let schema = &self.schemas[row["name"].as_str().unwrap()];
-            let config = schema["fields"].as_array().unwrap().iter().find_map(|field| field.get("config"));
+            let config = schema["fields"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find_map(|field| field.get("config"));
             row["config"] = select(config.unwrap(), row["config"].as_object().unwrap());
             row.insert("created_at".to_owned(), json!(1_795_221_076));
             Value::Object(row)
@@ -77,11 +101,20 @@ impl Kong {
     fn insert(&mut self, record: &Value, given: &Map<String, Value>) -> Result<Value, String> {
         let mut data = given.clone();
         for (name, alias) in pairs(record, "shorthand_fields") {
-            let Some(value) = data.shift_remove(name) else { continue };
+            let Some(value) = data.shift_remove(name) else {
+                continue;
+            };
             let path = &alias["deprecation"]["replaced_with"][0]["path"];
-            let new = path.as_array().unwrap().iter().map(|part| part.as_str().unwrap()).collect::<Vec<_>>();
-            let present =
-                new.iter().try_fold(&Value::Object(data.clone()), |value, part| value.get(part)).cloned();
+            let new = path
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|part| part.as_str().unwrap())
+                .collect::<Vec<_>>();
+            let present = new
+                .iter()
+                .try_fold(&Value::Object(data.clone()), |value, part| value.get(part))
+                .cloned();
             match present {
                 Some(present) if !present.is_null() && !value.is_null() && present != value => {
                     return Err(format!("400: {name} and {new:?} differ"));
@@ -127,9 +160,10 @@ impl Kong {
     fn store(&mut self, field: &Value, value: Value) -> Result<Value, String> {
         match (field["type"].as_str().unwrap(), value) {
             ("record", Value::Object(value)) => self.insert(field, &value),
-            ("array", Value::Array(list)) => {
-                list.into_iter().map(|value| self.store(&field["elements"], value)).collect()
-            }
+            ("array", Value::Array(list)) => list
+                .into_iter()
+                .map(|value| self.store(&field["elements"], value))
+                .collect(),
             // A set keeps no order.
             ("set", Value::Array(mut list)) => {
                 list.reverse();
@@ -143,11 +177,16 @@ impl Kong {
                 Ok(Value::Array(list))
             }
             ("map", Value::Object(map)) => {
-                let pairs =
-                    map.into_iter().map(|(key, value)| Ok((key, self.store(&field["values"], value)?)));
-                pairs.collect::<Result<Map<_, _>, String>>().map(Value::Object)
+                let pairs = map
+                    .into_iter()
+                    .map(|(key, value)| Ok((key, self.store(&field["values"], value)?)));
+                pairs
+                    .collect::<Result<Map<_, _>, String>>()
+                    .map(Value::Object)
             }
-            ("integer" | "number", Value::Number(number)) if number.as_f64().unwrap().fract() == 0.0 => {
+            ("integer" | "number", Value::Number(number))
+                if number.as_f64().unwrap().fract() == 0.0 =>
+            {
                 Ok(json!(number.as_f64().unwrap() as i64))
             }
             (_, value) => Ok(value),
@@ -159,22 +198,36 @@ impl Kong {
 fn select(record: &Value, stored: &Map<String, Value>) -> Value {
     let mut shown = stored.clone();
     for (name, field) in pairs(record, "fields") {
-        if let (Some(Value::Object(inner)), "record") = (stored.get(name), field["type"].as_str().unwrap()) {
+        if let (Some(Value::Object(inner)), "record") =
+            (stored.get(name), field["type"].as_str().unwrap())
+        {
             shown[name] = select(field, inner);
         }
     }
     for (name, alias) in pairs(record, "shorthand_fields") {
-        let path = alias["deprecation"]["replaced_with"][0]["path"].as_array().unwrap();
+        let path = alias["deprecation"]["replaced_with"][0]["path"]
+            .as_array()
+            .unwrap();
         let value = path
             .iter()
-            .try_fold(&Value::Object(stored.clone()), |value, part| value.get(part.as_str()?))
+            .try_fold(&Value::Object(stored.clone()), |value, part| {
+                value.get(part.as_str()?)
+            })
             .cloned();
         shown.insert(name.to_owned(), value.unwrap_or(Value::Null));
     }
     Value::Object(shown)
 }
 
-fn pairs<'a>(record: &'a Value, name: &str) -> impl Iterator<Item = (&'a str, &'a Value)> + use<'a> {
-    let list = record.get(name).and_then(Value::as_array).into_iter().flatten();
-    list.flat_map(|field| field.as_object().unwrap()).map(|(name, field)| (name.as_str(), field))
+fn pairs<'a>(
+    record: &'a Value,
+    name: &str,
+) -> impl Iterator<Item = (&'a str, &'a Value)> + use<'a> {
+    let list = record
+        .get(name)
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten();
+    list.flat_map(|field| field.as_object().unwrap())
+        .map(|(name, field)| (name.as_str(), field))
 }

@@ -29,7 +29,10 @@ fn fit_record(record: &Record, given: &mut Map<String, Value>, path: &[String]) 
         if let Some(field) = record.fields.get(name) {
             dropped.extend(fit_value(field, value, &path));
         } else if !record.aliases.contains_key(name) {
-            dropped.push(Dropped { path, value: value.take() });
+            dropped.push(Dropped {
+                path,
+                value: value.take(),
+            });
             return false;
         }
         true
@@ -40,13 +43,16 @@ fn fit_record(record: &Record, given: &mut Map<String, Value>, path: &[String]) 
 fn fit_value(field: &Field, value: &mut Value, path: &[String]) -> Vec<Dropped> {
     match (&field.kind, value) {
         (Kind::Record(record), Value::Object(given)) => fit_record(record, given, path),
-        (Kind::Map(inner), Value::Object(map)) => {
-            map.iter_mut().flat_map(|(key, value)| fit_value(inner, value, &child(path, key))).collect()
-        }
+        (Kind::Map(inner), Value::Object(map)) => map
+            .iter_mut()
+            .flat_map(|(key, value)| fit_value(inner, value, &child(path, key)))
+            .collect(),
         (Kind::Array(inner) | Kind::Set(inner), Value::Array(list)) => {
             let elements = list.iter_mut().enumerate();
             elements
-                .flat_map(|(index, value)| fit_value(inner, value, &child(path, &index.to_string())))
+                .flat_map(|(index, value)| {
+                    fit_value(inner, value, &child(path, &index.to_string()))
+                })
                 .collect()
         }
         _ => Vec::new(),
@@ -59,13 +65,17 @@ pub fn carry_over(schema: &Schema, former: &Map<String, Value>, config: &mut Map
 }
 
 fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<String, Value>) {
-    for (name, old) in former.iter().filter(|(name, _)| !record.aliases.contains_key(*name)) {
+    for (name, old) in former
+        .iter()
+        .filter(|(name, _)| !record.aliases.contains_key(*name))
+    {
         match (record.fields.get(name), given.get_mut(name)) {
             (Some(field), Some(new)) => carry_value(field, old, new),
             (None, None) => drop(given.insert(name.clone(), old.clone())),
             // A record that had only such values looks like its default, so `config set` leaves it out.
             (Some(field), None)
-                if has_unknown_fields(field, old) && canonical_field(field, old) == default(field) =>
+                if has_unknown_fields(field, old)
+                    && canonical_field(field, old) == default(field) =>
             {
                 given.insert(name.clone(), old.clone());
             }
@@ -88,7 +98,10 @@ fn carry_value(field: &Field, former: &Value, given: &mut Value) {
         }
         // Positions can shift, so only an unchanged element keeps its values.
         (Kind::Array(inner) | Kind::Set(inner), Value::Array(former), Value::Array(given)) => {
-            let mut unmatched: Vec<_> = former.iter().map(|old| (canonical_field(inner, old), old)).collect();
+            let mut unmatched: Vec<_> = former
+                .iter()
+                .map(|old| (canonical_field(inner, old), old))
+                .collect();
             for new in given {
                 let known = canonical_field(inner, new);
                 if let Some(position) = unmatched.iter().position(|(other, _)| *other == known) {
@@ -106,9 +119,11 @@ fn has_unknown_fields(field: &Field, value: &Value) -> bool {
 
 /// Whether `to` lacks a field of `from`.
 pub fn loses_fields(from: &Record, to: &Record) -> bool {
-    from.fields
-        .iter()
-        .any(|(name, field)| to.fields.get(name).is_none_or(|other| loses_inner_fields(field, other)))
+    from.fields.iter().any(|(name, field)| {
+        to.fields
+            .get(name)
+            .is_none_or(|other| loses_inner_fields(field, other))
+    })
 }
 
 fn loses_inner_fields(from: &Field, to: &Field) -> bool {
@@ -146,7 +161,11 @@ pub fn losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> Vec<Lo
             mask(&mut value);
         }
         let is_default = chosen.iter().all(|other| other.path != path);
-        losses.push(Loss { path: path.join("."), value, is_default });
+        losses.push(Loss {
+            path: path.join("."),
+            value,
+            is_default,
+        });
     }
     losses
 }
@@ -185,7 +204,8 @@ mod tests {
     }
 
     fn any_record() -> impl Strategy<Value = Value> {
-        (prop::option::of("[ab]"), 4..7).prop_map(|(host, extra)| json!({"host": host, "extra": extra}))
+        (prop::option::of("[ab]"), 4..7)
+            .prop_map(|(host, extra)| json!({"host": host, "extra": extra}))
     }
 
     proptest! {
@@ -218,16 +238,29 @@ mod tests {
         let former = object(json!({"list": [{"host": "a", "token": "for-a"}]}));
         let mut config = object(json!({"list": [{"host": "b"}, {"host": "a"}]}));
         carry_over(&schema(&[]), &former, &mut config);
-        assert_eq!(config["list"], json!([{"host": "b"}, {"host": "a", "token": "for-a"}]));
+        assert_eq!(
+            config["list"],
+            json!([{"host": "b"}, {"host": "a", "token": "for-a"}])
+        );
     }
 
     #[test]
     fn losses_mask_secrets_and_mark_defaults() {
-        let found = losses(&wide(), &schema(&[]), &object(json!({"extra": 7, "token": "hidden"})));
-        let shown = found.iter().map(|loss| format!("{} {} {}", loss.path, loss.value, loss.is_default));
+        let found = losses(
+            &wide(),
+            &schema(&[]),
+            &object(json!({"extra": 7, "token": "hidden"})),
+        );
+        let shown = found
+            .iter()
+            .map(|loss| format!("{} {} {}", loss.path, loss.value, loss.is_default));
         assert_eq!(
             Vec::from_iter(shown),
-            ["config.extra 7 false", "config.redis.extra 5 true", "config.token \"****\" false"]
+            [
+                "config.extra 7 false",
+                "config.redis.extra 5 true",
+                "config.token \"****\" false"
+            ]
         );
     }
 }

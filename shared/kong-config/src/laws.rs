@@ -27,14 +27,27 @@ struct World {
 impl World {
     fn new() -> Self {
         let kong = Kong::new();
-        let schemas = kong.schemas.iter().map(|(name, json)| (name.clone(), Schema::parse(json).unwrap()));
-        Self { schemas: schemas.collect(), objects: objects(), owned: BTreeSet::new(), kong }
+        let schemas = kong
+            .schemas
+            .iter()
+            .map(|(name, json)| (name.clone(), Schema::parse(json).unwrap()));
+        Self {
+            schemas: schemas.collect(),
+            objects: objects(),
+            owned: BTreeSet::new(),
+            kong,
+        }
     }
 
     fn compare<'a>(&self, wanted: impl IntoIterator<Item = (usize, &'a Entry)>) -> Comparison {
         compare(&Input {
             wanted: wanted.into_iter().collect(),
-            live: &self.kong.rows().into_iter().filter_map(Row::new).collect::<Vec<_>>(),
+            live: &self
+                .kong
+                .rows()
+                .into_iter()
+                .filter_map(Row::new)
+                .collect::<Vec<_>>(),
             schemas: &self.schemas,
             objects: &self.objects,
             owned: &self.owned,
@@ -45,7 +58,10 @@ impl World {
 
     fn write(&mut self, write: &Write) -> Result<(), TestCaseError> {
         match &write.body {
-            Some(body) => self.kong.put(&write.id, &body.to_value()).map_err(TestCaseError::fail)?,
+            Some(body) => self
+                .kong
+                .put(&write.id, &body.to_value())
+                .map_err(TestCaseError::fail)?,
             None => self.kong.delete(&write.id),
         }
         Ok(())
@@ -69,7 +85,9 @@ fn two_states() -> impl Strategy<Value = (Vec<Entry>, Vec<Entry>)> {
 }
 
 fn configs(entries: &[Entry]) -> impl Iterator<Item = (&str, Value)> {
-    entries.iter().map(|entry| (entry.name.as_str(), entry.config.to_value()))
+    entries
+        .iter()
+        .map(|entry| (entry.name.as_str(), entry.config.to_value()))
 }
 
 proptest! {
@@ -173,9 +191,14 @@ proptest! {
 }
 
 fn by_scope(kong: &Kong) -> BTreeMap<String, Map<String, Value>> {
-    kong.plugins.values().map(|entity| (scope(entity), entity.clone())).collect()
+    kong.plugins
+        .values()
+        .map(|entity| (scope(entity), entity.clone()))
+        .collect()
 }
 
 fn scope(entity: &Map<String, Value>) -> String {
-    ["name", "service", "route", "consumer"].map(|field| entity[field].to_string()).join(" ")
+    ["name", "service", "route", "consumer"]
+        .map(|field| entity[field].to_string())
+        .join(" ")
 }

@@ -33,9 +33,16 @@ pub fn order(changes: &[Change]) -> Vec<Write> {
         writes: Vec::with_capacity(changes.len()),
     };
     let positions = |action| {
-        changes.iter().enumerate().filter(move |(_, change)| change.action == action).map(|(index, _)| index)
+        changes
+            .iter()
+            .enumerate()
+            .filter(move |(_, change)| change.action == action)
+            .map(|(index, _)| index)
     };
-    for index in positions(Action::Create).chain(positions(Action::Update)).chain(positions(Action::Delete)) {
+    for index in positions(Action::Create)
+        .chain(positions(Action::Update))
+        .chain(positions(Action::Delete))
+    {
         sorter.write_with_what_it_needs(index);
     }
     sorter.writes
@@ -70,7 +77,11 @@ struct Sorter<'a> {
 
 impl<'a> Holders<'a> {
     fn new(changes: &'a [Change]) -> Self {
-        let mut holders = Self { names: HashMap::new(), ids: HashMap::new(), scopes: HashMap::new() };
+        let mut holders = Self {
+            names: HashMap::new(),
+            ids: HashMap::new(),
+            scopes: HashMap::new(),
+        };
         for (index, change) in changes.iter().enumerate() {
             if let Some(name) = &change.old_instance_name
                 && (change.action == Action::Delete || change.instance_name.as_ref() != Some(name))
@@ -79,7 +90,9 @@ impl<'a> Holders<'a> {
             }
             if change.action == Action::Delete {
                 holders.ids.insert(&change.id, index);
-                holders.scopes.insert((&change.plugin, &change.scope), index);
+                holders
+                    .scopes
+                    .insert((&change.plugin, &change.scope), index);
             }
         }
         holders
@@ -113,10 +126,19 @@ impl Sorter<'_> {
 
     /// Writes the deletions that `index` waits for, and returns the update that it waits for.
     fn delete_what_is_in_the_way(&mut self, index: usize) -> Option<usize> {
-        let change = self.changes.get(index).filter(|change| change.action != Action::Delete)?;
-        let name = change.instance_name.as_ref().and_then(|name| self.holders.names.get(name.as_str()));
+        let change = self
+            .changes
+            .get(index)
+            .filter(|change| change.action != Action::Delete)?;
+        let name = change
+            .instance_name
+            .as_ref()
+            .and_then(|name| self.holders.names.get(name.as_str()));
         let id = self.holders.ids.get(change.id.as_str());
-        let scope = self.holders.scopes.get(&(change.plugin.as_str(), &change.scope));
+        let scope = self
+            .holders
+            .scopes
+            .get(&(change.plugin.as_str(), &change.scope));
         let before = [name, id, scope].map(Option::<&usize>::copied);
         let mut update = None;
         for before in before.into_iter().flatten() {
@@ -142,7 +164,11 @@ impl Sorter<'_> {
             fields.remove("instance_name");
             *body = fields.into();
         }
-        self.writes.push(Write { change: index, id: id.clone(), body });
+        self.writes.push(Write {
+            change: index,
+            id: id.clone(),
+            body,
+        });
     }
 }
 

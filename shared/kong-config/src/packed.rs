@@ -27,7 +27,11 @@ impl PackedJson {
 
 impl From<Map<String, Value>> for PackedJson {
     fn from(object: Map<String, Value>) -> Self {
-        Self(rmp_serde::to_vec(&object).expect("MessagePack can express all JSON").into())
+        Self(
+            rmp_serde::to_vec(&object)
+                .expect("MessagePack can express all JSON")
+                .into(),
+        )
     }
 }
 

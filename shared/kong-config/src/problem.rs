@@ -41,10 +41,20 @@ const ORDER: &[Code] = &[
 
 impl EntryProblem {
     pub(crate) fn new(code: Code, entry: usize, field: &str, message: String) -> Self {
-        Self { code, entry, other: None, field: field.to_owned(), message }
+        Self {
+            code,
+            entry,
+            other: None,
+            field: field.to_owned(),
+            message,
+        }
     }
 
     pub(crate) fn position(&self) -> (usize, Option<usize>, &str) {
-        (self.entry, ORDER.iter().position(|code| *code == self.code), &self.field)
+        (
+            self.entry,
+            ORDER.iter().position(|code| *code == self.code),
+            &self.field,
+        )
     }
 }

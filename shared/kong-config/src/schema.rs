@@ -79,23 +79,45 @@ impl Schema {
             return Err(NotASchema);
         }
         let fields: BTreeMap<&str, &Value> = named(answer.get("fields")).collect();
-        let config = fields.get("config").map(|config| Record::parse(config)).unwrap_or_default();
-        let protocols = fields.get("protocols").and_then(|field| field.get("default")?.as_array());
+        let config = fields
+            .get("config")
+            .map(|config| Record::parse(config))
+            .unwrap_or_default();
+        let protocols = fields
+            .get("protocols")
+            .and_then(|field| field.get("default")?.as_array());
         let protocols = match protocols {
-            Some(names) => names.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            Some(names) => names
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
             None => PROTOCOLS.map(str::to_owned).into(),
         };
         let is_forbidden = |part: &ScopeKind| {
-            fields.get(part.as_str()).and_then(|field| field.get("eq")).is_some_and(Value::is_null)
+            fields
+                .get(part.as_str())
+                .and_then(|field| field.get("eq"))
+                .is_some_and(Value::is_null)
         };
         let forbidden = ScopeKind::ALL.into_iter().filter(is_forbidden).collect();
-        Ok(Self { config, protocols, forbidden, secrets: BTreeSet::new() })
+        Ok(Self {
+            config,
+            protocols,
+            forbidden,
+            secrets: BTreeSet::new(),
+        })
     }
 
     /// Reads the answer of `GET /schemas/KIND`. The fields of the entity take the place of `config`.
     pub fn of_entity(answer: &Value) -> Self {
         let (protocols, forbidden, secrets) = Default::default();
-        Self { config: Record::parse(answer), protocols, forbidden, secrets }
+        Self {
+            config: Record::parse(answer),
+            protocols,
+            forbidden,
+            secrets,
+        }
     }
 
     /// Whether the plugin has the field at a path such as `config.targets.*.key`.
@@ -107,15 +129,21 @@ impl Schema {
 
 impl Record {
     fn has(&self, path: &[&str]) -> bool {
-        let Some((name, rest)) = path.split_first() else { return true };
-        let found = self.fields.get(*name).or_else(|| self.aliases.get(*name).map(|alias| &alias.field));
+        let Some((name, rest)) = path.split_first() else {
+            return true;
+        };
+        let found = self
+            .fields
+            .get(*name)
+            .or_else(|| self.aliases.get(*name).map(|alias| &alias.field));
         found.is_some_and(|field| field.has(rest))
     }
 
     fn parse(value: &Value) -> Self {
         // A record can hold its fields in a schema of its own.
         let value = value.get("schema").unwrap_or(value);
-        let fields = named(value.get("fields")).map(|(name, field)| (name.to_owned(), Field::parse(field)));
+        let fields =
+            named(value.get("fields")).map(|(name, field)| (name.to_owned(), Field::parse(field)));
         let fields: BTreeMap<String, Field> = fields.collect();
         let aliases = named(value.get("shorthand_fields"))
             .filter(|(name, _)| !fields.contains_key(*name))
@@ -141,7 +169,9 @@ impl Field {
         match (&self.kind, path.split_first()) {
             (_, None) | (Kind::Any, _) => true,
             (Kind::Record(record), _) => record.has(path),
-            (Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner), Some((_, rest))) => inner.has(rest),
+            (Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner), Some((_, rest))) => {
+                inner.has(rest)
+            }
             _ => false,
         }
     }
@@ -163,7 +193,10 @@ impl Field {
         Self {
             kind,
             required: is("required"),
-            default: value.get("default").filter(|default| !default.is_null()).cloned(),
+            default: value
+                .get("default")
+                .filter(|default| !default.is_null())
+                .cloned(),
             auto: is("auto"),
             len_min: value.get("len_min").and_then(Value::as_u64),
             encrypted: is("encrypted"),
@@ -184,9 +217,15 @@ impl Field {
 
 /// The pairs of a list of objects with one key each, or of an object.
 fn named(fields: Option<&Value>) -> impl Iterator<Item = (&str, &Value)> {
-    let list = fields.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_object);
+    let list = fields
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object);
     let object: Option<&Map<String, Value>> = fields.and_then(Value::as_object);
-    list.chain(object).flatten().map(|(name, field)| (name.as_str(), field))
+    list.chain(object)
+        .flatten()
+        .map(|(name, field)| (name.as_str(), field))
 }
 
 #[cfg(test)]

@@ -24,7 +24,12 @@ pub enum ScopeKind {
 }
 
 impl ScopeKind {
-    pub const ALL: [Self; 4] = [Self::Service, Self::Route, Self::Consumer, Self::ConsumerGroup];
+    pub const ALL: [Self; 4] = [
+        Self::Service,
+        Self::Route,
+        Self::Consumer,
+        Self::ConsumerGroup,
+    ];
 
     /// The name of the field in Kong.
     pub fn as_str(self) -> &'static str {
@@ -38,14 +43,23 @@ impl ScopeKind {
 
     /// The name for people.
     pub fn readable(self) -> &'static str {
-        if self == Self::ConsumerGroup { "consumer group" } else { self.as_str() }
+        if self == Self::ConsumerGroup {
+            "consumer group"
+        } else {
+            self.as_str()
+        }
     }
 }
 
 impl Scope {
     pub fn from_fn(of: impl FnMut(ScopeKind) -> Option<String>) -> Self {
         let [service, route, consumer, consumer_group] = ScopeKind::ALL.map(of);
-        Self { service, route, consumer, consumer_group }
+        Self {
+            service,
+            route,
+            consumer,
+            consumer_group,
+        }
     }
 
     pub fn get(&self, part: ScopeKind) -> Option<&str> {
@@ -59,7 +73,9 @@ impl Scope {
 
     /// The parts that are set.
     pub fn parts(&self) -> impl Iterator<Item = (ScopeKind, &str)> {
-        ScopeKind::ALL.into_iter().filter_map(|part| Some((part, self.get(part)?)))
+        ScopeKind::ALL
+            .into_iter()
+            .filter_map(|part| Some((part, self.get(part)?)))
     }
 
     /// For people: `cors for route r-7`, or `global cors`.
@@ -73,8 +89,15 @@ impl Scope {
 
     /// For people: `route r-7, consumer ana`, or `global`.
     pub fn describe(&self) -> String {
-        let parts: Vec<_> = self.parts().map(|(part, text)| format!("{} {text}", part.readable())).collect();
-        if parts.is_empty() { "global".to_owned() } else { parts.join(", ") }
+        let parts: Vec<_> = self
+            .parts()
+            .map(|(part, text)| format!("{} {text}", part.readable()))
+            .collect();
+        if parts.is_empty() {
+            "global".to_owned()
+        } else {
+            parts.join(", ")
+        }
     }
 
     pub fn set(&mut self, part: ScopeKind, value: Option<String>) {
@@ -159,8 +182,13 @@ pub enum ResolveError {
 
 impl<'a> Index<'a> {
     pub fn new(objects: &'a Objects) -> Self {
-        let names = |list: &'a [Object]| Names::new(list.iter().map(|o| (o.id.as_str(), o.name.as_deref())));
-        let routes = objects.routes.iter().map(|route| (route.id.as_str(), route.name.as_deref()));
+        let names = |list: &'a [Object]| {
+            Names::new(list.iter().map(|o| (o.id.as_str(), o.name.as_deref())))
+        };
+        let routes = objects
+            .routes
+            .iter()
+            .map(|route| (route.id.as_str(), route.name.as_deref()));
         let mut protocols: HashMap<&str, BTreeSet<&str>> = HashMap::new();
         for route in &objects.routes {
             if let Some(service) = &route.service {
@@ -175,26 +203,46 @@ impl<'a> Index<'a> {
                 (ScopeKind::Consumer, names(&objects.consumers)),
                 (ScopeKind::ConsumerGroup, names(&objects.consumer_groups)),
             ]),
-            custom: Names::new(objects.consumers.iter().map(|c| (c.id.as_str(), c.custom_id.as_deref()))),
-            routes: objects.routes.iter().map(|route| (route.id.as_str(), route)).collect(),
+            custom: Names::new(
+                objects
+                    .consumers
+                    .iter()
+                    .map(|c| (c.id.as_str(), c.custom_id.as_deref())),
+            ),
+            routes: objects
+                .routes
+                .iter()
+                .map(|route| (route.id.as_str(), route))
+                .collect(),
             protocols,
         }
     }
 
     /// The id of the object that `text` means: a name or an id; for consumers a username, an id or a custom id.
     pub fn find(&self, part: ScopeKind, text: &str) -> Result<&'a str, ResolveError> {
-        let Some(names) = self.parts.get(&part) else { return Err(ResolveError::Unknown) };
+        let Some(names) = self.parts.get(&part) else {
+            return Err(ResolveError::Unknown);
+        };
         // Kong stores ids in lower case and accepts them in any.
-        let by_id = names.ids.get_key_value(text.to_ascii_lowercase().as_str()).map(|(id, _)| *id);
+        let by_id = names
+            .ids
+            .get_key_value(text.to_ascii_lowercase().as_str())
+            .map(|(id, _)| *id);
         let by_name = names.names.get(text).into_iter().flatten().copied();
         let mut found: BTreeSet<&str> = by_name.chain(by_id).collect();
         if found.is_empty() && part == ScopeKind::Consumer {
             found.extend(
-                self.custom.names.get(text.strip_prefix(CUSTOM_ID).unwrap_or(text)).into_iter().flatten(),
+                self.custom
+                    .names
+                    .get(text.strip_prefix(CUSTOM_ID).unwrap_or(text))
+                    .into_iter()
+                    .flatten(),
             );
         }
         if found.len() > 1 {
-            return Err(ResolveError::Ambiguous(found.into_iter().map(str::to_owned).collect()));
+            return Err(ResolveError::Ambiguous(
+                found.into_iter().map(str::to_owned).collect(),
+            ));
         }
         found.pop_first().ok_or(ResolveError::Unknown)
     }
@@ -202,12 +250,18 @@ impl<'a> Index<'a> {
     /// How a user refers to an object: by its name if that means only this object, else by its id.
     pub fn reference(&self, part: ScopeKind, id: &str) -> String {
         let name = self.parts.get(&part).and_then(|names| *names.ids.get(id)?);
-        name.filter(|name| self.find(part, name) == Ok(id)).unwrap_or(id).to_owned()
+        name.filter(|name| self.find(part, name) == Ok(id))
+            .unwrap_or(id)
+            .to_owned()
     }
 
     /// Ids where the objects exist, else the text as it is.
     pub fn resolved(&self, scope: &Scope) -> Scope {
-        Scope::from_fn(|part| scope.get(part).map(|text| self.find(part, text).unwrap_or(text).to_owned()))
+        Scope::from_fn(|part| {
+            scope
+                .get(part)
+                .map(|text| self.find(part, text).unwrap_or(text).to_owned())
+        })
     }
 
     /// The scope without ids, where possible. Without a database, they can differ from node to node and from load to load.
@@ -215,7 +269,11 @@ impl<'a> Index<'a> {
         let ids = self.resolved(scope);
         Scope::from_fn(|part| {
             let reference = self.reference(part, ids.get(part)?);
-            let custom = self.custom.ids.get(reference.as_str()).filter(|_| part == ScopeKind::Consumer);
+            let custom = self
+                .custom
+                .ids
+                .get(reference.as_str())
+                .filter(|_| part == ScopeKind::Consumer);
             Some(custom.copied().flatten().map_or(reference, by_custom_id))
         })
     }
@@ -273,14 +331,21 @@ mod tests {
         let id = "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1";
         assert_eq!(index.find(ScopeKind::Service, "s1"), Ok(id));
         assert_eq!(index.find(ScopeKind::Service, &id.to_uppercase()), Ok(id));
-        assert_eq!(index.find(ScopeKind::Route, "s1"), Err(ResolveError::Unknown));
-        assert_eq!(index.find(ScopeKind::ConsumerGroup, "gold"), Err(ResolveError::Unknown));
+        assert_eq!(
+            index.find(ScopeKind::Route, "s1"),
+            Err(ResolveError::Unknown)
+        );
+        assert_eq!(
+            index.find(ScopeKind::ConsumerGroup, "gold"),
+            Err(ResolveError::Unknown)
+        );
     }
 
     #[test]
     fn a_name_that_is_the_id_of_another_object_is_ambiguous() {
         let objects = objects();
-        let found = Index::new(&objects).find(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46");
+        let found =
+            Index::new(&objects).find(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46");
         assert!(matches!(found, Err(ResolveError::Ambiguous(ids)) if ids.len() == 2));
     }
 
@@ -294,9 +359,21 @@ mod tests {
             index.protocols(&scope)
         };
         let http = Some(BTreeSet::from(["http", "https"]));
-        assert_eq!(scope(ScopeKind::Route, "90f2a524-66a2-4ceb-93ea-c05dac1375b1"), http);
-        assert_eq!(scope(ScopeKind::Service, "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1"), http);
-        assert_eq!(scope(ScopeKind::Service, "5ec26538-a870-4d97-a82e-0e6309075117"), None);
-        assert_eq!(scope(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46"), None);
+        assert_eq!(
+            scope(ScopeKind::Route, "90f2a524-66a2-4ceb-93ea-c05dac1375b1"),
+            http
+        );
+        assert_eq!(
+            scope(ScopeKind::Service, "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1"),
+            http
+        );
+        assert_eq!(
+            scope(ScopeKind::Service, "5ec26538-a870-4d97-a82e-0e6309075117"),
+            None
+        );
+        assert_eq!(
+            scope(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46"),
+            None
+        );
     }
 }

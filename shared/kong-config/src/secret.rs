@@ -27,9 +27,16 @@ impl Secrets {
     /// The fields that the schema marks as encrypted or as references to a vault, and those that it names in `secrets`.
     /// Without a schema, every field can be secret.
     pub fn new(schema: Option<&Schema>) -> Self {
-        let Some(schema) = schema else { return Self::all() };
-        let named = schema.secrets.iter().map(|path| path.split('.').map(str::to_owned).collect());
-        let mut secrets = Self { paths: named.collect() };
+        let Some(schema) = schema else {
+            return Self::all();
+        };
+        let named = schema
+            .secrets
+            .iter()
+            .map(|path| path.split('.').map(str::to_owned).collect());
+        let mut secrets = Self {
+            paths: named.collect(),
+        };
         let path = ["config".to_owned()];
         secrets.mark_record(&schema.config, &path);
         secrets.mark_old_names(&schema.config, &path);
@@ -38,7 +45,9 @@ impl Secrets {
 
     /// The whole configuration.
     pub fn all() -> Self {
-        Self { paths: vec![vec!["config".to_owned(), "*".to_owned()]] }
+        Self {
+            paths: vec![vec!["config".to_owned(), "*".to_owned()]],
+        }
     }
 
     fn mark_record(&mut self, record: &Record, path: &[String]) {
@@ -51,7 +60,9 @@ impl Secrets {
         match &field.kind {
             _ if field.is_secret() => self.paths.push(path),
             Kind::Record(record) => self.mark_record(record, &path),
-            Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => self.mark(inner, child(&path, "*")),
+            Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => {
+                self.mark(inner, child(&path, "*"))
+            }
             _ => {}
         }
     }
@@ -97,7 +108,9 @@ impl Secrets {
         self.collect_texts(&[], body, &mut found);
         // Longer ones first, because one secret can contain another.
         found.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        found.into_iter().fold(text.to_owned(), |text, secret| without(&text, &secret))
+        found
+            .into_iter()
+            .fold(text.to_owned(), |text, secret| without(&text, &secret))
     }
 
     /// Whether the body of a plugin entity has a secret value that is not masked.
@@ -108,10 +121,14 @@ impl Secrets {
     }
 
     fn collect_texts(&self, path: &[String], value: &Value, found: &mut Vec<String>) {
-        let mut below = |part: &str, inner: &Value| self.collect_texts(&child(path, part), inner, found);
+        let mut below =
+            |part: &str, inner: &Value| self.collect_texts(&child(path, part), inner, found);
         match value {
             Value::Object(map) => map.iter().for_each(|(key, inner)| below(key, inner)),
-            Value::Array(list) => list.iter().enumerate().for_each(|(n, inner)| below(&n.to_string(), inner)),
+            Value::Array(list) => list
+                .iter()
+                .enumerate()
+                .for_each(|(n, inner)| below(&n.to_string(), inner)),
             Value::Null | Value::Bool(_) => {}
             _ if is_vault_reference(value) || !self.covers(path) => {}
             Value::String(text) if text.is_empty() => {}
@@ -121,7 +138,9 @@ impl Secrets {
     }
 
     fn covers(&self, path: &[String]) -> bool {
-        self.paths.iter().any(|secret| secret.len() <= path.len() && overlap(secret, path))
+        self.paths
+            .iter()
+            .any(|secret| secret.len() <= path.len() && overlap(secret, path))
     }
 
     /// Masks the secrets in the body of a plugin entity. References to vaults stay readable.
@@ -141,10 +160,15 @@ impl Secrets {
             return mask(value);
         }
         let inner: Vec<(String, &mut Value)> = match value {
-            Value::Object(map) => map.iter_mut().map(|(key, value)| (key.clone(), value)).collect(),
-            Value::Array(list) => {
-                list.iter_mut().enumerate().map(|(index, value)| (index.to_string(), value)).collect()
-            }
+            Value::Object(map) => map
+                .iter_mut()
+                .map(|(key, value)| (key.clone(), value))
+                .collect(),
+            Value::Array(list) => list
+                .iter_mut()
+                .enumerate()
+                .map(|(index, value)| (index.to_string(), value))
+                .collect(),
             _ => return,
         };
         for (part, value) in inner {
@@ -163,13 +187,19 @@ pub(crate) fn child(path: &[String], part: &str) -> Vec<String> {
 
 /// Whether one of the two paths begins with the other.
 fn overlap(secret: &[String], path: &[String]) -> bool {
-    secret.iter().zip(path).all(|(secret, part)| secret == "*" || secret == part)
+    secret
+        .iter()
+        .zip(path)
+        .all(|(secret, part)| secret == "*" || secret == part)
 }
 
 /// Masks `secret` in `text`. A short one counts only as a word of its own, because it may be part of any other.
 fn without(text: &str, secret: &str) -> String {
     let is_inside = |at: usize| {
-        let around = [text[..at].chars().next_back(), text[at + secret.len()..].chars().next()];
+        let around = [
+            text[..at].chars().next_back(),
+            text[at + secret.len()..].chars().next(),
+        ];
         secret.len() < SHORT && around.into_iter().flatten().any(char::is_alphanumeric)
     };
     let (mut out, mut done) = (String::new(), 0);
@@ -206,7 +236,9 @@ pub fn is_masked(value: &Value) -> bool {
 
 /// Whether Kong reads the value from a vault: `{vault://env/redis-password}`.
 pub fn is_vault_reference(value: &Value) -> bool {
-    value.as_str().is_some_and(|text| text.starts_with("{vault://") && text.ends_with('}'))
+    value
+        .as_str()
+        .is_some_and(|text| text.starts_with("{vault://") && text.ends_with('}'))
 }
 
 #[cfg(test)]
@@ -227,14 +259,22 @@ mod tests {
         let paths = secrets("shapes", &["config.text"]).paths();
         assert_eq!(
             paths,
-            ["config.headers.*", "config.targets.*.key", "config.text"].map(str::to_owned).into()
+            ["config.headers.*", "config.targets.*.key", "config.text"]
+                .map(str::to_owned)
+                .into()
         );
     }
 
     #[test]
     fn an_old_name_of_a_secret_is_secret() {
         let paths = secrets("rate-limiting", &["config.redis.host"]).paths();
-        let expected = ["redis.host", "redis.password", "redis.username", "redis_host", "redis_password"];
+        let expected = [
+            "redis.host",
+            "redis.password",
+            "redis.username",
+            "redis_host",
+            "redis_password",
+        ];
         assert_eq!(paths, expected.map(|path| format!("config.{path}")).into());
     }
 
@@ -242,7 +282,10 @@ mod tests {
     fn without_a_schema_every_value_is_masked() {
         let mut body = json!({"name": "gone", "config": {"key": "k", "more": [{"n": 1}]}});
         Secrets::new(None).mask(&mut body);
-        assert_eq!(body, json!({"name": "gone", "config": {"key": "****", "more": [{"n": "****"}]}}));
+        assert_eq!(
+            body,
+            json!({"name": "gone", "config": {"key": "****", "more": [{"n": "****"}]}})
+        );
     }
 
     #[test]

@@ -17,8 +17,16 @@ mod deck {
 
     /// Many more in release builds, for a thorough run.
     pub fn cases(number: u32) -> ProptestConfig {
-        let cases = if cfg!(debug_assertions) { number } else { number * 100 };
-        ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
+        let cases = if cfg!(debug_assertions) {
+            number
+        } else {
+            number * 100
+        };
+        ProptestConfig {
+            cases,
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        }
     }
 
     /// Variables of the environment that the files of the tests use.
@@ -31,12 +39,20 @@ mod deck {
             ("DECK_EMPTY", ""),
             ("DECK_QUOTE", "it's"),
         ];
-        values.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+        values
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| (*value).to_owned())
     }
 
     pub fn read_all(files: &[(&str, &str)]) -> Result<DeckContents, Vec<DeckProblem>> {
-        let sources: Vec<Source> =
-            files.iter().map(|(name, text)| Source { name, bytes: text.as_bytes() }).collect();
+        let sources: Vec<Source> = files
+            .iter()
+            .map(|(name, text)| Source {
+                name,
+                bytes: text.as_bytes(),
+            })
+            .collect();
         read(&sources, &env)
     }
 
@@ -51,6 +67,10 @@ mod deck {
 
     /// The code, place and message of each problem.
     pub fn told(result: Result<DeckContents, Vec<DeckProblem>>) -> Vec<String> {
-        result.unwrap_err().iter().map(|problem| format!("{} {problem}", problem.code)).collect()
+        result
+            .unwrap_err()
+            .iter()
+            .map(|problem| format!("{} {problem}", problem.code))
+            .collect()
     }
 }

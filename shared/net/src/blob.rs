@@ -34,8 +34,15 @@ impl<T: Into<Bytes>> From<T> for Blob {
 impl Blob {
     /// The content of a file that does not change any more. Blocks.
     pub fn of(file: File) -> io::Result<Self> {
-        let blob = Self::File { size: file.metadata()?.len(), file: Arc::new(file) };
-        if blob.size() > IN_MEMORY { Ok(blob) } else { blob.to_bytes().map(Self::Memory) }
+        let blob = Self::File {
+            size: file.metadata()?.len(),
+            file: Arc::new(file),
+        };
+        if blob.size() > IN_MEMORY {
+            Ok(blob)
+        } else {
+            blob.to_bytes().map(Self::Memory)
+        }
     }
 
     pub fn size(&self) -> u64 {
@@ -70,7 +77,9 @@ impl Blob {
                     let file = file.clone();
                     on_disk(move || read_at(&file, at, PIECE.min(size - at)))
                 };
-                stream::iter((0..size).step_by(PIECE as usize)).then(read).boxed()
+                stream::iter((0..size).step_by(PIECE as usize))
+                    .then(read)
+                    .boxed()
             }
         }
     }
@@ -110,7 +119,13 @@ pub struct Spool {
 impl Spool {
     /// A spool for at most `limit` bytes, with its file in `dir`.
     pub fn new(dir: &Path, limit: u64) -> Self {
-        Self { dir: dir.to_owned(), limit, size: 0, buffer: Vec::new(), file: None }
+        Self {
+            dir: dir.to_owned(),
+            limit,
+            size: 0,
+            buffer: Vec::new(),
+            file: None,
+        }
     }
 
     pub fn size(&self) -> u64 {
@@ -127,7 +142,11 @@ impl Spool {
 
         self.size += piece.len() as u64;
         self.buffer.extend_from_slice(piece);
-        if self.buffer.len() as u64 > IN_MEMORY { self.flush().await.map(drop) } else { Ok(()) }
+        if self.buffer.len() as u64 > IN_MEMORY {
+            self.flush().await.map(drop)
+        } else {
+            Ok(())
+        }
     }
 
     /// # Errors
@@ -136,11 +155,18 @@ impl Spool {
         if self.file.is_none() {
             return Ok(self.buffer.into());
         }
-        Ok(Blob::File { file: self.flush().await?, size: self.size })
+        Ok(Blob::File {
+            file: self.flush().await?,
+            size: self.size,
+        })
     }
 
     async fn flush(&mut self) -> Result<Arc<File>, Fault> {
-        let (dir, file, bytes) = (self.dir.clone(), self.file.clone(), std::mem::take(&mut self.buffer));
+        let (dir, file, bytes) = (
+            self.dir.clone(),
+            self.file.clone(),
+            std::mem::take(&mut self.buffer),
+        );
         let at = self.size - bytes.len() as u64;
         let written = on_disk(move || {
             let file = file.map_or_else(|| tempfile::tempfile_in(dir).map(Arc::new), Ok)?;
@@ -153,10 +179,18 @@ impl Spool {
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Fault> {
-    spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
-        let code = if error.kind() == io::ErrorKind::StorageFull { Code::DISK_FULL } else { Code::IO };
-        Fault::new(code, format!("cannot use the file of an artifact: {error}")).hint("check the disk")
-    })
+    spawn_blocking(work)
+        .await
+        .unwrap_or_else(|error| Err(io::Error::other(error)))
+        .map_err(|error| {
+            let code = if error.kind() == io::ErrorKind::StorageFull {
+                Code::DISK_FULL
+            } else {
+                Code::IO
+            };
+            Fault::new(code, format!("cannot use the file of an artifact: {error}"))
+                .hint("check the disk")
+        })
 }
 
 #[cfg(test)]
@@ -174,13 +208,19 @@ mod tests {
             for piece in bytes.chunks(100_000) {
                 spool.push(piece).await.unwrap();
             }
-            assert_eq!(spool.push(b"x").await.unwrap_err().code, Code::ARCHIVE_TOO_LARGE);
+            assert_eq!(
+                spool.push(b"x").await.unwrap_err().code,
+                Code::ARCHIVE_TOO_LARGE
+            );
             let blob = spool.finish().await.unwrap();
 
             let mut read = Vec::new();
             blob.reader().read_to_end(&mut read).unwrap();
             let sent: Vec<Bytes> = blob.pieces().try_collect().await.unwrap();
-            assert!(read == bytes && sent.concat() == bytes && blob.to_bytes().unwrap() == bytes, "{size}");
+            assert!(
+                read == bytes && sent.concat() == bytes && blob.to_bytes().unwrap() == bytes,
+                "{size}"
+            );
             assert_eq!(matches!(blob, Blob::File { .. }), size > IN_MEMORY);
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         }

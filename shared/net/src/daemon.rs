@@ -52,7 +52,10 @@ impl Daemon {
         if let Some(token) = args.get_one::<String>("join-token") {
             tls::give_join_token(token);
         }
-        let config = args.get_one::<PathBuf>("config").cloned().unwrap_or_default();
+        let config = args
+            .get_one::<PathBuf>("config")
+            .cloned()
+            .unwrap_or_default();
         match self.run(|shutdown| life(&args, config, shutdown)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(fault) => {
@@ -64,21 +67,36 @@ impl Daemon {
 
     /// Its command line: `--config`, `--join-token` and `--log-json`.
     pub fn command(self) -> Command {
-        let config = Arg::new("config").long("config").env(self.config_env).required(true);
-        let json = Arg::new("log-json").long("log-json").action(ArgAction::SetTrue);
-        let token = Arg::new("join-token").long("join-token").value_name("TOKEN");
+        let config = Arg::new("config")
+            .long("config")
+            .env(self.config_env)
+            .required(true);
+        let json = Arg::new("log-json")
+            .long("log-json")
+            .action(ArgAction::SetTrue);
+        let token = Arg::new("join-token")
+            .long("join-token")
+            .value_name("TOKEN");
         let token = token.help("Lets this machine join an encrypted cluster; needed only once");
         Command::new(self.name)
             .about(self.about)
             .version(env!("CARGO_PKG_VERSION"))
-            .arg(config.value_parser(value_parser!(PathBuf)).help("Its configuration, a TOML file"))
+            .arg(
+                config
+                    .value_parser(value_parser!(PathBuf))
+                    .help("Its configuration, a TOML file"),
+            )
             .arg(token.env(tls::JOIN_TOKEN).hide_env_values(true))
             .arg(json.help("Log lines as JSON"))
     }
 
     /// For a daemon that runs inside another command.
     pub fn log_to_file(self, file: File) {
-        tracing_subscriber::fmt().with_env_filter(self.filter()).with_writer(file).with_ansi(false).init();
+        tracing_subscriber::fmt()
+            .with_env_filter(self.filter())
+            .with_writer(file)
+            .with_ansi(false)
+            .init();
     }
 
     fn log_to_stderr(self, json: bool) {
@@ -97,7 +115,8 @@ impl Daemon {
     where
         F: Future<Output = Result<(), Fault>>,
     {
-        let internal = |what: &str, e: std::io::Error| Fault::new(Code::INTERNAL, format!("{what}: {e}"));
+        let internal =
+            |what: &str, e: std::io::Error| Fault::new(Code::INTERNAL, format!("{what}: {e}"));
         let mut runtime = match self.threads {
             0 => tokio::runtime::Builder::new_current_thread(),
             _ => tokio::runtime::Builder::new_multi_thread(),
@@ -105,11 +124,18 @@ impl Daemon {
         if self.threads > 0 {
             runtime.worker_threads(self.threads);
         }
-        let runtime = runtime.enable_all().build().map_err(|e| internal("cannot start the runtime", e))?;
+        let runtime = runtime
+            .enable_all()
+            .build()
+            .map_err(|e| internal("cannot start the runtime", e))?;
         runtime.block_on(async {
             let shutdown = CancellationToken::new();
-            let listen = |kind| signal(kind).map_err(|e| internal("cannot install a signal handler", e));
-            let (mut term, mut int) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+            let listen =
+                |kind| signal(kind).map_err(|e| internal("cannot install a signal handler", e));
+            let (mut term, mut int) = (
+                listen(SignalKind::terminate())?,
+                listen(SignalKind::interrupt())?,
+            );
             let token = shutdown.clone();
             tokio::spawn(async move {
                 // The first signal ends the daemon; the other one is not needed.

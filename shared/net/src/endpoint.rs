@@ -42,7 +42,11 @@ pub fn check_bind(address: SocketAddr, safe: bool) -> Result<(), Fault> {
 pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
     let host = host_of(url)?;
     let loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    if insecure || loopback || is_encrypted(url) { Ok(()) } else { Err(refuse("dialling", url)) }
+    if insecure || loopback || is_encrypted(url) {
+        Ok(())
+    } else {
+        Err(refuse("dialling", url))
+    }
 }
 
 /// The host in `url`: an address without brackets, or a name.
@@ -51,16 +55,25 @@ pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
 /// `ADDRESS_INVALID`.
 pub fn host_of(url: &str) -> Result<&str, Fault> {
     let invalid = || {
-        Fault::new(Code::ADDRESS_INVALID, format!("{url:?} is not an address of the form https://host:port"))
-            .hint("give the scheme, the host and the port")
+        Fault::new(
+            Code::ADDRESS_INVALID,
+            format!("{url:?} is not an address of the form https://host:port"),
+        )
+        .hint("give the scheme, the host and the port")
     };
-    let rest = url.strip_prefix(ENCRYPTED).or_else(|| url.strip_prefix("http://")).ok_or_else(invalid)?;
+    let rest = url
+        .strip_prefix(ENCRYPTED)
+        .or_else(|| url.strip_prefix("http://"))
+        .ok_or_else(invalid)?;
     let authority = rest.split(['/', '?', '#']).next().unwrap_or("");
     let (host, port) = authority.rsplit_once(':').ok_or_else(invalid)?;
     if host.is_empty() || host.contains('@') || port.parse::<u16>().is_err() {
         return Err(invalid());
     }
-    Ok(host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host))
+    Ok(host
+        .strip_prefix('[')
+        .and_then(|h| h.strip_suffix(']'))
+        .unwrap_or(host))
 }
 
 #[cfg(test)]

@@ -11,7 +11,11 @@ use tempfile::NamedTempFile;
 ///
 /// # Errors
 /// Those of the file system; the former file is still there then.
-pub fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+pub fn replace(
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     let mut part = beside(path, mode)?;
     fill(part.as_file_mut())?;
     commit(part, path)
@@ -33,5 +37,7 @@ pub fn commit(part: NamedTempFile, path: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn directory(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }

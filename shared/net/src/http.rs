@@ -19,5 +19,8 @@ pub fn reason(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
     }
-    crate::network::causes(error).last().map(ToString::to_string).unwrap_or_default()
+    crate::network::causes(error)
+        .last()
+        .map(ToString::to_string)
+        .unwrap_or_default()
 }

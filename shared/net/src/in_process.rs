@@ -23,7 +23,11 @@ pub struct InProcess {
 impl InProcess {
     pub fn new(address: SocketAddr) -> Self {
         let (dialled, waiting) = mpsc::unbounded_channel();
-        Self { address, dialled, waiting: Arc::new(Mutex::new(waiting)) }
+        Self {
+            address,
+            dialled,
+            waiting: Arc::new(Mutex::new(waiting)),
+        }
     }
 }
 
@@ -36,14 +40,23 @@ impl std::fmt::Debug for InProcess {
 impl Network for InProcess {
     fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
         let (near, far) = tokio::io::duplex(BUFFER);
-        let is_sent = uri.port_u16() == Some(self.address.port()) && self.dialled.send(Box::new(far)).is_ok();
-        let connected = is_sent.then(|| Box::new(near) as Io).ok_or(io::ErrorKind::ConnectionRefused.into());
+        let is_sent =
+            uri.port_u16() == Some(self.address.port()) && self.dialled.send(Box::new(far)).is_ok();
+        let connected = is_sent
+            .then(|| Box::new(near) as Io)
+            .ok_or(io::ErrorKind::ConnectionRefused.into());
         Box::pin(std::future::ready(connected))
     }
 
     fn listen(&self, address: SocketAddr) -> IoFuture<'static, Box<dyn Listener>> {
-        let listener = if address == self.address { self.clone() } else { Self::new(address) };
-        Box::pin(std::future::ready(Ok(Box::new(listener) as Box<dyn Listener>)))
+        let listener = if address == self.address {
+            self.clone()
+        } else {
+            Self::new(address)
+        };
+        Box::pin(std::future::ready(Ok(
+            Box::new(listener) as Box<dyn Listener>
+        )))
     }
 }
 

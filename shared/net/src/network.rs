@@ -86,9 +86,10 @@ impl Network for Tcp {
             let (socket, address) = match address.is_ipv6().then(TcpSocket::new_v6) {
                 None => (TcpSocket::new_v4()?, address),
                 // `[::]` means every address, also on a kernel without IPv6.
-                Some(Err(_)) if address.ip().is_unspecified() => {
-                    (TcpSocket::new_v4()?, (Ipv4Addr::UNSPECIFIED, address.port()).into())
-                }
+                Some(Err(_)) if address.ip().is_unspecified() => (
+                    TcpSocket::new_v4()?,
+                    (Ipv4Addr::UNSPECIFIED, address.port()).into(),
+                ),
                 Some(socket) => (socket?, address),
             };
             socket.set_reuseaddr(true)?;
@@ -130,7 +131,11 @@ pub struct Dialer {
 
 /// `insecure` permits addresses off loopback without encryption, see [`endpoint`].
 pub fn dialer(network: Arc<dyn Network>, insecure: bool) -> Dialer {
-    Dialer { network, keys: None, insecure }
+    Dialer {
+        network,
+        keys: None,
+        insecure,
+    }
 }
 
 impl Dialer {
@@ -146,9 +151,13 @@ impl Dialer {
     /// # Errors
     /// As [`endpoint::check_dial`]; `CERTIFICATE_INVALID` for an encrypted address if this process has no keys.
     pub fn check(&self, url: &str) -> Result<(), Fault> {
-        endpoint::check_dial(url, self.insecure || self.keys.as_ref().is_some_and(Keys::always))?;
+        endpoint::check_dial(
+            url,
+            self.insecure || self.keys.as_ref().is_some_and(Keys::always),
+        )?;
         if endpoint::is_encrypted(url) && self.keys.is_none() {
-            let message = format!("{url} needs TLS, but this process was started without certificates");
+            let message =
+                format!("{url} needs TLS, but this process was started without certificates");
             return Err(Fault::new(Code::CERTIFICATE_INVALID, message)
                 .hint("write all addresses with https://, or all with http://"));
         }
@@ -161,7 +170,8 @@ impl Dialer {
     /// `UNREACHABLE`, and those of [`endpoint::check_dial`].
     pub async fn open(&self, url: &str, timeouts: Timeouts) -> Result<Io, Fault> {
         self.check(url)?;
-        let failed = |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
+        let failed =
+            |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
         let uri: Uri = url.parse().map_err(|e| failed(&e))?;
         let connected = self.stream(uri, Alpn::Http, timeouts).await;
         connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
@@ -169,7 +179,9 @@ impl Dialer {
 
     /// Whether the machine at `url` refuses connections: no process listens on that port.
     pub async fn is_refused(&self, url: &str, timeouts: Timeouts) -> bool {
-        let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else { return false };
+        let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else {
+            return false;
+        };
         let connected = timeout(timeouts.connect, self.network.connect(uri)).await;
         matches!(connected, Ok(Err(error)) if is_refusal(&error))
     }
@@ -179,7 +191,9 @@ impl Dialer {
     /// # Errors
     /// As [`endpoint::check_dial`].
     pub fn channel(&self, url: &str, timeouts: Timeouts) -> Result<Channel, Fault> {
-        Ok(self.endpoint(url, timeouts)?.connect_with_connector_lazy(Connector(self.clone(), timeouts)))
+        Ok(self
+            .endpoint(url, timeouts)?
+            .connect_with_connector_lazy(Connector(self.clone(), timeouts)))
     }
 
     /// Like [`Self::channel`], but connects at once.
@@ -187,11 +201,16 @@ impl Dialer {
     /// # Errors
     /// `UNREACHABLE`, those of [`Self::check`], and those of certificates, see [`Keys::connect`].
     pub async fn connect(&self, url: &str, timeouts: Timeouts) -> Result<Channel, Fault> {
-        let connected =
-            self.endpoint(url, timeouts)?.connect_with_connector(Connector(self.clone(), timeouts)).await;
+        let connected = self
+            .endpoint(url, timeouts)?
+            .connect_with_connector(Connector(self.clone(), timeouts))
+            .await;
         connected.map_err(|e| {
             // The error itself only says that the transport failed.
-            let why = causes(&e).last().map(ToString::to_string).unwrap_or_default();
+            let why = causes(&e)
+                .last()
+                .map(ToString::to_string)
+                .unwrap_or_default();
             cause(&e).unwrap_or_else(|| Fault::new(Code::UNREACHABLE, format!("{url}: {why}")))
         })
     }
@@ -209,12 +228,18 @@ impl Dialer {
 
     /// Makes a connection, an encrypted one if the address or the keys ask for it.
     fn stream(&self, uri: Uri, alpn: Alpn, timeouts: Timeouts) -> IoFuture<'static, Io> {
-        let keys = self.keys.clone().filter(|keys| uri.scheme_str() == Some("https") || keys.always());
+        let keys = self
+            .keys
+            .clone()
+            .filter(|keys| uri.scheme_str() == Some("https") || keys.always());
         let host = uri.host().unwrap_or_default().to_owned();
         let connecting = self.network.connect(uri);
         Box::pin(async move {
-            let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("no {what} in time"));
-            let io = timeout(timeouts.connect, connecting).await.map_err(|_| late("connection"))??;
+            let late =
+                |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("no {what} in time"));
+            let io = timeout(timeouts.connect, connecting)
+                .await
+                .map_err(|_| late("connection"))??;
             match keys {
                 Some(keys) => timeout(timeouts.keepalive, keys.connect(&host, io, alpn))
                     .await
@@ -233,15 +258,22 @@ pub(crate) fn causes<'a>(
 
 fn is_refusal(error: &io::Error) -> bool {
     causes(error).any(|cause| {
-        cause.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
+        cause
+            .downcast_ref::<io::Error>()
+            .is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
     })
 }
 
 /// The fault that is the cause of an error.
 pub fn cause(error: &(dyn Error + 'static)) -> Option<Fault> {
     causes(error).find_map(|cause| {
-        let alpn = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        cause.downcast_ref::<Fault>().or_else(|| alpn?.downcast_ref::<Fault>()).cloned()
+        let alpn = cause
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref);
+        cause
+            .downcast_ref::<Fault>()
+            .or_else(|| alpn?.downcast_ref::<Fault>())
+            .cloned()
     })
 }
 

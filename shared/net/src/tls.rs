@@ -96,9 +96,12 @@ impl Material {
     /// # Errors
     /// `CERTIFICATE_INVALID`.
     pub fn load(path: &Path) -> Result<Option<Self>, Fault> {
-        let unreadable = |e: &dyn fmt::Display| invalid(format!("cannot read {}: {e}", path.display()));
+        let unreadable =
+            |e: &dyn fmt::Display| invalid(format!("cannot read {}: {e}", path.display()));
         match std::fs::read(path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| unreadable(&e)),
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .map(Some)
+                .map_err(|e| unreadable(&e)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(unreadable(&e)),
         }
@@ -114,23 +117,38 @@ impl Material {
         trusted: Option<&Path>,
     ) -> Result<Self, Fault> {
         let text = |path: Option<&Path>| path.map(read).transpose().map(Option::unwrap_or_default);
-        Ok(Self { chain: text(chain)?, key: text(key)?, trusted: text(trusted)?, ..Self::default() })
+        Ok(Self {
+            chain: text(chain)?,
+            key: text(key)?,
+            trusted: text(trusted)?,
+            ..Self::default()
+        })
     }
 
     /// The names and addresses in the own certificate, in lower case.
     pub fn hosts(&self) -> BTreeSet<String> {
         let chain = certificates(&self.chain).unwrap_or_default();
-        let Some(Ok(own)) = chain.first().map(parse) else { return BTreeSet::new() };
+        let Some(Ok(own)) = chain.first().map(parse) else {
+            return BTreeSet::new();
+        };
         let host = |name: &GeneralName<'_>| match *name {
             GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
             GeneralName::IPAddress(bytes) => {
                 let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-                Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+                Some(
+                    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+                        .ok()?
+                        .to_string(),
+                )
             }
             _ => None,
         };
         let names = own.subject_alternative_name().ok().flatten();
-        names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect()
+        names
+            .iter()
+            .flat_map(|names| &names.value.general_names)
+            .filter_map(host)
+            .collect()
     }
 
     /// Writes a file that only its owner can read. It has the key and the certificate, so that they always fit together.
@@ -139,7 +157,8 @@ impl Material {
     /// `CERTIFICATE_INVALID`.
     pub fn save(&self, path: &Path) -> Result<(), Fault> {
         let text = serde_json::to_vec(self).unwrap_or_default();
-        write_private(path, &text).map_err(|e| invalid(format!("cannot write {}: {e}", path.display())))
+        write_private(path, &text)
+            .map_err(|e| invalid(format!("cannot write {}: {e}", path.display())))
     }
 }
 
@@ -154,8 +173,11 @@ pub fn is_host(text: &str) -> bool {
 /// `CERTIFICATE_INVALID`.
 pub fn read(path: &Path) -> Result<String, Fault> {
     std::fs::read_to_string(path).map_err(|e| {
-        Fault::new(Code::CERTIFICATE_INVALID, format!("cannot read {}: {e}", path.display()))
-            .hint("check the paths in [tls]")
+        Fault::new(
+            Code::CERTIFICATE_INVALID,
+            format!("cannot read {}: {e}", path.display()),
+        )
+        .hint("check the paths in [tls]")
     })
 }
 
@@ -191,8 +213,11 @@ impl Bearer {
     pub fn new(token: &str) -> Result<Self, Fault> {
         let value = format!("Bearer {}", token.trim()).parse::<AsciiMetadataValue>();
         let mut value = value.map_err(|_| {
-            Fault::new(Code::TOKEN_MISTYPED, "a token has only letters, digits, `_` and `-`")
-                .hint("copy it again")
+            Fault::new(
+                Code::TOKEN_MISTYPED,
+                "a token has only letters, digits, `_` and `-`",
+            )
+            .hint("copy it again")
         })?;
         value.set_sensitive(true);
         Ok(Self(value))
@@ -201,7 +226,9 @@ impl Bearer {
 
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().insert("authorization", self.0.clone());
+        request
+            .metadata_mut()
+            .insert("authorization", self.0.clone());
         Ok(request)
     }
 }
@@ -234,7 +261,9 @@ impl fmt::Debug for LoadedKeys {
 }
 
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Fault> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(invalid)
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(invalid)
 }
 
 /// The hash of the last certificate in `pem`, as in [`Token::pin`]. In a list of authorities that is the newest one.
@@ -243,7 +272,8 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Fault> {
 /// `CERTIFICATE_INVALID`.
 pub fn fingerprint(pem: &str) -> Result<Digest, Fault> {
     let last = certificates(pem)?.pop();
-    last.map(|c| Digest::of(&c)).ok_or_else(|| invalid("the PEM data has no certificate"))
+    last.map(|c| Digest::of(&c))
+        .ok_or_else(|| invalid("the PEM data has no certificate"))
 }
 
 impl LoadedKeys {
@@ -257,10 +287,16 @@ impl LoadedKeys {
         }
         let roots = Arc::new(roots);
 
-        let check = verify::MemberCheck { roots: roots.clone(), pins: material.pins.clone(), algorithms };
+        let check = verify::MemberCheck {
+            roots: roots.clone(),
+            pins: material.pins.clone(),
+            algorithms,
+        };
         // Given the choice, rustls takes P-384, which costs more than all the rest of a connection. Members accept it from others.
         let mut offered = CryptoProvider::clone(&provider);
-        offered.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
+        offered
+            .kx_groups
+            .retain(|group| group.name() == rustls::NamedGroup::X25519);
         let client = ClientConfig::builder_with_provider(Arc::new(offered))
             .with_protocol_versions(&[&TLS13])
             .map_err(invalid)?
@@ -269,14 +305,26 @@ impl LoadedKeys {
 
         if material.chain.is_empty() {
             let client = client.with_no_client_auth();
-            return Ok(Self { material, client, server: None, clients: None, valid: None, authority: None });
+            return Ok(Self {
+                material,
+                client,
+                server: None,
+                clients: None,
+                valid: None,
+                authority: None,
+            });
         }
 
         let chain = certificates(&material.chain)?;
         let key = || PrivateKeyDer::from_pem_slice(material.key.as_bytes()).map_err(invalid);
-        let client = client.with_client_auth_cert(chain.clone(), key()?).map_err(invalid)?;
+        let client = client
+            .with_client_auth_cert(chain.clone(), key()?)
+            .map_err(invalid)?;
 
-        let check = verify::KeyCheck { hints: roots.subjects(), algorithms };
+        let check = verify::KeyCheck {
+            hints: roots.subjects(),
+            algorithms,
+        };
         // Some proxies and health checks speak only TLS 1.2.
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13, &TLS12])
@@ -287,23 +335,53 @@ impl LoadedKeys {
         // Agents open several connections. With a ticket, the later ones take half of the work, and the member stores nothing.
         server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
 
-        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok();
-        let valid = chain.first().map(parse).transpose()?.as_ref().map(validity::of);
+        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider)
+            .build()
+            .ok();
+        let valid = chain
+            .first()
+            .map(parse)
+            .transpose()?
+            .as_ref()
+            .map(validity::of);
         let authority = validity::of_authorities(&chain, &certificates(&material.trusted)?);
-        Ok(Self { material, client, server: Some(server), clients, valid, authority })
+        Ok(Self {
+            material,
+            client,
+            server: Some(server),
+            clients,
+            valid,
+            authority,
+        })
     }
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Fault> {
-    Ok(x509_parser::parse_x509_certificate(certificate).map_err(invalid)?.1)
+    Ok(x509_parser::parse_x509_certificate(certificate)
+        .map_err(invalid)?
+        .1)
 }
 
 fn holder(certificate: &CertificateDer<'_>) -> Result<Holder, Fault> {
     let read = parse(certificate)?;
-    let name = read.subject().iter_common_name().next().and_then(|n| n.as_str().ok()).unwrap_or_default();
-    let unit = read.subject().iter_organizational_unit().next().and_then(|unit| unit.as_str().ok());
-    let installation = unit.and_then(|unit| hex::decode(unit).ok()?.try_into().ok()).map(Digest);
-    Ok(Holder { subject: name.parse()?, installation })
+    let name = read
+        .subject()
+        .iter_common_name()
+        .next()
+        .and_then(|n| n.as_str().ok())
+        .unwrap_or_default();
+    let unit = read
+        .subject()
+        .iter_organizational_unit()
+        .next()
+        .and_then(|unit| unit.as_str().ok());
+    let installation = unit
+        .and_then(|unit| hex::decode(unit).ok()?.try_into().ok())
+        .map(Digest);
+    Ok(Holder {
+        subject: name.parse()?,
+        installation,
+    })
 }
 
 impl Keys {
@@ -317,7 +395,10 @@ impl Keys {
     }
 
     fn held(&self) -> Arc<LoadedKeys> {
-        self.held.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.held
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// New connections use `material` from now on. If it is the present one, session tickets stay valid.
@@ -340,7 +421,10 @@ impl Keys {
 
     /// When the own certificate expired; `None` while it has not.
     pub fn expired_at(&self) -> Option<Timestamp> {
-        self.held().valid.map(|valid| valid.until).filter(|until| Timestamp::now() > *until)
+        self.held()
+            .valid
+            .map(|valid| valid.until)
+            .filter(|until| Timestamp::now() > *until)
     }
 
     /// Remembers how an attempt to renew the own certificate ended, for [`Self::report`].
@@ -351,8 +435,15 @@ impl Keys {
 
     /// The state of the own certificate; `None` without one.
     pub fn report(&self) -> Option<CertificateReport> {
-        let failure = self.failure.read().unwrap_or_else(PoisonError::into_inner).clone();
-        Some(CertificateReport { validity: self.held().valid?, failure })
+        let failure = self
+            .failure
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        Some(CertificateReport {
+            validity: self.held().valid?,
+            failure,
+        })
     }
 
     /// Of the first authority to expire between the own certificate and its root.
@@ -381,7 +472,9 @@ impl Keys {
 
     /// Whether the own certificate should be renewed: half of its time is over, or it is from the future.
     pub fn are_old(&self) -> bool {
-        let Some(valid) = self.held().valid else { return false };
+        let Some(valid) = self.held().valid else {
+            return false;
+        };
         !(valid.from..valid.from.plus_ms(valid.length_ms() / 2)).contains(&Timestamp::now())
     }
 
@@ -391,11 +484,16 @@ impl Keys {
     /// The source of the error is a [`Fault`]: `CERTIFICATE_EXPIRED`, `CERTIFICATE_NOT_YET_VALID`, `CERTIFICATE_FOREIGN`,
     /// `NOT_ENCRYPTED`, …
     pub async fn connect(&self, host: &str, io: Io, alpn: Alpn) -> io::Result<Io> {
-        let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
+        let host = host
+            .strip_prefix('[')
+            .and_then(|h| h.strip_suffix(']'))
+            .unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let mut config = self.held().client.clone();
         config.alpn_protocols = alpn.names();
-        let connected = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, io).await;
+        let connected = tokio_rustls::TlsConnector::from(Arc::new(config))
+            .connect(name, io)
+            .await;
         let explain = |error: &_| Some(refusal(error, &format!("the member at {host}")));
         Ok(Box::new(connected.map_err(|e| explained(e, explain))?))
     }
@@ -406,13 +504,18 @@ impl Keys {
     /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
     pub async fn accept(&self, io: Io, alpn: Alpn) -> io::Result<(Io, Option<CertificateStatus>)> {
         let held = self.held();
-        let mut config =
-            held.server.clone().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
+        let mut config = held
+            .server
+            .clone()
+            .ok_or_else(|| io::Error::other("there is no certificate yet"))?;
         config.alpn_protocols = alpn.names();
-        let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(io).await;
+        let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config))
+            .accept(io)
+            .await;
         let stream = stream.map_err(|e| explained(e, complaint))?;
         let identify = |chain| {
-            CertificateStatus::of(chain, held.clients.as_deref()).unwrap_or_else(CertificateStatus::Rejected)
+            CertificateStatus::of(chain, held.clients.as_deref())
+                .unwrap_or_else(CertificateStatus::Rejected)
         };
         let shown = stream.get_ref().1.peer_certificates().map(identify);
         Ok((Box::new(stream), shown))

@@ -17,28 +17,43 @@ const BLOCK: usize = 512;
 /// # Errors
 /// `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`, `ARCHIVE_CORRUPT`, `ARCHIVE_TOO_LARGE`, `ARCHIVE_ENCRYPTED`,
 /// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, and those of the tree.
-pub(super) fn read<R: Read + Seek>(mut input: R, tree: &mut Tree, unpacked: &mut u64) -> Result<(), Fault> {
+pub(super) fn read<R: Read + Seek>(
+    mut input: R,
+    tree: &mut Tree,
+    unpacked: &mut u64,
+) -> Result<(), Fault> {
     let mut head = [0; BLOCK];
     let n = fill(&mut input, &mut head).map_err(|e| unreadable(&e, ""))?;
-    input.seek(SeekFrom::Start(0)).map_err(|e| unreadable(&e, ""))?;
+    input
+        .seek(SeekFrom::Start(0))
+        .map_err(|e| unreadable(&e, ""))?;
     let head = &head[..n];
     match head {
         [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => {
             zip::read(&mut BufReader::new(input), tree, unpacked)
         }
         [0x1f, 0x8b, ..] => {
-            let mut bounded =
-                BoundedReader { inner: MultiGzDecoder::new(BufReader::new(input)), left: unpacked };
+            let mut bounded = BoundedReader {
+                inner: MultiGzDecoder::new(BufReader::new(input)),
+                left: unpacked,
+            };
             let mut first = [0; BLOCK];
             let n = fill(&mut bounded, &mut first).map_err(|e| unreadable(&e, ""))?;
             if n < BLOCK || !(tar::is_header(&first) || first == [0; BLOCK]) {
-                return Err(refused(Code::NOT_AN_ARCHIVE, "the compressed content is not a tar"));
+                return Err(refused(
+                    Code::NOT_AN_ARCHIVE,
+                    "the compressed content is not a tar",
+                ));
             }
             tar::read(&mut first.chain(bounded), tree)
         }
-        _ if n == BLOCK && tar::is_header(head) => {
-            tar::read(&mut BoundedReader { inner: BufReader::new(input), left: unpacked }, tree)
-        }
+        _ if n == BLOCK && tar::is_header(head) => tar::read(
+            &mut BoundedReader {
+                inner: BufReader::new(input),
+                left: unpacked,
+            },
+            tree,
+        ),
         _ => Err(not_an_archive(head)),
     }
 }
@@ -50,7 +65,11 @@ pub(super) fn read<R: Read + Seek>(mut input: R, tree: &mut Tree, unpacked: &mut
 pub fn check_archive(bytes: &[u8]) -> Result<(), Fault> {
     let is_tar = bytes.get(..BLOCK).is_some_and(tar::is_header);
     let is_known = is_tar || bytes.starts_with(b"PK") || bytes.starts_with(b"\x1f\x8b");
-    if is_known { Ok(()) } else { Err(not_an_archive(bytes)) }
+    if is_known {
+        Ok(())
+    } else {
+        Err(not_an_archive(bytes))
+    }
 }
 
 fn not_an_archive(head: &[u8]) -> Fault {
@@ -62,8 +81,11 @@ fn not_an_archive(head: &[u8]) -> Fault {
         (b"Rar!", "rar"),
     ];
     match known.iter().find(|(magic, _)| head.starts_with(magic)) {
-        Some((_, name)) => Fault::new(Code::NOT_AN_ARCHIVE, format!("{name} archives are not supported"))
-            .hint("pack it again as .tar.gz or .zip"),
+        Some((_, name)) => Fault::new(
+            Code::NOT_AN_ARCHIVE,
+            format!("{name} archives are not supported"),
+        )
+        .hint("pack it again as .tar.gz or .zip"),
         None if head.is_empty() => refused(Code::NOT_AN_ARCHIVE, "the file is empty"),
         None => refused(Code::NOT_AN_ARCHIVE, "the file is neither a zip nor a tar"),
     }
@@ -98,7 +120,9 @@ impl<R: Read> Read for BoundedReader<'_, R> {
                 _ => Err(io::ErrorKind::FileTooLarge.into()),
             };
         }
-        let most = usize::try_from(*self.left).unwrap_or(usize::MAX).min(buffer.len());
+        let most = usize::try_from(*self.left)
+            .unwrap_or(usize::MAX)
+            .min(buffer.len());
         let n = self.inner.read(&mut buffer[..most])?;
         *self.left -= n as u64;
         Ok(n)
@@ -106,7 +130,10 @@ impl<R: Read> Read for BoundedReader<'_, R> {
 }
 
 pub(super) fn truncated(what: &str) -> Fault {
-    refused(Code::ARCHIVE_TRUNCATED, format!("the archive ends in the middle of {what}"))
+    refused(
+        Code::ARCHIVE_TRUNCATED,
+        format!("the archive ends in the middle of {what}"),
+    )
 }
 
 pub(super) fn corrupt(what: impl Into<String>) -> Fault {
@@ -114,19 +141,29 @@ pub(super) fn corrupt(what: impl Into<String>) -> Fault {
 }
 
 pub(super) fn too_large() -> Fault {
-    refused(Code::ARCHIVE_TOO_LARGE, "the unpacked archive is larger than a plugin may be")
+    refused(
+        Code::ARCHIVE_TOO_LARGE,
+        "the unpacked archive is larger than a plugin may be",
+    )
 }
 
 /// What a failed read means; `path` is the entry being read, or empty.
 pub(super) fn unreadable(e: &io::Error, path: &str) -> Fault {
-    let what = if path.is_empty() { "its content".into() } else { shown(path) };
+    let what = if path.is_empty() {
+        "its content".into()
+    } else {
+        shown(path)
+    };
     match e.kind() {
         io::ErrorKind::FileTooLarge => too_large(),
         io::ErrorKind::UnexpectedEof => truncated(&what),
         io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
             corrupt(format!("{what} cannot be unpacked: {e}"))
         }
-        _ => Fault::new(Code::SOURCE_UNREADABLE, format!("{what} cannot be read: {e}"))
-            .hint("check that it exists and that you may read it"),
+        _ => Fault::new(
+            Code::SOURCE_UNREADABLE,
+            format!("{what} cannot be read: {e}"),
+        )
+        .hint("check that it exists and that you may read it"),
     }
 }

@@ -24,7 +24,10 @@ pub fn sources_of(rockspec: &Path, lua: &dyn Evaluator) -> Result<PathBuf, Fault
 }
 
 /// Like [`sources_of`], with the contents of the rockspec.
-pub(super) fn named(rockspec: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, RockspecFile), Fault> {
+pub(super) fn named(
+    rockspec: &Path,
+    lua: &dyn Evaluator,
+) -> Result<(PathBuf, RockspecFile), Fault> {
     let failed = |e| archive::unreadable(&e, &rockspec.to_string_lossy());
     let real = fs::canonicalize(rockspec).map_err(failed)?;
     let found = read(&real, lua).map_err(failed)?;
@@ -35,8 +38,14 @@ pub(super) fn named(rockspec: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, Ro
 
 fn read(file: &Path, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
     let mut bytes = Vec::new();
-    File::open(file)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
-    Ok(RockspecFile::read(&file.file_name().unwrap_or_default().to_string_lossy(), &bytes, lua))
+    File::open(file)?
+        .take(MAX_FILE_BYTES)
+        .read_to_end(&mut bytes)?;
+    Ok(RockspecFile::read(
+        &file.file_name().unwrap_or_default().to_string_lossy(),
+        &bytes,
+        lua,
+    ))
 }
 
 /// The directory that a rockspec's paths are relative to. `luarocks make` uses the one it runs in: the repository's
@@ -50,13 +59,19 @@ fn home(own: &Path, rockspec: &Rockspec) -> Option<PathBuf> {
         return own.parent().filter(|_| is_theirs).map(Path::to_path_buf);
     }
     let here = fs::canonicalize(".").ok();
-    let mut folders = own.ancestors().take(MAX_ABOVE).map(Path::to_path_buf).chain(here);
+    let mut folders = own
+        .ancestors()
+        .take(MAX_ABOVE)
+        .map(Path::to_path_buf)
+        .chain(here);
     folders.find(|folder| marks.iter().any(|file| folder.join(file).is_file()))
 }
 
 /// (path below `kong/plugins/NAME`, file) of the handlers and schemas that a rockspec lists.
 fn marks(rockspec: &Rockspec) -> impl Iterator<Item = (String, &str)> {
-    let files = rockspec.plugins().flat_map(|name| rockspec.files(name).collect::<Vec<_>>());
+    let files = rockspec
+        .plugins()
+        .flat_map(|name| rockspec.files(name).collect::<Vec<_>>());
     files.filter(|(rest, _)| MARKS.contains(&rest.as_str()))
 }
 
@@ -75,8 +90,9 @@ pub(super) fn listed_above(
     placed: &str,
     lua: &dyn Evaluator,
 ) -> Option<ParentRockspec> {
-    let is_it =
-        |folder: &Path, from: &str| fs::canonicalize(folder.join(from)).is_ok_and(|path| path == file);
+    let is_it = |folder: &Path, from: &str| {
+        fs::canonicalize(folder.join(from)).is_ok_and(|path| path == file)
+    };
     let listed = |folder: &Path, spec: &Rockspec| {
         let module = spec
             .modules
@@ -85,26 +101,36 @@ pub(super) fn listed_above(
         let mut starts = ["src/", "lua/", ""].into_iter().filter(|_| spec.detects);
         let name = match module {
             Some((module, _)) => module.split('.').nth(2),
-            None => {
-                starts.find(|s| is_it(folder, &format!("{s}{placed}"))).and_then(|_| placed.split('/').nth(2))
-            }
+            None => starts
+                .find(|s| is_it(folder, &format!("{s}{placed}")))
+                .and_then(|_| placed.split('/').nth(2)),
         };
         name.map(str::to_owned)
     };
     dir.ancestors().skip(1).take(MAX_ABOVE).find_map(|folder| {
-        let files = [in_folder(folder), in_folder(&folder.join("rockspecs"))].into_iter().flatten();
+        let files = [in_folder(folder), in_folder(&folder.join("rockspecs"))]
+            .into_iter()
+            .flatten();
         let specs = files.filter_map(|f| read(&f, lua).ok()?.read.ok());
         let listing = specs.filter_map(|spec| Some((listed(folder, &spec)?, spec)));
         let (plugin, spec) = listing.max_by_key(|(_, spec)| version_key(&spec.version))?;
-        Some(ParentRockspec { plugin, version: spec.release() })
+        Some(ParentRockspec {
+            plugin,
+            version: spec.release(),
+        })
     })
 }
 
 /// The newest rockspecs of a directory.
 fn in_folder(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path());
-    let mut specs: Vec<PathBuf> =
-        entries.filter(|p| p.extension().is_some_and(|e| e == "rockspec")).collect();
+    let entries = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|e| e.path());
+    let mut specs: Vec<PathBuf> = entries
+        .filter(|p| p.extension().is_some_and(|e| e == "rockspec"))
+        .collect();
     specs.sort_by_cached_key(|path| version_key(&path.to_string_lossy()));
     specs.split_off(specs.len().saturating_sub(MAX_ROCKSPECS))
 }

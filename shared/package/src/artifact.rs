@@ -31,7 +31,9 @@ pub(super) fn split(path: &str) -> Option<(&str, &str)> {
     if path.len() <= NAME {
         return Some(("", path));
     }
-    let (at, _) = path.match_indices('/').find(|(at, _)| path.len() - at - 1 <= NAME)?;
+    let (at, _) = path
+        .match_indices('/')
+        .find(|(at, _)| path.len() - at - 1 <= NAME)?;
     (at <= PREFIX).then(|| (&path[..at], &path[at + 1..]))
 }
 
@@ -63,7 +65,11 @@ pub(super) fn write(
 ) -> io::Result<()> {
     for file in files {
         let (path, size, content) = file?;
-        out.write_all(header(&path, size).ok_or(io::ErrorKind::InvalidFilename)?.as_bytes())?;
+        out.write_all(
+            header(&path, size)
+                .ok_or(io::ErrorKind::InvalidFilename)?
+                .as_bytes(),
+        )?;
         io::copy(&mut content.take(size), out)?;
         out.write_all(&[0; BLOCK][..padding(size)])?;
     }
@@ -79,7 +85,9 @@ impl Package {
     /// The artifact; see the head of this file for its form.
     pub fn to_artifact(&self) -> Vec<u8> {
         let files = self.files.iter().chain(&self.extras);
-        let size: usize = files.map(|f| BLOCK + f.bytes.len().next_multiple_of(BLOCK)).sum();
+        let size: usize = files
+            .map(|f| BLOCK + f.bytes.len().next_multiple_of(BLOCK))
+            .sum();
         let mut bytes = Vec::with_capacity(size + 2 * BLOCK);
         // Writing to a vector does not fail.
         let _ = self.write_artifact(&mut bytes);
@@ -87,7 +95,11 @@ impl Package {
     }
 
     fn write_artifact(&self, out: &mut impl Write) -> io::Result<()> {
-        write(self.placed().map(|(path, bytes)| Ok((path, bytes.len() as u64, bytes))), out)
+        write(
+            self.placed()
+                .map(|(path, bytes)| Ok((path, bytes.len() as u64, bytes))),
+            out,
+        )
     }
 
     /// Reads an artifact and checks everything again, because its source is not trusted. The version is the one in the
@@ -100,13 +112,19 @@ impl Package {
         let mut executables = Vec::new();
         let mut package = Self::outline_with(bytes, &mut |path, content| {
             let mut bytes = Vec::new();
-            content.read_to_end(&mut bytes).map_err(|e| archive::unreadable(&e, path))?;
+            content
+                .read_to_end(&mut bytes)
+                .map_err(|e| archive::unreadable(&e, path))?;
             executables.push((path.to_owned(), bytes));
             Ok(())
         })?;
 
         for (path, bytes) in executables {
-            if let Some(file) = package.files.iter_mut().find(|file| file.entry.path == path) {
+            if let Some(file) = package
+                .files
+                .iter_mut()
+                .find(|file| file.entry.path == path)
+            {
                 file.bytes = bytes;
             }
         }
@@ -129,25 +147,39 @@ impl Package {
     pub fn outline_with(mut artifact: impl Read, sink: ExecutableSink<'_>) -> Result<Self, Fault> {
         let unreadable = |e| archive::unreadable(&e, "");
         let mut bytes = Vec::new();
-        artifact.by_ref().take(BLOCK as u64).read_to_end(&mut bytes).map_err(unreadable)?;
+        artifact
+            .by_ref()
+            .take(BLOCK as u64)
+            .read_to_end(&mut bytes)
+            .map_err(unreadable)?;
         if let Some(plugin) = go::plugin_of_artifact(&bytes) {
             return go::read_artifact(plugin, &mut bytes.chain(artifact), sink);
         }
 
-        artifact.take(MAX_LUA).read_to_end(&mut bytes).map_err(unreadable)?;
+        artifact
+            .take(MAX_LUA)
+            .read_to_end(&mut bytes)
+            .map_err(unreadable)?;
         Self::from_lua_artifact(&bytes)
     }
 
     fn from_lua_artifact(bytes: &[u8]) -> Result<Self, Fault> {
         if bytes.len() as u64 > MAX_LUA {
-            return Err(refused(Code::ARCHIVE_TOO_LARGE, "the artifact is larger than a release may be"));
+            return Err(refused(
+                Code::ARCHIVE_TOO_LARGE,
+                "the artifact is larger than a release may be",
+            ));
         }
         let mut tree = Tree::new();
         let mut rest = bytes;
         tar::read(&mut rest, &mut tree)?;
         let (plugin, files, extras) = layout::only_plugin(tree)?;
         let package = Self::new(plugin, files)?;
-        let package = if extras.is_empty() { package } else { package.with_extras(extras)? };
+        let package = if extras.is_empty() {
+            package
+        } else {
+            package.with_extras(extras)?
+        };
         let mut same = ComparingWriter { expected: bytes };
         if package.write_artifact(&mut same).is_ok() && same.expected.is_empty() {
             return Ok(package);
@@ -159,8 +191,11 @@ impl Package {
 pub(super) const OTHER_BYTES: &str = "its bytes are not the ones that kctl writes for these files";
 
 pub(super) fn not_canonical(why: &str) -> Fault {
-    Fault::new(Code::ARTIFACT_NOT_CANONICAL, format!("this is not the artifact of a release: {why}"))
-        .hint("pack the plugin again with kctl and upload that")
+    Fault::new(
+        Code::ARTIFACT_NOT_CANONICAL,
+        format!("this is not the artifact of a release: {why}"),
+    )
+    .hint("pack the plugin again with kctl and upload that")
 }
 
 /// A writer that fails at the first byte that is not `expected`, so that comparing needs no second copy.
@@ -170,7 +205,10 @@ struct ComparingWriter<'a> {
 
 impl Write for ComparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.expected = self.expected.strip_prefix(bytes).ok_or(io::ErrorKind::InvalidData)?;
+        self.expected = self
+            .expected
+            .strip_prefix(bytes)
+            .ok_or(io::ErrorKind::InvalidData)?;
         Ok(bytes.len())
     }
 
@@ -186,9 +224,18 @@ mod tests {
 
     fn package() -> Package {
         let files = vec![
-            ("schema.lua".to_owned(), b"return { name = 'x', fields = {} }".to_vec()),
-            ("handler.lua".to_owned(), b"return { VERSION = '1.2.0', PRIORITY = 1 }".to_vec()),
-            (format!("{}/{}.lua", "d".repeat(90), "f".repeat(60)), vec![b'-'; 1000]),
+            (
+                "schema.lua".to_owned(),
+                b"return { name = 'x', fields = {} }".to_vec(),
+            ),
+            (
+                "handler.lua".to_owned(),
+                b"return { VERSION = '1.2.0', PRIORITY = 1 }".to_vec(),
+            ),
+            (
+                format!("{}/{}.lua", "d".repeat(90), "f".repeat(60)),
+                vec![b'-'; 1000],
+            ),
         ];
         Package::new(PluginName::parse("x").unwrap(), files).unwrap()
     }
@@ -197,9 +244,11 @@ mod tests {
     fn paths_that_fit() {
         let long = format!("{}/{}", "a".repeat(150), "b".repeat(100));
         assert_eq!(split(&long), Some((&long[..150], &long[151..])));
-        for path in
-            [format!("{}/{}", "a".repeat(160), "b"), format!("a/{}", "b".repeat(101)), "b".repeat(101)]
-        {
+        for path in [
+            format!("{}/{}", "a".repeat(160), "b"),
+            format!("a/{}", "b".repeat(101)),
+            "b".repeat(101),
+        ] {
             assert_eq!(split(&path), None, "{path}");
         }
     }
@@ -219,7 +268,11 @@ mod tests {
         let bytes = package.to_artifact();
         assert_eq!(Package::from_artifact(&bytes).unwrap(), package);
         assert_eq!(package.version, "1.2.0");
-        assert!(package.files.is_sorted_by(|a, b| a.entry.path < b.entry.path));
+        assert!(
+            package
+                .files
+                .is_sorted_by(|a, b| a.entry.path < b.entry.path)
+        );
     }
 
     #[test]
@@ -227,10 +280,16 @@ mod tests {
         let package = package();
         let bytes = package.to_artifact();
         let mut archive = ::tar::Archive::new(bytes.as_slice());
-        let paths: Vec<_> =
-            archive.entries().unwrap().map(|e| e.unwrap().path().unwrap().into_owned()).collect();
-        let expected: Vec<_> =
-            package.files.iter().map(|f| full_path(&package.plugin, &f.entry.path).into()).collect();
+        let paths: Vec<_> = archive
+            .entries()
+            .unwrap()
+            .map(|e| e.unwrap().path().unwrap().into_owned())
+            .collect();
+        let expected: Vec<_> = package
+            .files
+            .iter()
+            .map(|f| full_path(&package.plugin, &f.entry.path).into())
+            .collect();
         assert_eq!(paths, expected as Vec<std::path::PathBuf>);
     }
 
@@ -251,9 +310,15 @@ mod tests {
     fn extra_and_missing_bytes_are_rejected() {
         let bytes = package().to_artifact();
         let code = |b: &[u8]| Package::from_artifact(b).unwrap_err().code;
-        assert_eq!(code(&[&bytes[..], &[0; 512]].concat()), Code::ARTIFACT_NOT_CANONICAL);
+        assert_eq!(
+            code(&[&bytes[..], &[0; 512]].concat()),
+            Code::ARTIFACT_NOT_CANONICAL
+        );
         assert_eq!(code(&[&bytes[..], b"x"].concat()), Code::ARCHIVE_CORRUPT);
-        assert_eq!(code(&bytes[..bytes.len() - 512]), Code::ARTIFACT_NOT_CANONICAL);
+        assert_eq!(
+            code(&bytes[..bytes.len() - 512]),
+            Code::ARTIFACT_NOT_CANONICAL
+        );
         assert_eq!(code(&bytes[..bytes.len() - 1024]), Code::ARCHIVE_TRUNCATED);
         assert_eq!(code(&[0; 1024]), Code::NO_PLUGIN_FOUND);
         assert_eq!(code(b""), Code::ARCHIVE_TRUNCATED);

@@ -38,27 +38,43 @@ pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<
 /// Checks the extra modules, together with the plugin's own files.
 pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> Result<(), Fault> {
     if let (Runtime::Go, Some((file, _))) = (package.runtime(), extras.first()) {
-        let message =
-            format!("{} is written in Go, and cannot use the Lua module {}", package.plugin, shown(file));
+        let message = format!(
+            "{} is written in Go, and cannot use the Lua module {}",
+            package.plugin,
+            shown(file)
+        );
         return Err(Fault::new(Code::NOT_A_DEPENDENCY, message).hint("name the plugin alone"));
     }
     if extras.is_empty() {
         return Ok(());
     }
-    totals(package.files.iter().map(|f| &f.bytes).chain(extras.iter().map(|(_, bytes)| bytes)))?;
+    totals(
+        package
+            .files
+            .iter()
+            .map(|f| &f.bytes)
+            .chain(extras.iter().map(|(_, bytes)| bytes)),
+    )?;
     for (file, bytes) in extras {
         extra(file, bytes)?;
     }
     // Includes the plugin's own files: directories that both have must not differ in case either.
-    let own: Vec<String> =
-        package.files.iter().map(|f| artifact::full_path(&package.plugin, &f.entry.path)).collect();
+    let own: Vec<String> = package
+        .files
+        .iter()
+        .map(|f| artifact::full_path(&package.plugin, &f.entry.path))
+        .collect();
     collisions(own.iter().chain(extras.iter().map(|(path, _)| path)))
 }
 
 /// Checks the number and the size of all files.
 fn totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Fault> {
-    let message = match files.fold((0, 0), |(count, total), bytes| (count + 1, total + bytes.len() as u64)) {
-        (count, _) if count > MAX_FILES => format!("{count} files, but at most {MAX_FILES} are allowed"),
+    let message = match files.fold((0, 0), |(count, total), bytes| {
+        (count + 1, total + bytes.len() as u64)
+    }) {
+        (count, _) if count > MAX_FILES => {
+            format!("{count} files, but at most {MAX_FILES} are allowed")
+        }
         (_, total) if total > MAX_TOTAL_BYTES => {
             format!("{total} bytes, but at most {MAX_TOTAL_BYTES} are allowed")
         }
@@ -70,40 +86,64 @@ fn totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Fault> {
 /// Checks one extra module.
 pub(super) fn extra(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     one(file, bytes)?;
-    if artifact::split(file).is_some() { Ok(()) } else { Err(too_long(file)) }
+    if artifact::split(file).is_some() {
+        Ok(())
+    } else {
+        Err(too_long(file))
+    }
 }
 
 /// Checks one file of any kind.
 fn one(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        let message =
-            format!("{} has {} bytes, but at most {MAX_FILE_BYTES} are allowed", shown(file), bytes.len());
+        let message = format!(
+            "{} has {} bytes, but at most {MAX_FILE_BYTES} are allowed",
+            shown(file),
+            bytes.len()
+        );
         return Err(refused(Code::ARCHIVE_TOO_LARGE, message));
     }
     if bytes.starts_with(BYTECODE) {
-        return Err(refused(Code::BYTECODE_NOT_ALLOWED, format!("{} is compiled Lua", shown(file))));
+        return Err(refused(
+            Code::BYTECODE_NOT_ALLOWED,
+            format!("{} is compiled Lua", shown(file)),
+        ));
     }
     if path::clean(file.as_bytes())? != *file || file.is_empty() || path::hidden(file) {
-        return Err(refused(Code::PATH_INVALID, format!("{} cannot be a path in a release", shown(file))));
+        return Err(refused(
+            Code::PATH_INVALID,
+            format!("{} cannot be a path in a release", shown(file)),
+        ));
     }
     Ok(())
 }
 
 fn too_long(file: &str) -> Fault {
-    refused(Code::PATH_TOO_LONG, format!("{} is too long for an artifact", shown(file)))
+    refused(
+        Code::PATH_TOO_LONG,
+        format!("{} is too long for an artifact", shown(file)),
+    )
 }
 
 /// Rejects paths and their directories that are the same where a file system ignores case.
 fn collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
     let mut seen: BTreeMap<String, (&str, bool)> = BTreeMap::new();
     for file in files {
-        let ends = file.match_indices('/').map(|(at, _)| at).chain([file.len()]);
+        let ends = file
+            .match_indices('/')
+            .map(|(at, _)| at)
+            .chain([file.len()]);
         for path in ends.map(|at| &file[..at]) {
             let last = path.len() == file.len();
-            let Some((other, other_last)) = seen.insert(path.to_lowercase(), (path, last)) else { continue };
+            let Some((other, other_last)) = seen.insert(path.to_lowercase(), (path, last)) else {
+                continue;
+            };
             if other != path {
-                let message =
-                    format!("{} and {} differ in upper and lower case only", shown(other), shown(path));
+                let message = format!(
+                    "{} and {} differ in upper and lower case only",
+                    shown(other),
+                    shown(path)
+                );
                 return Err(refused(Code::CASE_COLLISION, message));
             }
             if last || other_last {
@@ -139,8 +179,15 @@ mod tests {
         ];
         let plugin = PluginName::parse("x").unwrap();
         for (paths, code) in cases {
-            let list: Vec<_> = paths.iter().map(|p| ((*p).to_owned(), Vec::new())).collect();
-            assert_eq!(files(&plugin, &list).unwrap_err().code.as_str(), *code, "{paths:?}");
+            let list: Vec<_> = paths
+                .iter()
+                .map(|p| ((*p).to_owned(), Vec::new()))
+                .collect();
+            assert_eq!(
+                files(&plugin, &list).unwrap_err().code.as_str(),
+                *code,
+                "{paths:?}"
+            );
         }
         let fine = ["handler/init.lua", "sub/a.lua", "sub/b.lua", "sub.lua"];
         let list: Vec<_> = fine.iter().map(|p| ((*p).to_owned(), Vec::new())).collect();

@@ -34,7 +34,11 @@ impl From<&PluginView> for OtherRelease {
         Self {
             plugin: view.name.clone(),
             version: view.version.clone(),
-            modules: view.modules.iter().map(|f| (f.path.clone(), f.sha256.clone())).collect(),
+            modules: view
+                .modules
+                .iter()
+                .map(|f| (f.path.clone(), f.sha256.clone()))
+                .collect(),
         }
     }
 }
@@ -50,7 +54,12 @@ pub struct Clash {
 
 impl fmt::Display for Clash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, plugin, other, version } = self;
+        let Self {
+            path,
+            plugin,
+            other,
+            version,
+        } = self;
         write!(f, "{path} of {plugin} conflicts with {other} {version}")
     }
 }
@@ -61,14 +70,25 @@ pub fn clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
     let mut clashes = Vec::new();
     for other in others.iter().filter(|other| other.plugin != mine.plugin) {
         let differs = |(path, sum): &&(String, String)| {
-            other.modules.iter().any(|(p, theirs)| p == path && theirs != sum)
+            other
+                .modules
+                .iter()
+                .any(|(p, theirs)| p == path && theirs != sum)
         };
-        let mut paths: BTreeSet<&String> =
-            mine.modules.iter().filter(differs).map(|(path, _)| path).collect();
+        let mut paths: BTreeSet<&String> = mine
+            .modules
+            .iter()
+            .filter(differs)
+            .map(|(path, _)| path)
+            .collect();
         for (release, owner) in [(&mine, other), (other, &mine)] {
             let directory = format!("kong/plugins/{}/", owner.plugin);
             paths.extend(
-                release.modules.iter().map(|(path, _)| path).filter(|path| path.starts_with(&directory)),
+                release
+                    .modules
+                    .iter()
+                    .map(|(path, _)| path)
+                    .filter(|path| path.starts_with(&directory)),
             );
         }
 
@@ -89,7 +109,10 @@ mod tests {
 
     fn package(name: &str, extras: &[(&str, &str)]) -> Package {
         let handler = vec![("handler.lua".to_owned(), b"return {}".to_vec())];
-        let extras = extras.iter().map(|(p, t)| ((*p).to_owned(), t.as_bytes().to_vec())).collect();
+        let extras = extras
+            .iter()
+            .map(|(p, t)| ((*p).to_owned(), t.as_bytes().to_vec()))
+            .collect();
         let package = Package::new(PluginName::parse(name).unwrap(), handler).unwrap();
         package.with_extras(extras).unwrap()
     }
@@ -103,7 +126,16 @@ mod tests {
             package("third", &[("kong/plugins/mine/extra.lua", "1")]),
         ];
         let found = clashes(&mine, &others.each_ref().map(OtherRelease::from));
-        let found: Vec<_> = found.iter().map(|c| (c.path.as_str(), c.other.as_str())).collect();
-        assert_eq!(found, [("resty/b.lua", "other"), ("kong/plugins/mine/extra.lua", "third")]);
+        let found: Vec<_> = found
+            .iter()
+            .map(|c| (c.path.as_str(), c.other.as_str()))
+            .collect();
+        assert_eq!(
+            found,
+            [
+                ("resty/b.lua", "other"),
+                ("kong/plugins/mine/extra.lua", "third")
+            ]
+        );
     }
 }

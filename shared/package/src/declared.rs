@@ -53,10 +53,14 @@ impl Package {
             return Ok(self);
         }
 
-        let others =
-            self.files.into_iter().filter(|f| f.entry.path != DECLARATION).map(|f| (f.entry.path, f.bytes));
-        let mut files: Vec<_> =
-            others.chain([(DECLARATION.to_owned(), written(&all).into_bytes())]).collect();
+        let others = self
+            .files
+            .into_iter()
+            .filter(|f| f.entry.path != DECLARATION)
+            .map(|f| (f.entry.path, f.bytes));
+        let mut files: Vec<_> = others
+            .chain([(DECLARATION.to_owned(), written(&all).into_bytes())])
+            .collect();
         files.sort();
         check::files(&self.plugin, &files)?;
         self.files = sorted(files);
@@ -86,10 +90,15 @@ fn sound(all: &mut Vec<NginxSetting>) -> Result<(), Fault> {
     all.sort_unstable();
     all.dedup();
     if all.len() > MAX_SETTINGS {
-        return Err(invalid(&format!("{} settings, but at most {MAX_SETTINGS} are allowed", all.len())));
+        return Err(invalid(&format!(
+            "{} settings, but at most {MAX_SETTINGS} are allowed",
+            all.len()
+        )));
     }
     match contradiction(all.iter()) {
-        Some((one, other)) => Err(invalid(&format!("`{one}` and `{other}` contradict each other"))),
+        Some((one, other)) => Err(invalid(&format!(
+            "`{one}` and `{other}` contradict each other"
+        ))),
         None => Ok(()),
     }
 }
@@ -98,14 +107,21 @@ fn written(all: &[NginxSetting]) -> String {
     let mut keys: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for setting in all {
         // Values contain neither control characters nor backslashes.
-        keys.entry(&setting.key).or_default().push(format!("\"{}\"", setting.value.replace('"', "\\\"")));
+        keys.entry(&setting.key)
+            .or_default()
+            .push(format!("\"{}\"", setting.value.replace('"', "\\\"")));
     }
-    let lines = keys.into_iter().map(|(key, values)| format!("{key} = [{}]\n", values.join(", ")));
+    let lines = keys
+        .into_iter()
+        .map(|(key, values)| format!("{key} = [{}]\n", values.join(", ")));
     format!("[nginx]\n{}", lines.collect::<String>())
 }
 
 fn invalid(why: &str) -> Fault {
-    refused(Code::DECLARATION_INVALID, format!("{DECLARATION}: {}", why.trim()))
+    refused(
+        Code::DECLARATION_INVALID,
+        format!("{DECLARATION}: {}", why.trim()),
+    )
 }
 
 #[cfg(test)]
@@ -114,7 +130,10 @@ mod tests {
     use kctl_shared::name::PluginName;
 
     fn package(declaration: Option<&str>) -> Package {
-        let mut files = vec![("handler.lua".to_owned(), b"return { VERSION = \"1.0.0\" }".to_vec())];
+        let mut files = vec![(
+            "handler.lua".to_owned(),
+            b"return { VERSION = \"1.0.0\" }".to_vec(),
+        )];
         files.extend(declaration.map(|text| (DECLARATION.to_owned(), text.as_bytes().to_vec())));
         Package::new(PluginName::parse("x").unwrap(), files).unwrap()
     }
@@ -125,7 +144,13 @@ mod tests {
         assert_eq!(package(Some("")).nginx(), Ok(vec![]));
         let text = "[nginx]\nnginx_http_lua_shared_dict = [\"b 1m\", \"a 1m\"]\nnginx_http_etag = \"off\"\n";
         let declared = package(Some(text));
-        let shown = |p: &Package| p.nginx().unwrap().iter().map(ToString::to_string).collect::<Vec<_>>();
+        let shown = |p: &Package| {
+            p.nginx()
+                .unwrap()
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(
             shown(&declared),
             [
@@ -138,10 +163,16 @@ mod tests {
         let added = declared.clone().with_nginx(&more).unwrap();
         assert_eq!(
             shown(&added)[1..],
-            ["nginx_http_lua_shared_dict = a 5m", "nginx_http_lua_shared_dict = b 1m"]
+            [
+                "nginx_http_lua_shared_dict = a 5m",
+                "nginx_http_lua_shared_dict = b 1m"
+            ]
         );
         assert_ne!(added.digest(), declared.digest());
-        let same = declared.clone().with_nginx(&declared.nginx().unwrap()).unwrap();
+        let same = declared
+            .clone()
+            .with_nginx(&declared.nginx().unwrap())
+            .unwrap();
         assert_eq!(same, declared, "nothing new, nothing changed");
         let again = Package::from_artifact(&added.to_artifact()).unwrap();
         assert_eq!(again.nginx(), added.nginx());
@@ -157,7 +188,11 @@ mod tests {
             "[nginx]\nnginx_http_lua_shared_dict = \"a 1m; b\"",
             "[nginx]\nnginx_http_lua_shared_dict = [\"a 1m\", \"a 2m\"]",
         ] {
-            assert_eq!(package(Some(text)).nginx().unwrap_err().code, Code::DECLARATION_INVALID, "{text}");
+            assert_eq!(
+                package(Some(text)).nginx().unwrap_err().code,
+                Code::DECLARATION_INVALID,
+                "{text}"
+            );
         }
     }
 }

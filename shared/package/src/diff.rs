@@ -62,7 +62,10 @@ pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
         let (old, new) = (old.get(path).copied(), new.get(path).copied());
         Some(FileChange {
             path: path.clone(),
-            change: Change::between(old.map(|file| file.entry.sha256), new.map(|file| file.entry.sha256))?,
+            change: Change::between(
+                old.map(|file| file.entry.sha256),
+                new.map(|file| file.entry.sha256),
+            )?,
             diff: unified(path, old, new),
         })
     };
@@ -70,21 +73,35 @@ pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
 }
 
 fn files(package: &Package) -> BTreeMap<String, &PackagedFile> {
-    package.placed().map(|(path, _)| path).zip(package.files.iter().chain(&package.extras)).collect()
+    package
+        .placed()
+        .map(|(path, _)| path)
+        .zip(package.files.iter().chain(&package.extras))
+        .collect()
 }
 
 fn unified(path: &str, old: Option<&PackagedFile>, new: Option<&PackagedFile>) -> String {
-    let name =
-        |side: &str, file: Option<_>| file.map_or("/dev/null".to_owned(), |_| format!("{side}/{path}"));
+    let name = |side: &str, file: Option<_>| {
+        file.map_or("/dev/null".to_owned(), |_| format!("{side}/{path}"))
+    };
     let (from, to) = (name("a", old), name("b", new));
     let (Some(old), Some(new)) = (text(old), text(new)) else {
         return format!("Binary files {from} and {to} differ\n");
     };
-    TextDiff::configure().timeout(TIMEOUT).diff_lines(old, new).unified_diff().header(&from, &to).to_string()
+    TextDiff::configure()
+        .timeout(TIMEOUT)
+        .diff_lines(old, new)
+        .unified_diff()
+        .header(&from, &to)
+        .to_string()
 }
 
 /// A missing file is an empty text. An outline has no text for an executable.
 fn text(file: Option<&PackagedFile>) -> Option<&str> {
-    let Some(PackagedFile { entry, bytes }) = file else { return Some("") };
-    std::str::from_utf8(bytes).ok().filter(|text| text.len() as u64 == entry.size && !text.contains('\0'))
+    let Some(PackagedFile { entry, bytes }) = file else {
+        return Some("");
+    };
+    std::str::from_utf8(bytes)
+        .ok()
+        .filter(|text| text.len() as u64 == entry.size && !text.contains('\0'))
 }

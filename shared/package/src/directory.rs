@@ -19,7 +19,8 @@ use super::{archive, path};
 /// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep that prefix, so that users
 /// can give `kong/plugins/NAME` as well as a directory around it. Returns the prefix.
 pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
-    let way = ResolvedPath::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
+    let way =
+        ResolvedPath::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
     let prefix = kong_path_prefix(way.root());
     let mut waiting = vec![(way.root().to_path_buf(), prefix.clone(), way)];
     let mut ignored = Vec::new();
@@ -51,7 +52,9 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
             if found.is_symlink() {
                 real = match way.follow(&real).map_err(failed)? {
                     Target::Inside(real) => real,
-                    Target::Outside(target) => return Err(link_out(&text, &target.to_string_lossy())),
+                    Target::Outside(target) => {
+                        return Err(link_out(&text, &target.to_string_lossy()));
+                    }
                     Target::Nowhere(target) => {
                         tree.link(&raw, target.as_os_str().as_bytes())?;
                         continue;
@@ -80,11 +83,19 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
 fn read_lua(mut waiting: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
     waiting.sort_by_key(|(_, raw)| raw.iter().filter(|byte| **byte == b'/').count());
     for _ in 0..MAX_ENTRIES {
-        let Some((real, raw)) = waiting.pop() else { return };
-        let Ok(found) = fs::symlink_metadata(&real) else { continue };
+        let Some((real, raw)) = waiting.pop() else {
+            return;
+        };
+        let Ok(found) = fs::symlink_metadata(&real) else {
+            continue;
+        };
         if found.is_dir() {
-            let mut names: Vec<_> =
-                fs::read_dir(&real).into_iter().flatten().flatten().map(|e| e.file_name()).collect();
+            let mut names: Vec<_> = fs::read_dir(&real)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|e| e.file_name())
+                .collect();
             names.retain(|name| !name.as_bytes().starts_with(b"."));
             names.sort();
             waiting.extend(names.iter().map(|name| (real.join(name), join(&raw, name))));
@@ -114,7 +125,10 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(),
     let opened = open.metadata().map_err(failed)?;
     // If a link had replaced the file in between, the open would have followed it.
     if (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
-        return Err(refused(Code::FILE_CHANGED, format!("{} was replaced while it was read", shown(&text))));
+        return Err(refused(
+            Code::FILE_CHANGED,
+            format!("{} was replaced while it was read", shown(&text)),
+        ));
     }
 
     if opened.len() > MAX_FILE_BYTES {
@@ -122,13 +136,20 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(),
     }
     let read = tree.file(raw, opened.len(), &mut open.take(opened.len() + 1))?;
     if read != opened.len() {
-        return Err(refused(Code::FILE_CHANGED, format!("{} was written while it was read", shown(&text))));
+        return Err(refused(
+            Code::FILE_CHANGED,
+            format!("{} was written while it was read", shown(&text)),
+        ));
     }
     Ok(())
 }
 
 fn join(prefix: &[u8], name: &OsStr) -> Vec<u8> {
-    if prefix.is_empty() { name.as_bytes().to_vec() } else { [prefix, name.as_bytes()].join(&b'/') }
+    if prefix.is_empty() {
+        name.as_bytes().to_vec()
+    } else {
+        [prefix, name.as_bytes()].join(&b'/')
+    }
 }
 
 /// `kong/plugins/NAME`, `kong/plugins` or `kong`, if the directory is one of those.
@@ -140,7 +161,12 @@ fn kong_path_prefix(real: &Path) -> Vec<u8> {
         [.., kong] if *kong == "kong" && real.join("plugins").is_dir() => 1,
         _ => 0,
     };
-    names[names.len() - prefix..].iter().collect::<PathBuf>().into_os_string().as_bytes().to_vec()
+    names[names.len() - prefix..]
+        .iter()
+        .collect::<PathBuf>()
+        .into_os_string()
+        .as_bytes()
+        .to_vec()
 }
 
 #[cfg(test)]

@@ -13,12 +13,21 @@ pub fn refused(code: Code, message: impl Into<String>) -> Fault {
 /// A name out of an archive, quoted and cut, so that it cannot break a terminal or a log line.
 pub(super) fn shown(name: &str) -> String {
     let cut: String = name.chars().take(120).collect();
-    if cut.len() < name.len() { format!("{cut:?}…") } else { format!("{cut:?}") }
+    if cut.len() < name.len() {
+        format!("{cut:?}…")
+    } else {
+        format!("{cut:?}")
+    }
 }
 
 /// The first of several such names.
 pub(super) fn shown_all(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    names.into_iter().take(20).map(|name| shown(name.as_ref())).collect::<Vec<_>>().join(", ")
+    names
+        .into_iter()
+        .take(20)
+        .map(|name| shown(name.as_ref()))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn default_hint(code: &Code) -> &'static str {
@@ -30,26 +39,38 @@ fn default_hint(code: &Code) -> &'static str {
             "pack the plugin alone: a directory, rock or archive with `kong/plugins/NAME`"
         }
         Code::ARCHIVE_NESTED => "unpack it and give the innermost archive or directory",
-        Code::PATH_ESCAPE => "build the archive with relative paths, from inside the plugin's directory",
+        Code::PATH_ESCAPE => {
+            "build the archive with relative paths, from inside the plugin's directory"
+        }
         Code::LINK_NOT_ALLOWED => "replace the link with a copy of the file",
         Code::SPECIAL_FILE_NOT_ALLOWED => "pack plain files and directories only",
         Code::MODE_NOT_ALLOWED => "clear the bit with `chmod ug-s` and pack it again",
         Code::DUPLICATE_PATH => "build the archive again from a clean directory",
-        Code::CASE_COLLISION => "rename one of the two: some file systems ignore case and see one file",
+        Code::CASE_COLLISION => {
+            "rename one of the two: some file systems ignore case and see one file"
+        }
         Code::NAME_NOT_UTF8 => "rename the file and pack it again",
         Code::PATH_TOO_LONG => {
             "shorten the path: an artifact's path has at most 255 bytes, its last part at most 100"
         }
-        Code::PATH_INVALID => "rename the file: letters, digits, `-`, `_`, `.` and `/` are always fine",
-        Code::BYTECODE_NOT_ALLOWED => "ship the source: bytecode cannot be reviewed and fits one LuaJIT only",
-        Code::NATIVE_NOT_ALLOWED => "leave the library out and install it on the nodes without kctl",
+        Code::PATH_INVALID => {
+            "rename the file: letters, digits, `-`, `_`, `.` and `/` are always fine"
+        }
+        Code::BYTECODE_NOT_ALLOWED => {
+            "ship the source: bytecode cannot be reviewed and fits one LuaJIT only"
+        }
+        Code::NATIVE_NOT_ALLOWED => {
+            "leave the library out and install it on the nodes without kctl"
+        }
         Code::DECLARATION_INVALID => {
             "correct kctl.toml, for example:  [nginx]  nginx_http_lua_shared_dict = \"my_cache 10m\""
         }
         Code::NO_PLUGIN_FOUND => {
             "a plugin is `kong/plugins/NAME/handler.lua` with `schema.lua` beside it; spec/ and test/ are ignored"
         }
-        Code::NAME_UNKNOWN => "set it with --name, or use the layout `kong/plugins/NAME/handler.lua`",
+        Code::NAME_UNKNOWN => {
+            "set it with --name, or use the layout `kong/plugins/NAME/handler.lua`"
+        }
         Code::VERSION_INVALID => "1 to 64 letters, digits, `.`, `_`, `+`, `-`",
         Code::ROCKSPEC_INVALID | Code::ROCKSPEC_ENDLESS => {
             "correct the rockspec (`luarocks lint` checks it too), or pack the files without it: --ignore-rockspec"
@@ -78,7 +99,9 @@ fn default_hint(code: &Code) -> &'static str {
 pub fn plugin_name(name: &str) -> Result<PluginName, Fault> {
     PluginName::parse(name).map_err(|e| {
         let hint = match e.code {
-            Code::PLUGIN_BUNDLED => "rename the plugin's directory: Kong's own plugins are never replaced",
+            Code::PLUGIN_BUNDLED => {
+                "rename the plugin's directory: Kong's own plugins are never replaced"
+            }
             Code::NAME_RESERVED => "rename the plugin's directory",
             _ => "name it with --name, or rename the plugin's directory",
         };

@@ -40,7 +40,12 @@ impl Package {
 
 /// Checks whether a path can be an extra module of `plugin`.
 pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), Fault> {
-    let invalid = |why: &str| Err(refused(Code::MODULE_INVALID, format!("{} {why}", shown(file))));
+    let invalid = |why: &str| {
+        Err(refused(
+            Code::MODULE_INVALID,
+            format!("{} {why}", shown(file)),
+        ))
+    };
     path::clean(file.as_bytes())?;
     if !file.ends_with(".lua") {
         return invalid("is not a Lua module");
@@ -77,22 +82,36 @@ pub fn gather(
     lua: &dyn Evaluator,
 ) -> Result<Package, Fault> {
     let own = package.plugin.to_string();
-    let present = package.extras.iter().map(|f| (f.entry.path.clone(), (f.bytes.clone(), own.clone())));
+    let present = package
+        .extras
+        .iter()
+        .map(|f| (f.entry.path.clone(), (f.bytes.clone(), own.clone())));
     // Each module with the name of the source that brought it.
     let mut all: BTreeMap<String, (Vec<u8>, String)> = present.collect();
 
     for dependency in dependencies {
-        let name = dependency.file_name().unwrap_or(dependency.as_os_str()).to_string_lossy();
-        let named = |e: Fault| Fault { message: format!("{name}: {}", e.message), ..e };
-        let files = RockContents::read(dependency, lua).and_then(RockContents::library).map_err(named)?;
+        let name = dependency
+            .file_name()
+            .unwrap_or(dependency.as_os_str())
+            .to_string_lossy();
+        let named = |e: Fault| Fault {
+            message: format!("{name}: {}", e.message),
+            ..e
+        };
+        let files = RockContents::read(dependency, lua)
+            .and_then(RockContents::library)
+            .map_err(named)?;
         if files.is_empty() {
-            let message =
-                format!("{} has no modules: it is no rock, and no rockspec lists any", dependency.display());
+            let message = format!(
+                "{} has no modules: it is no rock, and no rockspec lists any",
+                dependency.display()
+            );
             return Err(Fault::new(Code::NO_MODULES_FOUND, message)
                 .hint("give its .rock, or a directory or archive with its rockspec"));
         }
         if !options.allow_shadow {
-            refuse_shadows(files.iter().map(|(path, _)| path.as_str()), &options.kongs).map_err(named)?;
+            refuse_shadows(files.iter().map(|(path, _)| path.as_str()), &options.kongs)
+                .map_err(named)?;
         }
 
         for (path, bytes) in files {
@@ -102,16 +121,20 @@ pub fn gather(
                         "the module {} occurs twice, with different content: in {first} and in {name}",
                         shown(&path)
                     );
-                    return Err(Fault::new(Code::MODULE_CONFLICT, message)
-                        .hint("give only one of the dependencies that have it, or make both the same"));
+                    return Err(Fault::new(Code::MODULE_CONFLICT, message).hint(
+                        "give only one of the dependencies that have it, or make both the same",
+                    ));
                 }
                 _ => drop(all.insert(path, (bytes, name.to_string()))),
             }
         }
     }
 
-    let mut package =
-        package.with_extras(all.into_iter().map(|(path, (bytes, _))| (path, bytes)).collect())?;
+    let mut package = package.with_extras(
+        all.into_iter()
+            .map(|(path, (bytes, _))| (path, bytes))
+            .collect(),
+    )?;
     if let Some(said) = &options.version {
         package.version.clone_from(said);
     }
@@ -148,9 +171,17 @@ mod tests {
             assert_eq!(refused.unwrap_err().code, Code::parse(code), "{path}");
         }
         let bytecode = vec![("resty/foo.lua".to_owned(), b"\x1bLJ\x02".to_vec())];
-        assert_eq!(plain("mine").with_extras(bytecode).unwrap_err().code, Code::BYTECODE_NOT_ALLOWED);
-        let twice = ["resty/Foo.lua", "resty/foo.lua"].map(|p| (p.to_owned(), Vec::new())).to_vec();
-        assert_eq!(plain("mine").with_extras(twice).unwrap_err().code, Code::CASE_COLLISION);
+        assert_eq!(
+            plain("mine").with_extras(bytecode).unwrap_err().code,
+            Code::BYTECODE_NOT_ALLOWED
+        );
+        let twice = ["resty/Foo.lua", "resty/foo.lua"]
+            .map(|p| (p.to_owned(), Vec::new()))
+            .to_vec();
+        assert_eq!(
+            plain("mine").with_extras(twice).unwrap_err().code,
+            Code::CASE_COLLISION
+        );
     }
 
     #[test]
@@ -158,13 +189,25 @@ mod tests {
         let plain = plain("mine");
         let extras = vec![
             ("resty/spec/foo.lua".to_owned(), b"return 1".to_vec()),
-            ("kong/plugins/shared/util.lua".to_owned(), b"return 2".to_vec()),
+            (
+                "kong/plugins/shared/util.lua".to_owned(),
+                b"return 2".to_vec(),
+            ),
         ];
         let more = plain.clone().with_extras(extras.clone()).unwrap();
         assert_ne!(more.digest(), plain.digest());
-        let other = vec![extras[0].clone(), (extras[1].0.clone(), b"return 3".to_vec())];
-        assert_ne!(plain.clone().with_extras(other).unwrap().digest(), more.digest());
-        assert_eq!(plain.clone().with_extras(Vec::new()).unwrap().digest(), plain.digest());
+        let other = vec![
+            extras[0].clone(),
+            (extras[1].0.clone(), b"return 3".to_vec()),
+        ];
+        assert_ne!(
+            plain.clone().with_extras(other).unwrap().digest(),
+            more.digest()
+        );
+        assert_eq!(
+            plain.clone().with_extras(Vec::new()).unwrap().digest(),
+            plain.digest()
+        );
         let read = Package::from_artifact(&more.to_artifact()).unwrap();
         assert_eq!((read.digest(), &read.extras), (more.digest(), &more.extras));
     }

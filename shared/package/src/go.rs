@@ -48,7 +48,10 @@ fn check_size(plugin: &PluginName, path: &str, size: u64) -> Result<(), Fault> {
         Some(_) => at_most(path, size, MAX_EXECUTABLE),
         None if [DUMP, DECLARATION].contains(&path) => at_most(path, size, MAX_FILE_BYTES),
         None => {
-            let message = format!("{} cannot be a file of a plugin that has a {DUMP}", shown(path));
+            let message = format!(
+                "{} cannot be a file of a plugin that has a {DUMP}",
+                shown(path)
+            );
             Err(Fault::new(Code::PATH_INVALID, message)
                 .hint(format!("if the plugin is in Lua, delete {DUMP}")))
         }
@@ -59,7 +62,10 @@ fn at_most(path: &str, size: u64, limit: u64) -> Result<(), Fault> {
     if size <= limit {
         return Ok(());
     }
-    let message = format!("{} has {size} bytes, but at most {limit} are allowed", shown(path));
+    let message = format!(
+        "{} has {size} bytes, but at most {limit} are allowed",
+        shown(path)
+    );
     Err(Fault::new(Code::ARCHIVE_TOO_LARGE, message)
         .hint("build it without symbols: go build -ldflags='-s -w'"))
 }
@@ -74,24 +80,32 @@ fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fa
         }
     }
     match Architecture::of_executable(plugin, path) {
-        Some(named) if Format::of(bytes) != Some(Format::Linux(named)) => {
-            Err(not_canonical(&format!("{path} is no executable for Linux on {named}")))
-        }
+        Some(named) if Format::of(bytes) != Some(Format::Linux(named)) => Err(not_canonical(
+            &format!("{path} is no executable for Linux on {named}"),
+        )),
         _ => Ok(()),
     }
 }
 
-fn has_executable<'a>(plugin: &PluginName, mut paths: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
+fn has_executable<'a>(
+    plugin: &PluginName,
+    mut paths: impl Iterator<Item = &'a String>,
+) -> Result<(), Fault> {
     if paths.any(|path| Architecture::of_executable(plugin, path).is_some()) {
         return Ok(());
     }
-    Err(not_canonical(&format!("it has a {DUMP}, but no executable")))
+    Err(not_canonical(&format!(
+        "it has a {DUMP}, but no executable"
+    )))
 }
 
 /// The plugin, if `first` is the block with which the artifact of a release in Go begins.
 pub(super) fn plugin_of_artifact(first: &[u8]) -> Option<PluginName> {
     let path = (first.len() == BLOCK).then(|| Header::from_byte_slice(first).path_bytes())?;
-    let name = str::from_utf8(&path).ok()?.strip_prefix("kong/plugins/")?.strip_suffix(DUMP)?;
+    let name = str::from_utf8(&path)
+        .ok()?
+        .strip_prefix("kong/plugins/")?
+        .strip_suffix(DUMP)?;
     PluginName::parse(name.strip_suffix('/')?).ok()
 }
 
@@ -121,17 +135,27 @@ pub(super) fn read_artifact(
 /// The path in the release and the size of the next file; `None` at the end.
 fn next_header(plugin: &PluginName, input: &mut dyn Read) -> Result<Option<(String, u64)>, Fault> {
     let mut block = [0; BLOCK];
-    input.read_exact(&mut block).map_err(|e| unreadable(&e, ""))?;
+    input
+        .read_exact(&mut block)
+        .map_err(|e| unreadable(&e, ""))?;
     if block == [0; BLOCK] {
         return Ok(None);
     }
 
     let header = Header::from_byte_slice(&block);
-    let (full, size) = (String::from_utf8_lossy(&header.path_bytes()).into_owned(), header.entry_size());
-    let size =
-        size.ok().filter(|size| artifact::header(&full, *size).is_some_and(|h| *h.as_bytes() == block));
-    let path = full.strip_prefix(&artifact::full_path(plugin, "")).map(str::to_owned);
-    path.zip(size).map(Some).ok_or_else(|| not_canonical(OTHER_BYTES))
+    let (full, size) = (
+        String::from_utf8_lossy(&header.path_bytes()).into_owned(),
+        header.entry_size(),
+    );
+    let size = size
+        .ok()
+        .filter(|size| artifact::header(&full, *size).is_some_and(|h| *h.as_bytes() == block));
+    let path = full
+        .strip_prefix(&artifact::full_path(plugin, ""))
+        .map(str::to_owned);
+    path.zip(size)
+        .map(Some)
+        .ok_or_else(|| not_canonical(OTHER_BYTES))
 }
 
 fn read_file(
@@ -143,11 +167,18 @@ fn read_file(
 ) -> Result<PackagedFile, Fault> {
     check_size(plugin, &path, size)?;
     let is_executable = Architecture::of_executable(plugin, &path).is_some();
-    let mut content = Hashing { inner: input.take(size), hasher: Sha256::new() };
+    let mut content = Hashing {
+        inner: input.take(size),
+        hasher: Sha256::new(),
+    };
 
     let mut bytes = Vec::new();
     let kept = if is_executable { HEAD as u64 } else { size };
-    content.by_ref().take(kept).read_to_end(&mut bytes).map_err(|e| unreadable(&e, &path))?;
+    content
+        .by_ref()
+        .take(kept)
+        .read_to_end(&mut bytes)
+        .map_err(|e| unreadable(&e, &path))?;
     check_content(plugin, &path, &bytes)?;
 
     if is_executable {
@@ -158,7 +189,11 @@ fn read_file(
         return Err(truncated(&shown(&path)));
     }
     Ok(PackagedFile {
-        entry: FileEntry { path, sha256: Digest(content.hasher.finalize().into()), size },
+        entry: FileEntry {
+            path,
+            sha256: Digest(content.hasher.finalize().into()),
+            size,
+        },
         bytes,
     })
 }
@@ -166,7 +201,11 @@ fn read_file(
 fn zeros(input: &mut dyn Read, count: usize) -> Result<(), Fault> {
     let block = &mut [0; BLOCK][..count];
     input.read_exact(block).map_err(|e| unreadable(&e, ""))?;
-    if block.iter().all(|byte| *byte == 0) { Ok(()) } else { Err(not_canonical(OTHER_BYTES)) }
+    if block.iter().all(|byte| *byte == 0) {
+        Ok(())
+    } else {
+        Err(not_canonical(OTHER_BYTES))
+    }
 }
 
 struct Hashing<R> {
@@ -188,7 +227,11 @@ impl<R: Read> Read for Hashing<R> {
 /// Those of [`hash_tree`], and of `out`.
 pub fn write_artifact(dir: &Path, plugin: &PluginName, out: &mut impl Write) -> io::Result<()> {
     let open = |file: FileEntry| {
-        Ok((artifact::full_path(plugin, &file.path), file.size, File::open(dir.join(file.path))?))
+        Ok((
+            artifact::full_path(plugin, &file.path),
+            file.size,
+            File::open(dir.join(file.path))?,
+        ))
     };
     artifact::write(hash_tree(dir, plugin)?.1.into_iter().map(open), out)
 }
@@ -203,10 +246,23 @@ pub fn stem(package: &Package) -> String {
 /// # Errors
 /// None in practice: it writes to memory.
 pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
-    let gz = ::flate2::GzBuilder::new().mtime(0).write(Vec::new(), ::flate2::Compression::fast());
-    let files =
-        package.files.iter().map(|file| (format!("{}/{}", stem(package), file.entry.path), &*file.bytes));
-    rock::tar_with_modes(files, gz, |bytes| if Format::of(bytes).is_some() { 0o755 } else { 0o644 })?.finish()
+    let gz = ::flate2::GzBuilder::new()
+        .mtime(0)
+        .write(Vec::new(), ::flate2::Compression::fast());
+    let files = package.files.iter().map(|file| {
+        (
+            format!("{}/{}", stem(package), file.entry.path),
+            &*file.bytes,
+        )
+    });
+    rock::tar_with_modes(files, gz, |bytes| {
+        if Format::of(bytes).is_some() {
+            0o755
+        } else {
+            0o644
+        }
+    })?
+    .finish()
 }
 
 #[cfg(test)]

@@ -29,7 +29,10 @@ const MAX_DEPTH: usize = 128;
 /// All numbers are big-endian. Each length precedes its data, so no two lists share an encoding. The plugin's name is
 /// part of it because the same files under another name are another release: the artifact's paths differ, and Kong
 /// accepts a schema that gives itself another name, so such twins do exist. The version is not part of it.
-pub fn digest_of<'a>(plugin: &PluginName, files: impl IntoIterator<Item = &'a FileEntry>) -> Digest {
+pub fn digest_of<'a>(
+    plugin: &PluginName,
+    files: impl IntoIterator<Item = &'a FileEntry>,
+) -> Digest {
     digest_with(plugin, files, [])
 }
 
@@ -40,13 +43,21 @@ pub fn digest_with<'a>(
     files: impl IntoIterator<Item = &'a FileEntry>,
     extras: impl IntoIterator<Item = &'a FileEntry>,
 ) -> Digest {
-    let (files, extras): (Vec<_>, Vec<_>) = (files.into_iter().collect(), extras.into_iter().collect());
+    let (files, extras): (Vec<_>, Vec<_>) =
+        (files.into_iter().collect(), extras.into_iter().collect());
     let mut hasher = Sha256::new();
     let mut put = |bytes: &[u8]| hasher.update(bytes);
-    put(if extras.is_empty() { DOMAIN } else { DOMAIN_WITH_EXTRAS });
+    put(if extras.is_empty() {
+        DOMAIN
+    } else {
+        DOMAIN_WITH_EXTRAS
+    });
     put(&(plugin.as_str().len() as u64).to_be_bytes());
     put(plugin.as_str().as_bytes());
-    for mut list in [Some(files), Some(extras).filter(|e| !e.is_empty())].into_iter().flatten() {
+    for mut list in [Some(files), Some(extras).filter(|e| !e.is_empty())]
+        .into_iter()
+        .flatten()
+    {
         list.sort_by_key(|file| &file.path);
         put(&(list.len() as u64).to_be_bytes());
         for file in list {
@@ -73,7 +84,11 @@ pub fn hash_release(
     let (_, files) = hash_tree(dir, plugin)?;
     let extra = |path: &String| {
         let (sha256, size) = hash_file(&root.join(path))?;
-        Ok(FileEntry { path: path.clone(), sha256, size })
+        Ok(FileEntry {
+            path: path.clone(),
+            sha256,
+            size,
+        })
     };
     let extras = extras.iter().map(extra).collect::<io::Result<Vec<_>>>()?;
     Ok((digest_with(plugin, &files, &extras), files, extras))
@@ -94,9 +109,17 @@ pub fn hash_tree(dir: &Path, plugin: &PluginName) -> io::Result<(Digest, Vec<Fil
     Ok((digest_of(plugin, &files), files))
 }
 
-fn walk(way: &ResolvedPath, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>) -> io::Result<()> {
+fn walk(
+    way: &ResolvedPath,
+    dir: &Path,
+    prefix: &str,
+    files: &mut Vec<FileEntry>,
+) -> io::Result<()> {
     let invalid = |what: &str, path: &Path| {
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("{} {what}", path.display())))
+        Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{} {what}", path.display()),
+        ))
     };
     if way.depth() > MAX_DEPTH {
         return invalid("is too deep", dir);
@@ -112,14 +135,21 @@ fn walk(way: &ResolvedPath, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>
             continue;
         }
 
-        let relative = if prefix.is_empty() { name } else { format!("{prefix}/{name}") };
+        let relative = if prefix.is_empty() {
+            name
+        } else {
+            format!("{prefix}/{name}")
+        };
         // This type is that of the link itself.
         let (mut kind, mut real) = (entry.file_type()?, path.clone());
         if kind.is_symlink() {
             real = match way.follow(&path)? {
                 Target::Inside(real) => real,
                 Target::Outside(to) => {
-                    return invalid(&format!("is a link out of the tree, to {}", to.display()), &path);
+                    return invalid(
+                        &format!("is a link out of the tree, to {}", to.display()),
+                        &path,
+                    );
                 }
                 Target::Nowhere(to) => {
                     return invalid(&format!("is a broken link, to {}", to.display()), &path);
@@ -132,7 +162,11 @@ fn walk(way: &ResolvedPath, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>
             walk(&way.down(real.clone()), &real, &relative, files)?;
         } else if kind.is_file() {
             let (sha256, size) = hash_file(&real)?;
-            files.push(FileEntry { path: relative, sha256, size });
+            files.push(FileEntry {
+                path: relative,
+                sha256,
+                size,
+            });
         } else {
             return invalid("is neither a plain file nor a directory", &path);
         }
@@ -159,14 +193,21 @@ mod tests {
     use super::*;
 
     fn entry(path: &str, content: &[u8]) -> FileEntry {
-        FileEntry { path: path.into(), sha256: Digest::of(content), size: content.len() as u64 }
+        FileEntry {
+            path: path.into(),
+            sha256: Digest::of(content),
+            size: content.len() as u64,
+        }
     }
 
     /// Digests are stored in logs, stores and on nodes, so this value must never change.
     #[test]
     fn the_encoding_is_pinned() {
         let plugin = PluginName::parse("rate-guard").unwrap();
-        let files = [entry("schema.lua", b"return {}"), entry("handler.lua", b"return {}\n")];
+        let files = [
+            entry("schema.lua", b"return {}"),
+            entry("handler.lua", b"return {}\n"),
+        ];
         assert_eq!(
             digest_of(&plugin, &files).to_string(),
             "sha256:8a19cc581e73803ae0979a4da32d1ae14a3adbe1baa31528610fe4f34cc67700"
@@ -175,7 +216,10 @@ mod tests {
 
     #[test]
     fn the_digest_ignores_only_the_order_of_files() {
-        let (a, b) = (PluginName::parse("a").unwrap(), PluginName::parse("b").unwrap());
+        let (a, b) = (
+            PluginName::parse("a").unwrap(),
+            PluginName::parse("b").unwrap(),
+        );
         let (x, y) = (entry("x", b"1"), entry("y", b"2"));
         let digest = digest_of(&a, [&x, &y]);
         assert_eq!(digest, digest_of(&a, [&y, &x]));
@@ -226,6 +270,9 @@ mod tests {
         symlink("..2026_01_02_03_04_05.678", mounted.path().join("..data")).unwrap();
         symlink("..data/handler.lua", mounted.path().join("handler.lua")).unwrap();
         symlink("..data/sub", mounted.path().join("sub")).unwrap();
-        assert_eq!(hash_tree(mounted.path(), &plugin).unwrap(), hash_tree(plain.path(), &plugin).unwrap());
+        assert_eq!(
+            hash_tree(mounted.path(), &plugin).unwrap(),
+            hash_tree(plain.path(), &plugin).unwrap()
+        );
     }
 }

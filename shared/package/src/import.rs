@@ -40,7 +40,11 @@ impl Evaluator for ConstantEvaluator {
 ///
 /// # Errors
 /// `ROCKSPEC_UNREAD`, and those of [`crate::load`].
-pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<ImportedPackage, Fault> {
+pub fn import(
+    bytes: &[u8],
+    file_name: &str,
+    options: &LoadOptions,
+) -> Result<ImportedPackage, Fault> {
     options.check()?;
     source::check_size(bytes.len() as u64)?;
 
@@ -53,35 +57,65 @@ pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<Im
     let mut warnings = Vec::new();
     match lua.unread.into_inner() {
         Some(unread) if is_built => {
-            warnings.push(format!("{}, so its dependencies and hooks were not read", unread.message));
+            warnings.push(format!(
+                "{}, so its dependencies and hooks were not read",
+                unread.message
+            ));
             // LuaRocks built the plugin from this rockspec, and named the file after its version.
-            if let Ok(Sources { found: Outcome::Plugin(chosen), .. }) = &mut sources
+            if let Ok(Sources {
+                found: Outcome::Plugin(chosen),
+                ..
+            }) = &mut sources
                 && let Some((_, lists_plugin)) = &mut chosen.version
             {
                 *lists_plugin = true;
             }
         }
         Some(unread) => {
-            return Err(unread.hint("import a built rock, from `luarocks pack NAME` or `kctl plugin pack`"));
+            return Err(
+                unread.hint("import a built rock, from `luarocks pack NAME` or `kctl plugin pack`")
+            );
         }
         None => {}
     }
 
     let sources = sources?;
     let is_bare = matches!(&sources.found, Outcome::Plugin(chosen) if chosen.is_bare);
-    let LoadedPackage { package, dependencies, oddities, .. } = sources.pack(options)?;
+    let LoadedPackage {
+        package,
+        dependencies,
+        oddities,
+        ..
+    } = sources.pack(options)?;
 
     if is_bare && options.name.is_none() && file_name.is_empty() {
-        warnings.push(format!("the name {} was guessed without the archive's file name", package.plugin));
+        warnings.push(format!(
+            "the name {} was guessed without the archive's file name",
+            package.plugin
+        ));
     }
-    let libraries = dependencies.iter().filter(|dependency| !is_platform(dependency));
-    warnings.extend(libraries.map(|library| format!("not packed: {library}; the nodes must have it")));
-    warnings.extend(package.left_out.iter().map(|path| format!("left out: {path}")));
+    let libraries = dependencies
+        .iter()
+        .filter(|dependency| !is_platform(dependency));
+    warnings
+        .extend(libraries.map(|library| format!("not packed: {library}; the nodes must have it")));
+    warnings.extend(
+        package
+            .left_out
+            .iter()
+            .map(|path| format!("left out: {path}")),
+    );
     warnings.extend(oddities.into_iter().map(|(_, sentence)| sentence));
     Ok(ImportedPackage { package, warnings })
 }
 
 /// Whether a dependency such as `lua >= 5.1` names something that every node has.
 fn is_platform(dependency: &str) -> bool {
-    matches!(dependency.trim_start().split([' ', '<', '>', '=', '~']).next(), Some("lua" | "kong"))
+    matches!(
+        dependency
+            .trim_start()
+            .split([' ', '<', '>', '=', '~'])
+            .next(),
+        Some("lua" | "kong")
+    )
 }

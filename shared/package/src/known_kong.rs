@@ -14,7 +14,10 @@ type Line = (u16, u16);
 
 /// Lines `NAME FROM-[TO] …`, with the first and the last version of Kong that have the module. The libraries include those of
 /// OpenResty. Their versions before 2.8 are not exact.
-const TABLES: [&str; 2] = [include_str!("known_kong/kong.txt"), include_str!("known_kong/libraries.txt")];
+const TABLES: [&str; 2] = [
+    include_str!("known_kong/kong.txt"),
+    include_str!("known_kong/libraries.txt"),
+];
 /// Older versions count as this one.
 const FIRST: Line = (0, 14);
 /// Modules that are compiled into LuaJIT and nginx, and so have no file.
@@ -28,8 +31,12 @@ static VERSIONS: LazyLock<HashMap<&str, Vec<RangeInclusive<Line>>>> = LazyLock::
         let (from, to) = text.split_once('-')?;
         Some(kong_line(from)?..=kong_line(to).unwrap_or((u16::MAX, 0)))
     };
-    let rows = TABLES.iter().flat_map(|table| table.lines()).filter_map(|line| line.split_once(' '));
-    rows.map(|(name, ranges)| (name, ranges.split(' ').filter_map(range).collect())).collect()
+    let rows = TABLES
+        .iter()
+        .flat_map(|table| table.lines())
+        .filter_map(|line| line.split_once(' '));
+    rows.map(|(name, ranges)| (name, ranges.split(' ').filter_map(range).collect()))
+        .collect()
 });
 
 /// A version of Kong, with what a node reported about it.
@@ -47,12 +54,20 @@ impl KnownKong {
 
     /// `None` if `version` does not begin with two numbers.
     pub fn new(version: &str, shipped: Arc<Shipped>) -> Option<Self> {
-        Some(Self { version: version.to_owned(), line: kong_line(version)?, shipped })
+        Some(Self {
+            version: version.to_owned(),
+            line: kong_line(version)?,
+            shipped,
+        })
     }
 
     /// The Kong of a major and minor number, without a node.
     pub fn of_line(line: Line) -> Self {
-        Self { version: format!("{}.{}", line.0, line.1), line, shipped: Arc::default() }
+        Self {
+            version: format!("{}.{}", line.0, line.1),
+            line,
+            shipped: Arc::default(),
+        }
     }
 
     /// Whether this Kong has the module. `NAME.init` is the same as `NAME`.
@@ -61,9 +76,11 @@ impl KnownKong {
             if !self.shipped.modules.is_empty() {
                 return self.shipped.modules.contains(name);
             }
-            VERSIONS
-                .get(name)
-                .is_some_and(|ranges| ranges.iter().any(|range| range.contains(&self.line.max(FIRST))))
+            VERSIONS.get(name).is_some_and(|ranges| {
+                ranges
+                    .iter()
+                    .any(|range| range.contains(&self.line.max(FIRST)))
+            })
         };
         is_listed(module)
             || module.strip_suffix(".init").is_some_and(is_listed)
@@ -79,7 +96,8 @@ impl KnownKong {
     pub fn succeeds(module: &str, gone: &str) -> bool {
         let came = VERSIONS.get(module).and_then(|ranges| ranges.first());
         let left = VERSIONS.get(gone).and_then(|ranges| ranges.last());
-        came.zip(left).is_some_and(|(came, left)| came.start() > left.end())
+        came.zip(left)
+            .is_some_and(|(came, left)| came.start() > left.end())
     }
 
     /// Whether any version in the tables has the module.
@@ -119,14 +137,28 @@ mod tests {
             ("resty.mlcache", "3.4", false),
             ("table.new", "3.4", true),
         ] {
-            assert_eq!(KnownKong::new(version, Arc::default()).unwrap().has(name), there, "{name} {version}");
+            assert_eq!(
+                KnownKong::new(version, Arc::default()).unwrap().has(name),
+                there,
+                "{name} {version}"
+            );
         }
     }
 
     #[test]
     fn the_report_of_a_node_replaces_the_tables() {
-        let modules = ["kong.plugins.paid.handler", "resty.kafka"].map(str::to_owned).into();
-        let kong = KnownKong::new("3.9.1.2", Shipped { modules, ..Shipped::default() }.into()).unwrap();
+        let modules = ["kong.plugins.paid.handler", "resty.kafka"]
+            .map(str::to_owned)
+            .into();
+        let kong = KnownKong::new(
+            "3.9.1.2",
+            Shipped {
+                modules,
+                ..Shipped::default()
+            }
+            .into(),
+        )
+        .unwrap();
         assert!(kong.bundles("paid") && kong.has("resty.kafka") && kong.has("ffi"));
         assert!(!kong.bundles("key-auth") && !kong.has("resty.http"));
     }

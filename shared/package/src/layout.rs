@@ -22,7 +22,12 @@ use extra_modules::ExtraModule;
 pub(super) use search::{MAX_ROCKSPECS, Search};
 
 /// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one itself.
-pub(super) const MARKS: [&str; 4] = ["handler.lua", "handler/init.lua", "schema.lua", "schema/init.lua"];
+pub(super) const MARKS: [&str; 4] = [
+    "handler.lua",
+    "handler/init.lua",
+    "schema.lua",
+    "schema/init.lua",
+];
 const ELF: &[u8] = b"\x7fELF";
 
 type Files = Vec<(String, Vec<u8>)>;
@@ -72,11 +77,18 @@ pub(super) enum Outcome {
 }
 
 /// Finds the wanted plugin in the tree, or else an inner archive that may contain it.
-pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) -> Result<Outcome, Fault> {
+pub(super) fn find(
+    mut tree: Tree,
+    mut query: Query<'_>,
+    lua: &dyn Evaluator,
+) -> Result<Outcome, Fault> {
     let (options, wanted) = (query.options, query.options.name.as_ref());
     let search = Search::new(&tree, query.archive);
     if !options.allow_native
-        && let Some(file) = tree.nodes.keys().find(|p| search.usable(p) && path::native(p))
+        && let Some(file) = tree
+            .nodes
+            .keys()
+            .find(|p| search.usable(p) && path::native(p))
     {
         return Err(native(file));
     }
@@ -87,7 +99,9 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
         Some(one) => vec![one],
         None => search.rockspecs(&tree, lua),
     };
-    query.outer.retain(|outer| rockspecs.iter().all(|r| r.stem != outer.stem));
+    query
+        .outer
+        .retain(|outer| rockspecs.iter().all(|r| r.stem != outer.stem));
     rockspecs.append(&mut query.outer);
     rockspecs
         .iter_mut()
@@ -103,7 +117,9 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
     };
     let names: BTreeSet<&str> = found.iter().map(|c| c.name.as_str()).collect();
     if names.len() > 1 && wanted.is_none() {
-        return Ok(Outcome::Several(names.into_iter().map(str::to_owned).collect()));
+        return Ok(Outcome::Several(
+            names.into_iter().map(str::to_owned).collect(),
+        ));
     }
     let Some(chosen) = candidates::pick(&tree, &found, wanted)? else {
         return match choose::hidden(&rockspecs) {
@@ -113,9 +129,16 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
         };
     };
 
-    let others = found.iter().map(|c| c.folder.as_str()).filter(|f| !f.is_empty() && *f != chosen.folder);
+    let others = found
+        .iter()
+        .map(|c| c.folder.as_str())
+        .filter(|f| !f.is_empty() && *f != chosen.folder);
     let others: Vec<&str> = others.collect();
-    let Sources { list, rockspec, above } = choose::sources(&tree, &search, &rockspecs, chosen)?;
+    let Sources {
+        list,
+        rockspec,
+        above,
+    } = choose::sources(&tree, &search, &rockspecs, chosen)?;
     if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
         return Err(refusal);
     }
@@ -126,7 +149,11 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
         _ if !is_bare => plugin_name(&chosen.name)?,
         Some(wanted) => wanted.clone(),
         None => {
-            let mut around = vec![path::file_name(&above), search.wrapping.as_str(), query.stem];
+            let mut around = vec![
+                path::file_name(&above),
+                search.wrapping.as_str(),
+                query.stem,
+            ];
             around.retain(|n| !n.is_empty());
             let over = rockspecs.iter().filter(|f| search::over(&f.dir, &above));
             let read: Vec<&Rockspec> = over.filter_map(|f| f.read.as_ref().ok()).collect();
@@ -141,7 +168,13 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
 
     let root = search::join(&above, "");
     let root = (chosen.layout == Layout::Placed).then_some(root.as_str());
-    let source = extra_modules::Source { tree: &tree, plugin: &plugin, list: &list, files: &files, root };
+    let source = extra_modules::Source {
+        tree: &tree,
+        plugin: &plugin,
+        list: &list,
+        files: &files,
+        root,
+    };
     let (beside, mut nearby) = extra_modules::find(&source, &search, rockspec.as_ref());
 
     let bare = is_bare.then_some(above.as_str());
@@ -155,7 +188,10 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
     nearby.sort_unstable();
     nearby.dedup();
 
-    let origins = list.into_iter().map(|(rest, from)| (artifact::full_path(&plugin, &rest), from)).collect();
+    let origins = list
+        .into_iter()
+        .map(|(rest, from)| (artifact::full_path(&plugin, &rest), from))
+        .collect();
     let version = choose::version(&rockspecs, rockspec.as_ref(), plugin.as_str(), &above);
     Ok(Outcome::Plugin(Box::new(ChosenPlugin {
         plugin,
@@ -171,7 +207,9 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
 
 /// The plugin whose handler or schema has this path below a Lua root.
 pub(super) fn marked_plugin(module: &str) -> Option<&str> {
-    path::in_root(module).filter(|c| MARKS.contains(&c.rest)).map(|c| c.name)
+    path::in_root(module)
+        .filter(|c| MARKS.contains(&c.rest))
+        .map(|c| c.name)
 }
 
 /// For artifacts: the files of one `kong/plugins/NAME` at the root, and modules beside it.
@@ -179,7 +217,11 @@ pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Faul
     let mut names: Vec<&str> = tree.nodes.keys().filter_map(|p| marked_plugin(p)).collect();
     names.dedup();
     let plugin = match names.as_slice() {
-        [] => return Err(none("it contains neither a handler.lua nor a schema.lua of a plugin")),
+        [] => {
+            return Err(none(
+                "it contains neither a handler.lua nor a schema.lua of a plugin",
+            ));
+        }
         [one] => plugin_name(one)?,
         _ => return Err(artifact::not_canonical("it contains two plugins")),
     };
@@ -192,8 +234,14 @@ pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Faul
             (Node::Link, _) => return Err(link_inside(&file)),
             (Node::File(Body::Dropped(size)), _) => return Err(too_large(&file, size)),
             (Node::File(Body::Kept(bytes)), Some(rest)) => files.push((rest.to_owned(), bytes)),
-            (Node::File(Body::Kept(bytes)), None) if file.ends_with(".lua") => extras.push((file, bytes)),
-            _ => return Err(artifact::not_canonical("it contains files that are not the plugin's")),
+            (Node::File(Body::Kept(bytes)), None) if file.ends_with(".lua") => {
+                extras.push((file, bytes))
+            }
+            _ => {
+                return Err(artifact::not_canonical(
+                    "it contains files that are not the plugin's",
+                ));
+            }
         }
     }
     Ok((plugin, files, extras))
@@ -206,7 +254,9 @@ fn below(tree: &Tree, root: &str, bare: bool) -> Listing {
         let lua = rest.ends_with(".lua") || path::native(rest) || *rest == super::DECLARATION;
         !skipped && !matches!(node, Node::Directory) && (!bare || lua || matches!(node, Node::Link))
     });
-    below.map(|(path, rest, _)| (rest.to_owned(), path.to_owned())).collect()
+    below
+        .map(|(path, rest, _)| (rest.to_owned(), path.to_owned()))
+        .collect()
 }
 
 /// Takes the listed files out of the tree. One file may be listed as two modules.
@@ -215,7 +265,10 @@ fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
     let mut taken = BTreeMap::new();
     for (rest, path) in list {
         let bytes = match taken.get(path) {
-            Some(at) => files.get(*at).map(|(_, b): &(String, Vec<u8>)| b.clone()).unwrap_or_default(),
+            Some(at) => files
+                .get(*at)
+                .map(|(_, b): &(String, Vec<u8>)| b.clone())
+                .unwrap_or_default(),
             None => take(tree, path)?,
         };
         taken.entry(path).or_insert(files.len());
@@ -229,19 +282,31 @@ fn take(tree: &mut Tree, path: &str) -> Result<Vec<u8>, Fault> {
         Some(Node::File(Body::Kept(bytes))) => Ok(bytes),
         Some(Node::File(Body::Dropped(size))) => Err(too_large(path, size)),
         Some(Node::Link) => Err(link_inside(path)),
-        Some(Node::Directory | Node::File(Body::Foreign)) | None => {
-            Err(archive::corrupt(format!("{} is not a file of the plugin", shown(path))))
-        }
+        Some(Node::Directory | Node::File(Body::Foreign)) | None => Err(archive::corrupt(format!(
+            "{} is not a file of the plugin",
+            shown(path)
+        ))),
     }
 }
 
 /// The only archive inside this one, which may contain the plugin.
 fn inner(mut tree: Tree, rockspecs: Vec<RockspecFile>, search: &Search) -> Result<Outcome, Fault> {
-    let files = tree.nodes.iter().filter(|(_, n)| matches!(n, Node::File(Body::Kept(_) | Body::Dropped(_))));
-    let mut archives = files.map(|(p, _)| p).filter(|p| search.usable(p) && path::archive(p));
-    let (Some(path), None) = (archives.next().cloned(), archives.next()) else { return Err(nothing(&tree)) };
+    let files = tree
+        .nodes
+        .iter()
+        .filter(|(_, n)| matches!(n, Node::File(Body::Kept(_) | Body::Dropped(_))));
+    let mut archives = files
+        .map(|(p, _)| p)
+        .filter(|p| search.usable(p) && path::archive(p));
+    let (Some(path), None) = (archives.next().cloned(), archives.next()) else {
+        return Err(nothing(&tree));
+    };
     let stem = naming::stem(path::file_name(&path)).to_owned();
-    Ok(Outcome::Inner { stem, bytes: take(&mut tree, &path)?, rockspecs })
+    Ok(Outcome::Inner {
+        stem,
+        bytes: take(&mut tree, &path)?,
+        rockspecs,
+    })
 }
 
 /// Whether a file beside the plugin may have been meant to be part of it.
@@ -252,14 +317,21 @@ fn worth_telling(path: &str, bare: Option<&str>) -> bool {
     let code = path.ends_with(".lua") || path::native(path) || path::declaration(path);
     code || bare.is_some_and(|root| {
         let name = path::file_name(path);
-        let document = [".md", ".rockspec", ".rock"].iter().any(|e| name.ends_with(e)) || !name.contains('.');
+        let document = [".md", ".rockspec", ".rock"]
+            .iter()
+            .any(|e| name.ends_with(e))
+            || !name.contains('.');
         !document && path.starts_with(&search::join(root, ""))
     })
 }
 
 /// The error for a tree without a plugin. It names what the tree seems to contain instead.
 fn nothing(tree: &Tree) -> Fault {
-    let has = |end: &str| tree.nodes.keys().any(|p| p.ends_with(end) && !path::is_in_ignored_dir(p));
+    let has = |end: &str| {
+        tree.nodes
+            .keys()
+            .any(|p| p.ends_with(end) && !path::is_in_ignored_dir(p))
+    };
     let server = [
         ("go.mod", "Go"),
         (".go", "Go"),
@@ -285,9 +357,15 @@ fn none(why: &str) -> Fault {
 }
 
 fn native(path: &str) -> Fault {
-    refused(Code::NATIVE_NOT_ALLOWED, format!("{} is a native library", shown(path)))
+    refused(
+        Code::NATIVE_NOT_ALLOWED,
+        format!("{} is a native library", shown(path)),
+    )
 }
 
 pub(super) fn too_large(path: &str, size: u64) -> Fault {
-    refused(Code::ARCHIVE_TOO_LARGE, format!("{} ({size} bytes) is too large for a release", shown(path)))
+    refused(
+        Code::ARCHIVE_TOO_LARGE,
+        format!("{} ({size} bytes) is too large for a release", shown(path)),
+    )
 }

@@ -110,7 +110,8 @@ impl Package {
             origin: None,
             libraries: Vec::new(),
         };
-        package.version = naming::version_of_code(&package).unwrap_or_else(|| package.generated_version());
+        package.version =
+            naming::version_of_code(&package).unwrap_or_else(|| package.generated_version());
         package
     }
 
@@ -147,21 +148,36 @@ impl Package {
 
     /// All files with their paths relative to a Lua root, in the order of the artifact.
     pub fn placed(&self) -> impl Iterator<Item = (String, &[u8])> {
-        let own =
-            self.files.iter().map(|f| (artifact::full_path(&self.plugin, &f.entry.path), f.bytes.as_slice()));
-        own.chain(self.extras.iter().map(|f| (f.entry.path.clone(), f.bytes.as_slice())))
+        let own = self.files.iter().map(|f| {
+            (
+                artifact::full_path(&self.plugin, &f.entry.path),
+                f.bytes.as_slice(),
+            )
+        });
+        own.chain(
+            self.extras
+                .iter()
+                .map(|f| (f.entry.path.clone(), f.bytes.as_slice())),
+        )
     }
 
     /// The content of one file, by its path below `kong/plugins/NAME`.
     pub fn file(&self, path: &str) -> Option<&[u8]> {
-        self.files.iter().find(|f| f.entry.path == path).map(|f| f.bytes.as_slice())
+        self.files
+            .iter()
+            .find(|f| f.entry.path == path)
+            .map(|f| f.bytes.as_slice())
     }
 }
 
 fn sorted(mut files: Vec<(String, Vec<u8>)>) -> Vec<PackagedFile> {
     files.sort_by(|(a, _), (b, _)| a.cmp(b));
     let file = |(path, bytes): (String, Vec<u8>)| PackagedFile {
-        entry: FileEntry { path, sha256: Digest::of(&bytes), size: bytes.len() as u64 },
+        entry: FileEntry {
+            path,
+            sha256: Digest::of(&bytes),
+            size: bytes.len() as u64,
+        },
         bytes,
     };
     files.into_iter().map(file).collect()

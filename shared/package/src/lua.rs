@@ -109,9 +109,9 @@ impl Scan {
                 Token::Sign(b'}') => {
                     tables.pop();
                 }
-                Token::Name("require") => {
-                    scan.requires.extend(required(&tokens, at, line, &constants, &blocks))
-                }
+                Token::Name("require") => scan
+                    .requires
+                    .extend(required(&tokens, at, line, &constants, &blocks)),
                 Token::Name(name) => {
                     scan.mentions.extend(mentioned(&tokens, at, name, line));
                     if let Some(behind) = shared_at(&tokens, at, &shared) {
@@ -122,9 +122,12 @@ impl Scan {
                     }
                 }
                 Token::Assign => {
-                    let Some((key, member)) = key(&tokens, at, &constants) else { continue };
+                    let Some((key, member)) = key(&tokens, at, &constants) else {
+                        continue;
+                    };
                     // In `local a, b = …` the first value is not b's.
-                    let several = tables.is_empty() && at >= 2 && tokens[at - 2] == Token::Sign(b',');
+                    let several =
+                        tables.is_empty() && at >= 2 && tokens[at - 2] == Token::Sign(b',');
                     let value = constant(&tokens, at + 1, &constants)
                         .filter(|(_, next)| !several && ends(tokens.get(*next)))
                         .map(|(text, _)| text);
@@ -132,7 +135,13 @@ impl Scan {
                         constants.insert(key.clone(), value.clone());
                     }
                     let (depth, table) = (tables.len(), tables.last().copied().unwrap_or(0));
-                    scan.assignments.push(Assignment { key, value, depth, table, member });
+                    scan.assignments.push(Assignment {
+                        key,
+                        value,
+                        depth,
+                        table,
+                        member,
+                    });
                 }
                 _ => {}
             }
@@ -147,7 +156,10 @@ impl Scan {
 
     /// The first constant assigned to `key` as a field: in a table constructor, or as a member of something.
     pub fn field(&self, key: &str) -> Option<&str> {
-        let fields = self.assignments.iter().filter(|a| a.key == key && (a.member || a.depth > 0));
+        let fields = self
+            .assignments
+            .iter()
+            .filter(|a| a.key == key && (a.member || a.depth > 0));
         fields
             .filter_map(|a| Some((a.depth, a.value.as_deref()?)))
             .min_by_key(|(depth, _)| *depth)
@@ -156,7 +168,9 @@ impl Scan {
 
     /// Whether something is assigned to `key` in that table constructor.
     pub fn has(&self, table: usize, key: &str) -> bool {
-        self.assignments.iter().any(|a| a.table == table && a.key == key)
+        self.assignments
+            .iter()
+            .any(|a| a.table == table && a.key == key)
     }
 }
 
@@ -173,7 +187,10 @@ fn required(
         Some(Token::Name(name)) => *name,
         _ => "",
     };
-    let (conditional, deferred) = (blocks.is_in_if() || name(1) == "and", blocks.function().is_some());
+    let (conditional, deferred) = (
+        blocks.is_in_if() || name(1) == "and",
+        blocks.function().is_some(),
+    );
     if matches!(before(1), Some(Token::Sign(b'.' | b':'))) {
         return None;
     }
@@ -183,7 +200,13 @@ fn required(
         // xpcall takes its handler before the module.
         let from = if name(2) == "pcall" { at + 2 } else { at + 4 };
         let module = constant(tokens, from, constants).map(dotted);
-        return Some(Require { module, line, optional: true, conditional, deferred });
+        return Some(Require {
+            module,
+            line,
+            optional: true,
+            conditional,
+            deferred,
+        });
     }
     // `a or require "b"` can go on without the module, too.
     let guarded = name(1) == "or" || blocks.function() == Some(Block::Protected);
@@ -193,12 +216,21 @@ fn required(
         Token::Text(_) => constant(tokens, at + 1, constants),
         _ => return None,
     };
-    Some(Require { module: module.map(dotted), line, optional: guarded, conditional, deferred })
+    Some(Require {
+        module: module.map(dotted),
+        line,
+        optional: guarded,
+        conditional,
+        deferred,
+    })
 }
 
 /// The one of [`WATCHED`] that begins at `at`.
 fn mentioned(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Option<Mention> {
-    if matches!(tokens[..at].last(), Some(Token::Sign(b'.' | b':') | Token::Name("function"))) {
+    if matches!(
+        tokens[..at].last(),
+        Some(Token::Sign(b'.' | b':') | Token::Name("function"))
+    ) {
         return None;
     }
     let member = match (tokens.get(at + 1), tokens.get(at + 2)) {
@@ -217,7 +249,12 @@ fn shared_at(tokens: &[Token<'_>], at: usize, aliases: &[&str]) -> Option<usize>
         return None;
     }
     match tokens.get(at..)? {
-        [Token::Name("ngx"), Token::Sign(b'.'), Token::Name("shared"), ..] => Some(at + 3),
+        [
+            Token::Name("ngx"),
+            Token::Sign(b'.'),
+            Token::Name("shared"),
+            ..,
+        ] => Some(at + 3),
         [Token::Name(name), ..] if aliases.contains(name) => Some(at + 1),
         _ => None,
     }
@@ -237,7 +274,9 @@ fn dict(tokens: &[Token<'_>], at: usize, known: &BTreeMap<String, String>) -> Op
 
 /// The name that `ngx.shared`, from `at` to `behind`, is assigned to as a whole.
 fn given<'a>(tokens: &[Token<'a>], at: usize, behind: usize) -> Option<&'a str> {
-    let Token::Name(name) = tokens.get(at.checked_sub(2)?)? else { return None };
+    let Token::Name(name) = tokens.get(at.checked_sub(2)?)? else {
+        return None;
+    };
     let whole = !matches!(tokens.get(behind), Some(Token::Sign(b'.' | b'[' | b':')));
     (whole && tokens.get(at - 1) == Some(&Token::Assign)).then_some(*name)
 }
@@ -277,7 +316,11 @@ fn ends(next: Option<&Token<'_>>) -> bool {
 }
 
 /// What the `=` at `at` assigns to.
-fn key(tokens: &[Token<'_>], at: usize, known: &BTreeMap<String, String>) -> Option<(String, bool)> {
+fn key(
+    tokens: &[Token<'_>],
+    at: usize,
+    known: &BTreeMap<String, String>,
+) -> Option<(String, bool)> {
     let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
     match before(1)? {
         Token::Name(n) => Some(((*n).to_owned(), before(2) == Some(&Token::Sign(b'.')))),
@@ -285,7 +328,10 @@ fn key(tokens: &[Token<'_>], at: usize, known: &BTreeMap<String, String>) -> Opt
             const LONGEST: usize = 16;
             let open = (2..LONGEST).find(|n| before(*n) == Some(&Token::Sign(b'[')))?;
             let (text, end) = constant(tokens, at - open + 1, known)?;
-            let member = matches!(before(open + 1), Some(Token::Name(_) | Token::Sign(b']' | b')')));
+            let member = matches!(
+                before(open + 1),
+                Some(Token::Name(_) | Token::Sign(b']' | b')'))
+            );
             (end == at - 1).then_some((text, member))
         }
         _ => None,
@@ -299,28 +345,53 @@ mod tests {
     #[test]
     fn versions() {
         for (source, version) in [
-            ("local H = { PRIORITY = 1000, VERSION = \"1.2.0\" }", Some("1.2.0")),
-            ("local H = {}\nH.VERSION = '0.1'\nH.PRIORITY = 10\nreturn H", Some("0.1")),
+            (
+                "local H = { PRIORITY = 1000, VERSION = \"1.2.0\" }",
+                Some("1.2.0"),
+            ),
+            (
+                "local H = {}\nH.VERSION = '0.1'\nH.PRIORITY = 10\nreturn H",
+                Some("0.1"),
+            ),
             ("H[\"VERSION\"] = [[2.0]]", Some("2.0")),
             ("return { [\"VERSION\"] = [==[3]==] }", Some("3")),
-            ("local VERSION = \"1.0\" .. \".2\"\nreturn { VERSION = VERSION }", Some("1.0.2")),
-            ("-- VERSION = \"0\"\n--[[ H.VERSION = \"0\" ]] H.VERSION = \"1\"", Some("1")),
+            (
+                "local VERSION = \"1.0\" .. \".2\"\nreturn { VERSION = VERSION }",
+                Some("1.0.2"),
+            ),
+            (
+                "-- VERSION = \"0\"\n--[[ H.VERSION = \"0\" ]] H.VERSION = \"1\"",
+                Some("1"),
+            ),
             ("local s = 'H.VERSION = \"0\"' H.VERSION = \"1\"", Some("1")),
-            ("local s = \"a\\\"; H.VERSION = '0' --\" H.VERSION = \"1\"", Some("1")),
+            (
+                "local s = \"a\\\"; H.VERSION = '0' --\" H.VERSION = \"1\"",
+                Some("1"),
+            ),
             ("#!/usr/bin/lua\nH.VERSION = \"1\\0462\"", Some("1.2")),
-            ("local H = { x = { VERSION = \"9\" }, VERSION = \"1\" }", Some("1")),
+            (
+                "local H = { x = { VERSION = \"9\" }, VERSION = \"1\" }",
+                Some("1"),
+            ),
             ("H.VERSION = \"1\" .. rev()", None),
             ("H.VERSION = rev or \"1\"", None),
             ("H.VERSION = \"1\" or rev", None),
             ("local VERSION = \"1\"", None),
-            ("local _, VERSION = \"1\", \"2\" return { VERSION = VERSION }", None),
+            (
+                "local _, VERSION = \"1\", \"2\" return { VERSION = VERSION }",
+                None,
+            ),
             ("if H.VERSION == \"1\" then end", None),
             ("H._VERSION = \"1\"", None),
             ("H.VERSION = \"1\n", None),
             ("H.VERSION = 1.0", None),
             ("--[[ never closed\nH.VERSION = \"1\"", None),
         ] {
-            assert_eq!(Scan::of(source.as_bytes()).field("VERSION"), version, "{source}");
+            assert_eq!(
+                Scan::of(source.as_bytes()).field("VERSION"),
+                version,
+                "{source}"
+            );
         }
     }
 
@@ -339,7 +410,11 @@ mod tests {
             os.exit(1) ngx.os.exit() local t = { load = 1 } t.load() loadstring("x")()
         "#;
         let scan = Scan::of(source.as_bytes());
-        let found: Vec<_> = scan.requires.iter().map(|r| (r.line, r.module.as_deref(), r.optional)).collect();
+        let found: Vec<_> = scan
+            .requires
+            .iter()
+            .map(|r| (r.line, r.module.as_deref(), r.optional))
+            .collect();
         assert_eq!(
             found,
             [
@@ -351,7 +426,11 @@ mod tests {
                 (9, None, false),
             ]
         );
-        let found: Vec<_> = scan.mentions.iter().map(|m| (m.line, m.name.as_str())).collect();
+        let found: Vec<_> = scan
+            .mentions
+            .iter()
+            .map(|m| (m.line, m.name.as_str()))
+            .collect();
         assert_eq!(found, [(11, "os.exit"), (11, "loadstring")]);
     }
 
@@ -393,6 +472,11 @@ mod tests {
         let mut source = String::from("local a = 'xxxxxxxx'\n");
         (0..60).for_each(|_| source.push_str("a = a .. a\n"));
         let scan = Scan::of(source.as_bytes());
-        assert!(scan.assignments.iter().filter_map(|a| a.value.as_ref()).all(|v| v.len() <= MAX_CONSTANT));
+        assert!(
+            scan.assignments
+                .iter()
+                .filter_map(|a| a.value.as_ref())
+                .all(|v| v.len() <= MAX_CONSTANT)
+        );
     }
 }

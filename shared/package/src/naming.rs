@@ -19,15 +19,21 @@ pub const MAX_VERSION: usize = 64;
 /// handler's VERSION, and reports that itself.
 pub fn is_version(s: &str) -> bool {
     (1..=MAX_VERSION).contains(&s.len())
-        && s.bytes().all(|b| b.is_ascii_alphanumeric() || b"._+-".contains(&b))
+        && s.bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"._+-".contains(&b))
 }
 
 pub(super) fn version_of_code(package: &Package) -> Option<String> {
     if let Some(dump) = super::go::Dump::of(package) {
         return Some(dump.version().to_owned()).filter(|v| is_version(v));
     }
-    let source = ["handler.lua", "handler/init.lua"].iter().find_map(|p| package.file(p))?;
-    Scan::of(source).field("VERSION").filter(|v| is_version(v)).map(str::to_owned)
+    let source = ["handler.lua", "handler/init.lua"]
+        .iter()
+        .find_map(|p| package.file(p))?;
+    Scan::of(source)
+        .field("VERSION")
+        .filter(|v| is_version(v))
+        .map(str::to_owned)
 }
 
 /// The version in `NAME-VERSION-REVISION`.
@@ -46,7 +52,11 @@ fn rock_name(stem: &str) -> Option<&str> {
     let (rest, revision) = stem.rsplit_once('-')?;
     let (name, version) = rest.rsplit_once('-')?;
     let digits = !revision.is_empty() && revision.bytes().all(|b| b.is_ascii_digit());
-    (digits && version.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.')).then_some(name)
+    (digits
+        && version
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b == b'.'))
+    .then_some(name)
 }
 
 /// An archive's file name without the extension; for `x-1.0-1.all.rock` that is `x-1.0-1`.
@@ -54,7 +64,10 @@ pub(super) fn stem(file: &str) -> &str {
     if let Some(rock) = file.strip_suffix(".rock") {
         return rock.rsplit_once('.').map_or(rock, |(stem, _)| stem);
     }
-    [".tar.gz", ".tgz", ".zip", ".tar"].iter().find_map(|e| file.strip_suffix(e)).unwrap_or(file)
+    [".tar.gz", ".tgz", ".zip", ".tar"]
+        .iter()
+        .find_map(|e| file.strip_suffix(e))
+        .unwrap_or(file)
 }
 
 /// The name `foo` in `foo-1.2.0-1`, `foo-v1.2` and `foo-main`.
@@ -67,7 +80,9 @@ fn without_version(name: &str) -> &str {
         matches!(tail, "main" | "master")
             || tail.starts_with(|c: char| c.is_ascii_digit()) && tail.contains('.')
     };
-    name.match_indices('-').find(|(at, _)| version(&name[at + 1..])).map_or(name, |(at, _)| &name[..at])
+    name.match_indices('-')
+        .find(|(at, _)| version(&name[at + 1..]))
+        .map_or(name, |(at, _)| &name[..at])
 }
 
 /// Names a plugin whose handler.lua is in no `kong/plugins/NAME`. `around` has the names of the files' directory, of the
@@ -82,27 +97,38 @@ pub(super) fn guess(
 ) -> Result<PluginName, Fault> {
     let packages = rockspecs.iter().map(|r| r.package.as_str());
     let named = around.iter().copied().chain(packages);
-    let explicit = named.filter_map(|n| n.strip_prefix("kong-plugin-")).map(without_version);
+    let explicit = named
+        .filter_map(|n| n.strip_prefix("kong-plugin-"))
+        .map(without_version);
     let around = around.iter().copied().filter(|n| !is_plain_folder(n));
     let mut candidates: Vec<String> = Vec::new();
     candidates.extend(required(files));
     candidates.extend(explicit.map(str::to_owned));
     candidates.extend(schema_name(files));
     // Mirrors call a copy OWNER+REPOSITORY.
-    candidates.extend(around.map(|n| without_version(n.rsplit('+').next().unwrap_or(n)).to_owned()));
+    candidates
+        .extend(around.map(|n| without_version(n.rsplit('+').next().unwrap_or(n)).to_owned()));
     for candidate in &candidates {
         match plugin_name(candidate) {
             Err(e) if e.code == Code::NAME_INVALID => {}
             parsed => return parsed,
         }
     }
-    let seen = candidates.first().map_or(String::new(), |c| format!("; {} is not a valid name", shown(c)));
-    Err(refused(Code::NAME_UNKNOWN, format!("cannot find the plugin's name{seen}")))
+    let seen = candidates.first().map_or(String::new(), |c| {
+        format!("; {} is not a valid name", shown(c))
+    });
+    Err(refused(
+        Code::NAME_UNKNOWN,
+        format!("cannot find the plugin's name{seen}"),
+    ))
 }
 
 /// Whether the last directory of a path has a generic name, such as `src`, that says nothing about the plugin.
 pub(super) fn is_plain_folder(path: &str) -> bool {
-    matches!(file_name(path), "src" | "lua" | "lib" | "plugin" | "plugins" | "kong")
+    matches!(
+        file_name(path),
+        "src" | "lua" | "lib" | "plugin" | "plugins" | "kong"
+    )
 }
 
 /// A name that distinguishes the plugin in a directory from others of the same tree; empty if there is none.
@@ -115,7 +141,10 @@ pub(super) fn folder_name(mut path: &str) -> &str {
 }
 
 fn content<'a>(files: &'a [(String, Vec<u8>)], path: &str) -> Option<&'a [u8]> {
-    files.iter().find(|(p, _)| p == path).map(|(_, bytes)| bytes.as_slice())
+    files
+        .iter()
+        .find(|(p, _)| p == path)
+        .map(|(_, bytes)| bytes.as_slice())
 }
 
 /// The name under which the files require each other: NAME, if they require `kong.plugins.NAME.x`, `x` is one of them,
@@ -124,7 +153,9 @@ fn required(files: &[(String, Vec<u8>)]) -> Option<String> {
     let mut names = BTreeSet::new();
     for (_, bytes) in files.iter().filter(|(path, _)| path.ends_with(".lua")) {
         for module in Scan::of(bytes).modules() {
-            let Some((name, module)) = module.strip_prefix("kong.plugins.").and_then(|m| m.split_once('.'))
+            let Some((name, module)) = module
+                .strip_prefix("kong.plugins.")
+                .and_then(|m| m.split_once('.'))
             else {
                 continue;
             };
@@ -136,15 +167,23 @@ fn required(files: &[(String, Vec<u8>)]) -> Option<String> {
             }
         }
     }
-    if names.len() == 1 { names.pop_first() } else { None }
+    if names.len() == 1 {
+        names.pop_first()
+    } else {
+        None
+    }
 }
 
 /// The `name = "x"` of the table that also has `fields`.
 pub(super) fn schema_name(files: &[(String, Vec<u8>)]) -> Option<String> {
-    let source = ["schema.lua", "schema/init.lua"].iter().find_map(|p| content(files, p))?;
+    let source = ["schema.lua", "schema/init.lua"]
+        .iter()
+        .find_map(|p| content(files, p))?;
     let scan = Scan::of(source);
-    let outer =
-        scan.assignments.iter().filter(|a| a.key == "name" && a.depth == 1 && scan.has(a.table, "fields"));
+    let outer = scan
+        .assignments
+        .iter()
+        .filter(|a| a.key == "name" && a.depth == 1 && scan.has(a.table, "fields"));
     outer.filter_map(|a| a.value.clone()).next()
 }
 
@@ -194,19 +233,35 @@ mod tests {
     }
 
     fn name(around: &[&str], files: &[(&str, &str)]) -> Result<String, Code> {
-        let files: Vec<_> = files.iter().map(|(p, s)| ((*p).to_owned(), s.as_bytes().to_vec())).collect();
-        guess(around, &[], &files).map(|n| n.to_string()).map_err(|e| e.code)
+        let files: Vec<_> = files
+            .iter()
+            .map(|(p, s)| ((*p).to_owned(), s.as_bytes().to_vec()))
+            .collect();
+        guess(around, &[], &files)
+            .map(|n| n.to_string())
+            .map_err(|e| e.code)
     }
 
     #[test]
     fn the_surest_clue_wins() {
-        let schema = ("schema.lua", "local t = { name = 'no' } return { name = 'from-schema', fields = {} }");
-        let handler =
-            ("handler.lua", "local a = require('kong.plugins.from-code.access') require 'kong.plugins.x.y'");
+        let schema = (
+            "schema.lua",
+            "local t = { name = 'no' } return { name = 'from-schema', fields = {} }",
+        );
+        let handler = (
+            "handler.lua",
+            "local a = require('kong.plugins.from-code.access') require 'kong.plugins.x.y'",
+        );
         let access = ("access.lua", "");
-        assert_eq!(name(&["dir"], &[schema, handler, access]), Ok("from-code".into()));
+        assert_eq!(
+            name(&["dir"], &[schema, handler, access]),
+            Ok("from-code".into())
+        );
         assert_eq!(name(&["dir"], &[schema, handler]), Ok("from-schema".into()));
-        assert_eq!(name(&["src", "kong-plugin-foo-1.0.0"], &[schema]), Ok("foo".into()));
+        assert_eq!(
+            name(&["src", "kong-plugin-foo-1.0.0"], &[schema]),
+            Ok("foo".into())
+        );
         assert_eq!(name(&["src", "dir-1.0"], &[]), Ok("dir".into()));
         assert_eq!(name(&["key-auth"], &[]), Err(Code::PLUGIN_BUNDLED));
         assert_eq!(name(&["a b"], &[]), Err(Code::NAME_UNKNOWN));

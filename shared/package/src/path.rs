@@ -7,7 +7,15 @@ use super::error::{refused, shown};
 use super::limits::MAX_PATH;
 
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
-const IGNORED_DIRS: &[&str] = &["spec", "specs", "test", "tests", "t", "lua_modules", "node_modules"];
+const IGNORED_DIRS: &[&str] = &[
+    "spec",
+    "specs",
+    "test",
+    "tests",
+    "t",
+    "lua_modules",
+    "node_modules",
+];
 /// Directories that hold copies and examples of plugins.
 const EXAMPLES: &[&str] = &[
     "archive",
@@ -50,29 +58,51 @@ pub(super) fn clean(raw: &[u8]) -> Result<String, Fault> {
     if raw.len() > MAX_PATH {
         return Err(refused(
             Code::PATH_TOO_LONG,
-            format!("{} has {} bytes, but at most {MAX_PATH} are allowed", name(), raw.len()),
+            format!(
+                "{} has {} bytes, but at most {MAX_PATH} are allowed",
+                name(),
+                raw.len()
+            ),
         ));
     }
     if raw.contains(&0) {
-        return Err(refused(Code::PATH_ESCAPE, format!("{} has a NUL byte in its name", name())));
+        return Err(refused(
+            Code::PATH_ESCAPE,
+            format!("{} has a NUL byte in its name", name()),
+        ));
     }
 
     let Ok(text) = std::str::from_utf8(raw) else {
-        return Err(refused(Code::NAME_NOT_UTF8, format!("the name {} is not UTF-8", name())));
+        return Err(refused(
+            Code::NAME_NOT_UTF8,
+            format!("the name {} is not UTF-8", name()),
+        ));
     };
     if text.starts_with('/') {
-        return Err(refused(Code::PATH_ESCAPE, format!("{} is an absolute path", name())));
+        return Err(refused(
+            Code::PATH_ESCAPE,
+            format!("{} is an absolute path", name()),
+        ));
     }
     if text.contains('\\') {
-        return Err(refused(Code::PATH_ESCAPE, format!("{} has a backslash in its name", name())));
+        return Err(refused(
+            Code::PATH_ESCAPE,
+            format!("{} has a backslash in its name", name()),
+        ));
     }
     if text.chars().any(char::is_control) {
-        return Err(refused(Code::PATH_INVALID, format!("{} has a control character in its name", name())));
+        return Err(refused(
+            Code::PATH_INVALID,
+            format!("{} has a control character in its name", name()),
+        ));
     }
 
     let parts: Vec<&str> = parts(text).filter(|part| *part != ".").collect();
     if parts.contains(&"..") {
-        return Err(refused(Code::PATH_ESCAPE, format!("{} leads out of the archive", name())));
+        return Err(refused(
+            Code::PATH_ESCAPE,
+            format!("{} leads out of the archive", name()),
+        ));
     }
     Ok(parts.join("/"))
 }
@@ -110,7 +140,11 @@ pub(super) fn canonical(path: &str) -> Option<PluginPath<'_>> {
     for _ in 0..=MAX_ABOVE {
         if let Some(inside) = path[start..].strip_prefix(ROOT) {
             let (name, rest) = inside.split_once('/').unwrap_or((inside, ""));
-            return Some(PluginPath { above: path[..start].trim_end_matches('/'), name, rest });
+            return Some(PluginPath {
+                above: path[..start].trim_end_matches('/'),
+                name,
+                rest,
+            });
         }
         start += path[start..].find('/')? + 1;
     }
@@ -139,7 +173,9 @@ pub(super) fn is_in_ignored_dir(path: &str) -> bool {
 
 /// Whether a module that no rockspec lists is a test or vendored. Only the first directory tells: `api/spec/v3.lua` is neither.
 pub(super) fn is_ignored_module(module: &str) -> bool {
-    parts(module).next().is_some_and(|first| IGNORED_DIRS.contains(&first))
+    parts(module)
+        .next()
+        .is_some_and(|first| IGNORED_DIRS.contains(&first))
 }
 
 /// Whether it is in a directory for examples, copies or the like, which are not meant to be installed.
@@ -156,7 +192,9 @@ pub(super) fn native(path: &str) -> bool {
 /// Whether its name is that of an archive.
 pub(super) fn archive(path: &str) -> bool {
     let name = path.to_ascii_lowercase();
-    [".tar.gz", ".tgz", ".zip", ".rock", ".tar"].iter().any(|e| name.ends_with(e))
+    [".tar.gz", ".tgz", ".zip", ".rock", ".tar"]
+        .iter()
+        .any(|e| name.ends_with(e))
 }
 
 #[cfg(test)]
@@ -165,9 +203,13 @@ mod tests {
 
     #[test]
     fn plain_paths() {
-        for (raw, plain) in
-            [("./a//b/", "a/b"), ("./", ""), ("a", "a"), ("a/./b c.lua", "a/b c.lua"), ("...", "...")]
-        {
+        for (raw, plain) in [
+            ("./a//b/", "a/b"),
+            ("./", ""),
+            ("a", "a"),
+            ("a/./b c.lua", "a/b c.lua"),
+            ("...", "..."),
+        ] {
             assert_eq!(clean(raw.as_bytes()).unwrap(), plain, "{raw}");
         }
     }
@@ -202,13 +244,21 @@ mod tests {
     #[test]
     fn plugin_directories_are_recognized() {
         let at = |p| canonical(p).map(|c| (c.above, c.name, c.rest));
-        assert_eq!(at("kong/plugins/x/handler.lua"), Some(("", "x", "handler.lua")));
-        assert_eq!(at("x-1.0/lua/kong/plugins/x/a/b.lua"), Some(("x-1.0/lua", "x", "a/b.lua")));
+        assert_eq!(
+            at("kong/plugins/x/handler.lua"),
+            Some(("", "x", "handler.lua"))
+        );
+        assert_eq!(
+            at("x-1.0/lua/kong/plugins/x/a/b.lua"),
+            Some(("x-1.0/lua", "x", "a/b.lua"))
+        );
         assert_eq!(at("kong/kong/plugins/x"), Some(("kong", "x", "")));
         assert_eq!(at("1/2/3/4/kong/plugins/x/y"), Some(("1/2/3/4", "x", "y")));
         assert_eq!(at("1/2/3/4/5/kong/plugins/x/y"), None);
         assert_eq!(at("king-kong/plugins/x/y"), None);
-        assert!(is_in_ignored_dir("spec/fixtures/kong/plugins/x/handler.lua"));
+        assert!(is_in_ignored_dir(
+            "spec/fixtures/kong/plugins/x/handler.lua"
+        ));
         assert!(!is_in_ignored_dir("kong/plugins/test/spec/handler.lua"));
     }
 }

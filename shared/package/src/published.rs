@@ -56,8 +56,11 @@ impl RockContents {
 
     /// The names of the plugins among the modules.
     pub fn plugins(&self) -> Vec<&str> {
-        let mut names: Vec<&str> =
-            self.modules.iter().filter_map(|(module, _)| marked_plugin(module)).collect();
+        let mut names: Vec<&str> = self
+            .modules
+            .iter()
+            .filter_map(|(module, _)| marked_plugin(module))
+            .collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -65,9 +68,14 @@ impl RockContents {
 
     /// The modules, unless they contain a plugin.
     pub(super) fn library(self) -> Result<Vec<(String, Vec<u8>)>, Fault> {
-        let Some(plugin) = self.plugins().first().map(|name| shown(name)) else { return Ok(self.modules) };
-        Err(Fault::new(Code::NOT_A_DEPENDENCY, format!("a dependency contains a plugin ({plugin})"))
-            .hint("install each plugin separately; only modules can be packed with a plugin"))
+        let Some(plugin) = self.plugins().first().map(|name| shown(name)) else {
+            return Ok(self.modules);
+        };
+        Err(Fault::new(
+            Code::NOT_A_DEPENDENCY,
+            format!("a dependency contains a plugin ({plugin})"),
+        )
+        .hint("install each plugin separately; only modules can be packed with a plugin"))
     }
 }
 
@@ -90,18 +98,27 @@ pub fn is_built_rock(rock: &Path) -> Result<bool, Fault> {
 }
 
 /// The files of a built rock; or else the sources, and the rockspec with the directory that its paths are relative to.
-pub(super) fn open(source: &Path, lua: &dyn Evaluator) -> Result<(Tree, Option<RockspecFile>), Fault> {
+pub(super) fn open(
+    source: &Path,
+    lua: &dyn Evaluator,
+) -> Result<(Tree, Option<RockspecFile>), Fault> {
     let (mut tree, mut unpacked) = read(source)?;
     let found = nearest_rockspec(&tree).filter(|_| !tree.is_built_rock());
     let Some(mut rockspec) = found.map(|(path, text)| RockspecFile::read(path, text, lua)) else {
         return Ok((tree, None));
     };
 
-    let mut top = tree.nodes.keys().filter(|p| !p.contains('/') && !p.ends_with(".rockspec"));
+    let mut top = tree
+        .nodes
+        .keys()
+        .filter(|p| !p.contains('/') && !p.ends_with(".rockspec"));
     let (Some(sources), None, "") = (top.next().cloned(), top.next(), rockspec.dir.as_str()) else {
         return Ok((tree, Some(rockspec)));
     };
-    if [".bz2", ".xz", ".zst"].iter().any(|ending| sources.ends_with(ending)) {
+    if [".bz2", ".xz", ".zst"]
+        .iter()
+        .any(|ending| sources.ends_with(ending))
+    {
         return Err(Fault::new(
             Code::NOT_AN_ARCHIVE,
             format!("kctl cannot unpack its sources {}", shown(&sources)),
@@ -137,7 +154,11 @@ fn read(source: &Path) -> Result<(Tree, u64), Fault> {
     if fs::metadata(source).map_err(unreadable)?.is_dir() {
         directory::read(source, &mut tree)?;
     } else {
-        archive::read(File::open(source).map_err(unreadable)?, &mut tree, &mut unpacked)?;
+        archive::read(
+            File::open(source).map_err(unreadable)?,
+            &mut tree,
+            &mut unpacked,
+        )?;
     }
     Ok((tree, unpacked))
 }
@@ -150,29 +171,46 @@ fn nearest_rockspec(tree: &Tree) -> Option<(&str, &[u8])> {
         }
         _ => None,
     });
-    rockspecs.max_by_key(|(file, _)| (std::cmp::Reverse(path::parts(file).count()), version_key(file)))
+    rockspecs.max_by_key(|(file, _)| {
+        (
+            std::cmp::Reverse(path::parts(file).count()),
+            version_key(file),
+        )
+    })
 }
 
 /// The directory that the rockspec names, else the only one at the top.
 fn sources_root(tree: &Tree, spec: &Rockspec) -> String {
     let named = spec.source_dir.as_ref().and_then(|dir| spec.place("", dir));
-    let mut top =
-        tree.nodes.keys().filter(|p| !p.contains('/') && !p.ends_with(".rockspec") && !path::hidden(p));
+    let mut top = tree
+        .nodes
+        .keys()
+        .filter(|p| !p.contains('/') && !p.ends_with(".rockspec") && !path::hidden(p));
     let only = top.next().filter(|_| top.next().is_none()).cloned();
     let is_directory = |dir: &String| matches!(tree.nodes.get(dir), Some(Node::Directory));
-    named.filter(is_directory).or(only.filter(is_directory)).unwrap_or_default()
+    named
+        .filter(is_directory)
+        .or(only.filter(is_directory))
+        .unwrap_or_default()
 }
 
 /// (module, file below `root`) for a rockspec that lists no modules.
 fn detected(tree: &Tree, root: &str) -> Vec<(String, String)> {
-    let root = if root.is_empty() { String::new() } else { format!("{root}/") };
-    let start = MODULE_DIRS.iter().find(|dir| tree.nodes.contains_key(&format!("{root}{dir}")));
+    let root = if root.is_empty() {
+        String::new()
+    } else {
+        format!("{root}/")
+    };
+    let start = MODULE_DIRS
+        .iter()
+        .find(|dir| tree.nodes.contains_key(&format!("{root}{dir}")));
     let start = start.map_or_else(String::new, |dir| format!("{dir}/"));
 
     let module = |path: &String| {
         let file = path.strip_prefix(&root)?;
         let module = file.strip_prefix(&start)?.strip_suffix(".lua")?;
-        let is_module = !path::hidden(file) && !path::is_ignored_module(module) && !module.contains('.');
+        let is_module =
+            !path::hidden(file) && !path::is_ignored_module(module) && !module.contains('.');
         is_module.then(|| (module.replace('/', "."), file.to_owned()))
     };
     tree.nodes.keys().filter_map(module).collect()
@@ -180,26 +218,40 @@ fn detected(tree: &Tree, root: &str) -> Vec<(String, String)> {
 
 fn marks(tree: &Tree) -> Listing {
     let mark = |file: &String| {
-        let place =
-            path::canonical(file).filter(|c| MARKS.contains(&c.rest) && !path::is_in_ignored_dir(file))?;
-        Some((format!("kong/plugins/{}/{}", place.name, place.rest), file.clone()))
+        let place = path::canonical(file)
+            .filter(|c| MARKS.contains(&c.rest) && !path::is_in_ignored_dir(file))?;
+        Some((
+            format!("kong/plugins/{}/{}", place.name, place.rest),
+            file.clone(),
+        ))
     };
     tree.nodes.keys().filter_map(mark).collect()
 }
 
 fn built(tree: &Tree) -> Result<Listing, Fault> {
-    if let Some(native) = tree.nodes.keys().find(|p| p.starts_with("lib/") && path::native(p)) {
+    if let Some(native) = tree
+        .nodes
+        .keys()
+        .find(|p| p.starts_with("lib/") && path::native(p))
+    {
         let message = format!("{} is a native library", shown(native));
         return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
     }
-    let lua = tree.nodes.iter().filter(|(_, node)| matches!(node, Node::File(_)));
-    Ok(lua.filter_map(|(p, _)| Some((p.strip_prefix("lua/")?.to_owned(), p.clone()))).collect())
+    let lua = tree
+        .nodes
+        .iter()
+        .filter(|(_, node)| matches!(node, Node::File(_)));
+    Ok(lua
+        .filter_map(|(p, _)| Some((p.strip_prefix("lua/")?.to_owned(), p.clone())))
+        .collect())
 }
 
 /// The modules that a rockspec lists. All of them must exist and be Lua.
 fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     if let Some(refusal) = &spec.refusal {
-        return Err(refusal.clone().hint("build it with luarocks, `luarocks pack` it, and give that rock"));
+        return Err(refusal
+            .clone()
+            .hint("build it with luarocks, `luarocks pack` it, and give that rock"));
     }
     if let Some(module) = &spec.native {
         let message = format!("its module {} is built from C", shown(module));
@@ -209,7 +261,9 @@ fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     let bases = Search::new(tree, true).bases(tree, spec);
     let place = |(module, file): (String, &str)| {
         let places = bases.iter().filter_map(|base| spec.place(base, file));
-        let there = places.into_iter().find(|p| matches!(tree.nodes.get(p), Some(Node::File(_))));
+        let there = places
+            .into_iter()
+            .find(|p| matches!(tree.nodes.get(p), Some(Node::File(_))));
         there.map(|path| (module, path)).ok_or_else(|| {
             let message = format!("the rockspec lists {}, which does not exist", shown(file));
             refused(Code::ROCKSPEC_MODULE_MISSING, message)
@@ -220,13 +274,17 @@ fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     let mut listing: Listing = spec.placed().map(place).collect::<Result<_, _>>()?;
     listing.extend(named.filter_map(|file| place(file).ok()));
 
-    if let Some(copied) =
-        spec.place(&spec.dir, "lua").filter(|_| spec.unnamed.iter().any(|file| file == "lua/"))
+    if let Some(copied) = spec
+        .place(&spec.dir, "lua")
+        .filter(|_| spec.unnamed.iter().any(|file| file == "lua/"))
     {
-        let files = tree.nodes.iter().filter(|(_, node)| matches!(node, Node::File(_)));
-        listing.extend(
-            files.filter_map(|(p, _)| Some((p.strip_prefix(&format!("{copied}/"))?.to_owned(), p.clone()))),
-        );
+        let files = tree
+            .nodes
+            .iter()
+            .filter(|(_, node)| matches!(node, Node::File(_)));
+        listing.extend(files.filter_map(|(p, _)| {
+            Some((p.strip_prefix(&format!("{copied}/"))?.to_owned(), p.clone()))
+        }));
     }
     Ok(listing)
 }

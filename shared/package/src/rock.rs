@@ -18,7 +18,10 @@ pub fn name(plugin: &PluginName) -> String {
 
 /// A release's version in the form of LuaRocks: letters, digits and dots, then a revision.
 pub fn version(version: &str) -> String {
-    let plain: String = version.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '.' }).collect();
+    let plain: String = version
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '.' })
+        .collect();
     format!("{plain}-1")
 }
 
@@ -44,22 +47,43 @@ fn quoted(text: &str) -> String {
 /// The rockspec of a release, its modules as they lie below `kong/plugins/NAME`.
 pub fn rockspec(package: &Package) -> String {
     // A file such as `a.test.lua` has no module name: `a.test` is `a/test.lua`.
-    let lua = package.files.iter().filter_map(|f| f.entry.path.strip_suffix(".lua"));
+    let lua = package
+        .files
+        .iter()
+        .filter_map(|f| f.entry.path.strip_suffix(".lua"));
     let lua = lua.filter(|path| !path.contains('.'));
-    let extras = package.extras.iter().filter_map(|f| f.entry.path.strip_suffix(".lua"));
+    let extras = package
+        .extras
+        .iter()
+        .filter_map(|f| f.entry.path.strip_suffix(".lua"));
     let module = |directory: &str, path: &str| {
-        let name = format!("{directory}{}", path.strip_suffix("/init").unwrap_or(path)).replace('/', ".");
-        format!("    [{}] = {},\n", quoted(&name), quoted(&format!("{directory}{path}.lua")))
+        let name =
+            format!("{directory}{}", path.strip_suffix("/init").unwrap_or(path)).replace('/', ".");
+        format!(
+            "    [{}] = {},\n",
+            quoted(&name),
+            quoted(&format!("{directory}{path}.lua"))
+        )
     };
     let own = format!("kong/plugins/{}/", package.plugin);
-    let modules = lua.map(|path| module(&own, path)).chain(extras.map(|path| module("", path)));
+    let modules = lua
+        .map(|path| module(&own, path))
+        .chain(extras.map(|path| module("", path)));
 
     // Other files are placed by their directory; their keys only have to be unique.
-    let others = package.files.iter().map(|f| f.entry.path.as_str()).filter(|path| !path.ends_with(".lua"));
+    let others = package
+        .files
+        .iter()
+        .map(|f| f.entry.path.as_str())
+        .filter(|path| !path.ends_with(".lua"));
     let other = |(number, path): (usize, &str)| {
         let folder = path.strip_suffix(file_name(path)).unwrap_or_default();
         let key = format!("{own}{folder}file{number}").replace('/', ".");
-        format!("      [{}] = {},\n", quoted(&key), quoted(&format!("{own}{path}")))
+        format!(
+            "      [{}] = {},\n",
+            quoted(&key),
+            quoted(&format!("{own}{path}"))
+        )
     };
     let others: String = others.enumerate().map(other).collect();
     let install = if others.is_empty() {
@@ -94,12 +118,17 @@ impl<'a> Manifest<'a> {
 
     fn lua(&self, depth: usize) -> String {
         let indent = "  ".repeat(depth);
-        let folders = self
-            .folders
+        let folders = self.folders.iter().map(|(name, m)| {
+            format!(
+                "{indent}[{}] = {{\n{}{indent}}},\n",
+                quoted(name),
+                m.lua(depth + 1)
+            )
+        });
+        let files = self
+            .files
             .iter()
-            .map(|(name, m)| format!("{indent}[{}] = {{\n{}{indent}}},\n", quoted(name), m.lua(depth + 1)));
-        let files =
-            self.files.iter().map(|(name, sum)| format!("{indent}[{}] = {},\n", quoted(name), quoted(sum)));
+            .map(|(name, sum)| format!("{indent}[{}] = {},\n", quoted(name), quoted(sum)));
         folders.chain(files).collect()
     }
 }
@@ -111,15 +140,27 @@ impl<'a> Manifest<'a> {
 pub fn rock(package: &Package) -> io::Result<Vec<u8>> {
     let spec = rockspec(package);
     let spec_name = format!("{}.rockspec", stem(package));
-    let placed: Vec<(String, &[u8])> =
-        package.placed().map(|(path, bytes)| (format!("lua/{path}"), bytes)).collect();
+    let placed: Vec<(String, &[u8])> = package
+        .placed()
+        .map(|(path, bytes)| (format!("lua/{path}"), bytes))
+        .collect();
     let mut manifest = Manifest::default();
-    placed.iter().for_each(|(path, bytes)| manifest.add(path, bytes));
+    placed
+        .iter()
+        .for_each(|(path, bytes)| manifest.add(path, bytes));
     manifest.add(&spec_name, spec.as_bytes());
     let listed = format!("rock_manifest = {{\n{}}}\n", manifest.lua(1));
 
-    let own = [(spec_name.clone(), spec.as_bytes()), ("rock_manifest".to_owned(), listed.as_bytes())];
-    zip(own.iter().chain(&placed).map(|(path, bytes)| (path.as_str(), *bytes)), SimpleFileOptions::default())
+    let own = [
+        (spec_name.clone(), spec.as_bytes()),
+        ("rock_manifest".to_owned(), listed.as_bytes()),
+    ];
+    zip(
+        own.iter()
+            .chain(&placed)
+            .map(|(path, bytes)| (path.as_str(), *bytes)),
+        SimpleFileOptions::default(),
+    )
 }
 
 /// A source rock (`src`) of a rockspec and its sources. It is not compressed, so that its digest in a lock does not depend on
@@ -129,7 +170,12 @@ pub fn rock(package: &Package) -> io::Result<Vec<u8>> {
 /// A path that occurs twice.
 pub fn source_rock(files: &[(String, Vec<u8>)]) -> io::Result<Vec<u8>> {
     let stored = SimpleFileOptions::default().compression_method(::zip::CompressionMethod::Stored);
-    zip(files.iter().map(|(path, bytes)| (path.as_str(), bytes.as_slice())), stored)
+    zip(
+        files
+            .iter()
+            .map(|(path, bytes)| (path.as_str(), bytes.as_slice())),
+        stored,
+    )
 }
 
 /// Writes a zip whose entries have no time.
@@ -157,15 +203,24 @@ pub fn md5(bytes: &[u8]) -> String {
 /// A path longer than tar's 100 bytes would need an extension that old tools lack.
 pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
     let root = stem(package);
-    let gz = ::flate2::GzBuilder::new().mtime(0).write(Vec::new(), ::flate2::Compression::best());
+    let gz = ::flate2::GzBuilder::new()
+        .mtime(0)
+        .write(Vec::new(), ::flate2::Compression::best());
     let spec = rockspec(package);
     let mut entries = vec![(format!("{root}/{root}.rockspec"), spec.as_bytes())];
-    entries.extend(package.placed().map(|(path, bytes)| (format!("{root}/{path}"), bytes)));
+    entries.extend(
+        package
+            .placed()
+            .map(|(path, bytes)| (format!("{root}/{path}"), bytes)),
+    );
     tar(entries, gz)?.finish()
 }
 
 /// Writes a tar whose entries have no owner and no time.
-pub fn tar<'a, W: io::Write>(files: impl IntoIterator<Item = (String, &'a [u8])>, out: W) -> io::Result<W> {
+pub fn tar<'a, W: io::Write>(
+    files: impl IntoIterator<Item = (String, &'a [u8])>,
+    out: W,
+) -> io::Result<W> {
     tar_with_modes(files, out, |_| 0o644)
 }
 

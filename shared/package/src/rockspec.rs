@@ -35,7 +35,10 @@ pub struct NoEvaluator;
 
 impl Evaluator for NoEvaluator {
     fn evaluate(&self, _: &str, _: &[u8]) -> Result<RockspecGlobals, Fault> {
-        Err(refused(Code::ROCKSPEC_UNREAD, "there is no Lua here to read it"))
+        Err(refused(
+            Code::ROCKSPEC_UNREAD,
+            "there is no Lua here to read it",
+        ))
     }
 }
 
@@ -80,27 +83,44 @@ impl RockspecFile {
     pub fn read(file: &str, source: &[u8], lua: &dyn Evaluator) -> Self {
         let (dir, name) = file.rsplit_once('/').unwrap_or(("", file));
         let stem = name.strip_suffix(".rockspec").unwrap_or(name).to_owned();
-        let read = lua.evaluate(name, source).and_then(|globals| Rockspec::of(dir, &stem, &globals));
-        Self { dir: dir.to_owned(), stem, read }
+        let read = lua
+            .evaluate(name, source)
+            .and_then(|globals| Rockspec::of(dir, &stem, &globals));
+        Self {
+            dir: dir.to_owned(),
+            stem,
+            read,
+        }
     }
 
     /// Like [`Rockspec::release`]; for a rockspec that could not be read, the version in its file name.
     pub fn release(&self) -> Option<String> {
-        self.read.as_ref().map_or_else(|_| naming::version_of_rock(&self.stem), Rockspec::release)
+        self.read
+            .as_ref()
+            .map_or_else(|_| naming::version_of_rock(&self.stem), Rockspec::release)
     }
 }
 
 impl Rockspec {
     fn of(dir: &str, stem: &str, globals: &RockspecGlobals) -> Result<Self, Fault> {
         check::fields(stem, globals)?;
-        let text = |key: &str| globals.get(key).and_then(Value::text).unwrap_or_default().to_owned();
+        let text = |key: &str| {
+            globals
+                .get(key)
+                .and_then(Value::text)
+                .unwrap_or_default()
+                .to_owned()
+        };
         let mut spec = Self {
             dir: dir.to_owned(),
             stem: stem.to_owned(),
             package: text("package"),
             version: text("version"),
             dependencies: dependencies(globals),
-            source_dir: globals.get("source").and_then(|s| s.get("dir")?.text()).map(str::to_owned),
+            source_dir: globals
+                .get("source")
+                .and_then(|s| s.get("dir")?.text())
+                .map(str::to_owned),
             ..Self::default()
         };
         spec.name_fits()?;
@@ -120,12 +140,15 @@ impl Rockspec {
         );
         let stem = self.stem.to_lowercase();
         let bare = |name: &str| {
-            let short = name.strip_prefix("kong-plugin-").or_else(|| name.strip_prefix("kong-"));
+            let short = name
+                .strip_prefix("kong-plugin-")
+                .or_else(|| name.strip_prefix("kong-"));
             short.unwrap_or(name).to_owned()
         };
         let (said, called) = (bare(&package), bare(&stem));
         if called == said || called.starts_with(&format!("{said}-")) {
-            self.oddities.push((Code::ROCKSPEC_VERSION_MISMATCH, message));
+            self.oddities
+                .push((Code::ROCKSPEC_VERSION_MISMATCH, message));
             return Ok(());
         }
         Err(refused(Code::ROCKSPEC_NAME_MISMATCH, message))
@@ -135,7 +158,11 @@ impl Rockspec {
     pub fn plugins(&self) -> impl Iterator<Item = &str> {
         self.modules.iter().filter_map(|(module, _)| {
             let (name, module) = module.strip_prefix("kong.plugins.")?.split_once('.')?;
-            matches!(module, "handler" | "schema" | "handler.init" | "schema.init").then_some(name)
+            matches!(
+                module,
+                "handler" | "schema" | "handler.init" | "schema.init"
+            )
+            .then_some(name)
         })
     }
 
@@ -147,7 +174,8 @@ impl Rockspec {
     /// (path below `kong/plugins/NAME`, file relative to the sources) of one plugin's modules.
     pub fn files<'a>(&'a self, plugin: &'a str) -> impl Iterator<Item = (String, &'a str)> {
         let own = format!("kong/plugins/{plugin}/");
-        self.placed().filter_map(move |(path, file)| Some((path.strip_prefix(&own)?.to_owned(), file)))
+        self.placed()
+            .filter_map(move |(path, file)| Some((path.strip_prefix(&own)?.to_owned(), file)))
     }
 
     /// (path below a Lua root, file relative to the sources) of all modules, as LuaRocks places them: init.lua keeps
@@ -156,7 +184,14 @@ impl Rockspec {
         self.modules.iter().map(|(module, file)| {
             let path = module.replace('.', "/");
             let init = path::file_name(file) == "init.lua" && path::file_name(&path) != "init";
-            (if init { format!("{path}/init.lua") } else { format!("{path}.lua") }, file.as_str())
+            (
+                if init {
+                    format!("{path}/init.lua")
+                } else {
+                    format!("{path}.lua")
+                },
+                file.as_str(),
+            )
         })
     }
 
@@ -169,7 +204,9 @@ impl Rockspec {
                 part => parts.push(part),
             }
         }
-        path::clean(parts.join("/").as_bytes()).ok().filter(|_| !file.starts_with('/'))
+        path::clean(parts.join("/").as_bytes())
+            .ok()
+            .filter(|_| !file.starts_with('/'))
     }
 
     /// Whether it lists no modules at all.
@@ -185,14 +222,20 @@ impl Rockspec {
 
 /// The general dependencies, and those for Unix and Linux.
 fn dependencies(globals: &RockspecGlobals) -> Vec<String> {
-    let lists = for_linux(globals.get("dependencies")).flat_map(|list| list.table().unwrap_or_default());
-    lists.filter_map(|(_, value)| value.text()).map(str::to_owned).collect()
+    let lists =
+        for_linux(globals.get("dependencies")).flat_map(|list| list.table().unwrap_or_default());
+    lists
+        .filter_map(|(_, value)| value.text())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// A section of a rockspec, followed by its overrides for Unix and Linux.
 fn for_linux(section: Option<&Value>) -> impl Iterator<Item = &Value> {
     let platform = |name| section?.get("platforms")?.get(name);
-    [section, platform("unix"), platform("linux")].into_iter().flatten()
+    [section, platform("unix"), platform("linux")]
+        .into_iter()
+        .flatten()
 }
 
 /// Sort key for versions, and for names that contain a version. Compares numbers as numbers.
@@ -201,7 +244,10 @@ pub(super) fn version_key(version: &str) -> Vec<(u64, String)> {
     parts
         .map(|part| {
             let digits = part.bytes().take_while(u8::is_ascii_digit).count();
-            (part[..digits].parse().unwrap_or(0), part[digits..].to_owned())
+            (
+                part[..digits].parse().unwrap_or(0),
+                part[digits..].to_owned(),
+            )
         })
         .collect()
 }

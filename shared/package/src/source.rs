@@ -44,16 +44,27 @@ impl LoadOptions {
     /// # Errors
     /// `VERSION_INVALID`.
     pub fn check(&self) -> Result<(), Fault> {
-        match self.version.as_ref().filter(|version| !naming::is_version(version)) {
+        match self
+            .version
+            .as_ref()
+            .filter(|version| !naming::is_version(version))
+        {
             None => Ok(()),
-            Some(version) => {
-                Err(refused(Code::VERSION_INVALID, format!("{version:?} is not a valid version")))
-            }
+            Some(version) => Err(refused(
+                Code::VERSION_INVALID,
+                format!("{version:?} is not a valid version"),
+            )),
         }
     }
 
     fn query<'a>(&'a self, stem: &'a str, archive: bool) -> Query<'a> {
-        Query { options: self, rockspec: None, stem, archive, outer: Vec::new() }
+        Query {
+            options: self,
+            rockspec: None,
+            stem,
+            archive,
+            outer: Vec::new(),
+        }
     }
 }
 
@@ -72,7 +83,12 @@ pub struct LoadedPackage {
 impl From<Package> for LoadedPackage {
     /// A package whose sources are unknown, such as one from the cluster.
     fn from(package: Package) -> Self {
-        Self { package, origins: Vec::new(), dependencies: Vec::new(), oddities: Vec::new() }
+        Self {
+            package,
+            origins: Vec::new(),
+            dependencies: Vec::new(),
+            oddities: Vec::new(),
+        }
     }
 }
 
@@ -118,29 +134,46 @@ pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<S
         let (sources, mut rockspec) = around::named(&real, lua)?;
         let stem = sources.file_name().unwrap_or_default().to_string_lossy();
         rockspec.dir = directory::read(&sources, &mut tree)?;
-        let query = Query { rockspec: Some(rockspec), ..options.query(&stem, false) };
-        return Ok(Sources { found: layout::find(tree, query, lua)?, hints: VersionHints::Rockspec });
+        let query = Query {
+            rockspec: Some(rockspec),
+            ..options.query(&stem, false)
+        };
+        return Ok(Sources {
+            found: layout::find(tree, query, lua)?,
+            hints: VersionHints::Rockspec,
+        });
     }
 
     if found.is_dir() {
         let prefix = directory::read(path, &mut tree)?;
         let found = layout::find(tree, options.query(&file_name, false), lua)?;
         let above = match &found {
-            Outcome::Plugin(chosen) if !options.ignore_rockspec => above(&real, &prefix, chosen, lua),
+            Outcome::Plugin(chosen) if !options.ignore_rockspec => {
+                above(&real, &prefix, chosen, lua)
+            }
             _ => None,
         };
         if let (Outcome::Plugin(chosen), Some(above), None) = (&found, &above, &options.name)
             && chosen.is_bare
             && chosen.plugin.as_str() != above.plugin
         {
-            let named = LoadOptions { name: Some(plugin_name(&above.plugin)?), ..options.clone() };
+            let named = LoadOptions {
+                name: Some(plugin_name(&above.plugin)?),
+                ..options.clone()
+            };
             return read(path, &named, lua);
         }
-        return Ok(Sources { found, hints: VersionHints::Above(above.and_then(|a| a.version)) });
+        return Ok(Sources {
+            found,
+            hints: VersionHints::Above(above.and_then(|a| a.version)),
+        });
     }
 
     if !found.is_file() {
-        return Err(refused(Code::NOT_AN_ARCHIVE, format!("{shown} is neither a file nor a directory")));
+        return Err(refused(
+            Code::NOT_AN_ARCHIVE,
+            format!("{shown} is neither a file nor a directory"),
+        ));
     }
     check_size(found.len())?;
 
@@ -170,28 +203,56 @@ pub(super) fn find_in_archive(
     let rock = naming::version_of_rock(stem).filter(|_| file_name.ends_with(".rock"));
 
     let found = match layout::find(tree, options.query(stem, true), lua)? {
-        Outcome::Inner { stem, bytes, rockspecs } => {
+        Outcome::Inner {
+            stem,
+            bytes,
+            rockspecs,
+        } => {
             let mut tree = Tree::new();
             archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
-            layout::find(tree, Query { outer: rockspecs, ..options.query(&stem, true) }, lua)?
+            layout::find(
+                tree,
+                Query {
+                    outer: rockspecs,
+                    ..options.query(&stem, true)
+                },
+                lua,
+            )?
         }
         plugin => plugin,
     };
-    Ok(Sources { found, hints: VersionHints::Name(rock) })
+    Ok(Sources {
+        found,
+        hints: VersionHints::Name(rock),
+    })
 }
 
 /// Reads a rock of a server. Only the rockspec at its top counts; the sources often have those of other versions too.
 ///
 /// # Errors
 /// Those of [`read`].
-pub fn read_published(rock: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Sources, Fault> {
+pub fn read_published(
+    rock: &Path,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<Sources, Fault> {
     let (tree, Some(rockspec)) = published::open(rock, lua)? else {
         return read(rock, options, lua);
     };
 
     let stem = rockspec.stem.clone();
-    let found = layout::find(tree, Query { rockspec: Some(rockspec), ..options.query(&stem, true) }, lua)?;
-    Ok(Sources { found, hints: VersionHints::Rockspec })
+    let found = layout::find(
+        tree,
+        Query {
+            rockspec: Some(rockspec),
+            ..options.query(&stem, true)
+        },
+        lua,
+    )?;
+    Ok(Sources {
+        found,
+        hints: VersionHints::Rockspec,
+    })
 }
 
 /// What is known about the version from outside the tree.
@@ -206,7 +267,12 @@ enum VersionHints {
 }
 
 /// The contents of a rockspec above the directory, unless one inside it lists the plugin.
-fn above(dir: &Path, prefix: &str, chosen: &ChosenPlugin, lua: &dyn Evaluator) -> Option<ParentRockspec> {
+fn above(
+    dir: &Path,
+    prefix: &str,
+    chosen: &ChosenPlugin,
+    lua: &dyn Evaluator,
+) -> Option<ParentRockspec> {
     if chosen.version.as_ref().is_some_and(|(_, lists)| *lists) {
         return None;
     }
@@ -215,15 +281,24 @@ fn above(dir: &Path, prefix: &str, chosen: &ChosenPlugin, lua: &dyn Evaluator) -
         chosen.origins.iter().find(|(to, _)| *to == placed)
     };
     let (placed, from) = layout::MARKS.iter().find_map(handler)?;
-    let file = fs::canonicalize(dir.join(from.strip_prefix(prefix)?.trim_start_matches('/'))).ok()?;
+    let file =
+        fs::canonicalize(dir.join(from.strip_prefix(prefix)?.trim_start_matches('/'))).ok()?;
     around::listed_above(dir, &file, placed, lua)
 }
 
 /// Chooses the version. If rockspec and handler differ, one of them was not updated, so the newer one counts.
-fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: VersionHints) -> Option<String> {
+fn version(
+    code: Option<String>,
+    rockspec: Option<(String, bool)>,
+    said: VersionHints,
+) -> Option<String> {
     let (is_named, rockspec, rock) = match said {
         VersionHints::Rockspec => (true, rockspec, None),
-        VersionHints::Above(above) => (false, above.map(|version| (version, true)).or(rockspec), None),
+        VersionHints::Above(above) => (
+            false,
+            above.map(|version| (version, true)).or(rockspec),
+            None,
+        ),
         VersionHints::Name(rock) => (false, rockspec, rock),
     };
     match (code, rockspec) {
@@ -239,7 +314,11 @@ fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: Version
 impl Sources {
     /// The names of the plugins, if [`LoadOptions::name`] has to choose one.
     pub fn several(&self) -> Option<&[String]> {
-        if let Outcome::Several(names) = &self.found { Some(names) } else { None }
+        if let Outcome::Several(names) = &self.found {
+            Some(names)
+        } else {
+            None
+        }
     }
 
     /// Makes the package, without the modules that all Kongs of the options have. The version is that of the options, else that of
@@ -248,38 +327,67 @@ impl Sources {
     /// # Errors
     /// `MULTIPLE_PLUGINS`, `ARCHIVE_NESTED`, `DECLARATION_INVALID`, and those of [`Package::new`].
     pub fn pack(self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
-        let ChosenPlugin { plugin, files, origins, mut beside, nearby, rockspec, version: listed, .. } =
-            match self.found {
-                Outcome::Plugin(chosen) => *chosen,
-                Outcome::Several(names) => {
-                    let message = format!("it contains {} plugins: {}", names.len(), shown_all(&names));
-                    return Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"));
-                }
-                Outcome::Inner { stem, .. } => {
-                    let message = format!("{stem:?} is an archive in an archive in an archive");
-                    return Err(refused(Code::ARCHIVE_NESTED, message));
-                }
-            };
+        let ChosenPlugin {
+            plugin,
+            files,
+            origins,
+            mut beside,
+            nearby,
+            rockspec,
+            version: listed,
+            ..
+        } = match self.found {
+            Outcome::Plugin(chosen) => *chosen,
+            Outcome::Several(names) => {
+                let message = format!("it contains {} plugins: {}", names.len(), shown_all(&names));
+                return Err(
+                    Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name")
+                );
+            }
+            Outcome::Inner { stem, .. } => {
+                let message = format!("{stem:?} is an archive in an archive in an archive");
+                return Err(refused(Code::ARCHIVE_NESTED, message));
+            }
+        };
 
-        beside.retain(|module| options.allow_shadow || !extras::is_on_all(&module.path, &options.kongs));
-        let left_out = nearby.into_iter().filter(|path| beside.iter().all(|module| module.from != *path));
-        let mut package =
-            Package { left_out: left_out.take(MAX_LEFT_OUT).collect(), ..Package::new(plugin, files)? };
+        beside.retain(|module| {
+            options.allow_shadow || !extras::is_on_all(&module.path, &options.kongs)
+        });
+        let left_out = nearby
+            .into_iter()
+            .filter(|path| beside.iter().all(|module| module.from != *path));
+        let mut package = Package {
+            left_out: left_out.take(MAX_LEFT_OUT).collect(),
+            ..Package::new(plugin, files)?
+        };
         package.nginx()?;
 
-        let origins =
-            beside.iter().map(|module| (module.path.clone(), module.from.clone())).chain(origins).collect();
+        let origins = beside
+            .iter()
+            .map(|module| (module.path.clone(), module.from.clone()))
+            .chain(origins)
+            .collect();
         if !beside.is_empty() {
-            package = package
-                .with_extras(beside.into_iter().map(|module| (module.path, module.bytes)).collect())?;
+            package = package.with_extras(
+                beside
+                    .into_iter()
+                    .map(|module| (module.path, module.bytes))
+                    .collect(),
+            )?;
         }
 
         let found = version(naming::version_of_code(&package), listed, self.hints);
         if let Some(version) = options.version.clone().or(found) {
             package.version = version;
         }
-        let (dependencies, oddities) =
-            rockspec.map(|spec| (spec.dependencies, spec.oddities)).unwrap_or_default();
-        Ok(LoadedPackage { package, origins, dependencies, oddities })
+        let (dependencies, oddities) = rockspec
+            .map(|spec| (spec.dependencies, spec.oddities))
+            .unwrap_or_default();
+        Ok(LoadedPackage {
+            package,
+            origins,
+            dependencies,
+            oddities,
+        })
     }
 }

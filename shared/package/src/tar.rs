@@ -30,7 +30,9 @@ pub(super) fn is_header(block: &[u8]) -> bool {
         .enumerate()
         .map(|(i, b)| u32::from(if (148..156).contains(&i) { b' ' } else { *b }))
         .sum();
-    Header::from_byte_slice(block).cksum().is_ok_and(|c| c == sum)
+    Header::from_byte_slice(block)
+        .cksum()
+        .is_ok_and(|c| c == sum)
 }
 
 /// What extended headers said about the entry that follows.
@@ -65,14 +67,23 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
             return Err(corrupt("a header has a wrong checksum"));
         }
         let header = Header::from_byte_slice(&block);
-        let size = header.entry_size().map_err(|_| corrupt("a header has no valid size"))?;
+        let size = header
+            .entry_size()
+            .map_err(|_| corrupt("a header has no valid size"))?;
         match header.entry_type() {
             EntryType::XHeader => pax(&extended(input, size)?, &mut extension)?,
             EntryType::XGlobalHeader => global(&extended(input, size)?)?,
             EntryType::GNULongName => set(&mut extension.path, gnu(extended(input, size)?))?,
             EntryType::GNULongLink => set(&mut extension.target, gnu(extended(input, size)?))?,
             kind => {
-                entry(input, header, kind, size, std::mem::take(&mut extension), tree)?;
+                entry(
+                    input,
+                    header,
+                    kind,
+                    size,
+                    std::mem::take(&mut extension),
+                    tree,
+                )?;
                 continue;
             }
         }
@@ -111,16 +122,29 @@ fn entry(
     if extension.size.is_some_and(|s| s != size) {
         return Err(corrupt(format!("{} has two sizes", shown())));
     }
-    let mode = header.mode().map_err(|_| corrupt(format!("{} has no valid mode", shown())))?;
+    let mode = header
+        .mode()
+        .map_err(|_| corrupt(format!("{} has no valid mode", shown())))?;
     let directory = kind.is_dir() || kind.is_file() && path.ends_with(b"/");
     // Shared directories often carry set-group-id; only a file's bit would ever take effect.
     if mode & 0o6000 != 0 && !directory {
-        return Err(refused(Code::MODE_NOT_ALLOWED, format!("{} is set-user-id or set-group-id", shown())));
+        return Err(refused(
+            Code::MODE_NOT_ALLOWED,
+            format!("{} is set-user-id or set-group-id", shown()),
+        ));
     }
 
-    let special = |what: &str| Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, format!("{} is {what}", shown())));
+    let special = |what: &str| {
+        Err(refused(
+            Code::SPECIAL_FILE_NOT_ALLOWED,
+            format!("{} is {what}", shown()),
+        ))
+    };
     if size != 0 && (directory || kind == EntryType::Symlink) {
-        return Err(corrupt(format!("{} has content, which its type cannot have", shown())));
+        return Err(corrupt(format!(
+            "{} has content, which its type cannot have",
+            shown()
+        )));
     }
 
     match kind {
@@ -141,17 +165,24 @@ fn entry(
         EntryType::Symlink => {
             let target = match extension.target {
                 Some(target) => target,
-                None => header.link_name_bytes().map(|t| t.into_owned()).unwrap_or_default(),
+                None => header
+                    .link_name_bytes()
+                    .map(|t| t.into_owned())
+                    .unwrap_or_default(),
             };
             tree.link(&path, &target)
         }
-        EntryType::Link => {
-            Err(refused(Code::LINK_NOT_ALLOWED, format!("{} is a hard link to another file", shown())))
-        }
+        EntryType::Link => Err(refused(
+            Code::LINK_NOT_ALLOWED,
+            format!("{} is a hard link to another file", shown()),
+        )),
         EntryType::Char | EntryType::Block => special("a device"),
         EntryType::Fifo => special("a pipe"),
         EntryType::GNUSparse => special("a sparse file"),
-        other => special(&format!("of the unknown type {:?}", char::from(other.as_byte()))),
+        other => special(&format!(
+            "of the unknown type {:?}",
+            char::from(other.as_byte())
+        )),
     }
 }
 
@@ -161,7 +192,10 @@ fn name(header: &Header) -> Result<Vec<u8>, Fault> {
     let end = field.iter().position(|b| *b == 0).unwrap_or(field.len());
     if field[end..].iter().any(|b| *b != 0) {
         let name = shown(&String::from_utf8_lossy(&field[..end]));
-        return Err(refused(Code::PATH_ESCAPE, format!("{name} has a NUL byte in its name")));
+        return Err(refused(
+            Code::PATH_ESCAPE,
+            format!("{name} has a NUL byte in its name"),
+        ));
     }
     Ok(header.path_bytes().into_owned())
 }
@@ -191,7 +225,9 @@ fn gnu(mut name: Vec<u8>) -> Vec<u8> {
 fn set<T>(slot: &mut Option<T>, value: T) -> Result<(), Fault> {
     match slot.replace(value) {
         None => Ok(()),
-        Some(_) => Err(corrupt("two extended headers set the same field of one file")),
+        Some(_) => Err(corrupt(
+            "two extended headers set the same field of one file",
+        )),
     }
 }
 
@@ -204,9 +240,14 @@ fn records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, Fault> {
     let mut found = Vec::new();
     while !bytes.is_empty() {
         let blank = bytes.iter().position(|b| *b == b' ').ok_or_else(bad)?;
-        let length =
-            std::str::from_utf8(&bytes[..blank]).ok().and_then(|n| n.parse().ok()).ok_or_else(bad)?;
-        let record = bytes.get(blank + 1..length).and_then(|r| r.strip_suffix(b"\n")).ok_or_else(bad)?;
+        let length = std::str::from_utf8(&bytes[..blank])
+            .ok()
+            .and_then(|n| n.parse().ok())
+            .ok_or_else(bad)?;
+        let record = bytes
+            .get(blank + 1..length)
+            .and_then(|r| r.strip_suffix(b"\n"))
+            .ok_or_else(bad)?;
         let equals = record.iter().position(|b| *b == b'=').ok_or_else(bad)?;
         found.push((&record[..equals], &record[equals + 1..]));
         bytes = &bytes[length..];
@@ -216,8 +257,11 @@ fn records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, Fault> {
 
 fn sparse(key: &[u8]) -> Result<(), Fault> {
     if key.starts_with(b"GNU.sparse.") {
-        return Err(Fault::new(Code::SPECIAL_FILE_NOT_ALLOWED, "the archive contains a sparse file")
-            .hint("pack it again without --sparse"));
+        return Err(Fault::new(
+            Code::SPECIAL_FILE_NOT_ALLOWED,
+            "the archive contains a sparse file",
+        )
+        .hint("pack it again without --sparse"));
     }
     Ok(())
 }

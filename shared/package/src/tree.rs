@@ -74,11 +74,20 @@ fn budget(path: &str) -> Option<usize> {
 impl Tree {
     pub fn new() -> Self {
         let left = [MAX_TOTAL_BYTES, MAX_TOTAL_BYTES, MAX_INNER, MAX_FILE_BYTES];
-        Self { nodes: BTreeMap::new(), linked: BTreeSet::new(), entries: 0, left, is_for_executables: false }
+        Self {
+            nodes: BTreeMap::new(),
+            linked: BTreeSet::new(),
+            entries: 0,
+            left,
+            is_for_executables: false,
+        }
     }
 
     pub fn for_executables() -> Self {
-        Self { is_for_executables: true, ..Self::new() }
+        Self {
+            is_for_executables: true,
+            ..Self::new()
+        }
     }
 
     pub fn is_built_rock(&self) -> bool {
@@ -104,7 +113,9 @@ impl Tree {
         if path::leads_out(&path, target) {
             return Err(link_out(&path, &String::from_utf8_lossy(target)));
         }
-        if path::canonical(&path).is_some_and(|c| !path::is_in_ignored_dir(c.above)) && !path::hidden(&path) {
+        if path::canonical(&path).is_some_and(|c| !path::is_in_ignored_dir(c.above))
+            && !path::hidden(&path)
+        {
             return Err(link_inside(&path));
         }
         self.put(path, Node::Link)
@@ -131,7 +142,9 @@ impl Tree {
         let mut buffer = vec![0; BUFFER];
         let mut read = 0;
         loop {
-            let n = content.read(&mut buffer).map_err(|e| archive::unreadable(&e, &path))?;
+            let n = content
+                .read(&mut buffer)
+                .map_err(|e| archive::unreadable(&e, &path))?;
             if n == 0 {
                 break;
             }
@@ -162,7 +175,10 @@ impl Tree {
             let mut bytes = Vec::new();
             content.take(go::HEAD as u64).read_to_end(&mut bytes)?;
             if !go::is_kept(&path, &bytes) {
-                return Ok((bytes.len() as u64 + io::copy(content, &mut io::sink())?, Body::Foreign));
+                return Ok((
+                    bytes.len() as u64 + io::copy(content, &mut io::sink())?,
+                    Body::Foreign,
+                ));
             }
             content.read_to_end(&mut bytes)?;
             Ok((bytes.len() as u64, Body::Kept(bytes)))
@@ -188,12 +204,18 @@ impl Tree {
         if entries <= MAX_ENTRIES {
             return Ok(());
         }
-        Err(refused(Code::TOO_MANY_ENTRIES, format!("more than {MAX_ENTRIES} entries")))
+        Err(refused(
+            Code::TOO_MANY_ENTRIES,
+            format!("more than {MAX_ENTRIES} entries"),
+        ))
     }
 
     fn put(&mut self, path: String, node: Node) -> Result<(), Fault> {
         if path.is_empty() {
-            return Err(refused(Code::PATH_INVALID, "a file or link has an empty name"));
+            return Err(refused(
+                Code::PATH_INVALID,
+                "a file or link has an empty name",
+            ));
         }
         self.put_directories_above(&path)?;
         Self::room(self.nodes.len() + 1)?;
@@ -227,14 +249,24 @@ impl Tree {
 }
 
 pub(super) fn twice(path: &str) -> Fault {
-    refused(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path)))
+    refused(
+        Code::DUPLICATE_PATH,
+        format!("{} occurs twice", shown(path)),
+    )
 }
 
 pub(super) fn link_out(path: &str, target: &str) -> Fault {
-    let message = format!("{} is a link to {}, outside of the plugin's sources", shown(path), shown(target));
+    let message = format!(
+        "{} is a link to {}, outside of the plugin's sources",
+        shown(path),
+        shown(target)
+    );
     refused(Code::LINK_NOT_ALLOWED, message)
 }
 
 pub(super) fn link_inside(path: &str) -> Fault {
-    refused(Code::LINK_NOT_ALLOWED, format!("{} is a link, which a plugin must not contain", shown(path)))
+    refused(
+        Code::LINK_NOT_ALLOWED,
+        format!("{} is a link, which a plugin must not contain", shown(path)),
+    )
 }

@@ -28,9 +28,13 @@ pub fn header(package: &Package, size: u64, signature: &str) -> UploadMessage {
         origin: package.origin.clone(),
         libraries: package.libraries.clone(),
     };
-    UploadMessage { part: Some(Part::Header(header)) }
+    UploadMessage {
+        part: Some(Part::Header(header)),
+    }
 }
 
 pub fn chunk(piece: Bytes) -> UploadMessage {
-    UploadMessage { part: Some(Part::Chunk(piece.into())) }
+    UploadMessage {
+        part: Some(Part::Chunk(piece.into())),
+    }
 }

@@ -45,7 +45,10 @@ pub(super) fn read<R: io::BufRead + Seek>(
     let failed = |e: io::Error| unreadable(&e, "");
     let length = input.seek(SeekFrom::End(0)).map_err(failed)?;
     let (list_at, entries) = list(input, length)?;
-    let total = entries.iter().try_fold(0u64, |sum, e| sum.checked_add(e.size)).unwrap_or(u64::MAX);
+    let total = entries
+        .iter()
+        .try_fold(0u64, |sum, e| sum.checked_add(e.size))
+        .unwrap_or(u64::MAX);
     *unpacked = unpacked.checked_sub(total).ok_or_else(too_large)?;
 
     // Sorted by position: an entry that begins before the end of the one before overlaps it.
@@ -103,18 +106,27 @@ fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>),
     };
 
     let end = &tail[at..];
-    let (count, size, start) = (usize::from(u16_at(end, 10)), u32_at(end, 12), u32_at(end, 16));
+    let (count, size, start) = (
+        usize::from(u16_at(end, 10)),
+        u32_at(end, 12),
+        u32_at(end, 16),
+    );
     if u16_at(end, 4) != 0 || u16_at(end, 6) != 0 || usize::from(u16_at(end, 8)) != count {
         return Err(corrupt("the archive is one part of a split archive"));
     }
     if count == 0xffff || count > MAX_ENTRIES || size as usize > MAX_ENTRIES * LIST_BYTES_EACH {
-        return Err(refused(Code::TOO_MANY_ENTRIES, format!("more than {MAX_ENTRIES} entries")));
+        return Err(refused(
+            Code::TOO_MANY_ENTRIES,
+            format!("more than {MAX_ENTRIES} entries"),
+        ));
     }
     if u64::from(start) + u64::from(size) != tail_at + at as u64 {
         return Err(corrupt("the list of entries is not where the archive says"));
     }
 
-    input.seek(SeekFrom::Start(u64::from(start))).map_err(failed)?;
+    input
+        .seek(SeekFrom::Start(u64::from(start)))
+        .map_err(failed)?;
     let mut list = vec![0; size as usize];
     exactly(input, &mut list, "the list of entries")?;
     let mut rest = list.as_slice();
@@ -136,8 +148,11 @@ fn central(b: &[u8]) -> Result<(Entry, usize), Fault> {
     if b.len() < CENTRAL || !b.starts_with(b"PK\x01\x02") {
         return Err(bad());
     }
-    let (name, extra, comment) =
-        (usize::from(u16_at(b, 28)), usize::from(u16_at(b, 30)), usize::from(u16_at(b, 32)));
+    let (name, extra, comment) = (
+        usize::from(u16_at(b, 28)),
+        usize::from(u16_at(b, 30)),
+        usize::from(u16_at(b, 32)),
+    );
     let used = CENTRAL + name + extra + comment;
     if b.len() < used {
         return Err(bad());
@@ -175,7 +190,11 @@ fn local(input: &mut dyn Read, entry: &Entry, shown: &str) -> Result<u64, Fault>
     // Streaming writers put sizes and checksum behind the data, and zeros here. All ones come from a writer that did
     // not know yet whether it would need zip64.
     let streamed = u16_at(&b, 6) & 8 != 0;
-    for (at, value) in [(14, u64::from(entry.crc)), (18, entry.packed), (22, entry.size)] {
+    for (at, value) in [
+        (14, u64::from(entry.crc)),
+        (18, entry.packed),
+        (22, entry.size),
+    ] {
         let said = u64::from(u32_at(&b, at));
         if said != value && !(streamed && said == 0) && !(at > 14 && said == u64::from(u32::MAX)) {
             return Err(differs());
@@ -190,23 +209,35 @@ fn local(input: &mut dyn Read, entry: &Entry, shown: &str) -> Result<u64, Fault>
     Ok((LOCAL + bytes.len()) as u64)
 }
 
-fn unpack<R: io::BufRead>(input: &mut R, entry: &Entry, shown: &str, tree: &mut Tree) -> Result<(), Fault> {
+fn unpack<R: io::BufRead>(
+    input: &mut R,
+    entry: &Entry,
+    shown: &str,
+    tree: &mut Tree,
+) -> Result<(), Fault> {
     if entry.flags & 1 != 0 {
-        return Err(Fault::new(Code::ARCHIVE_ENCRYPTED, format!("{shown} is encrypted"))
-            .hint("pack it again without a password"));
+        return Err(
+            Fault::new(Code::ARCHIVE_ENCRYPTED, format!("{shown} is encrypted"))
+                .hint("pack it again without a password"),
+        );
     }
 
     const TYPE: u32 = 0o170_000;
     let kind = entry.mode & TYPE;
     let directory = entry.name.ends_with(b"/");
     if entry.mode & 0o6000 != 0 && !directory {
-        return Err(refused(Code::MODE_NOT_ALLOWED, format!("{shown} is set-user-id or set-group-id")));
+        return Err(refused(
+            Code::MODE_NOT_ALLOWED,
+            format!("{shown} is set-user-id or set-group-id"),
+        ));
     }
     match kind {
         0o040_000 if directory => {}
         0 | 0o100_000 => {}
         0o120_000 if !directory && entry.size <= MAX_TARGET => {}
-        0o040_000 | 0o120_000 => return Err(corrupt(format!("{shown} has two contradicting types"))),
+        0o040_000 | 0o120_000 => {
+            return Err(corrupt(format!("{shown} has two contradicting types")));
+        }
         _ => {
             let message = format!("{shown} is neither a file nor a directory");
             return Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, message));
@@ -216,22 +247,33 @@ fn unpack<R: io::BufRead>(input: &mut R, entry: &Entry, shown: &str, tree: &mut 
     if directory {
         return match entry.size {
             0 => tree.directory(&entry.name),
-            _ => Err(corrupt(format!("{shown} has content, which a directory cannot have"))),
+            _ => Err(corrupt(format!(
+                "{shown} has content, which a directory cannot have"
+            ))),
         };
     }
 
     let mut packed = input.take(entry.packed);
     let (read, crc) = match entry.method {
         0 => content(&mut packed, entry, kind == 0o120_000, tree)?,
-        8 => content(&mut DeflateDecoder::new(&mut packed), entry, kind == 0o120_000, tree)?,
+        8 => content(
+            &mut DeflateDecoder::new(&mut packed),
+            entry,
+            kind == 0o120_000,
+            tree,
+        )?,
         other => {
-            return Err(corrupt(format!("{shown} is compressed with method {other}"))
-                .hint("pack it again with the usual method, deflate"));
+            return Err(
+                corrupt(format!("{shown} is compressed with method {other}"))
+                    .hint("pack it again with the usual method, deflate"),
+            );
         }
     };
 
     if packed.limit() != 0 && read == entry.size && crc == entry.crc {
-        return Err(corrupt(format!("{shown} has extra bytes after its content")));
+        return Err(corrupt(format!(
+            "{shown} has extra bytes after its content"
+        )));
     }
     if read < entry.size || crc != entry.crc {
         return Err(corrupt(format!("{shown} has a wrong checksum or size")));
@@ -240,11 +282,22 @@ fn unpack<R: io::BufRead>(input: &mut R, entry: &Entry, shown: &str, tree: &mut 
 }
 
 /// Reads one entry's content; more than the list promised is an error before it is kept.
-fn content(input: &mut dyn Read, entry: &Entry, link: bool, tree: &mut Tree) -> Result<(u64, u32), Fault> {
-    let mut checked = CrcReader { inner: input, left: entry.size, crc: Crc::new() };
+fn content(
+    input: &mut dyn Read,
+    entry: &Entry,
+    link: bool,
+    tree: &mut Tree,
+) -> Result<(u64, u32), Fault> {
+    let mut checked = CrcReader {
+        inner: input,
+        left: entry.size,
+        crc: Crc::new(),
+    };
     let read = if link {
         let mut target = Vec::new();
-        checked.read_to_end(&mut target).map_err(|e| unreadable(&e, ""))?;
+        checked
+            .read_to_end(&mut target)
+            .map_err(|e| unreadable(&e, ""))?;
         tree.link(&entry.name, &target)?;
         target.len() as u64
     } else {
@@ -272,7 +325,10 @@ impl Read for CrcReader<'_> {
             other => other?,
         };
         self.left = self.left.checked_sub(n as u64).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "there is more data than the archive declares")
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "there is more data than the archive declares",
+            )
         })?;
         self.crc.update(&buffer[..n]);
         Ok(n)

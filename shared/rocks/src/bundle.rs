@@ -24,17 +24,28 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
     let mut namespaces: BTreeMap<&str, Files> = BTreeMap::new();
     for rock in &lock.rocks {
         if let Some((user, bytes)) = rock.namespace.as_deref().zip(files.get(&rock.file)) {
-            namespaces.entry(user).or_default().insert(rock.file.clone(), bytes.clone());
+            namespaces
+                .entry(user)
+                .or_default()
+                .insert(rock.file.clone(), bytes.clone());
         }
     }
     add_manifests(&mut files)?;
     for (user, mut own) in namespaces {
         add_manifests(&mut own)?;
-        files.extend(own.into_iter().map(|(name, bytes)| (format!("manifests/{user}/{name}"), bytes)));
+        files.extend(
+            own.into_iter()
+                .map(|(name, bytes)| (format!("manifests/{user}/{name}"), bytes)),
+        );
     }
     files.insert(LOCK.into(), lock.text().into_bytes());
 
-    let tar = rock::tar(files.iter().map(|(name, bytes)| (name.clone(), bytes.as_slice())), Vec::new())?;
+    let tar = rock::tar(
+        files
+            .iter()
+            .map(|(name, bytes)| (name.clone(), bytes.as_slice())),
+        Vec::new(),
+    )?;
     if !gzip {
         return Ok(tar);
     }
@@ -46,7 +57,10 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
 
 fn add_manifests(files: &mut Files) -> io::Result<()> {
     let mut manifest = Manifest::default();
-    files.keys().filter_map(|file| RockFile::parse(file)).for_each(|file| manifest.add(&file));
+    files
+        .keys()
+        .filter_map(|file| RockFile::parse(file))
+        .for_each(|file| manifest.add(&file));
     // `luarocks-admin make_manifest` would leave a zipped manifest out of date.
     for name in MANIFESTS.into_iter().filter(|name| !name.ends_with(".zip")) {
         files.insert(name.into(), manifest.write(name)?);
@@ -60,7 +74,11 @@ fn add_manifests(files: &mut Files) -> io::Result<()> {
 /// The bundle is damaged.
 pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
     let is_gzip = input.fill_buf()?.starts_with(&[0x1f, 0x8b]);
-    let input: Box<dyn Read> = if is_gzip { Box::new(MultiGzDecoder::new(input)) } else { Box::new(input) };
+    let input: Box<dyn Read> = if is_gzip {
+        Box::new(MultiGzDecoder::new(input))
+    } else {
+        Box::new(input)
+    };
 
     let mut files = Files::new();
     let read = entries(input.take(MAX_UNPACKED), &mut files);
@@ -78,8 +96,11 @@ pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
 fn entries(input: impl Read, files: &mut Files) -> io::Result<()> {
     for entry in tar::Archive::new(input).entries()? {
         let mut entry = entry?;
-        let name = String::from_utf8_lossy(&entry.path_bytes()).trim_start_matches("./").to_owned();
-        let is_known = name == LOCK || MANIFESTS.contains(&name.as_str()) || RockFile::parse(&name).is_some();
+        let name = String::from_utf8_lossy(&entry.path_bytes())
+            .trim_start_matches("./")
+            .to_owned();
+        let is_known =
+            name == LOCK || MANIFESTS.contains(&name.as_str()) || RockFile::parse(&name).is_some();
         if is_known && entry.header().entry_type().is_file() {
             entry.read_to_end(files.entry(name).or_default())?;
         }

@@ -84,11 +84,18 @@ impl LockedRock {
     pub fn files(&self) -> impl Iterator<Item = (RockFile, Digest)> {
         let packed = self.source.as_ref().map(|source| {
             (
-                RockFile { name: self.name.clone(), version: self.version.clone(), arch: "src".into() },
+                RockFile {
+                    name: self.name.clone(),
+                    version: self.version.clone(),
+                    arch: "src".into(),
+                },
                 source.rock_sha256,
             )
         });
-        RockFile::parse(&self.file).map(|file| (file, self.sha256)).into_iter().chain(packed)
+        RockFile::parse(&self.file)
+            .map(|file| (file, self.sha256))
+            .into_iter()
+            .chain(packed)
     }
 }
 
@@ -96,17 +103,24 @@ impl Lock {
     /// # Errors
     /// Why the text is no lock.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let lock: Self =
-            toml::from_str(text.trim_start_matches('\u{feff}')).map_err(|e| e.message().to_owned())?;
+        let lock: Self = toml::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|e| e.message().to_owned())?;
         if lock.format != FORMAT {
-            return Err(format!("it has format {}, and this kctl reads format {FORMAT}", lock.format));
+            return Err(format!(
+                "it has format {}, and this kctl reads format {FORMAT}",
+                lock.format
+            ));
         }
 
         let mut names = BTreeSet::new();
         for rock in &lock.rocks {
-            if !RockFile::parse(&rock.file).is_some_and(|f| f.name == rock.name && f.version == rock.version)
+            if !RockFile::parse(&rock.file)
+                .is_some_and(|f| f.name == rock.name && f.version == rock.version)
             {
-                return Err(format!("{:?} is not a file of {:?} {}", rock.file, rock.name, rock.version));
+                return Err(format!(
+                    "{:?} is not a file of {:?} {}",
+                    rock.file, rock.name, rock.version
+                ));
             }
             if let Some(user) = rock.namespace.as_ref().filter(|user| !is_name(user)) {
                 return Err(format!("{user:?} is not a namespace"));

@@ -11,7 +11,12 @@ use crate::{RockVersion, is_name};
 
 /// The names of a server's manifest, in the order in which to try them. LuaRocks does not update the one in JSON, so those that
 /// it writes come first. The last one also lists rocks that exclude Lua 5.1.
-pub const MANIFESTS: [&str; 4] = ["manifest-5.1.zip", "manifest-5.1", "manifest-5.1.json", "manifest"];
+pub const MANIFESTS: [&str; 4] = [
+    "manifest-5.1.zip",
+    "manifest-5.1",
+    "manifest-5.1.json",
+    "manifest",
+];
 /// Bytes of a manifest, packed or unpacked. That of the public server has about 5 MiB.
 pub const MAX_MANIFEST: u64 = 64 << 20;
 /// The kinds of files that need no compiler, the most convenient first.
@@ -34,13 +39,22 @@ impl RockFile {
             None => file.strip_suffix(".rock")?.rsplit_once('.')?,
         };
         let (name, _) = stem.rsplit_once('-')?.0.rsplit_once('-')?;
-        let version = RockVersion::parse(&stem[name.len() + 1..]).filter(|v| v.revision().is_some())?;
-        (is_name(name) && is_name(arch)).then(|| Self { name: name.into(), version, arch: arch.into() })
+        let version =
+            RockVersion::parse(&stem[name.len() + 1..]).filter(|v| v.revision().is_some())?;
+        (is_name(name) && is_name(arch)).then(|| Self {
+            name: name.into(),
+            version,
+            arch: arch.into(),
+        })
     }
 
     /// The files that a server may have of a version that its manifest does not list.
     pub fn guesses(name: &str, version: &RockVersion) -> [Self; 3] {
-        PORTABLE.map(|arch| Self { name: name.into(), version: version.clone(), arch: arch.into() })
+        PORTABLE.map(|arch| Self {
+            name: name.into(),
+            version: version.clone(),
+            arch: arch.into(),
+        })
     }
 
     pub fn is_rockspec(&self) -> bool {
@@ -55,7 +69,11 @@ impl RockFile {
 
 impl fmt::Display for RockFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, version, arch } = self;
+        let Self {
+            name,
+            version,
+            arch,
+        } = self;
         match self.is_rockspec() {
             true => write!(f, "{name}-{version}.rockspec"),
             false => write!(f, "{name}-{version}.{arch}.rock"),
@@ -99,13 +117,21 @@ impl Manifest {
     fn from_json(bytes: &[u8]) -> Result<Self, String> {
         let json: Value = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
         // Lua's encoders write an empty table as an array.
-        let is_table = |value: &&Value| value.is_object() || value.as_array().is_some_and(Vec::is_empty);
-        let repository = json.get("repository").filter(is_table).ok_or("it has no repository")?;
+        let is_table =
+            |value: &&Value| value.is_object() || value.as_array().is_some_and(Vec::is_empty);
+        let repository = json
+            .get("repository")
+            .filter(is_table)
+            .ok_or("it has no repository")?;
 
         let mut manifest = Self::default();
         for (name, versions) in repository.as_object().into_iter().flatten() {
             for (version, files) in versions.as_object().into_iter().flatten() {
-                let archs = files.as_array().into_iter().flatten().filter_map(|file| file["arch"].as_str());
+                let archs = files
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|file| file["arch"].as_str());
                 archs.for_each(|arch| manifest.insert(name, version, arch));
             }
         }
@@ -116,7 +142,10 @@ impl Manifest {
     fn insert(&mut self, name: &str, version: &str, arch: &str) {
         if [name, version, arch].into_iter().all(is_name) {
             let versions = self.0.entry(name.to_ascii_lowercase()).or_default();
-            versions.entry(version.into()).or_default().insert(arch.into());
+            versions
+                .entry(version.into())
+                .or_default()
+                .insert(arch.into());
         }
     }
 
@@ -133,11 +162,19 @@ impl Manifest {
     pub fn files(&self, name: &str) -> Vec<RockFile> {
         let mut files = Vec::new();
         for (version, archs) in self.0.get(name).into_iter().flatten() {
-            let Some(version) = RockVersion::parse(version) else { continue };
+            let Some(version) = RockVersion::parse(version) else {
+                continue;
+            };
             let portable = PORTABLE.into_iter().filter(|arch| archs.contains(*arch));
-            let native = archs.iter().map(String::as_str).filter(|arch| arch.starts_with("linux-"));
-            let file =
-                |arch: &str| RockFile { name: name.into(), version: version.clone(), arch: arch.into() };
+            let native = archs
+                .iter()
+                .map(String::as_str)
+                .filter(|arch| arch.starts_with("linux-"));
+            let file = |arch: &str| RockFile {
+                name: name.into(),
+                version: version.clone(),
+                arch: arch.into(),
+            };
             files.extend(portable.chain(native).map(file));
         }
         files.sort_by(|a, b| b.version.cmp(&a.version));
@@ -147,14 +184,20 @@ impl Manifest {
     /// Names that the user may have meant, the most likely first.
     pub fn near<'a>(names: impl Iterator<Item = &'a str>, wanted: &str) -> Vec<&'a str> {
         fn bare(name: &str) -> &str {
-            name.strip_prefix("kong-plugin-").or_else(|| name.strip_prefix("kong-")).unwrap_or(name)
+            name.strip_prefix("kong-plugin-")
+                .or_else(|| name.strip_prefix("kong-"))
+                .unwrap_or(name)
         }
 
         let wanted = bare(wanted);
         let most = (wanted.len() / 4).clamp(1, 3);
         let similar = names.filter(|name| bare(name).len().abs_diff(wanted.len()) <= most);
         let ranked = similar.map(|name| {
-            (strsim::damerau_levenshtein(bare(name), wanted), !name.starts_with("kong-plugin-"), name)
+            (
+                strsim::damerau_levenshtein(bare(name), wanted),
+                !name.starts_with("kong-plugin-"),
+                name,
+            )
         });
         let ranked: BTreeSet<_> = ranked.filter(|(mistakes, ..)| *mistakes <= most).collect();
         ranked.into_iter().take(3).map(|(.., name)| name).collect()
@@ -168,8 +211,13 @@ impl Manifest {
         if file.ends_with(".json") {
             return Ok(self.to_json().to_string().into_bytes());
         }
-        let Some(inner) = file.strip_suffix(".zip") else { return Ok(self.to_lua().into_bytes()) };
-        rock::zip([(inner, self.to_lua().as_bytes())].into_iter(), Default::default())
+        let Some(inner) = file.strip_suffix(".zip") else {
+            return Ok(self.to_lua().into_bytes());
+        };
+        rock::zip(
+            [(inner, self.to_lua().as_bytes())].into_iter(),
+            Default::default(),
+        )
     }
 
     fn to_lua(&self) -> String {
@@ -177,9 +225,12 @@ impl Manifest {
         for (name, versions) in &self.0 {
             let _infallible = writeln!(lua, "   [\"{name}\"] = {{");
             for (version, archs) in versions {
-                let files: Vec<String> =
-                    archs.iter().map(|arch| format!("{{ arch = \"{arch}\" }}")).collect();
-                let _infallible = writeln!(lua, "      [\"{version}\"] = {{ {} }},", files.join(", "));
+                let files: Vec<String> = archs
+                    .iter()
+                    .map(|arch| format!("{{ arch = \"{arch}\" }}"))
+                    .collect();
+                let _infallible =
+                    writeln!(lua, "      [\"{version}\"] = {{ {} }},", files.join(", "));
             }
             lua.push_str("   },\n");
         }
@@ -187,10 +238,20 @@ impl Manifest {
     }
 
     fn to_json(&self) -> Value {
-        let files =
-            |archs: &BTreeSet<String>| archs.iter().map(|arch| json!({"arch": arch})).collect::<Value>();
+        let files = |archs: &BTreeSet<String>| {
+            archs
+                .iter()
+                .map(|arch| json!({"arch": arch}))
+                .collect::<Value>()
+        };
         let rocks = self.0.iter().map(|(name, versions)| {
-            (name, versions.iter().map(|(version, archs)| (version, files(archs))).collect::<Value>())
+            (
+                name,
+                versions
+                    .iter()
+                    .map(|(version, archs)| (version, files(archs)))
+                    .collect::<Value>(),
+            )
         });
         json!({"commands": {}, "modules": {}, "repository": rocks.collect::<Value>()})
     }
@@ -200,7 +261,10 @@ fn unzip(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let mut archive = zip::ZipArchive::new(Cursor::new(bytes)).map_err(|e| e.to_string())?;
     let mut text = Vec::new();
     let first = archive.by_index(0).map_err(|e| e.to_string())?;
-    first.take(MAX_MANIFEST + 1).read_to_end(&mut text).map_err(|e| e.to_string())?;
+    first
+        .take(MAX_MANIFEST + 1)
+        .read_to_end(&mut text)
+        .map_err(|e| e.to_string())?;
     if text.len() as u64 > MAX_MANIFEST {
         return Err(format!("it unpacks to more than {MAX_MANIFEST} bytes"));
     }

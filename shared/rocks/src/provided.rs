@@ -65,7 +65,9 @@ impl KongRocks {
             rocks.extend(table(KONG, kong));
         }
         rocks.extend(
-            self.reported.iter().map(|(name, version)| (name.to_lowercase(), RockVersion::parse(version))),
+            self.reported
+                .iter()
+                .map(|(name, version)| (name.to_lowercase(), RockVersion::parse(version))),
         );
         rocks.extend(table(OPENRESTY, kong));
         for (fork, original) in FORKS {
@@ -73,7 +75,10 @@ impl KongRocks {
                 rocks.insert(original.into(), version);
             }
         }
-        rocks.insert("kong".into(), RockVersion::parse(kong_numbers(&self.version)));
+        rocks.insert(
+            "kong".into(),
+            RockVersion::parse(kong_numbers(&self.version)),
+        );
         rocks
     }
 }
@@ -81,8 +86,11 @@ impl KongRocks {
 fn table(text: &str, kong: (u16, u16)) -> impl Iterator<Item = (String, Option<RockVersion>)> {
     text.lines().filter_map(move |line| {
         let (name, changes) = line.split_once(' ')?;
-        let mut changes = changes.split(' ').filter_map(|change| change.split_once('='));
-        let (_, version) = changes.rfind(|(since, _)| kong_line(since).is_some_and(|since| since <= kong))?;
+        let mut changes = changes
+            .split(' ')
+            .filter_map(|change| change.split_once('='));
+        let (_, version) =
+            changes.rfind(|(since, _)| kong_line(since).is_some_and(|since| since <= kong))?;
         (version != "-").then(|| (name.to_owned(), RockVersion::parse(version)))
     })
 }
@@ -90,14 +98,25 @@ fn table(text: &str, kong: (u16, u16)) -> impl Iterator<Item = (String, Option<R
 impl Provided {
     /// What these Kongs ship. A requirement has to hold on each of them.
     pub fn by(kongs: &[KongRocks]) -> Self {
-        let all: Vec<_> = kongs.iter().map(|kong| (format!("Kong {}", kong.version), kong.rocks())).collect();
+        let all: Vec<_> = kongs
+            .iter()
+            .map(|kong| (format!("Kong {}", kong.version), kong.rocks()))
+            .collect();
 
         let mut provided = Self::default();
         for (label, rocks) in &all {
             for (name, version) in rocks {
-                let provider = Provider { label: label.clone(), version: version.clone() };
-                provided.rocks.entry(name.clone()).or_default().push(provider);
-                if let Some((lacking, _)) = all.iter().find(|(_, rocks)| !rocks.contains_key(name)) {
+                let provider = Provider {
+                    label: label.clone(),
+                    version: version.clone(),
+                };
+                provided
+                    .rocks
+                    .entry(name.clone())
+                    .or_default()
+                    .push(provider);
+                if let Some((lacking, _)) = all.iter().find(|(_, rocks)| !rocks.contains_key(name))
+                {
                     provided.partial.insert(name.clone(), lacking.clone());
                 }
             }
@@ -137,15 +156,23 @@ impl Provided {
         let name = &requirement.name;
         let providers = self.providers(name);
         if let (Some(lacking), Some(having)) = (self.partial.get(name), providers.first()) {
-            return Some(format!("{} has its own {name}, and {lacking} has none", having.label));
+            return Some(format!(
+                "{} has its own {name}, and {lacking} has none",
+                having.label
+            ));
         }
         if let Some((user, provider)) = self.namespaces.get(name).zip(providers.first())
-            && requirement.namespace.as_ref().is_some_and(|wanted| wanted != user)
+            && requirement
+                .namespace
+                .as_ref()
+                .is_some_and(|wanted| wanted != user)
         {
             return Some(format!("{} has {user}/{name}", provider.label));
         }
         providers.iter().find_map(|Provider { label, version }| {
-            let version = version.as_ref().filter(|version| !requirement.matches(version))?;
+            let version = version
+                .as_ref()
+                .filter(|version| !requirement.matches(version))?;
             Some(format!("{label} has {name} {version}"))
         })
     }

@@ -40,7 +40,9 @@ const OPERATORS: [(&str, Operator); 10] = [
 
 /// Whether a rock can have this name. Such a name is safe in a path and in a URL.
 pub fn is_name(text: &str) -> bool {
-    text.len() <= 128 && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(is_in_word)
+    text.len() <= 128
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(is_in_word)
 }
 
 /// Whether the text is `NAME` or `USER/NAME`.
@@ -72,12 +74,19 @@ impl Requirement {
     /// Every version of the rock `NAME` or `USER/NAME`.
     pub fn any(name: &str) -> Self {
         let (user, name) = split_name(name);
-        Self { name: name.to_lowercase(), namespace: user.map(str::to_lowercase), constraints: Vec::new() }
+        Self {
+            name: name.to_lowercase(),
+            namespace: user.map(str::to_lowercase),
+            constraints: Vec::new(),
+        }
     }
 
     /// One version of a rock; without a revision, every revision of it.
     pub fn exactly(name: &str, version: RockVersion) -> Self {
-        Self { constraints: vec![(Operator::Equal, version)], ..Self::any(name) }
+        Self {
+            constraints: vec![(Operator::Equal, version)],
+            ..Self::any(name)
+        }
     }
 
     /// Parses `lua-resty-http >= 0.11, < 1`. `None` if LuaRocks rejects the text.
@@ -88,10 +97,14 @@ impl Requirement {
         let mut rest = rest.trim_start();
         while !rest.is_empty() {
             // `@` forbids an upgrade of an installed rock, which kctl never does.
-            let (sign, after) = leading(rest.strip_prefix('@').unwrap_or(rest), |c| "<>=~!".contains(c));
+            let (sign, after) = leading(rest.strip_prefix('@').unwrap_or(rest), |c| {
+                "<>=~!".contains(c)
+            });
             let (version, after) = leading(after.trim_start(), is_in_word);
             let (_, operator) = OPERATORS.iter().find(|(known, _)| *known == sign)?;
-            requirement.constraints.push((*operator, RockVersion::parse(version)?));
+            requirement
+                .constraints
+                .push((*operator, RockVersion::parse(version)?));
             rest = after.trim_start_matches(|c: char| c == ',' || c.is_whitespace());
         }
         Some(requirement)
@@ -121,20 +134,26 @@ impl Requirement {
 
     /// Whether the constraints hold, by the rules of LuaRocks.
     pub fn matches(&self, version: &RockVersion) -> bool {
-        self.constraints.iter().all(|(operator, bound)| match operator {
-            Operator::Equal => version.equals(bound),
-            Operator::NotEqual => !version.equals(bound),
-            Operator::Greater => version.compare(bound).is_gt(),
-            Operator::Less => version.compare(bound).is_lt(),
-            Operator::AtLeast => version.compare(bound).is_ge(),
-            Operator::AtMost => version.compare(bound).is_le(),
-            Operator::StartsWith => version.starts_with(bound),
-        })
+        self.constraints
+            .iter()
+            .all(|(operator, bound)| match operator {
+                Operator::Equal => version.equals(bound),
+                Operator::NotEqual => !version.equals(bound),
+                Operator::Greater => version.compare(bound).is_gt(),
+                Operator::Less => version.compare(bound).is_lt(),
+                Operator::AtLeast => version.compare(bound).is_ge(),
+                Operator::AtMost => version.compare(bound).is_le(),
+                Operator::StartsWith => version.starts_with(bound),
+            })
     }
 
     /// Whether kctl may choose this version: it matches, and is no development version unless the constraints name one.
     pub fn admits(&self, version: &RockVersion) -> bool {
-        let names_one = || self.constraints.iter().any(|(_, bound)| bound.is_development());
+        let names_one = || {
+            self.constraints
+                .iter()
+                .any(|(_, bound)| bound.is_development())
+        };
         self.matches(version) && (!version.is_development() || names_one())
     }
 }
@@ -143,7 +162,10 @@ impl fmt::Display for Requirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.full_name())?;
         for (n, (operator, version)) in self.constraints.iter().enumerate() {
-            let sign = OPERATORS.iter().find(|(_, known)| known == operator).map_or("", |(sign, _)| sign);
+            let sign = OPERATORS
+                .iter()
+                .find(|(_, known)| known == operator)
+                .map_or("", |(sign, _)| sign);
             write!(f, "{} {sign} {version}", if n > 0 { "," } else { "" })?;
         }
         Ok(())

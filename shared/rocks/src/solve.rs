@@ -11,7 +11,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::fault::Fault;
-use pubgrub::{Dependencies, DependencyProvider, PackageResolutionStatistics, PubGrubError, Ranges};
+use pubgrub::{
+    Dependencies, DependencyProvider, PackageResolutionStatistics, PubGrubError, Ranges,
+};
 
 use crate::{Provided, Requirement, RockVersion, split_name};
 
@@ -67,11 +69,17 @@ pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, Fault> {
     match pubgrub::resolve(&problem, COMMAND.to_owned(), 0_usize) {
         Ok(chosen) => {
             let rocks = chosen.into_iter().filter(|(name, _)| name != COMMAND);
-            let chosen: BTreeMap<String, Candidate<'_>> =
-                rocks.map(|(name, rank)| (name.clone(), problem.versions(&name)[rank])).collect();
-            let needed = roots.iter().map(|root| problem.chains(root, &chosen)).collect();
-            let versions =
-                chosen.values().map(|(rock, version)| ((*rock).to_owned(), (*version).clone())).collect();
+            let chosen: BTreeMap<String, Candidate<'_>> = rocks
+                .map(|(name, rank)| (name.clone(), problem.versions(&name)[rank]))
+                .collect();
+            let needed = roots
+                .iter()
+                .map(|root| problem.chains(root, &chosen))
+                .collect();
+            let versions = chosen
+                .values()
+                .map(|(rock, version)| ((*rock).to_owned(), (*version).clone()))
+                .collect();
             Ok(Step::Done(Solution { versions, needed }))
         }
         Err(PubGrubError::NoSolution(proof)) => Err(explain::conflict(&problem, &proof)),
@@ -102,15 +110,24 @@ impl<'a> Problem<'a> {
             of_name.extend(versions.iter().map(|version| (rock.as_str(), version)));
         }
         // A requirement without a user prefers the rock of the main manifest.
-        candidates.values_mut().for_each(|all| all.sort_by_key(|(rock, _)| rock.contains('/')));
-        Self { roots, known, candidates }
+        candidates
+            .values_mut()
+            .for_each(|all| all.sort_by_key(|(rock, _)| rock.contains('/')));
+        Self {
+            roots,
+            known,
+            candidates,
+        }
     }
 
     fn versions(&self, name: &str) -> &[Candidate<'a>] {
         self.candidates.get(name).map_or(&[], Vec::as_slice)
     }
 
-    fn requirements(&self, (rock, version): Candidate<'_>) -> Option<&'a Result<Vec<Requirement>, String>> {
+    fn requirements(
+        &self,
+        (rock, version): Candidate<'_>,
+    ) -> Option<&'a Result<Vec<Requirement>, String>> {
         self.known.rocks.get(&(rock.to_owned(), version.clone()))
     }
 
@@ -122,7 +139,8 @@ impl<'a> Problem<'a> {
             requirement.admits(version)
                 || requirement.matches(version)
                     && (self.known.locked.contains(&requirement.name)
-                        || of_roots.any(|other| other.name == requirement.name && other.admits(version)))
+                        || of_roots
+                            .any(|other| other.name == requirement.name && other.admits(version)))
         };
         let versions = self.versions(&requirement.name).iter().enumerate();
         versions
@@ -131,17 +149,23 @@ impl<'a> Problem<'a> {
     }
 
     /// Walks the solution breadth first, so each chain is a shortest one.
-    fn chains(&self, root: &Root, chosen: &BTreeMap<String, Candidate<'_>>) -> BTreeMap<String, String> {
+    fn chains(
+        &self,
+        root: &Root,
+        chosen: &BTreeMap<String, Candidate<'_>>,
+    ) -> BTreeMap<String, String> {
         let mut chains = BTreeMap::new();
-        let mut queue = std::collections::VecDeque::from([(root.label.clone(), &root.requirements)]);
+        let mut queue =
+            std::collections::VecDeque::from([(root.label.clone(), &root.requirements)]);
         while let Some((chain, requirements)) = queue.pop_front() {
             for Requirement { name, .. } in requirements {
                 if chains.contains_key(name) {
                     continue;
                 }
                 let version = chosen.get(name).copied();
-                let chain = version
-                    .map_or(format!("{chain} → {name}"), |(rock, v)| format!("{chain} → {rock} {v}"));
+                let chain = version.map_or(format!("{chain} → {name}"), |(rock, v)| {
+                    format!("{chain} → {rock} {v}")
+                });
                 if let Some(Ok(next)) = version.and_then(|version| self.requirements(version)) {
                     queue.push_back((chain.clone(), next));
                 }
@@ -167,11 +191,20 @@ impl DependencyProvider for Problem<'_> {
         ranks: &Ranges<usize>,
         _: &PackageResolutionStatistics,
     ) -> Self::Priority {
-        Reverse(((0..self.versions(name).len()).filter(|rank| ranks.contains(rank)).count(), name.clone()))
+        Reverse((
+            (0..self.versions(name).len())
+                .filter(|rank| ranks.contains(rank))
+                .count(),
+            name.clone(),
+        ))
     }
 
     fn choose_version(&self, name: &String, ranks: &Ranges<usize>) -> Result<Option<usize>, Need> {
-        let count = if name == COMMAND { 1 } else { self.versions(name).len() };
+        let count = if name == COMMAND {
+            1
+        } else {
+            self.versions(name).len()
+        };
         Ok((0..count).find(|rank| ranks.contains(rank)))
     }
 
@@ -180,34 +213,58 @@ impl DependencyProvider for Problem<'_> {
         name: &String,
         rank: &usize,
     ) -> Result<Dependencies<String, Ranges<usize>, Self::M>, Need> {
-        const UNUSABLE: Dependencies<String, Ranges<usize>, &str> = Dependencies::Unavailable("unusable");
+        const UNUSABLE: Dependencies<String, Ranges<usize>, &str> =
+            Dependencies::Unavailable("unusable");
 
         let requirements: Vec<&Requirement> = match self.versions(name).get(*rank) {
-            None => self.roots.iter().flat_map(|root| &root.requirements).collect(),
+            None => self
+                .roots
+                .iter()
+                .flat_map(|root| &root.requirements)
+                .collect(),
             Some(&(rock, version)) => match self.requirements((rock, version)) {
-                None => return Err(Need { name: rock.to_owned(), version: version.clone() }),
+                None => {
+                    return Err(Need {
+                        name: rock.to_owned(),
+                        version: version.clone(),
+                    });
+                }
                 Some(Err(_)) => return Ok(UNUSABLE),
                 Some(Ok(requirements)) => requirements.iter().filter(|r| r.name != *name).collect(),
             },
         };
-        if requirements.iter().any(|requirement| self.known.provided.objection(requirement).is_some()) {
+        if requirements
+            .iter()
+            .any(|requirement| self.known.provided.objection(requirement).is_some())
+        {
             return Ok(UNUSABLE);
         }
 
         let mut admitted: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
-        for requirement in
-            requirements.into_iter().filter(|requirement| !self.known.provided.has(requirement))
+        for requirement in requirements
+            .into_iter()
+            .filter(|requirement| !self.known.provided.has(requirement))
         {
             let ranks: BTreeSet<usize> = self.ranks(requirement).collect();
-            admitted.entry(requirement.name.clone()).and_modify(|all| *all = &*all & &ranks).or_insert(ranks);
+            admitted
+                .entry(requirement.name.clone())
+                .and_modify(|all| *all = &*all & &ranks)
+                .or_insert(ranks);
         }
         if admitted.values().any(BTreeSet::is_empty) {
             return Ok(UNUSABLE);
         }
 
         let set = |ranks: BTreeSet<usize>| {
-            ranks.into_iter().fold(Ranges::empty(), |set, rank| set.union(&Ranges::singleton(rank)))
+            ranks.into_iter().fold(Ranges::empty(), |set, rank| {
+                set.union(&Ranges::singleton(rank))
+            })
         };
-        Ok(Dependencies::Available(admitted.into_iter().map(|(name, ranks)| (name, set(ranks))).collect()))
+        Ok(Dependencies::Available(
+            admitted
+                .into_iter()
+                .map(|(name, ranks)| (name, set(ranks)))
+                .collect(),
+        ))
     }
 }

@@ -5,7 +5,8 @@ use std::fmt;
 
 /// Words that name a branch. They are newer than every number.
 const BRANCHES: [(&str, f64); 3] = [("dev", 1.2e8), ("scm", 1.1e8), ("cvs", 1e8)];
-const PRE_RELEASES: [(&str, f64); 4] = [("rc", -1e3), ("pre", -1e4), ("beta", -1e5), ("alpha", -1e6)];
+const PRE_RELEASES: [(&str, f64); 4] =
+    [("rc", -1e3), ("pre", -1e4), ("beta", -1e5), ("alpha", -1e6)];
 /// A number after a word, as in `rc2`, is this much smaller than the word.
 const AFTER_WORD: f64 = 1e5;
 
@@ -24,30 +25,47 @@ impl RockVersion {
     /// `None` unless the text is letters and digits, separated by `.`, `-` and `_`.
     pub fn parse(text: &str) -> Option<Self> {
         let is_separator = |c: char| matches!(c, '.' | '-' | '_');
-        let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || is_separator(c));
+        let is_plain = text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || is_separator(c));
         if !is_plain || text.len() > 64 || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             return None;
         }
-        let revised = text.rsplit_once('-').and_then(|(main, revision)| Some((main, revision.parse().ok()?)));
-        let (mut rest, revision) = revised.map_or((text, None), |(main, revision)| (main, Some(revision)));
+        let revised = text
+            .rsplit_once('-')
+            .and_then(|(main, revision)| Some((main, revision.parse().ok()?)));
+        let (mut rest, revision) =
+            revised.map_or((text, None), |(main, revision)| (main, Some(revision)));
 
         // A word does not end its part: the next number is added to it, and the next word replaces it.
         let (mut parts, mut word) = (Vec::new(), None);
         while let Some(first) = rest.chars().next() {
             let is_same_kind =
                 |c: char| c.is_ascii_alphanumeric() && c.is_ascii_digit() == first.is_ascii_digit();
-            let (token, after) = rest.split_at(rest.find(|c| !is_same_kind(c)).unwrap_or(rest.len()));
+            let (token, after) =
+                rest.split_at(rest.find(|c| !is_same_kind(c)).unwrap_or(rest.len()));
             if first.is_ascii_digit() {
                 let number: f64 = token.parse().ok()?;
-                parts.push(word.take().map_or(number, |word| word + number / AFTER_WORD));
+                parts.push(
+                    word.take()
+                        .map_or(number, |word| word + number / AFTER_WORD),
+                );
             } else {
-                let known = BRANCHES.iter().chain(&PRE_RELEASES).find(|(name, _)| *name == token);
-                word = Some(known.map_or(f64::from(u32::from(first)) / 1000.0, |(_, value)| *value));
+                let known = BRANCHES
+                    .iter()
+                    .chain(&PRE_RELEASES)
+                    .find(|(name, _)| *name == token);
+                word =
+                    Some(known.map_or(f64::from(u32::from(first)) / 1000.0, |(_, value)| *value));
             }
             rest = after.trim_start_matches(is_separator);
         }
         parts.extend(word);
-        Some(Self { text: text.to_owned(), parts, revision })
+        Some(Self {
+            text: text.to_owned(),
+            parts,
+            revision,
+        })
     }
 
     pub fn as_str(&self) -> &str {
@@ -80,7 +98,10 @@ impl RockVersion {
 
     /// LuaRocks' `<` and `>`: a missing part is 0, and revisions count only if both versions have one.
     pub fn compare(&self, other: &Self) -> Ordering {
-        let by_revision = self.revision.zip(other.revision).map_or(Ordering::Equal, |(a, b)| a.cmp(&b));
+        let by_revision = self
+            .revision
+            .zip(other.revision)
+            .map_or(Ordering::Equal, |(a, b)| a.cmp(&b));
         self.compare_parts(other).then(by_revision)
     }
 
@@ -91,8 +112,16 @@ impl RockVersion {
 
     /// LuaRocks' `~>`. An unknown revision, as of a library in OpenResty, matches every one.
     pub fn starts_with(&self, prefix: &Self) -> bool {
-        let has_parts = prefix.parts.iter().enumerate().all(|(n, part)| *part == self.part(n));
-        has_parts && prefix.revision.zip(self.revision).is_none_or(|(wanted, own)| wanted == own)
+        let has_parts = prefix
+            .parts
+            .iter()
+            .enumerate()
+            .all(|(n, part)| *part == self.part(n));
+        has_parts
+            && prefix
+                .revision
+                .zip(self.revision)
+                .is_none_or(|(wanted, own)| wanted == own)
     }
 
     fn part(&self, n: usize) -> f64 {
@@ -101,14 +130,18 @@ impl RockVersion {
 
     fn compare_parts(&self, other: &Self) -> Ordering {
         let all = 0..self.parts.len().max(other.parts.len());
-        all.map(|n| self.part(n).total_cmp(&other.part(n))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
+        all.map(|n| self.part(n).total_cmp(&other.part(n)))
+            .find(|o| o.is_ne())
+            .unwrap_or(Ordering::Equal)
     }
 }
 
 impl Ord for RockVersion {
     fn cmp(&self, other: &Self) -> Ordering {
         let by_revision = self.revision.cmp(&other.revision);
-        self.compare_parts(other).then(by_revision).then_with(|| self.text.cmp(&other.text))
+        self.compare_parts(other)
+            .then(by_revision)
+            .then_with(|| self.text.cmp(&other.text))
     }
 }
 
@@ -141,6 +174,7 @@ impl serde::Serialize for RockVersion {
 impl<'de> serde::Deserialize<'de> for RockVersion {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        Self::parse(&text).ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a version")))
+        Self::parse(&text)
+            .ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a version")))
     }
 }

@@ -8,17 +8,24 @@ use crate::proto::v1::{FailedStartView, NodeView, PluginView};
 /// Finds and fixes most problems of a node.
 const ON_NODE: &str = "on the node: kctl doctor --local --conf KONG.CONF --fix";
 /// An ephemeral node is usually a container, which has no kong.conf and is replaced instead of repaired.
-const IN_CONTAINER: &str = "replace the node; to find the cause first, run there: kctl doctor --local";
+const IN_CONTAINER: &str =
+    "replace the node; to find the cause first, run there: kctl doctor --local";
 
 impl From<&str> for Remedy {
     fn from(text: &str) -> Self {
-        Self { text: text.into(), names_nodes: false }
+        Self {
+            text: text.into(),
+            names_nodes: false,
+        }
     }
 }
 
 impl From<String> for Remedy {
     fn from(text: String) -> Self {
-        Self { text, names_nodes: false }
+        Self {
+            text,
+            names_nodes: false,
+        }
     }
 }
 
@@ -36,7 +43,11 @@ pub fn silent(node: &NodeView, code: &Code) -> &'static str {
 /// The fix for a container of `group` whose Kong did not start for `reason`.
 pub fn failed_start(start: &FailedStartView, reason: &Code, group: &str) -> String {
     let (plugin, group) = (&start.plugin, group_flag(group));
-    let kong = if start.kong_version.is_empty() { "VERSION" } else { &start.kong_version };
+    let kong = if start.kong_version.is_empty() {
+        "VERSION"
+    } else {
+        &start.kong_version
+    };
     match (start.version.is_empty(), reason) {
         (true, Code::IN_USE_NOT_ENABLED) => format!(
             "kctl plugin install DIRECTORY-OF-{plugin} --all-nodes{group}, or delete its configurations in Kong"
@@ -53,22 +64,31 @@ pub fn failed_start(start: &FailedStartView, reason: &Code, group: &str) -> Stri
 /// The fix for an operation that waits for `reason`.
 pub fn waiting(reason: &Code, operation: &str) -> Remedy {
     match reason {
-        Code::NODE_HELD => Remedy { text: "kctl node unhold".into(), names_nodes: true },
-        Code::CANARY_PAUSED | Code::WAVE_PAUSED => {
-            format!("kctl operation promote {operation}, or roll back: kctl operation abort {operation}")
-                .into()
+        Code::NODE_HELD => Remedy {
+            text: "kctl node unhold".into(),
+            names_nodes: true,
+        },
+        Code::CANARY_PAUSED | Code::WAVE_PAUSED => format!(
+            "kctl operation promote {operation}, or roll back: kctl operation abort {operation}"
+        )
+        .into(),
+        Code::PAUSED | Code::STEP_DONE => format!(
+            "kctl operation resume {operation}, or roll back: kctl operation abort {operation}"
+        )
+        .into(),
+        _ => {
+            format!("kctl explain {reason}; follow it: kctl operation status {operation} -w").into()
         }
-        Code::PAUSED | Code::STEP_DONE => {
-            format!("kctl operation resume {operation}, or roll back: kctl operation abort {operation}")
-                .into()
-        }
-        _ => format!("kctl explain {reason}; follow it: kctl operation status {operation} -w").into(),
     }
 }
 
 /// The flag that a command needs for this group; empty for the default group, which requests may leave out.
 pub fn group_flag(group: &str) -> String {
-    if matches!(group, "" | "default") { String::new() } else { format!(" --group {group}") }
+    if matches!(group, "" | "default") {
+        String::new()
+    } else {
+        format!(" --group {group}")
+    }
 }
 
 /// The fix for a condition of `node`. `plugins`: those of the whole cluster.

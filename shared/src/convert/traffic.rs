@@ -23,13 +23,23 @@ impl Wire<pb::Probe> for Probe {
         pb::Probe {
             method: self.method.clone(),
             path: self.path.clone(),
-            headers: self.headers.iter().cloned().map(|(name, value)| pb::Header { name, value }).collect(),
+            headers: self
+                .headers
+                .iter()
+                .cloned()
+                .map(|(name, value)| pb::Header { name, value })
+                .collect(),
             status: self.status.map(Into::into),
         }
     }
 
     fn read(p: pb::Probe) -> Result<Self, Fault> {
-        let probe = Self::parse(&format!("{} /", p.method), "", &[], p.status.unwrap_or_default())?;
+        let probe = Self::parse(
+            &format!("{} /", p.method),
+            "",
+            &[],
+            p.status.unwrap_or_default(),
+        )?;
         if !p.path.starts_with('/') {
             return Err(bad("probe", "its path does not begin with /"));
         }
@@ -60,7 +70,10 @@ message! {
     read(m) {}
 }
 
-entry!(Watch { plugin: PluginName, .. });
+entry!(Watch {
+    plugin: PluginName,
+    ..
+});
 
 message! {
     Slice { least_in_flight, memory, is_reload, has_old_workers }

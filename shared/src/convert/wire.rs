@@ -67,7 +67,10 @@ macro_rules! entry {
     ($name:ident { $key:ident: $k:ty, $value:ident: $v:ty }) => {
         impl Entry<$k, $v> for pb::$name {
             fn join(key: &$k, value: &$v) -> Self {
-                Self { $key: key.write(), $value: value.write() }
+                Self {
+                    $key: key.write(),
+                    $value: value.write(),
+                }
             }
 
             fn split(self) -> Result<($k, $v), Fault> {
@@ -78,7 +81,10 @@ macro_rules! entry {
     ($name:ident { $key:ident: $k:ty, .. }) => {
         impl Entry<$k, $name> for pb::$name {
             fn join(key: &$k, value: &$name) -> Self {
-                Self { $key: key.write(), ..value.write() }
+                Self {
+                    $key: key.write(),
+                    ..value.write()
+                }
             }
 
             fn split(mut self) -> Result<($k, $name), Fault> {
@@ -172,7 +178,9 @@ impl<P, T: Wire<P> + Ord> Wire<Vec<P>> for BTreeSet<T> {
 
 impl<P: Entry<K, V>, K: Ord, V> Wire<Vec<P>> for BTreeMap<K, V> {
     fn write(&self) -> Vec<P> {
-        self.iter().map(|(key, value)| P::join(key, value)).collect()
+        self.iter()
+            .map(|(key, value)| P::join(key, value))
+            .collect()
     }
 
     fn read(field: Vec<P>) -> Result<Self, Fault> {

@@ -16,10 +16,17 @@ pub enum ConfigHome {
 impl ConfigHome {
     /// Reads it from Kong's settings, by their keys in kong.conf.
     pub fn of<S: AsRef<str>>(setting: impl Fn(&str) -> Option<S>) -> Self {
-        let role = setting("role").map(|role| KongRole::parse(role.as_ref())).unwrap_or_default();
-        let has_file =
-            setting("declarative_config").or_else(|| setting("declarative_config_string")).is_some();
-        Self::new(setting("database").as_ref().map_or("", S::as_ref), &role, has_file)
+        let role = setting("role")
+            .map(|role| KongRole::parse(role.as_ref()))
+            .unwrap_or_default();
+        let has_file = setting("declarative_config")
+            .or_else(|| setting("declarative_config_string"))
+            .is_some();
+        Self::new(
+            setting("database").as_ref().map_or("", S::as_ref),
+            &role,
+            has_file,
+        )
     }
 
     fn new(database: &str, role: &KongRole, has_file: bool) -> Self {

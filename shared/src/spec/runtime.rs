@@ -25,7 +25,11 @@ word_enum! {
 impl Runtime {
     /// The runtime of a release with files of these paths.
     pub fn of<'a>(paths: impl IntoIterator<Item = &'a String>) -> Self {
-        if paths.into_iter().any(|path| path == DUMP) { Self::Go } else { Self::Lua }
+        if paths.into_iter().any(|path| path == DUMP) {
+            Self::Go
+        } else {
+            Self::Lua
+        }
     }
 
     pub fn is_lua(&self) -> bool {
@@ -73,14 +77,23 @@ impl Architecture {
 
     /// The architecture whose executable has this path in a release.
     pub fn of_executable(plugin: &PluginName, path: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|architecture| architecture.executable(plugin) == path)
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|architecture| architecture.executable(plugin) == path)
     }
 
     /// Those that a release has an executable for; none for a release in Lua.
-    pub fn all_in<'a>(plugin: &PluginName, files: impl IntoIterator<Item = &'a FileEntry>) -> Vec<Self> {
+    pub fn all_in<'a>(
+        plugin: &PluginName,
+        files: impl IntoIterator<Item = &'a FileEntry>,
+    ) -> Vec<Self> {
         let paths: Vec<&String> = files.into_iter().map(|file| &file.path).collect();
         let is_go = Runtime::of(paths.iter().copied()) == Runtime::Go;
-        paths.into_iter().filter_map(|path| Self::of_executable(plugin, path).filter(|_| is_go)).collect()
+        paths
+            .into_iter()
+            .filter_map(|path| Self::of_executable(plugin, path).filter(|_| is_go))
+            .collect()
     }
 
     /// The command that builds the plugin in the working directory for the architecture `name`.

@@ -18,7 +18,10 @@ pub struct Shipped {
 impl Shipped {
     /// The bytes of all names and versions.
     pub fn size(&self) -> usize {
-        let rocks = self.rocks.iter().flat_map(|(name, version)| [name, version]);
+        let rocks = self
+            .rocks
+            .iter()
+            .flat_map(|(name, version)| [name, version]);
         rocks.chain(&self.modules).map(String::len).sum()
     }
 }

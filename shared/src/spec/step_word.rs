@@ -43,7 +43,12 @@ impl StepWord {
             Self::Pending => "has not started on it yet".to_owned(),
             Self::Preflight => "is testing it in a scratch Kong".to_owned(),
             Self::RollingBack => "is rolling back".to_owned(),
-            Self::Staged | Self::Healthy | Self::Absent | Self::Failed | Self::RolledBack | Self::Drifted => {
+            Self::Staged
+            | Self::Healthy
+            | Self::Absent
+            | Self::Failed
+            | Self::RolledBack
+            | Self::Drifted => {
                 format!("reports the plugin as {self}")
             }
             _ => format!("is {self}"),

@@ -84,7 +84,11 @@ fn begin(setup: &Setup, machine: &mut Machine, refused: bool) -> Option<Fact> {
         machine.kong.conf = spec.enabled;
         machine.doing = Doing::Wrote(spec.enabled);
         let unlisted = kong.conf && !spec.enabled;
-        return Some(if unlisted { Fact::Unlisted { by_rollback: false } } else { Fact::Nothing });
+        return Some(if unlisted {
+            Fact::Unlisted { by_rollback: false }
+        } else {
+            Fact::Nothing
+        });
     }
     let drained = !kong.old || setup.is(Mutant::OldWorkersIgnored);
     let needed = kong.conf || kong.armed || kong.loaded || proven || !drained;
@@ -109,7 +113,11 @@ pub fn follow(setup: &Setup, machine: &mut Machine, spec: Spec) -> Option<Option
     machine.highest = machine.highest.max(spec.generation);
     if !setup.is(Mutant::FenceOffByOne) && !setup.is(Mutant::FenceForgotten) {
         // Specs that the agent would reject need not stay on the way.
-        for slot in machine.down.iter_mut().filter(|s| s.is_some_and(|s| s.generation < spec.generation)) {
+        for slot in machine
+            .down
+            .iter_mut()
+            .filter(|s| s.is_some_and(|s| s.generation < spec.generation))
+        {
             *slot = None;
         }
     }
@@ -118,10 +126,17 @@ pub fn follow(setup: &Setup, machine: &mut Machine, spec: Spec) -> Option<Option
 
 /// Begins a scan, which sees the entities of this moment. Returns whether it began.
 pub fn begin_scan(setup: &Setup, machine: &mut Machine, entities: Mask) -> bool {
-    let Some(task) = machine.disk.spec.task.filter(|_| machine.lease && machine.scan.is_none()) else {
+    let Some(task) = machine
+        .disk
+        .spec
+        .task
+        .filter(|_| machine.lease && machine.scan.is_none())
+    else {
         return false;
     };
-    let known = machine.task.is_some_and(|t| t.grant == task.grant && t.found == entities && t.same >= SCANS);
+    let known = machine
+        .task
+        .is_some_and(|t| t.grant == task.grant && t.found == entities && t.same >= SCANS);
     if known && !setup.is(Mutant::FenceByArrival) {
         // Another scan would have the same result.
         return false;
@@ -132,7 +147,13 @@ pub fn begin_scan(setup: &Setup, machine: &mut Machine, entities: Mask) -> bool 
         false => entities & task.entities,
     };
     let (grant, back, wanted) = (task.grant, task.back, task.entities);
-    machine.scan = Some(Scan { grant, found: entities, todo: due, back, wanted });
+    machine.scan = Some(Scan {
+        grant,
+        found: entities,
+        todo: due,
+        back,
+        wanted,
+    });
     true
 }
 
@@ -147,16 +168,39 @@ pub fn work(setup: &Setup, machine: &mut Machine, entities: &mut Mask) -> Option
         if scan.back && !machine.kong.loaded {
             return None;
         }
-        *entities = if scan.back { *entities | one } else { *entities & !one };
+        *entities = if scan.back {
+            *entities | one
+        } else {
+            *entities & !one
+        };
         return Some(if deleted { one } else { 0 });
     }
-    let Scan { grant, found, back, wanted, .. } = *scan;
+    let Scan {
+        grant,
+        found,
+        back,
+        wanted,
+        ..
+    } = *scan;
     machine.scan = None;
     let before = machine.task.filter(|t| t.grant == grant);
-    let as_wanted = if back { found & wanted == wanted } else { found == 0 };
-    let same = if as_wanted { before.map_or(1, |t| (t.same + 1).min(SCANS)) } else { 0 };
+    let as_wanted = if back {
+        found & wanted == wanted
+    } else {
+        found == 0
+    };
+    let same = if as_wanted {
+        before.map_or(1, |t| (t.same + 1).min(SCANS))
+    } else {
+        0
+    };
     let turn = setup.is(Mutant::FenceByArrival) && !machine.task.is_some_and(|t| t.turn);
-    machine.task = Some(TaskReport { grant, found, same, turn });
+    machine.task = Some(TaskReport {
+        grant,
+        found,
+        same,
+        turn,
+    });
     Some(0)
 }
 

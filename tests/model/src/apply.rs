@@ -29,23 +29,41 @@ pub fn apply(setup: &Setup, cluster: &mut Cluster, command: &Command) -> Applied
         Command::Leave { node } => leave(cluster, *node),
         Command::Forget { node } => forget(cluster, *node),
         Command::Start { kind, steps } => start(setup, cluster, *kind, steps),
-        Command::Dispatch { operation, step, nodes } => {
-            progress::dispatch(setup, cluster, *operation, *step, *nodes)
+        Command::Dispatch {
+            operation,
+            step,
+            nodes,
+        } => progress::dispatch(setup, cluster, *operation, *step, *nodes),
+        Command::Settle {
+            operation,
+            step,
+            verified,
+            failed,
+        } => progress::settle(setup, cluster, *operation, *step, (*verified, *failed)),
+        Command::Advance { operation, from } => {
+            progress::advance(setup, cluster, *operation, *from)
         }
-        Command::Settle { operation, step, verified, failed } => {
-            progress::settle(setup, cluster, *operation, *step, (*verified, *failed))
-        }
-        Command::Advance { operation, from } => progress::advance(setup, cluster, *operation, *from),
-        Command::Assign { operation, node, former } => {
-            progress::assign(setup, cluster, *operation, *node, *former)
-        }
-        Command::Record { operation, step, entities } => {
-            progress::record(setup, cluster, *operation, *step, *entities)
-        }
-        Command::Reroute { operation, from, back, steps } => {
-            way::reroute(setup, cluster, *operation, *from, *back, steps)
-        }
-        Command::Abort { operation, from, steps } => way::abort(setup, cluster, *operation, *from, steps),
+        Command::Assign {
+            operation,
+            node,
+            former,
+        } => progress::assign(setup, cluster, *operation, *node, *former),
+        Command::Record {
+            operation,
+            step,
+            entities,
+        } => progress::record(setup, cluster, *operation, *step, *entities),
+        Command::Reroute {
+            operation,
+            from,
+            back,
+            steps,
+        } => way::reroute(setup, cluster, *operation, *from, *back, steps),
+        Command::Abort {
+            operation,
+            from,
+            steps,
+        } => way::abort(setup, cluster, *operation, *from, steps),
         Command::Finish { operation, phase } => way::finish(cluster, *operation, *phase),
     }
 }
@@ -66,7 +84,10 @@ fn register(setup: &Setup, cluster: &mut Cluster, node: usize, boot: u8) -> Appl
 
 /// Adds a node that joins during an operation to the operation's open steps.
 fn include(setup: &Setup, operation: &mut Operation, node: usize) {
-    let named = operation.steps.iter().any(|s| !s.is_over() && has(s.members, node));
+    let named = operation
+        .steps
+        .iter()
+        .any(|s| !s.is_over() && has(s.members, node));
     let kinds: &[StepKind] = match operation.kind {
         _ if named || setup.is(Mutant::FrozenMembers) => &[],
         Kind::Remove if setup.is(Mutant::JoinerStraightToActive) => &[],
@@ -74,7 +95,12 @@ fn include(setup: &Setup, operation: &mut Operation, node: usize) {
         Kind::Remove => &[StepKind::Disable, StepKind::Purge],
     };
     for kind in kinds {
-        if let Some(step) = operation.steps.iter_mut().rev().find(|s| s.kind == *kind && !s.is_over()) {
+        if let Some(step) = operation
+            .steps
+            .iter_mut()
+            .rev()
+            .find(|s| s.kind == *kind && !s.is_over())
+        {
             step.members |= bit(node);
         }
     }
@@ -108,7 +134,11 @@ fn may_go(cluster: &Cluster, node: usize) -> Applied {
     guard(cluster.boots[node] != 0)?;
     let rest = cluster.staying() & !bit(node);
     let ends = |o: &Operation| o.phase == Phase::RollingBack || o.is_past_return();
-    guard(cluster.live().is_none_or(|(_, o)| ends(o) || !has(o.members(), node) || o.members() & rest != 0))
+    guard(
+        cluster
+            .live()
+            .is_none_or(|(_, o)| ends(o) || !has(o.members(), node) || o.members() & rest != 0),
+    )
 }
 
 fn remove(cluster: &mut Cluster, node: usize) {
@@ -118,7 +148,10 @@ fn remove(cluster: &mut Cluster, node: usize) {
     cluster.generation += 1;
     release(cluster, node);
     if let Some(live) = cluster.lock.and_then(|id| cluster.operations.get_mut(id)) {
-        live.steps.iter_mut().filter(|s| !s.is_over()).for_each(|step| step.members &= !bit(node));
+        live.steps
+            .iter_mut()
+            .filter(|s| !s.is_over())
+            .for_each(|step| step.members &= !bit(node));
     }
 }
 
@@ -129,7 +162,9 @@ fn release(cluster: &mut Cluster, node: usize) {
         for step in live.steps.iter_mut().filter(|s| !s.is_over()) {
             step.members &= !bit(node) | step.verified;
         }
-        let dropped = live.current().is_some_and(|s| s.kind == StepKind::Disable && s.open() == 0);
+        let dropped = live
+            .current()
+            .is_some_and(|s| s.kind == StepKind::Disable && s.open() == 0);
         if let Some(applier) = live.applier.as_mut().filter(|_| waited_for && dropped) {
             // Until now, users could configure the plugin through this node.
             applier.grant = cluster.generation;
@@ -140,7 +175,11 @@ fn release(cluster: &mut Cluster, node: usize) {
 /// Removes nodes that have left from steps that were expanded before.
 fn leave_out(setup: &Setup, staying: Mask, operation: &mut Operation) {
     if !setup.is(Mutant::LeaverAskedAgain) {
-        operation.steps.iter_mut().filter(|s| !s.is_over()).for_each(|step| step.members &= staying);
+        operation
+            .steps
+            .iter_mut()
+            .filter(|s| !s.is_over())
+            .for_each(|step| step.members &= staying);
     }
 }
 

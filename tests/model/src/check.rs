@@ -32,7 +32,10 @@ pub struct Outcome {
 /// violated invariant.
 pub fn run(setup: Setup, most: Option<NonZeroUsize>) -> Outcome {
     let begun = Instant::now();
-    let builder = setup.checker().threads(THREADS).finish_when(HasDiscoveries::AnyFailures);
+    let builder = setup
+        .checker()
+        .threads(THREADS)
+        .finish_when(HasDiscoveries::AnyFailures);
     match most {
         None => outcome(setup, begun, true, &builder.spawn_bfs().join()),
         Some(most) => {
@@ -55,7 +58,9 @@ fn outcome(setup: Setup, begun: Instant, complete: bool, checker: &impl Checker<
         }
     }
     let goals = setup.goals.iter().map(|goal| goal.name());
-    let missing = goals.filter(|goal| checker.discovery(goal).is_none()).collect();
+    let missing = goals
+        .filter(|goal| checker.discovery(goal).is_none())
+        .collect();
     Outcome {
         name: setup.name,
         states: checker.unique_state_count(),

@@ -114,7 +114,14 @@ pub struct Step {
 
 impl Step {
     pub fn new(kind: StepKind, members: Mask) -> Self {
-        Self { kind, phase: StepPhase::Pending, members, grants: [0; NODES], verified: 0, failed: 0 }
+        Self {
+            kind,
+            phase: StepPhase::Pending,
+            members,
+            grants: [0; NODES],
+            verified: 0,
+            failed: 0,
+        }
     }
 
     pub fn is_over(&self) -> bool {
@@ -131,19 +138,31 @@ impl Step {
     }
 
     pub fn granted(&self) -> Mask {
-        nodes(self.members).filter(|n| self.grants[*n] != 0).map(bit).sum()
+        nodes(self.members)
+            .filter(|n| self.grants[*n] != 0)
+            .map(bit)
+            .sum()
     }
 }
 
 /// Short for a step that has not begun, so that a proposal fits into one line.
 impl fmt::Debug for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}{:?}", self.kind, nodes(self.members).collect::<Vec<_>>())?;
+        write!(
+            f,
+            "{:?}{:?}",
+            self.kind,
+            nodes(self.members).collect::<Vec<_>>()
+        )?;
         if self.phase == StepPhase::Pending && self.granted() == 0 {
             return Ok(());
         }
         write!(f, " {:?} grants {:?}", self.phase, self.grants)?;
-        write!(f, " verified {:03b} failed {:03b}", self.verified, self.failed)
+        write!(
+            f,
+            " verified {:03b} failed {:03b}",
+            self.verified, self.failed
+        )
     }
 }
 
@@ -164,12 +183,18 @@ impl Operation {
 
     /// Whether the deletion of files has begun.
     pub fn is_past_return(&self) -> bool {
-        self.steps.iter().any(|s| s.kind == StepKind::Purge && s.granted() != 0)
+        self.steps
+            .iter()
+            .any(|s| s.kind == StepKind::Purge && s.granted() != 0)
     }
 
     /// Whether the last step of this kind that began has succeeded.
     pub fn passed(&self, kind: StepKind) -> bool {
-        let last = self.steps.iter().rev().find(|s| s.kind == kind && s.phase != StepPhase::Pending);
+        let last = self
+            .steps
+            .iter()
+            .rev()
+            .find(|s| s.kind == kind && s.phase != StepPhase::Pending);
         last.is_some_and(|s| s.phase == StepPhase::Done)
     }
 
@@ -185,7 +210,10 @@ impl Cluster {
 
     /// Registered nodes that are not leaving.
     pub fn staying(&self) -> Mask {
-        nodes(self.registered()).filter(|n| self.leaving[*n] == 0).map(bit).sum()
+        nodes(self.registered())
+            .filter(|n| self.leaving[*n] == 0)
+            .map(bit)
+            .sum()
     }
 
     pub fn live(&self) -> Option<(usize, &Operation)> {

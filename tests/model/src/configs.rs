@@ -121,7 +121,11 @@ impl World {
     /// The task in the spec of a node.
     fn task(&self, node: usize) -> Option<Task> {
         let (_, grant) = self.applier.filter(|(applier, _)| *applier == node)?;
-        Some(Task { grant, revision: self.revision, write: !self.applied })
+        Some(Task {
+            grant,
+            revision: self.revision,
+            write: !self.applied,
+        })
     }
 
     fn grant(&mut self) -> u8 {
@@ -185,7 +189,11 @@ impl World {
                     self.nodes[node].done = Some(task);
                 } else {
                     let confirmed = setup.is(Mutant::Unconfirmed);
-                    self.nodes[node].round = Some(Round { task, confirmed, gap: false });
+                    self.nodes[node].round = Some(Round {
+                        task,
+                        confirmed,
+                        gap: false,
+                    });
                 }
             }
             Action::Confirm(node) => {
@@ -210,7 +218,10 @@ impl World {
             Action::Restart(node) => {
                 self.restarts -= 1;
                 let task = self.nodes[node].task;
-                self.nodes[node] = Node { task, ..Node::default() };
+                self.nodes[node] = Node {
+                    task,
+                    ..Node::default()
+                };
             }
             Action::OthersChange => {
                 self.changes -= 1;
@@ -233,7 +244,10 @@ impl Model for Setup {
             applier: None,
             grants: 0,
             heard: [None; NODES],
-            nodes: [Node { leased: true, ..Node::default() }; NODES],
+            nodes: [Node {
+                leased: true,
+                ..Node::default()
+            }; NODES],
             kong: 0,
             kept: false,
             touched: false,
@@ -293,9 +307,15 @@ impl Model for Setup {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("changes stay", |_, w: &World| w.broken != Some(Law::ChangesStay)),
-            Property::always("the newest stays", |_, w: &World| w.broken != Some(Law::NewestStays)),
-            Property::always("applied is there", |_, w: &World| w.broken != Some(Law::AppliedIsThere)),
+            Property::always("changes stay", |_, w: &World| {
+                w.broken != Some(Law::ChangesStay)
+            }),
+            Property::always("the newest stays", |_, w: &World| {
+                w.broken != Some(Law::NewestStays)
+            }),
+            Property::always("applied is there", |_, w: &World| {
+                w.broken != Some(Law::AppliedIsThere)
+            }),
             Property::sometimes("the last revision is applied", |s: &Self, w: &World| {
                 w.revision == s.revisions && w.applied && w.kong == w.revision
             }),

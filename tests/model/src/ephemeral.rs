@@ -23,7 +23,12 @@ pub const EXACT: &str = "exact";
 pub const ENDS: &str = "ends";
 pub const LAWS: [&str; 5] = [PROOF, NAMED, GOODBYE, EXACT, ENDS];
 /// States that must be reached; otherwise a run proves nothing.
-pub const GOALS: [&str; 4] = ["all done", "a wave is refilled", "a silent node is named", "a leftover"];
+pub const GOALS: [&str; 4] = [
+    "all done",
+    "a wave is refilled",
+    "a silent node is named",
+    "a leftover",
+];
 
 /// A guard to leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +147,12 @@ pub enum Action {
 impl World {
     /// The events that happen sooner or later, without a person or a fault.
     fn due(&self, setup: &Setup) -> Vec<Action> {
-        let mut due: Vec<_> = self.cluster.plan(setup, &self.reports).into_iter().map(Action::Lead).collect();
+        let mut due: Vec<_> = self
+            .cluster
+            .plan(setup, &self.reports)
+            .into_iter()
+            .map(Action::Lead)
+            .collect();
         for (node, pod) in self.pods.iter().enumerate() {
             if pod.link != Link::Connected {
                 due.extend(self.cluster.expire(node).map(Action::Lead));
@@ -151,9 +161,11 @@ impl World {
                 Link::Ended => {}
                 Link::Cut => due.push(Action::Act(node)),
                 Link::Connecting => due.extend([Action::Act(node), Action::Hello(node)]),
-                Link::Connected => {
-                    due.extend([Action::Act(node), Action::Deliver(node), Action::Report(node)])
-                }
+                Link::Connected => due.extend([
+                    Action::Act(node),
+                    Action::Deliver(node),
+                    Action::Report(node),
+                ]),
             }
         }
         due
@@ -162,7 +174,12 @@ impl World {
     /// The events that may happen or not.
     fn possible(&self, setup: &Setup, actions: &mut Vec<Action>) {
         actions.extend(
-            setup.asks.get(self.asked).filter(|_| self.cluster.operation.is_none()).copied().map(Action::Ask),
+            setup
+                .asks
+                .get(self.asked)
+                .filter(|_| self.cluster.operation.is_none())
+                .copied()
+                .map(Action::Ask),
         );
         actions.extend(self.late.map(|_| Action::Land));
 
@@ -170,17 +187,23 @@ impl World {
             let (pod, budget) = (&self.pods[node], self.budget);
             actions.extend(self.goodbyes[node].map(|_| Action::Goodbye(node)));
             actions.extend((pod.link == Link::Cut).then_some(Action::Return(node)));
-            actions.extend((pod.link == Link::Connected && budget.cuts > 0).then_some(Action::Cut(node)));
-            actions.extend((pod.link != Link::Ended && budget.stops > 0).then_some(Action::Stop(node)));
+            actions.extend(
+                (pod.link == Link::Connected && budget.cuts > 0).then_some(Action::Cut(node)),
+            );
+            actions.extend(
+                (pod.link != Link::Ended && budget.stops > 0).then_some(Action::Stop(node)),
+            );
 
-            for has_plugin in
-                [false, true].into_iter().filter(|_| pod.link == Link::Ended && budget.starts > 0)
+            for has_plugin in [false, true]
+                .into_iter()
+                .filter(|_| pod.link == Link::Ended && budget.starts > 0)
             {
                 actions.push(Action::Start { node, has_plugin });
                 // An agent that has had a session rejects the spec of a lagging member.
                 let may_be_so = pod.spec.is_none() || has_plugin == pod.has_plugin;
                 actions.extend(
-                    (pod.start.boot > 0 && may_be_so).then_some(Action::Restart { node, has_plugin }),
+                    (pod.start.boot > 0 && may_be_so)
+                        .then_some(Action::Restart { node, has_plugin }),
                 );
             }
         }
@@ -193,26 +216,50 @@ impl World {
                 self.commit(setup, Command::Begin(kind));
             }
             Action::Lead(command) => self.commit(setup, command),
-            Action::Late(command) => (self.late, self.budget.late) = (Some(command), self.budget.late - 1),
-            Action::Land => self.late.take().into_iter().for_each(|command| self.commit(setup, command)),
+            Action::Late(command) => {
+                (self.late, self.budget.late) = (Some(command), self.budget.late - 1)
+            }
+            Action::Land => self
+                .late
+                .take()
+                .into_iter()
+                .for_each(|command| self.commit(setup, command)),
             Action::Goodbye(node) => {
                 let goodbye = self.goodbyes[node].take();
-                goodbye.into_iter().for_each(|start| self.commit(setup, Command::Forget { node, start }));
+                goodbye
+                    .into_iter()
+                    .for_each(|start| self.commit(setup, Command::Forget { node, start }));
             }
             Action::Hello(node) => self.hello(setup, node),
             Action::Deliver(node) => self.pods[node].spec = Some(self.cluster.spec(node)),
             Action::Act(node) => {
                 let pod = &mut self.pods[node];
-                pod.has_plugin = pod.spec.and_then(|spec| spec.wants).unwrap_or(pod.has_plugin);
+                pod.has_plugin = pod
+                    .spec
+                    .and_then(|spec| spec.wants)
+                    .unwrap_or(pod.has_plugin);
             }
             Action::Report(node) => {
-                let Pod { spec, has_plugin, .. } = self.pods[node];
-                self.reports[node] = spec.map(|spec| Report { grant: spec.grant, has_plugin });
+                let Pod {
+                    spec, has_plugin, ..
+                } = self.pods[node];
+                self.reports[node] = spec.map(|spec| Report {
+                    grant: spec.grant,
+                    has_plugin,
+                });
             }
             Action::Start { node, has_plugin } => {
                 self.budget.starts -= 1;
-                let start = Start { installation: self.pods[node].start.installation + 1, boot: 1 };
-                self.pods[node] = Pod { start, link: Link::Connecting, spec: None, has_plugin };
+                let start = Start {
+                    installation: self.pods[node].start.installation + 1,
+                    boot: 1,
+                };
+                self.pods[node] = Pod {
+                    start,
+                    link: Link::Connecting,
+                    spec: None,
+                    has_plugin,
+                };
             }
             Action::Restart { node, has_plugin } => {
                 self.budget.starts -= 1;
@@ -222,18 +269,30 @@ impl World {
             }
             Action::Stop(node) => {
                 self.budget.stops -= 1;
-                (self.pods[node].link, self.goodbyes[node]) = (Link::Ended, Some(self.pods[node].start));
+                (self.pods[node].link, self.goodbyes[node]) =
+                    (Link::Ended, Some(self.pods[node].start));
             }
-            Action::Cut(node) => (self.pods[node].link, self.budget.cuts) = (Link::Cut, self.budget.cuts - 1),
+            Action::Cut(node) => {
+                (self.pods[node].link, self.budget.cuts) = (Link::Cut, self.budget.cuts - 1)
+            }
             Action::Return(node) => self.pods[node].link = Link::Connecting,
         }
     }
 
     fn hello(&mut self, setup: &Setup, node: usize) {
-        let Pod { start, spec, has_plugin, .. } = self.pods[node];
+        let Pod {
+            start,
+            spec,
+            has_plugin,
+            ..
+        } = self.pods[node];
         let will_fetch =
             spec.is_some_and(|spec| spec.wants == Some(true)) && !setup.is(Mutant::SpecUnmentioned);
-        self.commit(setup, self.cluster.arrival(setup, node, start, has_plugin || will_fetch));
+        self.commit(
+            setup,
+            self.cluster
+                .arrival(setup, node, start, has_plugin || will_fetch),
+        );
         (self.pods[node].link, self.reports[node]) = (Link::Connected, None);
     }
 
@@ -245,20 +304,29 @@ impl World {
         }
 
         match command {
-            Command::Arrive { node, .. } => self.proved = self.proved.map(|proved| proved & !bit(node)),
+            Command::Arrive { node, .. } => {
+                self.proved = self.proved.map(|proved| proved & !bit(node))
+            }
             Command::Excuse { node, start } | Command::Forget { node, start } => {
-                self.hold(GOODBYE, before.records[node].is_some_and(|record| record.start <= start));
+                self.hold(
+                    GOODBYE,
+                    before.records[node].is_some_and(|record| record.start <= start),
+                );
                 // The leader ends the session.
                 if self.pods[node].link == Link::Connected {
                     self.pods[node].link = Link::Connecting;
                 }
             }
-            Command::Settle { node, wave, since, .. } => {
+            Command::Settle {
+                node, wave, since, ..
+            } => {
                 let is_own = before.records[node].is_some_and(|record| record.since == since);
                 self.proved[wave] |= if is_own { bit(node) } else { 0 };
             }
             Command::Advance { wave, .. } => {
-                let Some(install) = before.operation.filter(|o| o.kind == Kind::Install) else { return };
+                let Some(install) = before.operation.filter(|o| o.kind == Kind::Install) else {
+                    return;
+                };
                 let others_wait = wave == 0 && install.waves[1].open != 0;
                 let proved = self.proved[wave] | if others_wait { 0 } else { self.proved[0] };
                 self.hold(PROOF, proved & before.present() != 0);
@@ -277,8 +345,13 @@ impl World {
 
     /// The pods that can be reached, if nothing is left to do.
     fn at_rest<'a>(&'a self, setup: &Setup) -> impl Iterator<Item = &'a Pod> + use<'a> {
-        let rests = self.due(setup).into_iter().all(|action| setup.next_state(self, action).is_none());
-        self.pods.iter().filter(move |pod| rests && pod.link == Link::Connected)
+        let rests = self
+            .due(setup)
+            .into_iter()
+            .all(|action| setup.next_state(self, action).is_none());
+        self.pods
+            .iter()
+            .filter(move |pod| rests && pod.link == Link::Connected)
     }
 }
 
@@ -300,8 +373,14 @@ impl Model for Setup {
             broken: None,
         };
         for node in nodes(self.running) {
-            world.pods[node] =
-                Pod { start: Start { installation: 1, boot: 1 }, has_plugin: installed, ..Pod::default() };
+            world.pods[node] = Pod {
+                start: Start {
+                    installation: 1,
+                    boot: 1,
+                },
+                has_plugin: installed,
+                ..Pod::default()
+            };
             [Action::Hello(node), Action::Deliver(node)]
                 .into_iter()
                 .for_each(|action| world.happen(self, action));
@@ -335,7 +414,8 @@ impl Model for Setup {
             Property::always(GOODBYE, |_, w: &World| w.broken != Some(GOODBYE)),
             Property::always(EXACT, |setup: &Self, w: &World| {
                 w.cluster.operation.is_some()
-                    || w.at_rest(setup).all(|pod| pod.has_plugin == w.cluster.installed)
+                    || w.at_rest(setup)
+                        .all(|pod| pod.has_plugin == w.cluster.installed)
             }),
             Property::always(ENDS, |setup: &Self, w: &World| {
                 w.cluster.operation.is_none() || w.at_rest(setup).next().is_none()

@@ -100,11 +100,16 @@ pub fn committed(world: &mut World, before: &Cluster, command: &Command) {
     seen.hold(Law::I4, keeps(before, &cluster));
     match command {
         Command::Register { node, boot } => seen.hold(Law::I15, *boot >= before.boots[*node]),
-        Command::Dispatch { operation, step, nodes } => {
+        Command::Dispatch {
+            operation,
+            step,
+            nodes,
+        } => {
             seen.hold(Law::I15, *nodes & !cluster.staying() == 0);
             let operation = &cluster.operations[*operation];
             let before = &operation.steps[..*step];
-            let over = before.iter().all(crate::cluster::Step::is_over) && operation.cursor == *step;
+            let over =
+                before.iter().all(crate::cluster::Step::is_over) && operation.cursor == *step;
             let detached = operation.passed(StepKind::Detach);
             let dropped = operation.passed(StepKind::Disable);
             seen.hold(
@@ -124,10 +129,19 @@ pub fn committed(world: &mut World, before: &Cluster, command: &Command) {
             seen.hold(Law::I15, !machine.files && !machine.kong.needs_files());
         }
         Command::Advance { operation, from } => {
-            passed(&mut seen, world, &cluster, &cluster.operations[*operation], *from);
+            passed(
+                &mut seen,
+                world,
+                &cluster,
+                &cluster.operations[*operation],
+                *from,
+            );
         }
         Command::Finish { operation, .. } => {
-            seen.hold(Law::End, kept_promise(world, &cluster, &cluster.operations[*operation]));
+            seen.hold(
+                Law::End,
+                kept_promise(world, &cluster, &cluster.operations[*operation]),
+            );
         }
         _ => {}
     }
@@ -167,12 +181,16 @@ fn passed(seen: &mut Seen, world: &World, cluster: &Cluster, operation: &Operati
     let next = operation.steps.get(from + 1);
     let is_admin = |s: &crate::cluster::Step| s.members & cluster.admins != 0;
     // A node that has joined since may accept entities until its own step is over.
-    let through = |n: usize| cluster.is_admin(n) && cluster.leaving[n] == 0 && world.machines[n].kong.loaded;
+    let through =
+        |n: usize| cluster.is_admin(n) && cluster.leaving[n] == 0 && world.machines[n].kong.loaded;
     let nobody_takes = !nodes(cluster.registered()).any(through);
     if next.is_some_and(|n| n.kind == StepKind::Purge) {
         seen.hold(Law::I2, world.entities == 0);
         let runs = |n: usize| world.machines[n].kong.runs();
-        seen.hold(Law::I1, !nodes(cluster.staying() & operation.members()).any(runs));
+        seen.hold(
+            Law::I1,
+            !nodes(cluster.staying() & operation.members()).any(runs),
+        );
     } else if is_admin(step) && next.is_some_and(|n| !is_admin(n)) {
         seen.hold(Law::I2, world.entities == 0 || !nobody_takes);
     }
@@ -201,9 +219,15 @@ fn kept_promise(world: &World, cluster: &Cluster, operation: &Operation) -> bool
 
 /// The operation that explains the plugin's present state: the running one, or the last one that ended.
 pub(crate) fn latest(cluster: &Cluster) -> Option<&Operation> {
-    cluster.live().map(|(_, operation)| operation).or_else(|| cluster.operations.last())
+    cluster
+        .live()
+        .map(|(_, operation)| operation)
+        .or_else(|| cluster.operations.last())
 }
 
 pub(crate) fn detached_once(operation: &Operation) -> bool {
-    operation.steps.iter().any(|s| s.kind == StepKind::Detach && s.phase == StepPhase::Done)
+    operation
+        .steps
+        .iter()
+        .any(|s| s.kind == StepKind::Detach && s.phase == StepPhase::Done)
 }

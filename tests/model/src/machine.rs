@@ -53,7 +53,10 @@ impl Kong {
 
     /// Whether the written, the prepared and the loaded configuration match.
     pub fn proves(&self, listed: bool) -> bool {
-        self.conf == listed && self.armed == listed && self.loaded == listed && self.coming.is_none()
+        self.conf == listed
+            && self.armed == listed
+            && self.loaded == listed
+            && self.coming.is_none()
     }
 }
 
@@ -123,11 +126,28 @@ pub struct Report {
 impl Machine {
     /// A node without a running operation, in a group that has the plugin or not.
     pub fn at_rest(installed: bool, spec: Spec) -> Self {
-        let kong = Kong { conf: installed, armed: installed, loaded: installed, ..Kong::default() };
-        let disk = Record { spec, proven: installed, failed: 0 };
+        let kong = Kong {
+            conf: installed,
+            armed: installed,
+            loaded: installed,
+            ..Kong::default()
+        };
+        let disk = Record {
+            spec,
+            proven: installed,
+            failed: 0,
+        };
         let down = [Some(spec), None];
         let boot = u8::from(spec.generation > 0);
-        Self { kong, files: installed, disk, boot, down, highest: spec.generation, ..Self::default() }
+        Self {
+            kong,
+            files: installed,
+            disk,
+            boot,
+            down,
+            highest: spec.generation,
+            ..Self::default()
+        }
     }
 
     /// The agent's report. It has only what the agent observed or verified.
@@ -148,7 +168,10 @@ impl Machine {
 
     /// Sends a new spec to the agent. The oldest one on the way is lost.
     pub fn send(&mut self, spec: Spec) {
-        if self.down[0].as_ref().is_none_or(|newest| !newest.asks_as(&spec)) {
+        if self.down[0]
+            .as_ref()
+            .is_none_or(|newest| !newest.asks_as(&spec))
+        {
             self.down.rotate_right(1);
             self.down[0] = Some(spec);
         }

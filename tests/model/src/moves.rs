@@ -113,11 +113,17 @@ fn is_stuck(setup: &Setup, world: &World) -> bool {
     }
     let mut actions = Vec::new();
     setup.actions(world, &mut actions);
-    !actions.into_iter().any(|action| setup.next_state(world, action).is_some())
+    !actions
+        .into_iter()
+        .any(|action| setup.next_state(world, action).is_some())
 }
 
 fn ended(world: &World, kind: Kind, phase: Phase) -> bool {
-    world.cluster.operations.iter().any(|o| o.kind == kind && o.phase == phase)
+    world
+        .cluster
+        .operations
+        .iter()
+        .any(|o| o.kind == kind && o.phase == phase)
 }
 
 fn reached(goal: Goal) -> Property<Setup> {
@@ -129,10 +135,18 @@ fn reached(goal: Goal) -> Property<Setup> {
             |_, w| ended(w, Kind::Remove, Phase::Aborted) || ended(w, Kind::Install, Phase::Aborted)
         }
         Goal::Compensated => |_, w| ended(w, Kind::Remove, Phase::Compensated),
-        Goal::RecreatedThenDone => |_, w| w.seen.recreated && ended(w, Kind::Remove, Phase::Succeeded),
-        Goal::LeftThenInstalled => |_, w| w.cluster.gone != 0 && ended(w, Kind::Install, Phase::Succeeded),
-        Goal::LeftThenDone => |_, w| w.cluster.gone != 0 && ended(w, Kind::Remove, Phase::Succeeded),
-        Goal::LeftThenCompensated => |_, w| w.cluster.gone != 0 && ended(w, Kind::Remove, Phase::Compensated),
+        Goal::RecreatedThenDone => {
+            |_, w| w.seen.recreated && ended(w, Kind::Remove, Phase::Succeeded)
+        }
+        Goal::LeftThenInstalled => {
+            |_, w| w.cluster.gone != 0 && ended(w, Kind::Install, Phase::Succeeded)
+        }
+        Goal::LeftThenDone => {
+            |_, w| w.cluster.gone != 0 && ended(w, Kind::Remove, Phase::Succeeded)
+        }
+        Goal::LeftThenCompensated => {
+            |_, w| w.cluster.gone != 0 && ended(w, Kind::Remove, Phase::Compensated)
+        }
         Goal::JoinedThenDone => |_, w| w.seen.joined && ended(w, Kind::Remove, Phase::Succeeded),
     };
     Property::sometimes(goal.name(), is_reached)

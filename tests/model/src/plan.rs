@@ -45,7 +45,10 @@ impl Round<'_> {
         }
         let (id, operation) = self.cluster.live()?;
         let Some(step) = operation.current() else {
-            return Some(Command::Finish { operation: id, phase: outcome(operation) });
+            return Some(Command::Finish {
+                operation: id,
+                phase: outcome(operation),
+            });
         };
         match self.watch(id, operation, step) {
             Next::Propose(command) => return Some(command),
@@ -58,9 +61,17 @@ impl Round<'_> {
             _ => {}
         }
         self.settle(id, operation, step).or_else(|| {
-            if step.failed != 0 && operation.kind == Kind::Install && operation.phase == Phase::Progressing {
+            if step.failed != 0
+                && operation.kind == Kind::Install
+                && operation.phase == Phase::Progressing
+            {
                 let steps = runbook::rollback(self.cluster, operation);
-                return Some(Command::Reroute { operation: id, from: operation.cursor, back: true, steps });
+                return Some(Command::Reroute {
+                    operation: id,
+                    from: operation.cursor,
+                    back: true,
+                    steps,
+                });
             }
             if step.open() == 0 {
                 return self.pass(id, operation, step);
@@ -81,7 +92,10 @@ impl Round<'_> {
         let grant = self.cluster.leaving[node];
         let empty = |r: &Report| !r.enabled && !r.loaded && !r.listed && !r.files;
         let unproven = self.setup.is(Mutant::ForgottenUnproven);
-        grant != 0 && self.answer(node, grant).is_some_and(|r| empty(r) || unproven)
+        grant != 0
+            && self
+                .answer(node, grant)
+                .is_some_and(|r| empty(r) || unproven)
     }
 
     fn answer(&self, node: usize, grant: u8) -> Option<&Report> {
@@ -91,7 +105,9 @@ impl Round<'_> {
     fn settle(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
         let (mut verified, mut failed) = (0, 0);
         for node in nodes(step.open() & step.granted()) {
-            let Some(answer) = self.answer(node, step.grants[node]) else { continue };
+            let Some(answer) = self.answer(node, step.grants[node]) else {
+                continue;
+            };
             if self.is_proven(operation.kind, step.kind, answer)
                 || self.setup.is(Mutant::AppliedCountsAsVerified)
             {
@@ -101,14 +117,22 @@ impl Round<'_> {
             }
         }
         let step = operation.cursor;
-        (verified | failed != 0).then_some(Command::Settle { operation: id, step, verified, failed })
+        (verified | failed != 0).then_some(Command::Settle {
+            operation: id,
+            step,
+            verified,
+            failed,
+        })
     }
 
     fn pass(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
         if step.kind == StepKind::Disable && !self.may_pass(operation, step) {
             return None;
         }
-        Some(Command::Advance { operation: id, from: operation.cursor })
+        Some(Command::Advance {
+            operation: id,
+            from: operation.cursor,
+        })
     }
 
     /// Whether the fence after the last node with an Admin API, and the one before files are deleted, can be passed.
@@ -122,7 +146,10 @@ impl Round<'_> {
             return false;
         }
         let here = self.cluster.registered();
-        let drained = |n| self.heard(n).is_some_and(|r| !r.old || self.setup.is(Mutant::OldWorkersIgnored));
+        let drained = |n| {
+            self.heard(n)
+                .is_some_and(|r| !r.old || self.setup.is(Mutant::OldWorkersIgnored))
+        };
         !purges || nodes(operation.touched(&[StepKind::Disable]) & here).all(drained)
     }
 
@@ -139,7 +166,11 @@ impl Round<'_> {
             (false, _) => waiting,
         };
         let nodes = again | free;
-        (nodes != 0).then_some(Command::Dispatch { operation: id, step: operation.cursor, nodes })
+        (nodes != 0).then_some(Command::Dispatch {
+            operation: id,
+            step: operation.cursor,
+            nodes,
+        })
     }
 
     fn is_proven(&self, kind: Kind, step: StepKind, answer: &Report) -> bool {

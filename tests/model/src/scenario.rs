@@ -54,48 +54,106 @@ const INSTALL: Setup = Setup {
 /// Small enough for every test run, but large enough to reach each end and to reveal each planted bug.
 pub const ALL: &[Setup] = &[
     REMOVE,
-    Setup { name: "remove, crash", budget: Budget { crashes: 1, ..NOTHING }, ..REMOVE },
-    Setup { name: "remove, two admins", admins: OUTER, members: ALL_THREE, ..REMOVE },
-    Setup { name: "re-create", budget: Budget { recreations: 1, ..NOTHING }, goals: AGAIN, ..REMOVE },
+    Setup {
+        name: "remove, crash",
+        budget: Budget {
+            crashes: 1,
+            ..NOTHING
+        },
+        ..REMOVE
+    },
+    Setup {
+        name: "remove, two admins",
+        admins: OUTER,
+        members: ALL_THREE,
+        ..REMOVE
+    },
+    Setup {
+        name: "re-create",
+        budget: Budget {
+            recreations: 1,
+            ..NOTHING
+        },
+        goals: AGAIN,
+        ..REMOVE
+    },
     Setup {
         name: "re-create, two admins",
         admins: OUTER,
         members: OUTER,
-        budget: Budget { recreations: 1, ..NOTHING },
+        budget: Budget {
+            recreations: 1,
+            ..NOTHING
+        },
         goals: AGAIN,
         ..REMOVE
     },
     Setup {
         name: "re-create, crash",
-        budget: Budget { recreations: 1, crashes: 1, ..NOTHING },
+        budget: Budget {
+            recreations: 1,
+            crashes: 1,
+            ..NOTHING
+        },
         goals: AGAIN,
         ..REMOVE
     },
-    Setup { name: "abort", budget: Budget { aborts: 1, ..NOTHING }, goals: BACK, ..REMOVE },
+    Setup {
+        name: "abort",
+        budget: Budget {
+            aborts: 1,
+            ..NOTHING
+        },
+        goals: BACK,
+        ..REMOVE
+    },
     Setup {
         name: "abort, re-create",
         members: FIRST,
-        budget: Budget { aborts: 1, recreations: 1, ..NOTHING },
-        goals: &[Goal::Done, Goal::Aborted, Goal::Compensated, Goal::RecreatedThenDone],
+        budget: Budget {
+            aborts: 1,
+            recreations: 1,
+            ..NOTHING
+        },
+        goals: &[
+            Goal::Done,
+            Goal::Aborted,
+            Goal::Compensated,
+            Goal::RecreatedThenDone,
+        ],
         ..REMOVE
     },
     Setup {
         name: "abort, late",
         members: FIRST,
-        budget: Budget { aborts: 1, late: 1, ..NOTHING },
+        budget: Budget {
+            aborts: 1,
+            late: 1,
+            ..NOTHING
+        },
         goals: BACK,
         ..REMOVE
     },
     Setup {
         name: "depose",
         members: FIRST,
-        budget: Budget { depositions: 1, stale: 1, late: 1, ..NOTHING },
+        budget: Budget {
+            depositions: 1,
+            stale: 1,
+            late: 1,
+            ..NOTHING
+        },
         ..REMOVE
     },
     Setup {
         name: "depose, abort",
         members: FIRST,
-        budget: Budget { depositions: 1, stale: 1, aborts: 1, ..NOTHING },
+        budget: Budget {
+            depositions: 1,
+            stale: 1,
+            aborts: 1,
+            ..NOTHING
+        },
         goals: BACK,
         ..REMOVE
     },
@@ -103,43 +161,85 @@ pub const ALL: &[Setup] = &[
         name: "depose, abort, two admins",
         admins: OUTER,
         members: OUTER,
-        budget: Budget { depositions: 1, aborts: 1, ..NOTHING },
+        budget: Budget {
+            depositions: 1,
+            aborts: 1,
+            ..NOTHING
+        },
         goals: BACK,
         ..REMOVE
     },
-    Setup { name: "join", members: FIRST, budget: Budget { joins: 1, ..NOTHING }, goals: JOINED, ..REMOVE },
+    Setup {
+        name: "join",
+        members: FIRST,
+        budget: Budget {
+            joins: 1,
+            ..NOTHING
+        },
+        goals: JOINED,
+        ..REMOVE
+    },
     Setup {
         name: "decommission",
-        budget: Budget { decommissions: 1, crashes: 1, ..NOTHING },
+        budget: Budget {
+            decommissions: 1,
+            crashes: 1,
+            ..NOTHING
+        },
         goals: LEFT,
         ..REMOVE
     },
-    Setup { name: "leave", budget: Budget { leaves: 1, ..NOTHING }, goals: LEFT, ..REMOVE },
+    Setup {
+        name: "leave",
+        budget: Budget {
+            leaves: 1,
+            ..NOTHING
+        },
+        goals: LEFT,
+        ..REMOVE
+    },
     Setup {
         name: "leave, two admins",
         admins: OUTER,
         members: OUTER,
-        budget: Budget { leaves: 1, ..NOTHING },
+        budget: Budget {
+            leaves: 1,
+            ..NOTHING
+        },
         goals: LEFT,
         ..REMOVE
     },
     Setup {
         name: "install, leave",
-        budget: Budget { leaves: 1, unproven: 1, ..NOTHING },
+        budget: Budget {
+            leaves: 1,
+            unproven: 1,
+            ..NOTHING
+        },
         goals: &[Goal::Installed, Goal::RolledBack, Goal::LeftThenInstalled],
         ..INSTALL
     },
     INSTALL,
     Setup {
         name: "install, faults",
-        budget: Budget { unproven: 1, crashes: 1, aborts: 1, ..NOTHING },
+        budget: Budget {
+            unproven: 1,
+            crashes: 1,
+            aborts: 1,
+            ..NOTHING
+        },
         goals: &[Goal::Installed, Goal::RolledBack, Goal::Aborted],
         ..INSTALL
     },
     Setup {
         name: "install, join",
         members: FIRST,
-        budget: Budget { joins: 1, aborts: 1, late: 1, ..NOTHING },
+        budget: Budget {
+            joins: 1,
+            aborts: 1,
+            late: 1,
+            ..NOTHING
+        },
         goals: &[Goal::Installed, Goal::Aborted],
         ..INSTALL
     },
@@ -147,7 +247,12 @@ pub const ALL: &[Setup] = &[
         name: "install, then remove",
         members: FIRST,
         asks: &[Kind::Install, Kind::Remove],
-        budget: Budget { depositions: 1, stale: 1, late: 1, ..NOTHING },
+        budget: Budget {
+            depositions: 1,
+            stale: 1,
+            late: 1,
+            ..NOTHING
+        },
         goals: &[Goal::Installed, Goal::Done],
         ..INSTALL
     },
@@ -157,26 +262,42 @@ pub const ALL: &[Setup] = &[
 pub const LARGE: &[Setup] = &[
     Setup {
         name: "leave, abort",
-        budget: Budget { leaves: 1, aborts: 1, ..NOTHING },
+        budget: Budget {
+            leaves: 1,
+            aborts: 1,
+            ..NOTHING
+        },
         goals: &[Goal::LeftThenDone, Goal::Aborted, Goal::LeftThenCompensated],
         ..REMOVE
     },
     Setup {
         name: "leave, re-create",
-        budget: Budget { leaves: 1, recreations: 1, ..NOTHING },
+        budget: Budget {
+            leaves: 1,
+            recreations: 1,
+            ..NOTHING
+        },
         goals: LEFT,
         ..REMOVE
     },
     Setup {
         name: "leave, crash",
-        budget: Budget { leaves: 1, crashes: 1, ..NOTHING },
+        budget: Budget {
+            leaves: 1,
+            crashes: 1,
+            ..NOTHING
+        },
         goals: LEFT,
         ..REMOVE
     },
     Setup {
         name: "join, crash",
         members: FIRST,
-        budget: Budget { joins: 1, crashes: 1, ..NOTHING },
+        budget: Budget {
+            joins: 1,
+            crashes: 1,
+            ..NOTHING
+        },
         goals: JOINED,
         ..REMOVE
     },
@@ -184,7 +305,11 @@ pub const LARGE: &[Setup] = &[
         name: "abort, silence",
         admins: OUTER,
         members: OUTER,
-        budget: Budget { aborts: 1, silences: 1, ..NOTHING },
+        budget: Budget {
+            aborts: 1,
+            silences: 1,
+            ..NOTHING
+        },
         goals: BACK,
         ..REMOVE
     },
@@ -192,13 +317,22 @@ pub const LARGE: &[Setup] = &[
         name: "join, re-create",
         admins: PAIR,
         members: FIRST,
-        budget: Budget { joins: 1, recreations: 1, ..NOTHING },
+        budget: Budget {
+            joins: 1,
+            recreations: 1,
+            ..NOTHING
+        },
         goals: &[Goal::Done, Goal::JoinedThenDone, Goal::RecreatedThenDone],
         ..REMOVE
     },
     Setup {
         name: "depose, two nodes",
-        budget: Budget { depositions: 1, stale: 1, late: 1, ..NOTHING },
+        budget: Budget {
+            depositions: 1,
+            stale: 1,
+            late: 1,
+            ..NOTHING
+        },
         ..REMOVE
     },
 ];
@@ -208,7 +342,12 @@ pub const LARGE: &[Setup] = &[
 pub const ENDLESS: &[Setup] = &[
     Setup {
         name: "leave, abort, late",
-        budget: Budget { leaves: 1, aborts: 1, late: 1, ..NOTHING },
+        budget: Budget {
+            leaves: 1,
+            aborts: 1,
+            late: 1,
+            ..NOTHING
+        },
         goals: &[],
         ..REMOVE
     },
@@ -216,7 +355,12 @@ pub const ENDLESS: &[Setup] = &[
         name: "abort, silence, late",
         admins: OUTER,
         members: OUTER,
-        budget: Budget { aborts: 1, silences: 1, late: 1, ..NOTHING },
+        budget: Budget {
+            aborts: 1,
+            silences: 1,
+            late: 1,
+            ..NOTHING
+        },
         goals: &[],
         ..REMOVE
     },

@@ -29,7 +29,10 @@ impl Setup {
     }
 
     pub fn with(self, mutant: Mutant) -> Self {
-        Self { mutant: Some(mutant), ..self }
+        Self {
+            mutant: Some(mutant),
+            ..self
+        }
     }
 }
 

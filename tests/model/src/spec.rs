@@ -26,12 +26,21 @@ pub struct Task {
 impl Spec {
     /// Whether another spec requests the same, regardless of its generation.
     pub fn asks_as(&self, other: &Self) -> bool {
-        Self { generation: 0, ..*self } == Self { generation: 0, ..*other }
+        Self {
+            generation: 0,
+            ..*self
+        } == Self {
+            generation: 0,
+            ..*other
+        }
     }
 }
 
 pub fn node_spec(setup: &Setup, cluster: &Cluster, node: usize) -> Spec {
-    let mut spec = Spec { generation: cluster.generation, ..Spec::default() };
+    let mut spec = Spec {
+        generation: cluster.generation,
+        ..Spec::default()
+    };
     if cluster.boots[node] == 0 {
         return spec;
     }
@@ -76,7 +85,9 @@ pub fn node_spec(setup: &Setup, cluster: &Cluster, node: usize) -> Spec {
 fn is_leaving(operation: &Operation) -> bool {
     operation.kind == Kind::Remove
         && operation.phase == Phase::Progressing
-        && operation.current().is_none_or(|s| s.kind == StepKind::Purge)
+        && operation
+            .current()
+            .is_none_or(|s| s.kind == StepKind::Purge)
         && operation.passed(StepKind::Disable)
 }
 
@@ -90,5 +101,9 @@ fn task(operation: &Operation, node: usize) -> Option<Task> {
         StepKind::Detach | StepKind::Disable | StepKind::Purge => !operation.is_past_return(),
         _ => false,
     };
-    wanted.then_some(Task { grant: applier.grant, entities: operation.recorded, back })
+    wanted.then_some(Task {
+        grant: applier.grant,
+        entities: operation.recorded,
+        back,
+    })
 }

@@ -52,7 +52,11 @@ impl World {
         };
         let machines = std::array::from_fn(|n| {
             let member = has(setup.members, n);
-            let spec = if member { node_spec(setup, &cluster, n) } else { Default::default() };
+            let spec = if member {
+                node_spec(setup, &cluster, n)
+            } else {
+                Default::default()
+            };
             let mut machine = Machine::at_rest(member && setup.installed, spec);
             machine.boot = 1;
             machine.up = member.then(|| machine.report());
@@ -60,7 +64,10 @@ impl World {
         });
         let reports = std::array::from_fn(|n| machines[n].up);
         Self {
-            inventory: Arc::new(Inventory { reports, scanned: false }),
+            inventory: Arc::new(Inventory {
+                reports,
+                scanned: false,
+            }),
             cluster: Arc::new(cluster),
             deposed: None,
             late: Vec::new(),
@@ -93,23 +100,44 @@ impl World {
     /// The leader's next proposal.
     pub fn plan(&self, setup: &Setup) -> Option<Command> {
         let (cluster, inventory) = (&*self.cluster, &*self.inventory);
-        Round { setup, cluster, inventory, lapsed: self.lapsed() }.plan()
+        Round {
+            setup,
+            cluster,
+            inventory,
+            lapsed: self.lapsed(),
+        }
+        .plan()
     }
 
     /// The former leader's next proposal.
     pub fn stale_plan(&self, setup: &Setup) -> Option<Command> {
         let Deposed { cluster, inventory } = &**self.deposed.as_ref()?;
-        Round { setup, cluster, inventory, lapsed: self.lapsed() }.plan()
+        Round {
+            setup,
+            cluster,
+            inventory,
+            lapsed: self.lapsed(),
+        }
+        .plan()
     }
 
     fn lapsed(&self) -> Mask {
-        (0..NODES).filter(|n| !self.machines[*n].lease).map(bit).sum()
+        (0..NODES)
+            .filter(|n| !self.machines[*n].lease)
+            .map(bit)
+            .sum()
     }
 
     /// Delivers a report to the leader. Returns whether that changed anything.
     pub fn hear(&mut self, setup: &Setup, node: usize, before: bool) -> bool {
         let machine = &self.machines[node];
-        let Some(report) = (if before { machine.up_before } else { machine.up }) else { return false };
+        let Some(report) = (if before {
+            machine.up_before
+        } else {
+            machine.up
+        }) else {
+            return false;
+        };
         let unchecked = setup.is(Mutant::NoIncarnationCheck);
         let known = self.cluster.boots[node];
         if (known == 0 || report.boot < known) && !unchecked {
@@ -117,7 +145,13 @@ impl World {
         }
         let mut changed = false;
         if report.boot != known {
-            changed |= self.commit(setup, &Command::Register { node, boot: report.boot });
+            changed |= self.commit(
+                setup,
+                &Command::Register {
+                    node,
+                    boot: report.boot,
+                },
+            );
             if !unchecked {
                 // From now on the leader ignores older reports.
                 self.machines[node].up_before = None;
@@ -143,13 +177,16 @@ impl World {
     fn may_lease(&self, setup: &Setup, node: usize, report: &Report) -> bool {
         let machine = &self.machines[node];
         let task = machine.disk.spec.task;
-        let present =
-            self.applier().is_some_and(|a| a.node == node && task.is_none_or(|t| t.grant == a.grant));
+        let present = self
+            .applier()
+            .is_some_and(|a| a.node == node && task.is_none_or(|t| t.grant == a.grant));
         report.boot == machine.boot && (present || setup.is(Mutant::LeaseOfTheStream))
     }
 
     pub fn applier(&self) -> Option<Applier> {
-        self.cluster.live().and_then(|(_, operation)| operation.applier)
+        self.cluster
+            .live()
+            .and_then(|(_, operation)| operation.applier)
     }
 
     pub fn broke(&self, law: Law) -> bool {

@@ -3,19 +3,31 @@
 use kctl_model::configs::{Mutant, Setup};
 use stateright::{Checker, HasDiscoveries, Model as _};
 
-const SETUP: Setup = Setup { revisions: 2, changes: 2, silences: 2, restarts: 1, mutant: None };
+const SETUP: Setup = Setup {
+    revisions: 2,
+    changes: 2,
+    silences: 2,
+    restarts: 1,
+    mutant: None,
+};
 const LAWS: [&str; 3] = ["changes stay", "the newest stays", "applied is there"];
 
 /// The first violated invariant, with the actions that lead to it.
 fn broken(mutant: Option<Mutant>) -> (usize, Option<String>) {
-    let checker = Setup { mutant, ..SETUP }.checker().threads(2).finish_when(HasDiscoveries::AnyFailures);
+    let checker = Setup { mutant, ..SETUP }
+        .checker()
+        .threads(2)
+        .finish_when(HasDiscoveries::AnyFailures);
     let checker = checker.spawn_bfs().join();
     let found = LAWS.iter().find_map(|law| {
         let path = checker.discovery(law)?.into_actions();
         Some(format!("{law}: {path:?}"))
     });
     if mutant.is_none() {
-        assert!(checker.discovery("the last revision is applied").is_some(), "the model never gets anywhere");
+        assert!(
+            checker.discovery("the last revision is applied").is_some(),
+            "the model never gets anywhere"
+        );
     }
     (checker.unique_state_count(), found)
 }
@@ -38,6 +50,9 @@ fn every_guard_is_needed() {
         Mutant::NeverDone,
     ] {
         let (_, found) = broken(Some(mutant));
-        println!("{mutant:?} violates {}", found.expect("nothing showed the bug"));
+        println!(
+            "{mutant:?} violates {}",
+            found.expect("nothing showed the bug")
+        );
     }
 }

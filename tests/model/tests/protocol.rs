@@ -29,14 +29,25 @@ fn judge(outcome: &Outcome) {
         println!("{law} is violated:\n{path}");
     }
     let laws: Vec<_> = outcome.broken.iter().map(|(law, _)| law).collect();
-    assert!(laws.is_empty(), "{}: {laws:?} violated; the actions are listed above", outcome.name);
-    assert!(outcome.missing.is_empty(), "{}: never reached: {:?}", outcome.name, outcome.missing);
+    assert!(
+        laws.is_empty(),
+        "{}: {laws:?} violated; the actions are listed above",
+        outcome.name
+    );
+    assert!(
+        outcome.missing.is_empty(),
+        "{}: never reached: {:?}",
+        outcome.name,
+        outcome.missing
+    );
 }
 
 #[test]
 fn no_order_of_events_violates_an_invariant_and_every_goal_is_reached() {
     let begun = Instant::now();
-    let wanted = std::env::var("KCTL_MODEL_STATES").map_or(STATES, |n| n.parse().unwrap()).max(STATES);
+    let wanted = std::env::var("KCTL_MODEL_STATES")
+        .map_or(STATES, |n| n.parse().unwrap())
+        .max(STATES);
     let only = std::env::var("KCTL_MODEL_ONLY").ok();
     let mut states = 0;
     for setup in scenario::ALL.iter().chain(scenario::LARGE) {
@@ -56,7 +67,13 @@ fn no_order_of_events_violates_an_invariant_and_every_goal_is_reached() {
         }
     }
     let seconds = begun.elapsed().as_secs_f64();
-    println!("{states} states in {seconds:.1} s, {:.0} a second", states as f64 / seconds);
+    println!(
+        "{states} states in {seconds:.1} s, {:.0} a second",
+        states as f64 / seconds
+    );
     assert!(states > 0, "no configuration has this name");
-    assert!(only.is_some() || states >= wanted, "{states} states, at least {wanted} were wanted");
+    assert!(
+        only.is_some() || states >= wanted,
+        "{states} states, at least {wanted} were wanted"
+    );
 }

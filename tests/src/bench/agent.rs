@@ -41,20 +41,27 @@ struct Driven {
 pub fn run(report: &mut Report, real: Option<&Path>, rounds: usize) {
     let sources = super::directory("kctl-bench-sources-");
     for change in Change::ALL {
-        change.version().map(|version| plugin::write(sources.path(), version));
+        change
+            .version()
+            .map(|version| plugin::write(sources.path(), version));
     }
     // Under this name, kctl is the stand-in.
     let stand_in = sources.path().join("kong");
     std::os::unix::fs::symlink(kctl_binary(), &stand_in).unwrap();
 
-    let found = super::runtime().block_on(compare(real.unwrap_or(&stand_in), sources.path(), rounds));
+    let found =
+        super::runtime().block_on(compare(real.unwrap_or(&stand_in), sources.path(), rounds));
     for (change, rounds) in Change::ALL.into_iter().zip(found) {
         record(report, change, &rounds);
     }
 }
 
 /// For each change, the times of the agent and of the bare loop in each round.
-async fn compare(kong: &Path, sources: &Path, rounds: usize) -> [Vec<(Measurement, Measurement)>; 3] {
+async fn compare(
+    kong: &Path,
+    sources: &Path,
+    rounds: usize,
+) -> [Vec<(Measurement, Measurement)>; 3] {
     let mut driven = Driven::new(Node::start(kong).await, sources).await;
     let mut bare = BaselineLoop::new(Node::start(kong).await, sources.to_owned());
     let mut found = Change::ALL.map(|_| Vec::new());
@@ -94,12 +101,16 @@ impl Driven {
         for version in Change::ALL.into_iter().filter_map(Change::version) {
             let source = sources.join(format!("{}-{version}", plugin::NAME));
             let package = load(&source, &LoadOptions::default(), &NoEvaluator).unwrap();
-            artifacts.insert(package.digest().to_string(), Bytes::from(package.to_artifact()));
+            artifacts.insert(
+                package.digest().to_string(),
+                Bytes::from(package.to_artifact()),
+            );
             releases.insert(version, ReleaseRef::new(version, package.digest()));
         }
 
         let authority = Authority::new(None).unwrap();
-        let leader = ScriptedLeader::start(certificates::issue(&authority, "member/1"), artifacts).await;
+        let leader =
+            ScriptedLeader::start(certificates::issue(&authority, "member/1"), artifacts).await;
         let certificate = certificates::issue(&authority, &format!("node/{NODE}"));
         let [cert, key, ca] = certificates::write(&certificate, &node.path("tls"));
         let [config, state, lua] = ["agent.toml", "state", "kctl"].map(|name| node.path(name));
@@ -113,8 +124,19 @@ impl Driven {
 
         let log = File::create(node.path("agent.log")).unwrap();
         let mut command = Command::new(kctl_binary());
-        let agent = ChildGuard::start(command.args(["node-agent", "--config"]).arg(config).stderr(log));
-        Self { _agent: agent, leader, node, releases, generation: 0 }
+        let agent = ChildGuard::start(
+            command
+                .args(["node-agent", "--config"])
+                .arg(config)
+                .stderr(log),
+        );
+        Self {
+            _agent: agent,
+            leader,
+            node,
+            releases,
+            generation: 0,
+        }
     }
 
     async fn measure(&mut self, change: Change) -> Measurement {
@@ -142,9 +164,14 @@ impl Driven {
 
     fn spec(&mut self, change: Change) -> NodeSpec {
         self.generation += 1;
-        let enabled = change.version().map(|version| self.releases[version].clone());
+        let enabled = change
+            .version()
+            .map(|version| self.releases[version].clone());
         let plugin = PluginSpec {
-            grant: Grant { index: self.generation, offset: 0 },
+            grant: Grant {
+                index: self.generation,
+                offset: 0,
+            },
             operation: OperationId::new(format!("{change:?}")),
             staged: enabled.iter().cloned().collect(),
             enabled,
@@ -157,19 +184,30 @@ impl Driven {
     }
 
     async fn reported(&mut self, what: &str, done: impl Fn(&NodeStatus) -> bool) {
-        let waited = tokio::time::timeout(TIMEOUT, self.leader.status.wait_for(done)).await.is_ok();
+        let waited = tokio::time::timeout(TIMEOUT, self.leader.status.wait_for(done))
+            .await
+            .is_ok();
         let log = || fs::read_to_string(self.node.path("agent.log")).unwrap_or_default();
-        assert!(waited, "waited for {what}: {:#?}\n{}", self.leader.status.borrow(), log());
+        assert!(
+            waited,
+            "waited for {what}: {:#?}\n{}",
+            self.leader.status.borrow(),
+            log()
+        );
     }
 
     /// Waits until nothing of the former configuration is left, so that cleaning up does not slow the next change down.
     async fn tidied_up(&self, change: Change) {
-        let entries = |dir: &str| fs::read_dir(self.node.path("kctl").join(dir)).map_or(0, Iterator::count);
+        let entries =
+            |dir: &str| fs::read_dir(self.node.path("kctl").join(dir)).map_or(0, Iterator::count);
         let start = Instant::now();
         while entries("gen") != usize::from(change.version().is_some())
             || entries("trash") + entries("staging") > 0
         {
-            assert!(start.elapsed() < TIMEOUT, "directories of former configurations were not deleted");
+            assert!(
+                start.elapsed() < TIMEOUT,
+                "directories of former configurations were not deleted"
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.node.drained().await;

@@ -10,8 +10,11 @@ use super::node::{Node, master_pid};
 use super::rounds::Change;
 
 /// Environment for `kong config parse`: no database, no configuration, no reports to Kong.
-const ISOLATED: [(&str, &str); 3] =
-    [("KONG_DATABASE", "off"), ("KONG_DECLARATIVE_CONFIG", ""), ("KONG_ANONYMOUS_REPORTS", "off")];
+const ISOLATED: [(&str, &str); 3] = [
+    ("KONG_DATABASE", "off"),
+    ("KONG_DECLARATIVE_CONFIG", ""),
+    ("KONG_ANONYMOUS_REPORTS", "off"),
+];
 
 #[derive(Debug)]
 pub struct BaselineLoop {
@@ -25,16 +28,27 @@ pub struct BaselineLoop {
 impl BaselineLoop {
     pub fn new(node: Node, sources: PathBuf) -> Self {
         let plain = fs::read_to_string(node.conf()).unwrap();
-        Self { node, plain, sources, round: 0 }
+        Self {
+            node,
+            plain,
+            sources,
+            round: 0,
+        }
     }
 
     /// The text of kong.conf after the change.
     fn text(&self, change: Change) -> String {
-        let Some(version) = change.version() else { return self.plain.clone() };
-        let place = self.sources.join(format!("{}-{version}", super::plugin::NAME));
+        let Some(version) = change.version() else {
+            return self.plain.clone();
+        };
+        let place = self
+            .sources
+            .join(format!("{}-{version}", super::plugin::NAME));
         let plugins = format!("plugins = bundled,{}", super::plugin::NAME);
-        let path =
-            format!("lua_package_path = {0}/?.lua;{0}/?/init.lua;./?.lua;./?/init.lua;\n", place.display());
+        let path = format!(
+            "lua_package_path = {0}/?.lua;{0}/?/init.lua;./?.lua;./?/init.lua;\n",
+            place.display()
+        );
         self.plain.replace("plugins = bundled", &plugins) + &path
     }
 
@@ -49,16 +63,25 @@ impl BaselineLoop {
 
     /// Makes the change with as few commands as possible, and waits until the new workers run.
     pub async fn go(&self, change: Change, scratch: &std::path::Path) {
-        let (text, ready, old) = (self.text(change), self.node.ready().await, self.node.workers().serving);
+        let (text, ready, old) = (
+            self.text(change),
+            self.node.ready().await,
+            self.node.workers().serving,
+        );
         let [trial, empty, there] = ["kong.conf", "empty.yml", "p"].map(|name| scratch.join(name));
         fs::write(&trial, &text).unwrap();
         let [trial, empty, there] = [&trial, &empty, &there].map(|path| path.to_string_lossy());
-        self.node.run(&["config", "parse", &empty, "-c", &trial, "-p", &there], &ISOLATED);
+        self.node.run(
+            &["config", "parse", &empty, "-c", &trial, "-p", &there],
+            &ISOLATED,
+        );
         fs::write(self.node.conf(), &text).unwrap();
         let (conf, prefix) = (self.node.conf(), self.node.prefix());
         let (conf, prefix) = (conf.to_string_lossy(), prefix.to_string_lossy());
         self.node.run(&["prepare", "-c", &conf, "-p", &prefix], &[]);
-        let master = master_pid(&self.node.prefix()).and_then(Pid::from_raw).unwrap();
+        let master = master_pid(&self.node.prefix())
+            .and_then(Pid::from_raw)
+            .unwrap();
         kill_process(master, Signal::HUP).unwrap();
         self.node.turnover(&old, change.version(), ready).await;
         if change.version().is_none() {

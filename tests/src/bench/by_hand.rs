@@ -34,16 +34,30 @@ impl ByHand {
         for node in &self.nodes {
             let (conf, prefix) = (text(node, "conf"), text(node, "prefix"));
             let place = self.cluster.temp().join(text(node, "id"));
-            assert!(Command::new("cp").arg("-rT").arg(source).arg(&place).status().unwrap().success());
+            assert!(
+                Command::new("cp")
+                    .arg("-rT")
+                    .arg(source)
+                    .arg(&place)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
 
             let old = fs::read_to_string(conf).unwrap();
-            let is_kept = |line: &&str| !line.starts_with("plugins") && !line.starts_with("lua_package_path");
+            let is_kept =
+                |line: &&str| !line.starts_with("plugins") && !line.starts_with("lua_package_path");
             let kept: Vec<&str> = old.lines().filter(is_kept).collect();
-            let lines = format!("plugins = bundled,{name}\nlua_package_path = {}/?.lua;;", place.display());
+            let lines = format!(
+                "plugins = bundled,{name}\nlua_package_path = {}/?.lua;;",
+                place.display()
+            );
             fs::write(conf, format!("{}\n{lines}\n", kept.join("\n"))).unwrap();
 
             kong(node, &["prepare", "-c", conf, "-p", prefix]);
-            self.reload(node, name, version, || drop(kong(node, &["reload", "-c", conf, "-p", prefix])));
+            self.reload(node, name, version, || {
+                drop(kong(node, &["reload", "-c", conf, "-p", prefix]))
+            });
         }
     }
 
@@ -65,7 +79,11 @@ impl ByHand {
         while !Workers::of(prefix).replace(&old, old.len())
             || self.cluster.loaded(node, name).as_deref() != Some(version)
         {
-            assert!(start.elapsed() < TIMEOUT, "{} did not load {name} {version}", prefix.display());
+            assert!(
+                start.elapsed() < TIMEOUT,
+                "{} did not load {name} {version}",
+                prefix.display()
+            );
             std::thread::sleep(POLL);
         }
     }

@@ -12,13 +12,24 @@ const VALID: Duration = Duration::from_secs(86_400);
 pub fn issue(authority: &Authority, subject: &str) -> Material {
     let subject: Subject = subject.parse().unwrap();
     let (key, request) = new_key().unwrap();
-    let chain = authority.issue(&subject.into(), &request, &["127.0.0.1".into()], VALID).unwrap();
-    Material { chain, key, trusted: authority.certificate.clone(), ..Material::default() }
+    let chain = authority
+        .issue(&subject.into(), &request, &["127.0.0.1".into()], VALID)
+        .unwrap();
+    Material {
+        chain,
+        key,
+        trusted: authority.certificate.clone(),
+        ..Material::default()
+    }
 }
 
 /// Writes the certificate, its key and the authority into `dir`, and returns their paths in this order.
 pub fn write(material: &Material, dir: &Path) -> [PathBuf; 3] {
-    let files = [("cert.pem", &material.chain), ("key.pem", &material.key), ("ca.pem", &material.trusted)];
+    let files = [
+        ("cert.pem", &material.chain),
+        ("key.pem", &material.key),
+        ("ca.pem", &material.trusted),
+    ];
     files.map(|(name, text)| {
         let path = dir.join(name);
         kctl_net::tls::write_private(&path, text.as_bytes()).unwrap();

@@ -15,7 +15,10 @@ const RECORD: &str = "record";
 /// The time since boot, which is the same for all processes.
 pub fn now() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    Duration::new(now.tv_sec.try_into().unwrap_or_default(), now.tv_nsec.try_into().unwrap_or_default())
+    Duration::new(
+        now.tv_sec.try_into().unwrap_or_default(),
+        now.tv_nsec.try_into().unwrap_or_default(),
+    )
 }
 
 /// The purpose of a Kong command.
@@ -51,7 +54,9 @@ impl RecordingKong {
         fs::write(dir.join(REAL), kong.as_os_str().as_encoded_bytes()).unwrap();
         // No symbolic link: a program that resolves it would run this executable under its own name.
         let me = std::env::current_exe().unwrap();
-        fs::hard_link(&me, dir.join(LINK)).or_else(|_| fs::copy(&me, dir.join(LINK)).map(drop)).unwrap();
+        fs::hard_link(&me, dir.join(LINK))
+            .or_else(|_| fs::copy(&me, dir.join(LINK)).map(drop))
+            .unwrap();
         Self { dir, prefix }
     }
 
@@ -79,7 +84,11 @@ impl RecordingKong {
             "reload" => Kind::Reload,
             _ => Kind::Other,
         };
-        TimedCommand { kind, from: nanos(0), to: nanos(1) }
+        TimedCommand {
+            kind,
+            from: nanos(0),
+            to: nanos(1),
+        }
     }
 }
 
@@ -97,8 +106,17 @@ pub fn run_if_called_as_kong() -> Option<i32> {
     let ended = Command::new(real).args(&args).status().unwrap();
     let to = now();
     let words: Vec<_> = args.iter().map(|a| a.to_string_lossy()).collect();
-    let line = format!("{}\t{}\t{}\n", from.as_nanos(), to.as_nanos(), words.join("\t"));
-    let mut record = File::options().append(true).create(true).open(dir.join(RECORD)).unwrap();
+    let line = format!(
+        "{}\t{}\t{}\n",
+        from.as_nanos(),
+        to.as_nanos(),
+        words.join("\t")
+    );
+    let mut record = File::options()
+        .append(true)
+        .create(true)
+        .open(dir.join(RECORD))
+        .unwrap();
     record.write_all(line.as_bytes()).unwrap();
     Some(ended.code().unwrap_or(1))
 }

@@ -30,23 +30,40 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
     let cluster = super::cluster(1, 1, real);
     let node = cluster.nodes().remove(0);
     let admin = node["admin"].as_str().unwrap().to_owned();
-    assert_eq!(cluster.install(&plugins::good(cluster.temp(), NAME, "1.0.0")).code, 0);
-    request(Method::PUT, &format!("{admin}/services/s"), Some(json!({"url": "http://127.0.0.1:9"}))).unwrap();
+    assert_eq!(
+        cluster
+            .install(&plugins::good(cluster.temp(), NAME, "1.0.0"))
+            .code,
+        0
+    );
+    request(
+        Method::PUT,
+        &format!("{admin}/services/s"),
+        Some(json!({"url": "http://127.0.0.1:9"})),
+    )
+    .unwrap();
 
     let mut made = 0;
     let mut measure = |count: usize| {
         for n in made..count {
             let body = json!({"paths": [format!("/r{n}")]});
-            let (code, _) =
-                request(Method::PUT, &format!("{admin}/services/s/routes/r{n}"), Some(body)).unwrap();
+            let (code, _) = request(
+                Method::PUT,
+                &format!("{admin}/services/s/routes/r{n}"),
+                Some(body),
+            )
+            .unwrap();
             assert!(code < 300, "{code}");
         }
         made = count;
-        let entry =
-            |n| json!({"name": NAME, "route": format!("r{n}"), "config": {"header": format!("x-{n}")}});
+        let entry = |n| json!({"name": NAME, "route": format!("r{n}"), "config": {"header": format!("x-{n}")}});
         let plugins: Vec<_> = (0..count).map(entry).collect();
         let file = cluster.temp().join("kong.json");
-        std::fs::write(&file, json!({"_format_version": "3.0", "plugins": plugins}).to_string()).unwrap();
+        std::fs::write(
+            &file,
+            json!({"_format_version": "3.0", "plugins": plugins}).to_string(),
+        )
+        .unwrap();
         let file = file.to_str().unwrap();
         let ran = cluster.kctl(&["apply", "-f", file, "-y"]);
         assert_eq!(ran.code, 0, "{ran:?}");
@@ -59,7 +76,9 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
             let begun = Instant::now();
             let mut next = Some("/plugins?size=1000".to_owned());
             while let Some(path) = next {
-                next = get(&format!("{admin}{path}")).unwrap().1["next"].as_str().map(str::to_owned);
+                next = get(&format!("{admin}{path}")).unwrap().1["next"]
+                    .as_str()
+                    .map(str::to_owned);
             }
             reads.push(millis(begun.elapsed()));
         }
@@ -69,8 +88,18 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
     let (.., few) = measure(FEW);
     let (diff, read, many) = measure(MANY);
 
-    report.check(&format!("`kctl diff` of {MANY} configurations"), diff, "ms", LONGEST);
+    report.check(
+        &format!("`kctl diff` of {MANY} configurations"),
+        diff,
+        "ms",
+        LONGEST,
+    );
     report.figure("Reading the same from Kong", read, "ms");
     report.figure("The agent's peak memory", many, "MiB");
-    report.check(&format!("Of that, more than with {FEW} configurations"), many - few, "MiB", MORE);
+    report.check(
+        &format!("Of that, more than with {FEW} configurations"),
+        many - few,
+        "MiB",
+        MORE,
+    );
 }

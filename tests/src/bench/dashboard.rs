@@ -60,7 +60,11 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
             message
         };
 
-        let follower = members.urls().into_iter().find(|url| *url != leader).unwrap();
+        let follower = members
+            .urls()
+            .into_iter()
+            .find(|url| *url != leader)
+            .unwrap();
         let roles = [("leader", &leader), ("follower", &follower)];
         for (index, (role, member)) in roles.into_iter().enumerate() {
             let who = format!("{count} simulated agents, {role}");
@@ -76,7 +80,11 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
             drop(page);
 
             first_page(report, &who, &members, member, rounds).await;
-            report.figure(&format!("{who}: a change shows, median"), median(&seconds[1..]), "s");
+            report.figure(
+                &format!("{who}: a change shows, median"),
+                median(&seconds[1..]),
+                "s",
+            );
             report.check(
                 &format!("{who}: a change shows, slowest"),
                 quantile(&seconds[1..], 1.0),
@@ -99,31 +107,68 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
 
 async fn install(mut client: Client, root: &Path) {
     for name in PLUGINS {
-        let package =
-            load(&plugins::good(root, name, "1.0.0"), &LoadOptions::default(), &NoEvaluator).unwrap();
+        let package = load(
+            &plugins::good(root, name, "1.0.0"),
+            &LoadOptions::default(),
+            &NoEvaluator,
+        )
+        .unwrap();
         client.upload(&package).await;
         let operation = client.install(&package).await;
         client.ended(&operation).await;
     }
 }
 
-async fn first_page(report: &mut Report, who: &str, members: &Members, member: &str, rounds: usize) {
+async fn first_page(
+    report: &mut Report,
+    who: &str,
+    members: &Members,
+    member: &str,
+    rounds: usize,
+) {
     let (mut page, mut times) = (String::new(), Vec::new());
     for _ in 0..rounds {
         page.clear();
         let start = Instant::now();
         // A connection that is closed without a TLS farewell is complete too.
-        let _cut = members.open(member, "/").await.read_to_string(&mut page).await;
+        let _cut = members
+            .open(member, "/")
+            .await
+            .read_to_string(&mut page)
+            .await;
         times.push(millis(start.elapsed()));
-        assert!(page.trim_end().ends_with("</html>"), "the page is incomplete");
+        assert!(
+            page.trim_end().ends_with("</html>"),
+            "the page is incomplete"
+        );
     }
 
-    let (before, _) = page.split_once(NODE_TABLE).expect("the page has no table of nodes");
-    let named = REASONS.iter().filter(|code| before.contains(code.as_str())).count();
+    let (before, _) = page
+        .split_once(NODE_TABLE)
+        .expect("the page has no table of nodes");
+    let named = REASONS
+        .iter()
+        .filter(|code| before.contains(code.as_str()))
+        .count();
     let both = Target::AtLeast(REASONS.len() as f64);
-    report.check(&format!("{who}: size of the first page"), page.len() as f64 / 1000.0, "KB", SIZE);
-    report.check(&format!("{who}: time for the first page"), median(&times), "ms", PAGE);
-    report.check(&format!("{who}: reasons named before the table of nodes"), named as f64, "", both);
+    report.check(
+        &format!("{who}: size of the first page"),
+        page.len() as f64 / 1000.0,
+        "KB",
+        SIZE,
+    );
+    report.check(
+        &format!("{who}: time for the first page"),
+        median(&times),
+        "ms",
+        PAGE,
+    );
+    report.check(
+        &format!("{who}: reasons named before the table of nodes"),
+        named as f64,
+        "",
+        both,
+    );
 }
 
 /// Reads the live stream all the time, as a browser does.
@@ -143,16 +188,22 @@ impl OpenPage {
                 match line.split_once(':') {
                     Some(("event", name)) => is_fragment = name.trim() == FRAGMENT,
                     Some(("data", more)) if is_fragment => data.push_str(more),
-                    None if std::mem::take(&mut is_fragment) => drop(newest.send(std::mem::take(&mut data))),
+                    None if std::mem::take(&mut is_fragment) => {
+                        drop(newest.send(std::mem::take(&mut data)))
+                    }
                     _ => {}
                 }
             }
         });
-        Self { fragment, _reader: reader }
+        Self {
+            fragment,
+            _reader: reader,
+        }
     }
 
     async fn shows(&mut self, text: &str) {
-        let shown = tokio::time::timeout(TIMEOUT, self.fragment.wait_for(|html| html.contains(text))).await;
+        let shown =
+            tokio::time::timeout(TIMEOUT, self.fragment.wait_for(|html| html.contains(text))).await;
         assert!(matches!(shown, Ok(Ok(_))), "{LIVE} never showed {text:?}");
     }
 }

@@ -35,7 +35,12 @@ pub fn run(report: &mut Report, rounds: usize, count: usize) {
 
 async fn measure(report: &mut Report, rounds: usize, count: usize) {
     let mut check = |what: &str, value: f64, most: Option<f64>, unit: &str| {
-        report.check(&format!("{count} simulated agents: {what}"), value, unit, most.map(Target::AtMost));
+        report.check(
+            &format!("{count} simulated agents: {what}"),
+            value,
+            unit,
+            most.map(Target::AtMost),
+        );
     };
     let temp = super::directory("kctl-bench-fanout-");
     let mut members = Members::start(&temp.path().join("members"), true);
@@ -63,7 +68,12 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
         let with = if fetching { "with" } else { "without" };
         let target = ANNOUNCED.iter().find(|(agents, ..)| *agents == count);
         let target = target.map(|(_, plain, artifact)| if fetching { *artifact } else { *plain });
-        check(&format!("all have acknowledged a release, {with} its files"), median(&passed), target, "s");
+        check(
+            &format!("all have acknowledged a release, {with} its files"),
+            median(&passed),
+            target,
+            "s",
+        );
         println!(
             "    sent by the agents after {} s, barrier passed after {} s",
             spread(&acknowledged),
@@ -71,23 +81,46 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
         );
     }
 
-    assert_eq!(members.leader().await, leader, "the leader changed, so the figures mean nothing");
+    assert_eq!(
+        members.leader().await,
+        leader,
+        "the leader changed, so the figures mean nothing"
+    );
     let memory = members.get(&leader).memory().saturating_sub(before) as f64 / count as f64;
     check("the leader's memory for each", memory, Some(MEMORY), "KiB");
 
     let computed = members.get(&leader).computed();
     tokio::time::sleep(WATCHED).await;
-    let percent = 100.0 * (members.get(&leader).computed() - computed).as_secs_f64() / WATCHED.as_secs_f64();
-    check("heartbeats, share of a core of the leader", percent, (count == MANY).then_some(HEARTBEATS), "%");
+    let percent =
+        100.0 * (members.get(&leader).computed() - computed).as_secs_f64() / WATCHED.as_secs_f64();
+    check(
+        "heartbeats, share of a core of the leader",
+        percent,
+        (count == MANY).then_some(HEARTBEATS),
+        "%",
+    );
 
     let start = Instant::now();
     members.get_mut(&leader).kill();
     agents.are_with(|url| *url != leader).await;
-    let most = BACK.iter().find(|(agents, _)| count <= *agents).map(|(_, seconds)| *seconds);
-    check("all are back after the leader was killed", start.elapsed().as_secs_f64(), most, "s");
+    let most = BACK
+        .iter()
+        .find(|(agents, _)| count <= *agents)
+        .map(|(_, seconds)| *seconds);
+    check(
+        "all are back after the leader was killed",
+        start.elapsed().as_secs_f64(),
+        most,
+        "s",
+    );
     agents.stop().await;
 }
 
 fn package(root: &std::path::Path, version: &str) -> Package {
-    load(&plugin::write(root, version), &LoadOptions::default(), &NoEvaluator).unwrap()
+    load(
+        &plugin::write(root, version),
+        &LoadOptions::default(),
+        &NoEvaluator,
+    )
+    .unwrap()
 }

@@ -30,5 +30,10 @@ pub fn quantile(values: &[f64], q: f64) -> f64 {
 /// # Panics
 /// Without values.
 pub fn spread(values: &[f64]) -> String {
-    format!("{:.2} [{:.2}–{:.2}]", median(values), quantile(values, 0.0), quantile(values, 1.0))
+    format!(
+        "{:.2} [{:.2}–{:.2}]",
+        median(values),
+        quantile(values, 0.0),
+        quantile(values, 1.0)
+    )
 }

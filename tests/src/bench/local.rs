@@ -17,10 +17,16 @@ type Pair = (f64, f64);
 
 /// Measures `rounds` of a first install and an upgrade, on a real Kong with its Postgres server or on the stand-in.
 pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
-    let (cluster, lone) = (super::cluster(1, 1, real), LoneKong::of(super::cluster(1, 1, real)));
+    let (cluster, lone) = (
+        super::cluster(1, 1, real),
+        LoneKong::of(super::cluster(1, 1, real)),
+    );
     let change = |version: &str| {
         let source = plugins::good(cluster.temp(), "lone", version);
-        (timed(|| drop(lone.install(&source).ok())), timed(|| drop(cluster.install(&source).ok())))
+        (
+            timed(|| drop(lone.install(&source).ok())),
+            timed(|| drop(cluster.install(&source).ok())),
+        )
     };
 
     // Every round begins without a directory. The cluster's agent has its caches from the round before.
@@ -35,13 +41,27 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
         fs::remove_dir_all(lone.directory()).unwrap();
         (pairs, status)
     };
-    let (pairs, status): (Vec<[Pair; 2]>, Vec<f64>) =
-        (0..=rounds).map(round).collect::<Vec<_>>().into_iter().skip(1).unzip();
+    let (pairs, status): (Vec<[Pair; 2]>, Vec<f64>) = (0..=rounds)
+        .map(round)
+        .collect::<Vec<_>>()
+        .into_iter()
+        .skip(1)
+        .unzip();
 
     for (index, what) in ["First install", "Upgrade"].into_iter().enumerate() {
-        let middle =
-            |of: fn(Pair) -> f64| median(&pairs.iter().map(|round| of(round[index])).collect::<Vec<_>>());
-        report.figure(&format!("{what} with --local"), middle(|(local, _)| local), "s");
+        let middle = |of: fn(Pair) -> f64| {
+            median(
+                &pairs
+                    .iter()
+                    .map(|round| of(round[index]))
+                    .collect::<Vec<_>>(),
+            )
+        };
+        report.figure(
+            &format!("{what} with --local"),
+            middle(|(local, _)| local),
+            "s",
+        );
         report.check(
             &format!("{what}: time that --local adds"),
             middle(|(local, cluster)| local - cluster),

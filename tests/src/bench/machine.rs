@@ -14,14 +14,18 @@ pub fn describe(kong: Option<&Path>) -> String {
     let model = cpu.model_name(0).unwrap_or("an unknown processor");
     let gib = Meminfo::current().unwrap().mem_total as f64 / f64::from(1 << 30);
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let modes = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
+    let modes =
+        std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
     let huge_pages = modes.split(['[', ']']).nth(1).unwrap_or("never");
 
     let kctl = kctl_binary();
     let mib = kctl.metadata().unwrap().len() as f64 / f64::from(1 << 20);
     let version = first_line(&kctl, "--version").unwrap_or_default();
-    let kong =
-        kong.map_or(Some("the stand-in".into()), |kong| first_line(kong, "version")).unwrap_or_default();
+    let kong = kong
+        .map_or(Some("the stand-in".into()), |kong| {
+            first_line(kong, "version")
+        })
+        .unwrap_or_default();
     let etcd = first_line("etcd".as_ref(), "--version").unwrap_or_else(|| "no etcd".into());
 
     format!(
@@ -33,7 +37,13 @@ pub fn describe(kong: Option<&Path>) -> String {
 
 /// The first line that a program prints; `None` if it does not run or fails.
 pub fn first_line(program: &Path, argument: &str) -> Option<String> {
-    let output =
-        Command::new(program).arg(argument).output().ok().filter(|output| output.status.success())?;
-    String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned)
+    let output = Command::new(program)
+        .arg(argument)
+        .output()
+        .ok()
+        .filter(|output| output.status.success())?;
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .next()
+        .map(str::to_owned)
 }

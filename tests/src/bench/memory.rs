@@ -21,7 +21,10 @@ struct Resident {
 impl Resident {
     fn of(pid: &Value) -> Self {
         let mib = |key| field(&pid.to_string(), key) as f64 / 1024.0;
-        Self { all: mib("VmRSS"), anonymous: mib("RssAnon") }
+        Self {
+            all: mib("VmRSS"),
+            anonymous: mib("RssAnon"),
+        }
     }
 
     fn max(self, other: Self) -> Self {
@@ -32,8 +35,15 @@ impl Resident {
 /// Starts a cluster, changes plugins and reads the memory of its processes.
 pub fn run(report: &mut Report) {
     let cluster = Cluster::start(1, 1);
-    let pids = [cluster.nodes()[0]["agent_pid"].clone(), cluster.members()[0]["pid"].clone()];
-    let install = |version| cluster.install(&plugin::write(cluster.temp(), version)).ok();
+    let pids = [
+        cluster.nodes()[0]["agent_pid"].clone(),
+        cluster.members()[0]["pid"].clone(),
+    ];
+    let install = |version| {
+        cluster
+            .install(&plugin::write(cluster.temp(), version))
+            .ok()
+    };
 
     install("1.0.0");
     let first = pids.each_ref().map(Resident::of);

@@ -37,7 +37,9 @@ pub struct Workers {
 impl Workers {
     pub fn of(prefix: &Path) -> Self {
         let mut workers = Self::default();
-        let Some(master) = master_pid(prefix).and_then(|pid| Process::new(pid).ok()) else { return workers };
+        let Some(master) = master_pid(prefix).and_then(|pid| Process::new(pid).ok()) else {
+            return workers;
+        };
         for child in children(&master) {
             let title = child.cmdline().unwrap_or_default().join(" ");
             if title.starts_with("nginx: worker process is shutting down") {
@@ -58,7 +60,11 @@ impl Workers {
 }
 
 pub fn master_pid(prefix: &Path) -> Option<i32> {
-    fs::read_to_string(prefix.join("pids/nginx.pid")).ok()?.trim().parse().ok()
+    fs::read_to_string(prefix.join("pids/nginx.pid"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 impl Node {
@@ -79,10 +85,20 @@ impl Node {
             .timeout(Duration::from_secs(5))
             .build()
             .unwrap();
-        let (admin, status) = (format!("http://{admin}/"), format!("http://{status}/status/ready"));
-        let node = Self { temp, kong, admin, status, client };
+        let (admin, status) = (
+            format!("http://{admin}/"),
+            format!("http://{status}/status/ready"),
+        );
+        let node = Self {
+            temp,
+            kong,
+            admin,
+            status,
+            client,
+        };
         node.run(&["start", "-c", &node.conf().to_string_lossy()], &[]);
-        node.turnover(&BTreeSet::new(), None, node.ready().await).await;
+        node.turnover(&BTreeSet::new(), None, node.ready().await)
+            .await;
         node
     }
 
@@ -101,7 +117,11 @@ impl Node {
     /// Runs one of Kong's commands, in the environment that the agent gives it.
     pub fn run(&self, args: &[&str], environment: &[(&str, &str)]) {
         let mut command = Command::new(self.kong.bin());
-        command.args(args).current_dir("/").env_clear().envs(environment.iter().copied());
+        command
+            .args(args)
+            .current_dir("/")
+            .env_clear()
+            .envs(environment.iter().copied());
         for key in ["PATH", "HOME"] {
             command.env(key, std::env::var_os(key).unwrap_or_default());
         }
@@ -138,36 +158,69 @@ impl Node {
     pub async fn drained(&self) {
         let start = Instant::now();
         while self.workers().draining > 0 {
-            assert!(start.elapsed() < TIMEOUT, "old workers did not end, see {}", self.prefix().display());
+            assert!(
+                start.elapsed() < TIMEOUT,
+                "old workers did not end, see {}",
+                self.prefix().display()
+            );
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
     /// The plugin's version according to the Admin API. The outer `None` means that Kong did not answer.
     async fn version(&self) -> Option<Option<String>> {
-        let root: Value = self.client.get(&self.admin).send().await.ok()?.json().await.ok()?;
+        let root: Value = self
+            .client
+            .get(&self.admin)
+            .send()
+            .await
+            .ok()?
+            .json()
+            .await
+            .ok()?;
         let plugin = root["plugins"]["available_on_server"].get(plugin::NAME);
-        Some(plugin.and_then(|p| p["version"].as_str()).map(str::to_owned))
+        Some(
+            plugin
+                .and_then(|p| p["version"].as_str())
+                .map(str::to_owned),
+        )
     }
 
     /// The HTTP status of Kong's readiness endpoint.
     pub async fn ready(&self) -> Option<u16> {
-        Some(self.client.get(&self.status).send().await.ok()?.status().as_u16())
+        Some(
+            self.client
+                .get(&self.status)
+                .send()
+                .await
+                .ok()?
+                .status()
+                .as_u16(),
+        )
     }
 }
 
 fn children(master: &Process) -> Vec<Process> {
     let listed = master.task_main_thread().and_then(|task| task.children());
     if let Ok(pids) = listed {
-        return pids.into_iter().filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok()).collect();
+        return pids
+            .into_iter()
+            .filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok())
+            .collect();
     }
-    let all = procfs::process::all_processes().into_iter().flatten().flatten();
-    all.filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid())).collect()
+    let all = procfs::process::all_processes()
+        .into_iter()
+        .flatten()
+        .flatten();
+    all.filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid()))
+        .collect()
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        let Some(pid) = master_pid(&self.prefix()) else { return };
+        let Some(pid) = master_pid(&self.prefix()) else {
+            return;
+        };
         let _ended = Command::new("kill").arg(pid.to_string()).status();
         let start = Instant::now();
         while Path::new("/proc").join(pid.to_string()).exists() && start.elapsed() < TIMEOUT {

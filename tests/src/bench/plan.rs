@@ -42,14 +42,29 @@ pub fn run(report: &mut Report, rounds: usize, nodes: usize) {
     let mut world = World::new(nodes);
     let mib = memory("self").saturating_sub(before) as f64 / 1024.0;
     for (command, took) in world.took() {
-        println!("  apply {command:<52} {:10.3} ms, 99 % below {:.3}", median(took), quantile(took, 0.99));
+        println!(
+            "  apply {command:<52} {:10.3} ms, 99 % below {:.3}",
+            median(took),
+            quantile(took, 0.99)
+        );
     }
     report.check(&what("replicated state"), mib, "MiB", scaled(STATE_MIB));
-    report.check(&what("a snapshot"), snapshot(&world, rounds.min(5)), "ms", scaled(SNAPSHOT_MS));
+    report.check(
+        &what("a snapshot"),
+        snapshot(&world, rounds.min(5)),
+        "ms",
+        scaled(SNAPSHOT_MS),
+    );
 
     let mut slowest: f64 = 0.0;
     let mut plan = |when: &str, world: &World| {
-        let plans = times(rounds, || drop(black_box(rollout::plan(&world.state, &world.fleet, world.now))));
+        let plans = times(rounds, || {
+            drop(black_box(rollout::plan(
+                &world.state,
+                &world.fleet,
+                world.now,
+            )))
+        });
         println!("  plan, {when:<52} {:10.3} ms", median(&plans));
         slowest = slowest.max(median(&plans));
     };
@@ -59,15 +74,30 @@ pub fn run(report: &mut Report, rounds: usize, nodes: usize) {
     plan("one live, its first step not dispatched yet", &world);
     world.dispatch(StepKind::Stage);
     plan("one live, no node has answered", &world);
-    let specs =
-        times(3, || world.state.nodes.keys().for_each(|id| drop(black_box(node_spec(&world.state, id)))));
+    let specs = times(3, || {
+        world
+            .state
+            .nodes
+            .keys()
+            .for_each(|id| drop(black_box(node_spec(&world.state, id))))
+    });
     world.answer(2);
     plan("one live, half of the nodes have answered", &world);
     world.answer(1);
     plan("one live, all nodes have answered", &world);
 
-    report.check(&what("`plan` in its slowest phase"), slowest, "ms", scaled(PLAN_MS));
-    report.check(&what("`node_spec`"), median(&specs) * 1000.0 / nodes as f64, "µs", Target::AtMost(SPEC_US));
+    report.check(
+        &what("`plan` in its slowest phase"),
+        slowest,
+        "ms",
+        scaled(PLAN_MS),
+    );
+    report.check(
+        &what("`node_spec`"),
+        median(&specs) * 1000.0 / nodes as f64,
+        "µs",
+        Target::AtMost(SPEC_US),
+    );
 }
 
 /// Calls `what` and returns the milliseconds of each call.
@@ -84,11 +114,18 @@ fn times(rounds: usize, mut what: impl FnMut()) -> Vec<f64> {
 fn snapshot(world: &World, rounds: usize) -> f64 {
     let temp = super::directory("kctl-bench-plan-");
     let took = super::runtime().block_on(async {
-        let members = [(1, MemberAddress { raft: "http://127.0.0.1:1".into(), ..MemberAddress::default() })];
+        let members = [(
+            1,
+            MemberAddress {
+                raft: "http://127.0.0.1:1".into(),
+                ..MemberAddress::default()
+            },
+        )];
         let mut config = ConsensusConfig::new(1, temp.path().join("m"), members.into());
         config.snapshot_every = u64::MAX;
-        let (consensus, _unserved) =
-            Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await.unwrap();
+        let (consensus, _unserved) = Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
+            .await
+            .unwrap();
         let mut led = consensus.watch_leadership();
         led.wait_for(|l| l.is_leader).await.unwrap();
         for commands in world::commands(world.nodes()) {
@@ -99,7 +136,10 @@ fn snapshot(world: &World, rounds: usize) -> f64 {
         let mut took = Vec::new();
         for round in 0..rounds {
             // Without a new entry there would be no new snapshot.
-            consensus.propose(vec![world::release(PLUGINS + 1 + round)]).await.unwrap();
+            consensus
+                .propose(vec![world::release(PLUGINS + 1 + round)])
+                .await
+                .unwrap();
             let start = Instant::now();
             consensus.snapshot().await.unwrap();
             took.push(millis(start.elapsed()));

@@ -14,8 +14,9 @@ pub fn write(root: &Path, version: &str) -> PathBuf {
     let base = root.join(format!("{NAME}-{version}"));
     let lua = base.join("kong/plugins").join(NAME);
     fs::create_dir_all(&lua).unwrap();
-    let requires: String =
-        (0..MODULES).map(|n| format!("local m{n} = require \"kong.plugins.{NAME}.part{n}\"\n")).collect();
+    let requires: String = (0..MODULES)
+        .map(|n| format!("local m{n} = require \"kong.plugins.{NAME}.part{n}\"\n"))
+        .collect();
     let calls: String = (0..MODULES).map(|n| format!("  m{n}.f0(conf)\n")).collect();
     let handler = format!(
         "{requires}local Handler = {{ PRIORITY = 801, VERSION = \"{version}\" }}\nfunction Handler:access(conf)\n{calls}end\nreturn Handler\n"

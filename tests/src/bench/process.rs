@@ -49,15 +49,22 @@ pub fn raise_open_files() -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let now = getrlimit(Resource::Nofile);
     // Only root can raise the hard limit.
-    let _denied =
-        setrlimit(Resource::Nofile, Rlimit { maximum: now.maximum.map(|most| most.max(OPEN_FILES)), ..now });
+    let _denied = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            maximum: now.maximum.map(|most| most.max(OPEN_FILES)),
+            ..now
+        },
+    );
     kctl_control_plane::entry::raise_open_files();
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 /// The processor time that a process has used so far.
 pub fn computed(pid: u32) -> Duration {
-    let stat = Process::new(pid.cast_signed()).and_then(|p| p.stat()).unwrap();
+    let stat = Process::new(pid.cast_signed())
+        .and_then(|p| p.stat())
+        .unwrap();
     Duration::from_secs_f64((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
@@ -69,6 +76,9 @@ pub fn memory(pid: &str) -> u64 {
 /// A field of `/proc/PID/status`, in KiB.
 pub fn field(pid: &str, key: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|l| l.strip_prefix(key)?.strip_prefix(':')).unwrap();
+    let line = status
+        .lines()
+        .find_map(|l| l.strip_prefix(key)?.strip_prefix(':'))
+        .unwrap();
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }

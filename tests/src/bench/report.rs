@@ -55,7 +55,11 @@ impl Report {
                 format!("{target} **missed**")
             }
         };
-        self.row(what, format!("{} {unit}", rounded(value)).trim_end(), &verdict);
+        self.row(
+            what,
+            format!("{} {unit}", rounded(value)).trim_end(),
+            &verdict,
+        );
     }
 
     /// Records that something could not be measured, so that its absence does not look like success.
@@ -65,7 +69,8 @@ impl Report {
 
     fn row(&mut self, what: &str, value: &str, verdict: &str) {
         println!("  {what:<76} {value:>14}  {}", verdict.replace('*', ""));
-        self.rows.push(format!("| {} | {what} | {value} | {verdict} |", self.part));
+        self.rows
+            .push(format!("| {} | {what} | {value} | {verdict} |", self.part));
     }
 
     pub fn is_met(&self) -> bool {
@@ -106,6 +111,10 @@ mod tests {
 
         report.check("Agent", 15.01, "MiB", Target::AtMost(15.0));
         assert!(!report.is_met());
-        assert!(report.to_string().ends_with("| memory | Agent | 15.0 MiB | ≤ 15 **missed** |\n"));
+        assert!(
+            report
+                .to_string()
+                .ends_with("| memory | Agent | 15.0 MiB | ≤ 15 **missed** |\n")
+        );
     }
 }

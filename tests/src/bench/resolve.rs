@@ -25,10 +25,24 @@ pub fn run(report: &mut Report, rounds: usize) {
 
     let (mut kctl, mut luarocks) = (Vec::new(), Vec::new());
     for _ in 0..=rounds {
-        let pack = ["plugin", "pack", "kong-plugin-bench", "--no-lint", "--rocks-server", &server.url];
+        let pack = [
+            "plugin",
+            "pack",
+            "kong-plugin-bench",
+            "--no-lint",
+            "--rocks-server",
+            &server.url,
+        ];
         kctl.push(measure(&kctl_binary(), &pack));
         if has_luarocks {
-            let install = ["install", "kong-plugin-bench", "--tree", "tree", "--only-server", &server.url];
+            let install = [
+                "install",
+                "kong-plugin-bench",
+                "--tree",
+                "tree",
+                "--only-server",
+                &server.url,
+            ];
             luarocks.push(measure("luarocks".as_ref(), &install));
         }
     }
@@ -44,22 +58,34 @@ pub fn run(report: &mut Report, rounds: usize) {
 /// Writes the rocks, and a manifest in the layout of LuaRocks. Returns the number of its lines.
 fn write_server(directory: &Path) -> usize {
     let rocks = [
-        TestRock::plugin("bench", "1.0.0-1", &["lua >= 5.1", "middle ~> 2"], Some("middle")),
+        TestRock::plugin(
+            "bench",
+            "1.0.0-1",
+            &["lua >= 5.1", "middle ~> 2"],
+            Some("middle"),
+        ),
         TestRock::library("middle", "2.1-1", &["bottom"]),
         TestRock::library("bottom", "0.3-1", &[]),
     ];
     let mut manifest = String::from("commands = {}\nmodules = {}\nrepository = {\n");
     for rock in &rocks {
         rock.publish(directory);
-        writeln!(manifest, "   [{:?}] = {{ [{:?}] = {{ {{ arch = \"src\" }} }} }},", rock.name, rock.version)
-            .unwrap();
+        writeln!(
+            manifest,
+            "   [{:?}] = {{ [{:?}] = {{ {{ arch = \"src\" }} }} }},",
+            rock.name, rock.version
+        )
+        .unwrap();
     }
     for rock in 0..ROCKS {
         writeln!(manifest, "   [\"lua-resty-other-{rock}\"] = {{").unwrap();
         for version in 0..VERSIONS {
-            let files =
-                "{\n            arch = \"rockspec\"\n         }, {\n            arch = \"src\"\n         }";
-            writeln!(manifest, "      [\"1.{version}.0-1\"] = {{\n         {files}\n      }},").unwrap();
+            let files = "{\n            arch = \"rockspec\"\n         }, {\n            arch = \"src\"\n         }";
+            writeln!(
+                manifest,
+                "      [\"1.{version}.0-1\"] = {{\n         {files}\n      }},"
+            )
+            .unwrap();
         }
         manifest.push_str("   },\n");
     }
@@ -73,11 +99,19 @@ fn write_server(directory: &Path) -> usize {
 fn measure(program: &Path, args: &[&str]) -> f64 {
     let home = tempfile::tempdir().unwrap();
     let mut command = Command::new(program);
-    command.args(args).current_dir(home.path()).env_clear().env("HOME", home.path());
+    command
+        .args(args)
+        .current_dir(home.path())
+        .env_clear()
+        .env("HOME", home.path());
     command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
 
     let start = Instant::now();
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     millis(start.elapsed())
 }

@@ -30,12 +30,18 @@ struct Round {
 
 /// Measures `rounds` of all changes, on a real Kong with its Postgres server or on the stand-in.
 pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
-    let (cluster, by_hand) = (super::cluster(3, 3, real), ByHand::new(super::cluster(1, 3, real)));
+    let (cluster, by_hand) = (
+        super::cluster(3, 3, real),
+        ByHand::new(super::cluster(1, 3, real)),
+    );
     // The first round does not count.
-    let rounds: Vec<Round> = (0..=rounds).map(|round| measure(&cluster, &by_hand, round)).collect();
+    let rounds: Vec<Round> = (0..=rounds)
+        .map(|round| measure(&cluster, &by_hand, round))
+        .collect();
     let names: Vec<String> = (0..BATCH).map(|n| format!("{NAME}-{n}")).collect();
-    let batches: Vec<f64> =
-        (0..rounds.len()).map(|n| install(&cluster, &names, &format!("{n}.0.0"))).collect();
+    let batches: Vec<f64> = (0..rounds.len())
+        .map(|n| install(&cluster, &names, &format!("{n}.0.0")))
+        .collect();
 
     let middle = |of: fn(&Round) -> f64| median(&rounds[1..].iter().map(of).collect::<Vec<_>>());
     // The stand-in's commands take almost no time, so with it there is no target.
@@ -44,8 +50,17 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
     report.figure("Upgrade on three nodes", middle(|r| r.upgrade), "s");
     report.figure("The same with a shell loop", middle(|r| r.shell_loop), "s");
     report.figure("Three bare signals", middle(|r| r.signals), "s");
-    report.check("Upgrade ÷ shell loop", middle(|r| r.upgrade / r.shell_loop), "×", target(OF_LOOP));
-    report.figure("Upgrade ÷ bare signals", middle(|r| r.upgrade / r.signals), "×");
+    report.check(
+        "Upgrade ÷ shell loop",
+        middle(|r| r.upgrade / r.shell_loop),
+        "×",
+        target(OF_LOOP),
+    );
+    report.figure(
+        "Upgrade ÷ bare signals",
+        middle(|r| r.upgrade / r.signals),
+        "×",
+    );
     report.check(
         "Upgrade of ten plugins ÷ that of one",
         median(&batches[1..]) / middle(|r| r.upgrade),
@@ -58,7 +73,8 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
 
 fn measure(cluster: &Cluster, by_hand: &ByHand, round: usize) -> Round {
     let [first, second] = [0, 1].map(|minor| format!("{round}.{minor}.0"));
-    let [install, upgrade] = [&first, &second].map(|version| install(cluster, &[NAME.to_owned()], version));
+    let [install, upgrade] =
+        [&first, &second].map(|version| install(cluster, &[NAME.to_owned()], version));
     let source = plugins::good(cluster.temp(), NAME, &second);
     let shell_loop = timed(|| by_hand.install(&source, NAME, &second));
     let signals = timed(|| by_hand.signal(NAME, &second));
@@ -69,12 +85,22 @@ fn measure(cluster: &Cluster, by_hand: &ByHand, round: usize) -> Round {
         attach(cluster, NAME);
     }
     let removal = timed(|| drop(cluster.remove(NAME).ok()));
-    Round { install, upgrade, shell_loop, signals, removal }
+    Round {
+        install,
+        upgrade,
+        shell_loop,
+        signals,
+        removal,
+    }
 }
 
 fn install(cluster: &Cluster, names: &[String], version: &str) -> f64 {
     let mut command = cluster.command(&["plugin", "install", "--all-nodes"]);
-    command.args(names.iter().map(|name| plugins::good(cluster.temp(), name, version)));
+    command.args(
+        names
+            .iter()
+            .map(|name| plugins::good(cluster.temp(), name, version)),
+    );
     timed(|| drop(KctlOutput::from(command.output().unwrap()).ok()))
 }
 

@@ -11,8 +11,11 @@ const TARGET: Target = Target::AtMost(50.0);
 /// Commands that the bare loop runs.
 const NEEDED: [Kind; 2] = [Kind::Parse, Kind::Prepare];
 /// Names of the gaps before, between and after these commands.
-const GAPS: [&str; 3] =
-    ["before the trial (files)", "trial → prepare (edit)", "after prepare (reload, proof)"];
+const GAPS: [&str; 3] = [
+    "before the trial (files)",
+    "trial → prepare (edit)",
+    "after prepare (reload, proof)",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -50,8 +53,10 @@ impl Measurement {
         let (mut since, mut commands, mut gaps, mut more) = (from, [None; 2], [0.0; 3], Vec::new());
         for command in ran {
             // Additional commands are work of the agent: their time counts as part of the gap in which they ran.
-            let Some(at) =
-                NEEDED.iter().position(|kind| *kind == command.kind).filter(|at| commands[*at].is_none())
+            let Some(at) = NEEDED
+                .iter()
+                .position(|kind| *kind == command.kind)
+                .filter(|at| commands[*at].is_none())
             else {
                 more.push(command.kind);
                 continue;
@@ -61,7 +66,12 @@ impl Measurement {
             since = command.to;
         }
         gaps[NEEDED.len()] = millis(to.saturating_sub(since));
-        Self { total: millis(to - from), commands, gaps, more }
+        Self {
+            total: millis(to - from),
+            commands,
+            gaps,
+            more,
+        }
     }
 
     fn in_commands(&self) -> f64 {
@@ -70,18 +80,25 @@ impl Measurement {
 
     /// How much longer this took than `other`, without the commands that both ran.
     fn beyond(&self, other: &Self) -> f64 {
-        let in_shared =
-            self.commands.iter().zip(other.commands).filter_map(|(own, other)| Some((*own)? - other?));
+        let in_shared = self
+            .commands
+            .iter()
+            .zip(other.commands)
+            .filter_map(|(own, other)| Some((*own)? - other?));
         self.total - other.total - in_shared.sum::<f64>()
     }
 }
 
 /// Prints the times of all rounds of one change. Records what the agent adds.
 pub fn record(report: &mut Report, change: Change, rounds: &[(Measurement, Measurement)]) {
-    let all = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| rounds.iter().map(of).collect::<Vec<_>>();
+    let all =
+        |of: &dyn Fn(&(Measurement, Measurement)) -> f64| rounds.iter().map(of).collect::<Vec<_>>();
     let middle = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| median(&all(of));
     let beyond = all(&|(agent, bare)| agent.beyond(bare));
-    println!("\n{change:?} ({} rounds), medians in ms            agent      bare      more", rounds.len());
+    println!(
+        "\n{change:?} ({} rounds), medians in ms            agent      bare      more",
+        rounds.len()
+    );
     println!(
         "  whole                                       {:9.1} {:9.1} {:9.1}",
         middle(&|(a, _)| a.total),
@@ -101,9 +118,17 @@ pub fn record(report: &mut Report, change: Change, rounds: &[(Measurement, Measu
             middle(&|(a, b)| a.gaps[n] - b.gaps[n])
         );
     }
-    let more: Vec<Kind> = rounds.iter().flat_map(|(agent, _)| agent.more.clone()).collect();
+    let more: Vec<Kind> = rounds
+        .iter()
+        .flat_map(|(agent, _)| agent.more.clone())
+        .collect();
     if !more.is_empty() {
         println!("  the agent also ran, in {} rounds: {more:?}", rounds.len());
     }
-    report.check(&format!("{change:?}: time that the agent adds"), median(&beyond), "ms", TARGET);
+    report.check(
+        &format!("{change:?}: time that the agent adds"),
+        median(&beyond),
+        "ms",
+        TARGET,
+    );
 }

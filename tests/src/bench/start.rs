@@ -20,7 +20,9 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub fn run(report: &mut Report, real: Option<&Path>, rounds: usize) {
     let cluster = Cluster::start(3, 1);
     let sources = PLUGINS.map(|name| plugins::good(cluster.temp(), name, "1.0.0"));
-    sources.iter().for_each(|source| drop(cluster.install(source).ok()));
+    sources
+        .iter()
+        .for_each(|source| drop(cluster.install(source).ok()));
 
     let (mut alone, mut supervised) = (Vec::new(), Vec::new());
     // The first round does not count.
@@ -34,26 +36,41 @@ pub fn run(report: &mut Report, real: Option<&Path>, rounds: usize) {
         }
     }
 
-    let added: Vec<f64> = supervised.iter().zip(&alone).map(|(with, without)| with - without).collect();
-    report.figure("Start of Kong alone, with five plugins", median(&alone), "ms");
+    let added: Vec<f64> = supervised
+        .iter()
+        .zip(&alone)
+        .map(|(with, without)| with - without)
+        .collect();
+    report.figure(
+        "Start of Kong alone, with five plugins",
+        median(&alone),
+        "ms",
+    );
     report.check("Time that `run` adds", median(&added), "ms", TARGET);
 }
 
 fn start<'a>(pod: &'a Pod, real: Option<&'a Path>) -> [&'a str; 2] {
-    [real.map_or(pod.kong(), |kong| kong.to_str().unwrap()), "start"]
+    [
+        real.map_or(pod.kong(), |kong| kong.to_str().unwrap()),
+        "start",
+    ]
 }
 
 /// A pod without a database, so that a real Kong needs none.
 fn pod(cluster: &Cluster, id: &str) -> Pod {
     let mut pod = Pod::new(cluster, id);
-    pod.variables.retain(|(name, _)| !name.starts_with("KONG_PG_"));
+    pod.variables
+        .retain(|(name, _)| !name.starts_with("KONG_PG_"));
     pod.set("KONG_DATABASE", "off");
     pod
 }
 
 fn without_run(cluster: &Cluster, round: usize, real: Option<&Path>, sources: &[PathBuf]) -> f64 {
     let mut pod = pod(cluster, &format!("alone-{round}"));
-    let path: String = sources.iter().map(|source| format!("{}/?.lua;", source.display())).collect();
+    let path: String = sources
+        .iter()
+        .map(|source| format!("{}/?.lua;", source.display()))
+        .collect();
     pod.set("KONG_LUA_PACKAGE_PATH", &format!("{path};"));
     pod.set("KONG_PLUGINS", &format!("bundled,{}", PLUGINS.join(",")));
     measure(&pod, pod.command(&start(&pod, real)))
@@ -66,13 +83,19 @@ fn measure(pod: &Pod, command: Command) -> f64 {
     let loaded = loop {
         match pod.loaded() {
             Some(loaded) => break loaded,
-            None => assert!(container.is_running() && from.elapsed() < TIMEOUT, "Kong did not start"),
+            None => assert!(
+                container.is_running() && from.elapsed() < TIMEOUT,
+                "Kong did not start"
+            ),
         }
         std::thread::sleep(POLL);
     };
     let took = millis(from.elapsed());
 
-    assert!(PLUGINS.iter().all(|name| loaded.get(name).is_some()), "{loaded}");
+    assert!(
+        PLUGINS.iter().all(|name| loaded.get(name).is_some()),
+        "{loaded}"
+    );
     crate::process::signal(&container.master(), "TERM");
     container.exit_code();
     took

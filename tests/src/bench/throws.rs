@@ -17,7 +17,9 @@ const THROWS: &str = "function Handler:access(conf) return conf.limits.minute en
 pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
     let cluster = super::cluster(1, 3, real);
     let upstream = WebServer::start(cluster.temp(), None);
-    cluster.install(&plugins::good(cluster.temp(), NAME, GOOD)).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), NAME, GOOD))
+        .ok();
     use_on_route_to(&cluster, NAME, &upstream.url);
     until_served(&cluster.nodes(), Some(GOOD));
     let clients = Clients::of(&cluster.nodes());
@@ -28,9 +30,16 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
         until_served(&cluster.nodes(), Some(GOOD));
 
         let errors = clients.take_errors();
-        let (first, last) = errors.first().zip(errors.last()).expect("no client got an error");
+        let (first, last) = errors
+            .first()
+            .zip(errors.last())
+            .expect("no client got an error");
         (*last - *first).as_secs_f64()
     };
     let seconds: Vec<f64> = (0..rounds).map(upgrade).collect();
-    report.figure("From the first answer 500 to the last", median(&seconds), "s");
+    report.figure(
+        "From the first answer 500 to the last",
+        median(&seconds),
+        "s",
+    );
 }

@@ -26,7 +26,9 @@ const GROWTH: Target = Target::AtMost(2.0);
 /// Measures with a real Kong and its Postgres server, or with the stand-in.
 pub fn run(report: &mut Report, real: Option<(&Path, &str)>) {
     let cluster = super::cluster(1, 1, real);
-    cluster.install(&plugins::good(cluster.temp(), NAME, "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), NAME, "1.0.0"))
+        .ok();
     use_on_route(&cluster, NAME);
     let node = &cluster.nodes()[0];
     let agent = u32::try_from(node["agent_pid"].as_u64().unwrap()).unwrap();
@@ -39,8 +41,9 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>) {
     let batch = LINE.repeat(BATCH as usize);
     let mut load = |time: Duration| {
         let (began, before) = (Instant::now(), computed(agent));
-        for due in
-            (1..).map(|number| Duration::from_secs(number) * BATCH / RATE).take_while(|due| *due <= time)
+        for due in (1..)
+            .map(|number| Duration::from_secs(number) * BATCH / RATE)
+            .take_while(|due| *due <= time)
         {
             log.write_all(batch.as_bytes()).unwrap();
             sleep(due.saturating_sub(began.elapsed()));
@@ -50,17 +53,40 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>) {
 
     load(WINDOW);
     let heap = memory(&agent.to_string());
-    report.check("Agent at 10000 requests a second, share of a core", load(3 * WINDOW), "%", PROCESSOR);
+    report.check(
+        "Agent at 10000 requests a second, share of a core",
+        load(3 * WINDOW),
+        "%",
+        PROCESSOR,
+    );
 
     let upgrade = plugins::good(cluster.temp(), NAME, "1.1.0");
     let flags = ["--all-nodes", "--pause-after", "canary", "--detach"];
-    let id = cluster.kctl(&[&["plugin", "install", upgrade.to_str().unwrap()], &flags[..]].concat()).ok();
+    let id = cluster
+        .kctl(
+            &[
+                &["plugin", "install", upgrade.to_str().unwrap()],
+                &flags[..],
+            ]
+            .concat(),
+        )
+        .ok();
     while cluster.operation(id.trim())["phase"] != "Paused" {
         load(WINDOW / 50);
     }
-    report.check("The same while it watches a new release", load(WINDOW * 9 / 10), "%", PROCESSOR);
+    report.check(
+        "The same while it watches a new release",
+        load(WINDOW * 9 / 10),
+        "%",
+        PROCESSOR,
+    );
 
     load(3 * WINDOW);
     let grown = memory(&agent.to_string()).saturating_sub(heap);
-    report.check("Growth of its heap in that time", grown as f64 / 1024.0, "MiB", GROWTH);
+    report.check(
+        "Growth of its heap in that time",
+        grown as f64 / 1024.0,
+        "MiB",
+        GROWTH,
+    );
 }

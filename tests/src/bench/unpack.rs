@@ -29,15 +29,32 @@ pub fn run(report: &mut Report, rounds: usize) {
     let sources = super::directory("kctl-bench-rock-");
     let directory = plugin::write(sources.path(), "1.0.0");
     let package = load(&directory, &LoadOptions::default(), &NoEvaluator).unwrap();
-    let file = sources.path().join(format!("{}.all.rock", rock::stem(&package)));
+    let file = sources
+        .path()
+        .join(format!("{}.all.rock", rock::stem(&package)));
     std::fs::write(&file, rock::rock(&package).unwrap()).unwrap();
 
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let places = [("on disk", std::env::temp_dir(), Some(TARGET)), ("in memory", NO_DISK.into(), None)];
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let places = [
+        ("on disk", std::env::temp_dir(), Some(TARGET)),
+        ("in memory", NO_DISK.into(), None),
+    ];
     for (place, within, target) in places.into_iter().filter(|(_, within, _)| within.is_dir()) {
         let (native, luarocks) = runtime.block_on(compare(&file, &package, &within, rounds));
-        report.figure(&format!("Placing a rock {place} (library call)"), native, "ms");
-        report.check(&format!("`luarocks install` {place} ÷ that"), luarocks / native, "×", target);
+        report.figure(
+            &format!("Placing a rock {place} (library call)"),
+            native,
+            "ms",
+        );
+        report.check(
+            &format!("`luarocks install` {place} ÷ that"),
+            luarocks / native,
+            "×",
+            target,
+        );
     }
 }
 
@@ -45,7 +62,10 @@ pub fn run(report: &mut Report, rounds: usize) {
 async fn compare(file: &Path, package: &Package, within: &Path, rounds: usize) -> (f64, f64) {
     let (mut native, mut luarocks) = (Vec::new(), Vec::new());
     for _ in 0..=rounds {
-        let temp = tempfile::Builder::new().prefix("kctl-bench-").tempdir_in(within).unwrap();
+        let temp = tempfile::Builder::new()
+            .prefix("kctl-bench-")
+            .tempdir_in(within)
+            .unwrap();
         native.push(placed(file, package, &temp.path().join("native")).await);
         luarocks.push(installed(file, temp.path()));
     }
@@ -59,7 +79,15 @@ async fn placed(file: &Path, package: &Package, root: &Path) -> f64 {
     let start = Instant::now();
     let read = load(file, &LoadOptions::default(), &NoEvaluator).unwrap();
     let release = ReleaseRef::new(package.version.as_str(), read.digest());
-    packages.stage(&read.plugin, &release, Bytes::from(read.to_artifact()), None).await.unwrap();
+    packages
+        .stage(
+            &read.plugin,
+            &release,
+            Bytes::from(read.to_artifact()),
+            None,
+        )
+        .await
+        .unwrap();
     let took = millis(start.elapsed());
     assert_eq!(read.digest(), package.digest());
     took
@@ -80,6 +108,11 @@ fn installed(file: &Path, temp: &Path) -> f64 {
     let ended = command.output().unwrap();
     let took = millis(start.elapsed());
     assert!(ended.status.success(), "{ended:?}");
-    assert!(tree.join("share/lua/5.1/kong/plugins").join(plugin::NAME).join("schema.lua").is_file());
+    assert!(
+        tree.join("share/lua/5.1/kong/plugins")
+            .join(plugin::NAME)
+            .join("schema.lua")
+            .is_file()
+    );
     took
 }

@@ -25,7 +25,12 @@ const LOADS: [(Kind, usize, Measure, Target); 5] = [
     (Kind::Write, 1, Measure::Latency, Target::AtMost(1.3)),
     (Kind::Write, 16, Measure::Rate, Target::AtLeast(1.0)),
     (Kind::Write, 64, Measure::Rate, Target::AtLeast(1.3)),
-    (Kind::Write, MOST_CLIENTS, Measure::Rate, Target::AtLeast(1.8)),
+    (
+        Kind::Write,
+        MOST_CLIENTS,
+        Measure::Rate,
+        Target::AtLeast(1.8),
+    ),
     (Kind::Read, 64, Measure::Rate, Target::AtLeast(1.5)),
 ];
 const MOST_CLIENTS: usize = 256;
@@ -37,9 +42,15 @@ pub fn run(report: &mut Report, rounds: usize, seconds: f64, only: &[usize]) {
         let ours = kctl::Kctl::start(&temp.path().join("kctl"), MOST_CLIENTS).await;
         let etcd = etcd::Etcd::start(&temp.path().join("etcd"));
 
-        let asked = LOADS.into_iter().filter(|(_, clients, ..)| only.is_empty() || only.contains(clients));
+        let asked = LOADS
+            .into_iter()
+            .filter(|(_, clients, ..)| only.is_empty() || only.contains(clients));
         for (kind, clients, measure, target) in asked {
-            let load = Load { kind, clients, duration: Duration::from_secs_f64(seconds) };
+            let load = Load {
+                kind,
+                clients,
+                duration: Duration::from_secs_f64(seconds),
+            };
             let (mut own, mut theirs) = (Vec::new(), Vec::new());
             for round in 0..=rounds {
                 // Each goes first in every other round, so that other work of the machine affects both equally.
@@ -73,9 +84,14 @@ fn record(
         rounds.iter().map(value).collect()
     };
     let (what, unit) = match (load.kind, measure) {
-        (Kind::Write, Measure::Latency) => (format!("Latency of a write, {} client", load.clients), "ms"),
+        (Kind::Write, Measure::Latency) => {
+            (format!("Latency of a write, {} client", load.clients), "ms")
+        }
         (Kind::Write, Measure::Rate) => (format!("Writes, {} clients", load.clients), "a second"),
-        (Kind::Read, _) => (format!("Linearizable reads, {} clients", load.clients), "a second"),
+        (Kind::Read, _) => (
+            format!("Linearizable reads, {} clients", load.clients),
+            "a second",
+        ),
     };
 
     let (own, compared) = (values(own), format!("{what}: kctl ÷ etcd"));
@@ -84,6 +100,10 @@ fn record(
         return report.skip(&compared, "there is no etcd on the PATH");
     };
     report.figure(&format!("{what}: etcd"), median(&theirs), unit);
-    let ratios: Vec<f64> = own.iter().zip(&theirs).map(|(own, theirs)| own / theirs).collect();
+    let ratios: Vec<f64> = own
+        .iter()
+        .zip(&theirs)
+        .map(|(own, theirs)| own / theirs)
+        .collect();
     report.check(&compared, median(&ratios), "×", target);
 }

@@ -8,8 +8,8 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Parser, ValueEnum};
 use kctl_tests::bench::report::Report;
 use kctl_tests::bench::{
-    agent, commands, configs, dashboard, fanout, local, machine, memory, plan, resolve, rollout, start,
-    throws, traffic, unpack, writes,
+    agent, commands, configs, dashboard, fanout, local, machine, memory, plan, resolve, rollout,
+    start, throws, traffic, unpack, writes,
 };
 use kctl_tests::cluster::use_kctl_binary;
 
@@ -107,22 +107,36 @@ fn main() -> ExitCode {
     let machine = machine::describe(args.kong.as_deref());
     print!("{machine}");
     let mut report = Report::default();
-    for part in
-        Part::value_variants().iter().filter(|part| args.parts.is_empty() || args.parts.contains(part))
+    for part in Part::value_variants()
+        .iter()
+        .filter(|part| args.parts.is_empty() || args.parts.contains(part))
     {
-        report.begin(part.to_possible_value().map(|name| name.get_name().to_owned()).unwrap_or_default());
+        report.begin(
+            part.to_possible_value()
+                .map(|name| name.get_name().to_owned())
+                .unwrap_or_default(),
+        );
         measure(*part, &args, &mut report);
     }
 
     print!("\n{machine}\n{report}");
-    if report.is_met() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if report.is_met() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn choose_kctl(given: Option<&Path>) -> Result<(), String> {
-    let beside = std::env::current_exe().map_err(|e| e.to_string())?.with_file_name("kctl");
+    let beside = std::env::current_exe()
+        .map_err(|e| e.to_string())?
+        .with_file_name("kctl");
     let path = given.unwrap_or(&beside);
-    let path = path.canonicalize().map_err(|e| format!("{}: {e}", path.display()))?;
-    if !machine::first_line(&path, "--version").is_some_and(|version| version.starts_with("kctl ")) {
+    let path = path
+        .canonicalize()
+        .map_err(|e| format!("{}: {e}", path.display()))?;
+    if !machine::first_line(&path, "--version").is_some_and(|version| version.starts_with("kctl "))
+    {
         return Err(format!("{} is not kctl", path.display()));
     }
 
@@ -153,7 +167,10 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
         Part::Unpack => unpack::run(report, rounds(20)),
         Part::Plan => plan::run(report, rounds(20), args.nodes),
         Part::Writes => writes::run(report, rounds(3), args.seconds, &args.clients),
-        Part::Fanout => args.agents.iter().for_each(|count| fanout::run(report, rounds(3), *count)),
+        Part::Fanout => args
+            .agents
+            .iter()
+            .for_each(|count| fanout::run(report, rounds(3), *count)),
         Part::Dashboard => {
             let count = args.agents.iter().copied().max().unwrap_or_default();
             dashboard::run(report, rounds(10), count, Duration::from_secs(args.keep));

@@ -26,20 +26,30 @@ fn main() -> io::Result<()> {
             let config = json!({"type": "record", "fields": [{"key": {"type": "string"}}]});
             let schema = json!({"name": name, "fields": [{"config": config}]});
             let plugin = json!({"Name": name, "Version": version, "Priority": 2000, "Phases": ["access"], "Schema": schema});
-            writeln!(io::stdout(), "{}", json!({"Protocol": "ProtoBuf:1", "Plugins": [plugin]}))
+            writeln!(
+                io::stdout(),
+                "{}",
+                json!({"Protocol": "ProtoBuf:1", "Plugins": [plugin]})
+            )
         }
         ["-kong-prefix", _] if mode == "nostart" => Err(io::Error::other("cannot start")),
         ["-kong-prefix", directory] => {
             let socket = Path::new(directory).join(format!("{name}.socket"));
             let _absent = std::fs::remove_file(&socket);
-            let panics_every = [("panic", 1), ("panic-some", 50)].into_iter().find(|(name, _)| *name == mode);
+            let panics_every = [("panic", 1), ("panic-some", 50)]
+                .into_iter()
+                .find(|(name, _)| *name == mode);
             for stream in UnixListener::bind(socket)?.incoming() {
                 // A check of the socket sends nothing.
-                std::thread::spawn(move || answer(&stream?, panics_every.map(|(_, requests)| requests)));
+                std::thread::spawn(move || {
+                    answer(&stream?, panics_every.map(|(_, requests)| requests))
+                });
             }
             Ok(())
         }
-        _ => Err(io::Error::other("usage: plugin-server -dump | -kong-prefix DIRECTORY")),
+        _ => Err(io::Error::other(
+            "usage: plugin-server -dump | -kong-prefix DIRECTORY",
+        )),
     }
 }
 
@@ -49,13 +59,22 @@ fn identity() -> io::Result<(String, String, String)> {
     file.read_exact_at(&mut tail, file.metadata()?.len() - 64)?;
     let tail = String::from_utf8_lossy(&tail);
 
-    Ok(match tail.strip_suffix('\n').and_then(|tail| tail.rsplit('\n').next()?.split_once(' ')) {
-        Some((version, mode)) => {
-            let name = std::env::current_exe()?.file_name().unwrap_or_default().display().to_string();
-            (name, version.into(), mode.into())
-        }
-        None => ("go-auth".into(), "1.0.0".into(), String::new()),
-    })
+    Ok(
+        match tail
+            .strip_suffix('\n')
+            .and_then(|tail| tail.rsplit('\n').next()?.split_once(' '))
+        {
+            Some((version, mode)) => {
+                let name = std::env::current_exe()?
+                    .file_name()
+                    .unwrap_or_default()
+                    .display()
+                    .to_string();
+                (name, version.into(), mode.into())
+            }
+            None => ("go-auth".into(), "1.0.0".into(), String::new()),
+        },
+    )
 }
 
 fn answer(mut stream: &UnixStream, panics_every: Option<u64>) -> io::Result<()> {

@@ -23,7 +23,11 @@ pub enum Call {
     Release { plugin: PluginName },
     /// Starts an operation, which locks the plugin (`PLUGIN_BUSY` for others). A repeated request is accepted and
     /// changes nothing.
-    Start { operation: String, plugin: PluginName, request: String },
+    Start {
+        operation: String,
+        plugin: PluginName,
+        request: String,
+    },
     /// Reads the operation that locks a plugin, or null.
     Holder { plugin: PluginName },
     /// Proposes any command, written as in the log.
@@ -52,8 +56,14 @@ impl Call {
                 boot: *boot,
                 facts: NodeFacts::default(),
             }),
-            Self::Release { plugin } => Some(Command::RegisterRelease { release: release(plugin) }),
-            Self::Start { operation, plugin, request } => {
+            Self::Release { plugin } => Some(Command::RegisterRelease {
+                release: release(plugin),
+            }),
+            Self::Start {
+                operation,
+                plugin,
+                request,
+            } => {
                 let operation = Box::new(start(operation, plugin, request));
                 Some(Command::StartOperation { operation })
             }
@@ -67,7 +77,11 @@ impl Call {
         match self {
             Self::Read { node } => json!(state.nodes.get(node).map(|n| n.boot)),
             Self::Holder { plugin } => {
-                json!(state.plugin(&group(), plugin).and_then(|p| p.operation.clone()))
+                json!(
+                    state
+                        .plugin(&group(), plugin)
+                        .and_then(|p| p.operation.clone())
+                )
             }
             _ => Value::Null,
         }
@@ -75,9 +89,15 @@ impl Call {
 
     /// Performs this call alone on `state` and returns the result.
     pub fn perform(&self, state: &mut ClusterState) -> CallResult {
-        let Some(command) = self.command() else { return self.find(state) };
+        let Some(command) = self.command() else {
+            return self.find(state);
+        };
         // Clients do not see the position in the log, so any will do.
-        let at = LogStamp { index: 1, offset: 0, proposed_at: Timestamp(1) };
+        let at = LogStamp {
+            index: 1,
+            offset: 0,
+            proposed_at: Timestamp(1),
+        };
         let told = told(&apply(state, at, command));
         // The audit log depends on the order of the calls. Without it, states that are otherwise equal compare as
         // equal.

@@ -14,7 +14,10 @@ pub enum Verdict {
     /// The lines (from 1) of the calls, in an order that explains the results.
     Linearizable(Vec<usize>),
     /// The longest order found, and the lines of the calls with which no order can continue.
-    NotLinearizable { longest: Vec<usize>, stuck: Vec<usize> },
+    NotLinearizable {
+        longest: Vec<usize>,
+        stuck: Vec<usize>,
+    },
 }
 
 #[derive(Debug)]
@@ -29,7 +32,11 @@ struct Span {
 /// If no clients can have produced the history: an end without a begin, or two calls of a process at once.
 pub fn check(history: &[Event]) -> Result<Verdict, String> {
     let spans = spans(history)?;
-    let mut search = Search { spans: &spans, tried: HashSet::new(), longest: Vec::new() };
+    let mut search = Search {
+        spans: &spans,
+        tried: HashSet::new(),
+        longest: Vec::new(),
+    };
     let found = search.run();
     let lines = |order: &[usize]| order.iter().map(|n| spans[*n].begin + 1).collect();
     if let Some(order) = found {
@@ -37,8 +44,15 @@ pub fn check(history: &[Event]) -> Result<Verdict, String> {
     }
     let longest = std::mem::take(&mut search.longest);
     let done: HashSet<_> = longest.iter().copied().collect();
-    let stuck: Vec<_> = search.next(&done).into_iter().filter(|n| spans[*n].end.is_some()).collect();
-    Ok(Verdict::NotLinearizable { longest: lines(&longest), stuck: lines(&stuck) })
+    let stuck: Vec<_> = search
+        .next(&done)
+        .into_iter()
+        .filter(|n| spans[*n].end.is_some())
+        .collect();
+    Ok(Verdict::NotLinearizable {
+        longest: lines(&longest),
+        stuck: lines(&stuck),
+    })
 }
 
 fn spans(history: &[Event]) -> Result<Vec<Span>, String> {
@@ -48,13 +62,20 @@ fn spans(history: &[Event]) -> Result<Vec<Span>, String> {
     for (line, event) in history.iter().enumerate() {
         let wrong = |what: &str| format!("line {}: process {} {what}", line + 1, event.process);
         if let Kind::Invoke { call } = &event.kind {
-            if unknown.contains(&event.process) || open.insert(event.process, spans.len()).is_some() {
+            if unknown.contains(&event.process) || open.insert(event.process, spans.len()).is_some()
+            {
                 return Err(wrong("has a call already"));
             }
-            spans.push(Some(Span { call: call.clone(), begin: line, end: None }));
+            spans.push(Some(Span {
+                call: call.clone(),
+                begin: line,
+                end: None,
+            }));
             continue;
         }
-        let at = open.remove(&event.process).ok_or_else(|| wrong("has no call"))?;
+        let at = open
+            .remove(&event.process)
+            .ok_or_else(|| wrong("has no call"))?;
         match &event.kind {
             // A failed call had no effect, so it has no place in the order.
             Kind::Fail => spans[at] = None,
@@ -91,7 +112,11 @@ impl Search<'_> {
         let wanted = self.spans.iter().filter(|s| s.end.is_some()).count();
         let (mut order, mut done, mut told) = (Vec::new(), HashSet::new(), 0);
         let state = ClusterState::default();
-        let mut places = vec![SearchFrame { hash: hash(&state), state, candidates: self.next(&done) }];
+        let mut places = vec![SearchFrame {
+            hash: hash(&state),
+            state,
+            candidates: self.next(&done),
+        }];
         loop {
             if told == wanted {
                 return Some(order);
@@ -106,7 +131,11 @@ impl Search<'_> {
             };
             let mut state = place.state.clone();
             let result = self.spans[n].call.perform(&mut state);
-            if self.spans[n].end.as_ref().is_some_and(|(_, told)| *told != result) {
+            if self.spans[n]
+                .end
+                .as_ref()
+                .is_some_and(|(_, told)| *told != result)
+            {
                 continue;
             }
             let hash = hash(&state);
@@ -124,17 +153,34 @@ impl Search<'_> {
             if order.len() > self.longest.len() {
                 self.longest.clone_from(&order);
             }
-            places.push(SearchFrame { state, hash, candidates: self.next(&done) });
+            places.push(SearchFrame {
+                state,
+                hash,
+                candidates: self.next(&done),
+            });
         }
     }
 
     /// The calls that can come next: those that began before any unfinished call ended. The likeliest is last.
     fn next(&self, done: &HashSet<usize>) -> Vec<usize> {
-        let open = || self.spans.iter().enumerate().filter(|(n, _)| !done.contains(n));
-        let first_end = open().filter_map(|(_, s)| Some(s.end.as_ref()?.0)).min().unwrap_or(usize::MAX);
-        let mut next: Vec<_> = open().take_while(|(_, s)| s.begin < first_end).map(|(n, _)| n).collect();
+        let open = || {
+            self.spans
+                .iter()
+                .enumerate()
+                .filter(|(n, _)| !done.contains(n))
+        };
+        let first_end = open()
+            .filter_map(|(_, s)| Some(s.end.as_ref()?.0))
+            .min()
+            .unwrap_or(usize::MAX);
+        let mut next: Vec<_> = open()
+            .take_while(|(_, s)| s.begin < first_end)
+            .map(|(n, _)| n)
+            .collect();
         // A call that ended early probably took effect early; one without an end probably had no effect.
-        next.sort_by_key(|n| std::cmp::Reverse(self.spans[*n].end.as_ref().map_or(usize::MAX, |e| e.0)));
+        next.sort_by_key(|n| {
+            std::cmp::Reverse(self.spans[*n].end.as_ref().map_or(usize::MAX, |e| e.0))
+        });
         next
     }
 

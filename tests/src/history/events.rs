@@ -39,10 +39,14 @@ pub enum Kind {
 /// # Errors
 /// The number of the line, and what is wrong with it.
 pub fn parse(text: &str) -> Result<Vec<Event>, String> {
-    let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
+    let lines = text
+        .lines()
+        .enumerate()
+        .filter(|(_, line)| !line.trim().is_empty());
     let event = |(n, line): (usize, &str)| {
         // `Event` has a flattened enum, which serde reads from a `Value` but not from a stream.
-        let value: Value = serde_json::from_str(line).map_err(|e| format!("line {}: {e}", n + 1))?;
+        let value: Value =
+            serde_json::from_str(line).map_err(|e| format!("line {}: {e}", n + 1))?;
         serde_json::from_value(value).map_err(|e| format!("line {}: {e}", n + 1))
     };
     lines.map(event).collect()

@@ -50,13 +50,21 @@ struct Directory(PathBuf);
 impl ArtifactSource for Directory {
     async fn fetch(&self, digest: &Digest, _: &std::path::Path) -> Result<Blob, Fault> {
         let bytes = std::fs::read(self.0.join(digest.hex()));
-        bytes.map(Blob::from).map_err(|e| Fault::new(Code::parse("ARTIFACT_UNKNOWN"), e.to_string()))
+        bytes
+            .map(Blob::from)
+            .map_err(|e| Fault::new(Code::parse("ARTIFACT_UNKNOWN"), e.to_string()))
     }
 }
 
 pub fn run_if_asked() {
-    let Some(root) = std::env::var_os(VARIABLE) else { return };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let Some(root) = std::env::var_os(VARIABLE) else {
+        return;
+    };
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let code = runtime.block_on(run(&Job { root: root.into() }, AgentPolicy::default()));
     std::process::exit(code);
 }
@@ -73,7 +81,8 @@ pub async fn run_watched(
     policy: AgentPolicy,
     mut look: impl FnMut(&NodeStatus) -> Option<i32>,
 ) -> i32 {
-    let spec: NodeSpec = serde_json::from_slice(&std::fs::read(job.path("spec.json")).unwrap()).unwrap();
+    let spec: NodeSpec =
+        serde_json::from_slice(&std::fs::read(job.path("spec.json")).unwrap()).unwrap();
     let bin: PathBuf = std::fs::read_to_string(job.path("bin")).unwrap().into();
     let gateway = Arc::new(Kong::new(KongConfig {
         bin,
@@ -120,7 +129,11 @@ pub async fn run_watched(
         if let Some(code) = look(&status) {
             break code;
         }
-        let drifted = policy.heal && status.conditions.iter().any(|c| c.code.as_str().starts_with("DRIFT_"));
+        let drifted = policy.heal
+            && status
+                .conditions
+                .iter()
+                .any(|c| c.code.as_str().starts_with("DRIFT_"));
         if status.spec_hash == spec.hash() && !drifted && is_done(&spec, &status, &job.lua_dir()) {
             break 0;
         }
@@ -138,8 +151,17 @@ pub async fn run_watched(
     running.abort();
     // The agent releases its locks when its task has ended.
     drop(running.await);
-    let conditions = reported.borrow().conditions.iter().map(|c| c.code.clone()).collect::<Vec<_>>();
-    std::fs::write(job.path("conditions.json"), serde_json::to_vec(&conditions).unwrap()).unwrap();
+    let conditions = reported
+        .borrow()
+        .conditions
+        .iter()
+        .map(|c| c.code.clone())
+        .collect::<Vec<_>>();
+    std::fs::write(
+        job.path("conditions.json"),
+        serde_json::to_vec(&conditions).unwrap(),
+    )
+    .unwrap();
     code
 }
 
@@ -155,7 +177,8 @@ fn is_done(spec: &NodeSpec, status: &NodeStatus, lua_dir: &Path) -> bool {
                     set.iter().map(|r| r.digest).collect::<Vec<_>>()
                 };
                 answer.grant == wanted.grant
-                    && answer.loaded.as_ref().map(|r| r.digest) == wanted.enabled.as_ref().map(|r| r.digest)
+                    && answer.loaded.as_ref().map(|r| r.digest)
+                        == wanted.enabled.as_ref().map(|r| r.digest)
                     && digests(&answer.staged) == digests(&wanted.staged)
                     && answer.waiting.is_none()
             })

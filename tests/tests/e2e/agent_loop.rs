@@ -23,7 +23,9 @@ struct World {
 impl World {
     fn new() -> Self {
         let node = Node::started("plugins = bundled\n");
-        let job = Job { root: node.temp.path().to_owned() };
+        let job = Job {
+            root: node.temp.path().to_owned(),
+        };
         fs::write(job.path("bin"), node.bin.as_os_str().as_encoded_bytes()).unwrap();
         fs::create_dir(job.path("artifacts")).unwrap();
         let spec = NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, 0);
@@ -33,30 +35,55 @@ impl World {
     fn release(&self, sources: &std::path::Path) -> ReleaseRef {
         let package = load(sources, &LoadOptions::default(), &NoEvaluator).unwrap();
         let digest = package.digest();
-        fs::write(self.job.path("artifacts").join(digest.hex()), package.to_artifact()).unwrap();
+        fs::write(
+            self.job.path("artifacts").join(digest.hex()),
+            package.to_artifact(),
+        )
+        .unwrap();
         ReleaseRef::new(package.version.clone(), digest)
     }
 
     fn want(&mut self, name: &str, release: &ReleaseRef) {
         self.spec.generation += 1;
-        let grant = Grant { index: self.spec.generation, offset: 0 };
+        let grant = Grant {
+            index: self.spec.generation,
+            offset: 0,
+        };
         let (enabled, staged) = (Some(release.clone()), [release.clone()].into());
-        let plugin = PluginSpec { grant, enabled, staged, ..PluginSpec::default() };
-        self.spec.plugins.insert(PluginName::parse(name).unwrap(), plugin);
+        let plugin = PluginSpec {
+            grant,
+            enabled,
+            staged,
+            ..PluginSpec::default()
+        };
+        self.spec
+            .plugins
+            .insert(PluginName::parse(name).unwrap(), plugin);
     }
 
     async fn settle(&self, policy: AgentPolicy) -> i32 {
-        fs::write(self.job.path("spec.json"), serde_json::to_vec(&self.spec).unwrap()).unwrap();
+        fs::write(
+            self.job.path("spec.json"),
+            serde_json::to_vec(&self.spec).unwrap(),
+        )
+        .unwrap();
         agent::run(&self.job, policy).await
     }
 
     fn hups(&self) -> usize {
         let log = fs::read_to_string(self.node.prefix().join("logs/error.log")).unwrap();
-        log.lines().filter(|line| line.contains("(SIGHUP) received")).count()
+        log.lines()
+            .filter(|line| line.contains("(SIGHUP) received"))
+            .count()
     }
 
     fn handler(&self, name: &str, release: &ReleaseRef) -> PathBuf {
-        let slot = self.job.lua_dir().join("store").join(name).join(release.digest.hex());
+        let slot = self
+            .job
+            .lua_dir()
+            .join("store")
+            .join(name)
+            .join(release.digest.hex());
         slot.join("kong/plugins").join(name).join("handler.lua")
     }
 }
@@ -70,7 +97,11 @@ async fn plugins_that_wait_for_a_reload_share_one() {
     }
     assert_eq!(world.settle(AgentPolicy::default()).await, 0);
     assert_eq!(world.hups(), 1);
-    assert!(["alpha", "beta", "gamma"].iter().all(|name| world.node.loaded(name).is_some()));
+    assert!(
+        ["alpha", "beta", "gamma"]
+            .iter()
+            .all(|name| world.node.loaded(name).is_some())
+    );
 }
 
 #[tokio::test]
@@ -78,12 +109,19 @@ async fn a_failed_shared_reload_blames_the_right_plugin() {
     let mut world = World::new();
     let ready = world.node.ready();
     let good = world.release(&plugins::good(&world.job.path("sources"), "alpha", "1.0.0"));
-    let bad = world.release(&plugins::broken_init_worker(&world.job.path("sources"), "beta", "1.0.0"));
+    let bad = world.release(&plugins::broken_init_worker(
+        &world.job.path("sources"),
+        "beta",
+        "1.0.0",
+    ));
     world.want("alpha", &good);
     world.want("beta", &bad);
     assert_eq!(world.settle(AgentPolicy::default()).await, GIVEN_UP);
     assert_eq!(world.node.loaded("beta"), None);
-    world.spec.plugins.remove(&PluginName::parse("beta").unwrap());
+    world
+        .spec
+        .plugins
+        .remove(&PluginName::parse("beta").unwrap());
     world.spec.generation += 1;
     assert_eq!(world.settle(AgentPolicy::default()).await, 0);
     assert_eq!(world.node.loaded("alpha").as_deref(), Some("1.0.0"));
@@ -108,7 +146,10 @@ async fn drift_is_repaired_without_needless_reloads() {
     let text = fs::read_to_string(&handler).unwrap();
     fs::write(&handler, text.replace("1.0.0", "6.6.6")).unwrap();
     assert_eq!(world.settle(AgentPolicy::default()).await, 0);
-    assert_eq!(fs::read_to_string(world.handler("alpha", &release)).unwrap(), text);
+    assert_eq!(
+        fs::read_to_string(world.handler("alpha", &release)).unwrap(),
+        text
+    );
     assert_eq!(world.hups(), hups + 1);
     assert_eq!(world.node.loaded("alpha").as_deref(), Some("1.0.0"));
 }
@@ -124,11 +165,22 @@ async fn drift_is_only_reported_if_healing_is_off() {
     let handler = world.handler("alpha", &release);
     fs::write(&handler, "return {}").unwrap();
     let hups = world.hups();
-    assert_eq!(world.settle(AgentPolicy { heal: false, ..AgentPolicy::default() }).await, 0);
+    assert_eq!(
+        world
+            .settle(AgentPolicy {
+                heal: false,
+                ..AgentPolicy::default()
+            })
+            .await,
+        0
+    );
     assert_eq!(world.node.read_conf(), edited);
     assert_eq!(fs::read_to_string(&handler).unwrap(), "return {}");
     assert_eq!(world.hups(), hups);
     let said: Vec<String> =
         serde_json::from_slice(&fs::read(world.job.path("conditions.json")).unwrap()).unwrap();
-    assert!(said.contains(&"DRIFT_CONF".to_owned()) && said.contains(&"DRIFT_FILES".to_owned()), "{said:?}");
+    assert!(
+        said.contains(&"DRIFT_CONF".to_owned()) && said.contains(&"DRIFT_FILES".to_owned()),
+        "{said:?}"
+    );
 }

@@ -23,10 +23,17 @@ struct Proxy(Child);
 impl Proxy {
     /// Logs the browser in with the link that the command prints.
     fn open(cluster: &Cluster, browser: &Browser) -> Self {
-        let mut proxy =
-            Self(cluster.command(&["dashboard", "--no-open"]).stdout(Stdio::piped()).spawn().unwrap());
+        let mut proxy = Self(
+            cluster
+                .command(&["dashboard", "--no-open"])
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        );
         let mut link = String::new();
-        BufReader::new(proxy.0.stdout.as_mut().unwrap()).read_line(&mut link).unwrap();
+        BufReader::new(proxy.0.stdout.as_mut().unwrap())
+            .read_line(&mut link)
+            .unwrap();
         browser.open(link.trim());
         browser.sees("#attention", "Needs attention");
         proxy
@@ -42,8 +49,18 @@ impl Drop for Proxy {
 
 /// Starts an install on all nodes, and returns the id of its operation.
 fn begin(cluster: &Cluster, sources: &Path, flags: &[&str]) -> String {
-    let install = ["plugin", "install", sources.to_str().unwrap(), "--all-nodes", "--detach"];
-    cluster.kctl(&[&install, flags].concat()).ok().trim().to_owned()
+    let install = [
+        "plugin",
+        "install",
+        sources.to_str().unwrap(),
+        "--all-nodes",
+        "--detach",
+    ];
+    cluster
+        .kctl(&[&install, flags].concat())
+        .ok()
+        .trim()
+        .to_owned()
 }
 
 /// Opens a page of a follower, which asks for a token first.
@@ -63,11 +80,18 @@ fn confirm(browser: &Browser, shown: &str, reason: &str) {
 
 #[test]
 fn a_rollout_is_followed_promoted_and_undone() {
-    let Some(browser) = Browser::start(Scripts::On) else { return };
+    let Some(browser) = Browser::start(Scripts::On) else {
+        return;
+    };
     let cluster = Cluster::start(1, 3);
-    cluster.install(&plugins::good(cluster.temp(), "shown", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "shown", "1.0.0"))
+        .ok();
     let upstream = WebServer::start(cluster.temp(), None);
-    upstream.fail("", "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+    upstream.fail(
+        "",
+        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
+    );
     use_on_route_to(&cluster, "shown", &upstream.url);
     let _clients = Clients::of(&cluster.nodes());
     let _proxy = Proxy::open(&cluster, &browser);
@@ -76,13 +100,26 @@ fn a_rollout_is_followed_promoted_and_undone() {
     // The page learns of the operation and of its progress without a reload.
     browser.run("window.isSame = true");
     let upgrade = plugins::good(cluster.temp(), "shown", "1.1.0");
-    let id = begin(&cluster, &upgrade, &["--canary", "1", "--pause-after", "canary", "-m", MARKUP]);
+    let id = begin(
+        &cluster,
+        &upgrade,
+        &["--canary", "1", "--pause-after", "canary", "-m", MARKUP],
+    );
     browser.sees("#operations", "CANARY_PAUSED");
     assert_eq!(browser.run("return window.isSame"), true);
     assert!(browser.text(".about").contains(MARKUP));
-    assert!(!browser.text(".about").contains("UTC"), "the time is relative");
-    assert_eq!(browser.run("return document.title"), "▲ upgrade shown 1.1.0 waits · kctl");
-    assert!(!browser.text("main").contains("kctl operation"), "the buttons stand for the commands");
+    assert!(
+        !browser.text(".about").contains("UTC"),
+        "the time is relative"
+    );
+    assert_eq!(
+        browser.run("return document.title"),
+        "▲ upgrade shown 1.1.0 waits · kctl"
+    );
+    assert!(
+        !browser.text("main").contains("kctl operation"),
+        "the buttons stand for the commands"
+    );
     browser.look("overview");
     browser.click("CANARY_PAUSED");
     browser.sees("main", "kctl explain CANARY_PAUSED");
@@ -104,20 +141,35 @@ fn a_rollout_is_followed_promoted_and_undone() {
     );
     browser.press("Copy");
     until("the command to be copied", || {
-        (browser.run("return navigator.clipboard.readText()") == format!("kctl operation promote {id}"))
-            .then_some(())
+        (browser.run("return navigator.clipboard.readText()")
+            == format!("kctl operation promote {id}"))
+        .then_some(())
     });
 
-    assert_eq!(cluster.operation(&id)["phase"], "Paused", "a preview changes nothing");
+    assert_eq!(
+        cluster.operation(&id)["phase"],
+        "Paused",
+        "a preview changes nothing"
+    );
     confirm(&browser, "the next step begins", "the canary is fine");
     browser.sees(".operation header", "✔ Succeeded");
-    assert_eq!(cluster.loaded_on("shown"), vec![Some("1.1.0".to_owned()); 3]);
+    assert_eq!(
+        cluster.loaded_on("shown"),
+        vec![Some("1.1.0".to_owned()); 3]
+    );
     browser.sees(".log", "promote the canary is fine");
 
     browser.click("undo");
-    browser.sees(".plan", "shown returns to 1.0.0 (revision 1) on all nodes of group default");
+    browser.sees(
+        ".plan",
+        "shown returns to 1.0.0 (revision 1) on all nodes of group default",
+    );
     browser.look("undo");
-    confirm(&browser, "kctl plugin undo shown --to 1 --all-nodes", "back again");
+    confirm(
+        &browser,
+        "kctl plugin undo shown --to 1 --all-nodes",
+        "back again",
+    );
     browser.sees(".operation header", "shown 1.0.0 from 1.1.0 ✔ Succeeded");
     until_served(&cluster.nodes(), Some("1.0.0"));
 
@@ -125,23 +177,38 @@ fn a_rollout_is_followed_promoted_and_undone() {
     browser.sees("h1", "Audit");
     browser.sees(".log", "back again");
     let me = cluster.json(&["auth", "whoami"]);
-    assert!(browser.text(".log").contains(text(&me, "name")) && browser.text(".log").contains(MARKUP));
+    assert!(
+        browser.text(".log").contains(text(&me, "name")) && browser.text(".log").contains(MARKUP)
+    );
     browser.look("audit");
     assert!(!browser.text(".log").contains("control-plane"));
     browser.go("/audit?by=all&plugin=shown");
-    assert!(browser.text(".log").contains("back again") && browser.text(".log").contains("control-plane"));
+    assert!(
+        browser.text(".log").contains("back again")
+            && browser.text(".log").contains("control-plane")
+    );
     assert_eq!(browser.errors(), [] as [serde_json::Value; 0]);
 }
 
 #[test]
 fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
-    let Some(browser) = Browser::start(Scripts::On) else { return };
+    let Some(browser) = Browser::start(Scripts::On) else {
+        return;
+    };
     let cluster = Cluster::start(1, 2);
-    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "moody");
     let file = cluster.temp().join("kong.yaml");
-    std::fs::write(&file, "_format_version: \"3.0\"\nplugins:\n- name: moody\n  service: s\n").unwrap();
-    cluster.kctl(&["apply", "-f", file.to_str().unwrap(), "--yes"]).ok();
+    std::fs::write(
+        &file,
+        "_format_version: \"3.0\"\nplugins:\n- name: moody\n  service: s\n",
+    )
+    .unwrap();
+    cluster
+        .kctl(&["apply", "-f", file.to_str().unwrap(), "--yes"])
+        .ok();
     until_served(&cluster.nodes(), Some("1.0.0"));
     let _clients = Clients::of(&cluster.nodes());
     let _proxy = Proxy::open(&cluster, &browser);
@@ -165,23 +232,49 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     browser.sees(".operation header", "Aborted");
 
     let node = cluster.node("kong-1");
-    let managed =
-        cluster.entities(&node, "moody").unwrap().into_iter().find(|e| !e["service"].is_null()).unwrap();
+    let managed = cluster
+        .entities(&node, "moody")
+        .unwrap()
+        .into_iter()
+        .find(|e| !e["service"].is_null())
+        .unwrap();
     let url = format!("{}/plugins/{}", text(&node, "admin"), text(&managed, "id"));
-    assert_eq!(request(reqwest::Method::PATCH, &url, Some(json!({"enabled": false}))).unwrap().0, 200);
+    assert_eq!(
+        request(
+            reqwest::Method::PATCH,
+            &url,
+            Some(json!({"enabled": false}))
+        )
+        .unwrap()
+        .0,
+        200
+    );
     browser.click("moody");
     browser.sees("[data-key=configs]", "service s no kctl ≠ drift");
     browser.sees("[data-key=configs]", "route r yes others");
     let sums = browser.text(&format!("[data-key='chart-{id}'] .sums"));
     let during = sums.split_once("during ").unwrap().1;
-    assert!(during.starts_with(|digit| ('1'..='9').contains(&digit)), "{sums}");
+    assert!(
+        during.starts_with(|digit| ('1'..='9').contains(&digit)),
+        "{sums}"
+    );
     browser.look("plugin");
 
     browser.go("/nodes/kong-1");
-    browser.sees("#setting", &format!("plugins = bundled,moody From {}", text(&node, "conf")));
+    browser.sees(
+        "#setting",
+        &format!("plugins = bundled,moody From {}", text(&node, "conf")),
+    );
     browser.sees(".log td", "install moody 1.0.0 enable wave");
     browser.look("node");
-    for page in ["nodes", "plugins", "operations", "groups", "members", "problems"] {
+    for page in [
+        "nodes",
+        "plugins",
+        "operations",
+        "groups",
+        "members",
+        "problems",
+    ] {
         browser.go(&format!("/{page}"));
         assert!(browser.text("h1").to_lowercase().starts_with(page));
         browser.look(page);
@@ -191,9 +284,15 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     browser.go("/plugins/moody");
     browser.click("remove");
     browser.sees(".plan", "Removing will");
-    let printed = cluster.kctl(&["plugin", "remove", "moody", "--all-nodes", "--dry-run"]).ok();
+    let printed = cluster
+        .kctl(&["plugin", "remove", "moody", "--all-nodes", "--dry-run"])
+        .ok();
     assert!(
-        printed.split_whitespace().collect::<Vec<_>>().join(" ").starts_with(&browser.text(".plan")),
+        printed
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+            .starts_with(&browser.text(".plan")),
         "{printed}"
     );
     browser.look("remove");
@@ -209,10 +308,16 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
 
 #[test]
 fn roles_decide_and_everything_works_without_scripts() {
-    let Some(browser) = Browser::start(Scripts::Off) else { return };
+    let Some(browser) = Browser::start(Scripts::Off) else {
+        return;
+    };
     let cluster = Cluster::start(3, 3);
     let sources = plugins::good(cluster.temp(), "shown", "1.0.0");
-    let id = begin(&cluster, &sources, &["--waves", "1,2,3", "--pause-after", "each"]);
+    let id = begin(
+        &cluster,
+        &sources,
+        &["--waves", "1,2,3", "--pause-after", "each"],
+    );
     let page = format!("/operations/{id}");
     let reloads_until = |path: &str, selector: &str, words: &str| {
         until(words, || {
@@ -239,7 +344,11 @@ fn roles_decide_and_everything_works_without_scripts() {
             );
         }
         browser.go(&format!("{page}/promote"));
-        let code = if role == ["viewer"] { "ROLE_TOO_LOW" } else { "GROUP_NOT_ALLOWED" };
+        let code = if role == ["viewer"] {
+            "ROLE_TOO_LOW"
+        } else {
+            "GROUP_NOT_ALLOWED"
+        };
         assert!(browser.text(".error").contains(code) && browser.text("form.confirm").is_empty());
         browser.go("/");
         browser.click("Log out");
@@ -251,7 +360,9 @@ fn roles_decide_and_everything_works_without_scripts() {
     log_in(&cluster, &browser, &page, &["operator"]);
     browser.click("promote");
     browser.sees("main", "the next step begins");
-    cluster.kctl(&["operation", "promote", &id, "--detach"]).ok();
+    cluster
+        .kctl(&["operation", "promote", &id, "--detach"])
+        .ok();
     until("the second wave to pause", || {
         let operation = cluster.operation(&id);
         (operation["phase"] == "Paused" && operation["notes"].as_array()?.len() == 3).then_some(())
@@ -271,7 +382,11 @@ fn roles_decide_and_everything_works_without_scripts() {
     browser.sees("h1", "Operation");
     reloads_until(&page, BUTTONS, "excuse");
     browser.click("excuse");
-    confirm(&browser, "No barrier waits for this node", "it is replaced tomorrow");
+    confirm(
+        &browser,
+        "No barrier waits for this node",
+        "it is replaced tomorrow",
+    );
     browser.sees("h1", "Operation");
     reloads_until(&page, ".operation header", "▲ Succeeded in part");
 }

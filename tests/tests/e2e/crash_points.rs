@@ -61,7 +61,11 @@ fn everywhere(fault: &str, part: usize, parts: usize) {
     for (_, points, _) in &mut rounds {
         *points = points.drain(..).skip(part).step_by(parts).collect();
     }
-    let most = rounds.iter().map(|(_, points, _)| points.len()).max().unwrap_or(0);
+    let most = rounds
+        .iter()
+        .map(|(_, points, _)| points.len())
+        .max()
+        .unwrap_or(0);
     for turn in 0..most {
         for (change, points, end) in &rounds {
             match points.get(turn) {
@@ -84,5 +88,8 @@ fn all_are_known<'a>(met: impl Iterator<Item = &'a String>) {
         .filter(|p| !known.contains(**p) && !SELDOM.iter().any(|step| p.starts_with(step)))
         .collect();
     let unmet: Vec<_> = known.iter().filter(|p| !met.contains(p.as_str())).collect();
-    assert!(unknown.is_empty() && unmet.is_empty(), "not in STEPS: {unknown:?}; never met: {unmet:?}");
+    assert!(
+        unknown.is_empty() && unmet.is_empty(),
+        "not in STEPS: {unknown:?}; never met: {unmet:?}"
+    );
 }

@@ -33,23 +33,37 @@ fn statuses(cluster: &Cluster, http: &str) -> mpsc::Receiver<(Instant, Value)> {
 
 fn version_in(view: &Value, node: &str, plugin: &str) -> Option<String> {
     let node = view["nodes"].as_array()?.iter().find(|n| n["id"] == node)?;
-    let plugin = node["plugins"].as_array()?.iter().find(|p| p["name"] == plugin)?;
+    let plugin = node["plugins"]
+        .as_array()?
+        .iter()
+        .find(|p| p["name"] == plugin)?;
     (plugin["stage"] == "Enabled").then(|| plugin["version"].as_str().unwrap().to_owned())
 }
 
 #[test]
 fn every_members_dashboard_shows_a_plugin_once_it_is_verified() {
     let cluster = Cluster::start(3, 2);
-    let streams: Vec<_> =
-        cluster.members().iter().map(|m| statuses(&cluster, m["http"].as_str().unwrap())).collect();
+    let streams: Vec<_> = cluster
+        .members()
+        .iter()
+        .map(|m| statuses(&cluster, m["http"].as_str().unwrap()))
+        .collect();
     let path = plugins::good(cluster.temp(), "shown", "1.0.0");
-    let ran = cluster.kctl(&["plugin", "install", path.to_str().unwrap(), "--all-nodes", "--detach"]);
+    let ran = cluster.kctl(&[
+        "plugin",
+        "install",
+        path.to_str().unwrap(),
+        "--all-nodes",
+        "--detach",
+    ]);
     assert_eq!(ran.code, 0, "{ran:?}");
     let mut loaded = BTreeMap::new();
     until("Kong itself to show the plugin on both nodes", || {
         for node in cluster.nodes() {
             if cluster.loaded(&node, "shown").is_some() {
-                loaded.entry(node["id"].as_str().unwrap().to_owned()).or_insert_with(Instant::now);
+                loaded
+                    .entry(node["id"].as_str().unwrap().to_owned())
+                    .or_insert_with(Instant::now);
             }
         }
         (loaded.len() == 2).then_some(())
@@ -65,7 +79,10 @@ fn every_members_dashboard_shows_a_plugin_once_it_is_verified() {
             }
         }
         for (id, at) in shown {
-            eprintln!("{id}: shown {:?} after Kong showed it", at.saturating_duration_since(loaded[&id]));
+            eprintln!(
+                "{id}: shown {:?} after Kong showed it",
+                at.saturating_duration_since(loaded[&id])
+            );
         }
     }
 }

@@ -14,7 +14,12 @@ use reqwest::Url;
 #[derive(Debug)]
 pub enum Database {
     Directory(PathBuf),
-    Forwarded { server: Url, port: u16, name: String, up: Arc<AtomicBool> },
+    Forwarded {
+        server: Url,
+        port: u16,
+        name: String,
+        up: Arc<AtomicBool>,
+    },
 }
 
 impl Database {
@@ -33,15 +38,25 @@ impl Database {
         psql(&server, &format!("create database {name}"));
         let up = Arc::new(AtomicBool::new(true));
         let port = forward(server.clone(), up.clone());
-        Some(Self::Forwarded { server, port, name, up })
+        Some(Self::Forwarded {
+            server,
+            port,
+            name,
+            up,
+        })
     }
 
     pub fn conf(&self) -> String {
         match self {
             Self::Directory(directory) => {
-                format!("database = postgres\npg_host = {}\npg_database = kong\n", directory.display())
+                format!(
+                    "database = postgres\npg_host = {}\npg_database = kong\n",
+                    directory.display()
+                )
             }
-            Self::Forwarded { server, port, name, .. } => format!(
+            Self::Forwarded {
+                server, port, name, ..
+            } => format!(
                 "database = postgres\npg_host = 127.0.0.1\npg_port = {port}\npg_user = {}\npg_password = {}\npg_database = {name}\n",
                 server.username(),
                 server.password().unwrap_or_default()
@@ -75,7 +90,10 @@ impl Database {
 impl Drop for Database {
     fn drop(&mut self) {
         if let Self::Forwarded { server, name, .. } = self {
-            psql(server, &format!("drop database if exists {name} with (force)"));
+            psql(
+                server,
+                &format!("drop database if exists {name} with (force)"),
+            );
         }
     }
 }
@@ -83,7 +101,10 @@ impl Drop for Database {
 fn psql(server: &Url, sql: &str) {
     let mut server = server.clone();
     server.set_path("postgres");
-    let ended = Command::new("psql").args(["-q", "-d", server.as_str(), "-c", sql]).output().unwrap();
+    let ended = Command::new("psql")
+        .args(["-q", "-d", server.as_str(), "-c", sql])
+        .output()
+        .unwrap();
     assert!(ended.status.success(), "{ended:?}");
 }
 
@@ -111,7 +132,8 @@ fn forward(server: Url, up: Arc<AtomicBool>) -> u16 {
 }
 
 fn pump(mut from: TcpStream, mut to: TcpStream, up: &AtomicBool) {
-    from.set_read_timeout(Some(std::time::Duration::from_millis(50))).unwrap();
+    from.set_read_timeout(Some(std::time::Duration::from_millis(50)))
+        .unwrap();
     let mut buffer = [0; 16384];
     while up.load(Ordering::SeqCst) {
         match from.read(&mut buffer) {
@@ -121,7 +143,11 @@ fn pump(mut from: TcpStream, mut to: TcpStream, up: &AtomicBool) {
                     break;
                 }
             }
-            Err(e) if matches!(e.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => {}
+            Err(e)
+                if matches!(
+                    e.kind(),
+                    std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut
+                ) => {}
             Err(_) => break,
         }
     }

@@ -30,7 +30,10 @@ fn a_healthy_node_has_no_findings_and_is_not_changed() {
     assert_eq!(doctor(&node, &["--fix"]).0, 0);
     assert_eq!(node.footprint(), footprint);
     let shown = ran(&node, &[]);
-    assert!(shown.out.lines().all(|line| line.starts_with('✔')) && !shown.err.is_empty(), "{shown:?}");
+    assert!(
+        shown.out.lines().all(|line| line.starts_with('✔')) && !shown.err.is_empty(),
+        "{shown:?}"
+    );
 }
 
 #[test]
@@ -42,7 +45,9 @@ fn a_plugin_in_use_is_listed_again() {
     load(&node);
     let finding = until("doctor to report NOT_READY", || {
         let (_, report) = doctor(&node, &[]);
-        codes(&report).contains(&"NOT_READY").then(|| report["findings"][0].clone())
+        codes(&report)
+            .contains(&"NOT_READY")
+            .then(|| report["findings"][0].clone())
     });
     assert_eq!(
         (&finding["code"], &finding["subject"], &finding["can_fix"]),
@@ -61,22 +66,36 @@ fn an_unused_plugin_without_files_is_removed_from_the_list() {
     load(&node);
     let finding = first(&node, "NO_HANDLER");
     assert!(
-        finding["message"].as_str().unwrap().contains("ghost is enabled but not installed"),
+        finding["message"]
+            .as_str()
+            .unwrap()
+            .contains("ghost is enabled but not installed"),
         "{finding:#}"
     );
     assert!(
-        finding["kong_says"].as_str().unwrap().contains("ghost plugin is enabled but not installed"),
+        finding["kong_says"]
+            .as_str()
+            .unwrap()
+            .contains("ghost plugin is enabled but not installed"),
         "{finding:#}"
     );
     healed(&node, &[]);
-    assert!(node.read_conf().contains("plugins = bundled\n"), "{}", node.read_conf());
+    assert!(
+        node.read_conf().contains("plugins = bundled\n"),
+        "{}",
+        node.read_conf()
+    );
     assert_eq!(node.get("/").unwrap().0, 200);
 }
 
 #[test]
 fn the_reason_why_a_plugin_does_not_load_is_found_without_a_running_kong() {
     let cases: [(&str, Option<&str>, Option<&str>); 8] = [
-        ("NO_SCHEMA", Some("return { PRIORITY = 1, VERSION = \"1.0.0\" }"), None),
+        (
+            "NO_SCHEMA",
+            Some("return { PRIORITY = 1, VERSION = \"1.0.0\" }"),
+            None,
+        ),
         (
             "PLUGIN_SYNTAX_ERROR",
             Some("local H = { PRIORITY = 1\nfunction H:access() end\nreturn H"),
@@ -89,11 +108,21 @@ fn the_reason_why_a_plugin_does_not_load_is_found_without_a_running_kong() {
         ),
         (
             "OLD_STYLE_PLUGIN",
-            Some("local Base = require \"kong.plugins.base_plugin\"\nlocal H = Base:extend()\nreturn H"),
+            Some(
+                "local Base = require \"kong.plugins.base_plugin\"\nlocal H = Base:extend()\nreturn H",
+            ),
             Some("return { no_consumer = true, fields = { key = { type = \"string\" } } }"),
         ),
-        ("BAD_PRIORITY", Some("return { PRIORITY = \"high\", VERSION = \"1.0.0\" }"), Some(SCHEMA)),
-        ("BAD_VERSION", Some("return { PRIORITY = 1, VERSION = \"1.2.3.4\" }"), Some(SCHEMA)),
+        (
+            "BAD_PRIORITY",
+            Some("return { PRIORITY = \"high\", VERSION = \"1.0.0\" }"),
+            Some(SCHEMA),
+        ),
+        (
+            "BAD_VERSION",
+            Some("return { PRIORITY = 1, VERSION = \"1.2.3.4\" }"),
+            Some(SCHEMA),
+        ),
         (
             "BAD_SCHEMA",
             Some("return { PRIORITY = 1, VERSION = \"1.0.0\" }"),
@@ -130,7 +159,8 @@ fn files_that_workers_cannot_read_are_made_readable() {
     }
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();
-    let set = |path: PathBuf, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    let set =
+        |path: PathBuf, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     set(tree(&node, "foo").join("handler.lua"), 0o600);
     set(tree(&node, "foo"), 0o700);
     let (exit, report) = doctor(&node, &[]);
@@ -140,11 +170,18 @@ fn files_that_workers_cannot_read_are_made_readable() {
         node.stop();
     }
     let finding = first(&node, "FILES_UNREADABLE");
-    assert!(finding["details"].to_string().contains("handler.lua"), "{finding:#}");
+    assert!(
+        finding["details"].to_string().contains("handler.lua"),
+        "{finding:#}"
+    );
     let (_, report) = doctor(&node, &["--fix"]);
     assert!(!codes(&report).contains(&"FILES_UNREADABLE"), "{report:#}");
     assert_eq!(
-        fs::metadata(tree(&node, "foo").join("handler.lua")).unwrap().permissions().mode() & 0o777,
+        fs::metadata(tree(&node, "foo").join("handler.lua"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777,
         0o644
     );
 }
@@ -156,9 +193,17 @@ fn miswritten_lines_of_kong_conf_are_corrected() {
         ("CONF_KEY_UNKNOWN", "plugins: bundled,foo", true),
         ("PLUGINS_QUOTED", "plugins = \"bundled,foo\"", true),
         ("PLUGINS_MALFORMED", "plugins = bundled foo", true),
-        ("PLUGINS_MALFORMED", "plugins = [\n  bundled,\n  foo\n]", true),
+        (
+            "PLUGINS_MALFORMED",
+            "plugins = [\n  bundled,\n  foo\n]",
+            true,
+        ),
         ("CONF_SECTION", "[kong]\nplugins = bundled,foo", false),
-        ("CONF_KEY_TWICE", "plugins = bundled,foo\nplugins = bundled", false),
+        (
+            "CONF_KEY_TWICE",
+            "plugins = bundled,foo\nplugins = bundled",
+            false,
+        ),
         ("PLUGINS_EMPTY", "plugins =", false),
     ] {
         let node = with_plugins("plugins = bundled,foo", &["foo"]);
@@ -182,7 +227,11 @@ fn miswritten_lines_of_kong_conf_are_corrected() {
         healed(&node, if allowed { &[] } else { &["--yes"] });
         assert_ne!(node.workers(), footprint, "Kong must have reloaded");
         assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"), "{code}");
-        assert!(node.read_conf().contains("plugins = bundled,foo"), "{}", node.read_conf());
+        assert!(
+            node.read_conf().contains("plugins = bundled,foo"),
+            "{}",
+            node.read_conf()
+        );
     }
 }
 
@@ -191,31 +240,47 @@ fn a_second_lua_package_path_that_hides_plugins_is_repaired() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();
     let before = node.read_conf();
-    node.write_conf(&format!("{before}lua_package_path = /srv/more/?.lua;;   # for the next one\n"));
+    node.write_conf(&format!(
+        "{before}lua_package_path = /srv/more/?.lua;;   # for the next one\n"
+    ));
     let finding = first(&node, "CONF_KEY_TWICE");
     assert_eq!(
         (&finding["subject"], &finding["asks"]),
         (&"lua_package_path".into(), &true.into()),
         "{finding:#}"
     );
-    assert!(finding["details"].to_string().contains("the files of foo"), "{finding:#}");
+    assert!(
+        finding["details"].to_string().contains("the files of foo"),
+        "{finding:#}"
+    );
     healed(&node, &["--yes"]);
     assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"));
     let after = node.read_conf();
-    assert!(after.contains("plugins = bundled,foo") && after.ends_with("   # for the next one\n"), "{after}");
+    assert!(
+        after.contains("plugins = bundled,foo") && after.ends_with("   # for the next one\n"),
+        "{after}"
+    );
 }
 
 #[test]
 fn only_ignored_settings_cause_warnings() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     let before = node.read_conf();
-    let dictionaries = "nginx_http_lua_shared_dict = foos 1m\nnginx_http_lua_shared_dict = bars 1m\n";
+    let dictionaries =
+        "nginx_http_lua_shared_dict = foos 1m\nnginx_http_lua_shared_dict = bars 1m\n";
     node.write_conf(&format!("{before}log_level: debug\n{dictionaries}"));
     node.start();
     let (exit, report) = doctor(&node, &[]);
-    assert_eq!((exit, codes(&report)), (2, vec!["CONF_KEY_UNKNOWN", "CONF_KEY_TWICE"]), "{report:#}");
+    assert_eq!(
+        (exit, codes(&report)),
+        (2, vec!["CONF_KEY_UNKNOWN", "CONF_KEY_TWICE"]),
+        "{report:#}"
+    );
     let fix = report["findings"][1]["fix"].as_str().unwrap();
-    assert!(fix.contains("`nginx_http_lua_shared_dict = foos 1m; lua_shared_dict bars 1m`"), "{fix}");
+    assert!(
+        fix.contains("`nginx_http_lua_shared_dict = foos 1m; lua_shared_dict bars 1m`"),
+        "{fix}"
+    );
 
     let wide: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(node.conf(), wide).unwrap();
@@ -229,7 +294,13 @@ fn changes_that_kong_has_not_loaded_are_found_and_loaded() {
     replace(&node, "plugins = bundled", "plugins = bundled,foo");
     first(&node, "CONF_NOT_PREPARED");
     let (conf, prefix) = (node.conf(), node.prefix());
-    let prepared = node.kong(&["prepare", "-c", conf.to_str().unwrap(), "-p", prefix.to_str().unwrap()]);
+    let prepared = node.kong(&[
+        "prepare",
+        "-c",
+        conf.to_str().unwrap(),
+        "-p",
+        prefix.to_str().unwrap(),
+    ]);
     assert!(prepared.status.success());
     first(&node, "PREPARED_NOT_RELOADED");
     healed(&node, &[]);
@@ -238,11 +309,17 @@ fn changes_that_kong_has_not_loaded_are_found_and_loaded() {
 
 #[test]
 fn an_environment_variable_that_overrides_kong_conf_is_named() {
-    let node =
-        with_plugins("plugins = bundled,foo", &["foo"]).with_environment(&[("KONG_PLUGINS", "bundled")]);
+    let node = with_plugins("plugins = bundled,foo", &["foo"])
+        .with_environment(&[("KONG_PLUGINS", "bundled")]);
     node.start();
     let finding = first(&node, "ENV_OVERRIDES_CONF");
-    assert!(finding["message"].as_str().unwrap().contains("KONG_PLUGINS"), "{finding:#}");
+    assert!(
+        finding["message"]
+            .as_str()
+            .unwrap()
+            .contains("KONG_PLUGINS"),
+        "{finding:#}"
+    );
     assert_eq!(finding["can_fix"], false);
     let footprint = node.footprint();
     assert_eq!(doctor(&node, &["--fix"]).0, 1);
@@ -263,7 +340,12 @@ fn a_kong_conf_that_kong_does_not_use_is_detected() {
         .replace("admin_gui_listen = off\n", "");
     fs::write(&other, text + "log_level = debug\n").unwrap();
     let old = std::time::SystemTime::now() - std::time::Duration::from_secs(3600);
-    fs::File::options().append(true).open(&other).unwrap().set_modified(old).unwrap();
+    fs::File::options()
+        .append(true)
+        .open(&other)
+        .unwrap()
+        .set_modified(old)
+        .unwrap();
     let mut command = Command::new(kctl_binary());
     command.env("KCTL_TEST_ETC", node.path("etc"));
     command.args([
@@ -278,7 +360,13 @@ fn a_kong_conf_that_kong_does_not_use_is_detected() {
     ]);
     let report: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
     assert_eq!(codes(&report).first(), Some(&"WRONG_CONF"), "{report:#}");
-    assert!(report["findings"][0]["message"].as_str().unwrap().contains("kong.conf"), "{report:#}");
+    assert!(
+        report["findings"][0]["message"]
+            .as_str()
+            .unwrap()
+            .contains("kong.conf"),
+        "{report:#}"
+    );
 }
 
 #[test]
@@ -293,15 +381,24 @@ fn dangling_links_and_shadowed_files_are_reported() {
     assert_eq!(finding["subject"], "foo");
     fs::rename(node.path("moved"), node.path("elsewhere")).unwrap();
     let path = format!("{}/?.lua;", node.path("second").display());
-    replace(&node, "lua_package_path = ", &format!("lua_package_path = {path}"));
+    replace(
+        &node,
+        "lua_package_path = ",
+        &format!("lua_package_path = {path}"),
+    );
     let second = node.path("second/kong/plugins/foo");
     fs::create_dir_all(&second).unwrap();
     fs::write(second.join("handler.lua"), handler("9.0.0", "")).unwrap();
     fs::write(second.join("schema.lua"), SCHEMA.replace("NAME", "foo")).unwrap();
     load(&node);
-    until("the new copy", || (node.loaded("foo").as_deref() == Some("9.0.0")).then_some(()));
+    until("the new copy", || {
+        (node.loaded("foo").as_deref() == Some("9.0.0")).then_some(())
+    });
     let finding = first(&node, "FILES_SHADOWED");
-    assert!(finding["message"].as_str().unwrap().contains("second"), "{finding:#}");
+    assert!(
+        finding["message"].as_str().unwrap().contains("second"),
+        "{finding:#}"
+    );
 }
 
 #[test]
@@ -309,7 +406,11 @@ fn a_stopped_kong_and_a_stale_pid_file_are_told_apart() {
     let node = with_plugins("plugins = bundled", &[]);
     node.start();
     node.signal("STOP");
-    until("the master to stop", || codes(&doctor(&node, &[]).1).contains(&"KONG_STOPPED").then_some(()));
+    until("the master to stop", || {
+        codes(&doctor(&node, &[]).1)
+            .contains(&"KONG_STOPPED")
+            .then_some(())
+    });
     first(&node, "KONG_STOPPED");
     let (exit, report) = doctor(&node, &["--fix", "--yes"]);
     assert_eq!(exit, 0, "{report:#}");
@@ -317,9 +418,16 @@ fn a_stopped_kong_and_a_stale_pid_file_are_told_apart() {
     node.stop();
     first(&node, "KONG_DOWN");
     // The process id in the pid file now belongs to another process.
-    fs::write(node.prefix().join("pids/nginx.pid"), format!("{}\n", std::process::id())).unwrap();
+    fs::write(
+        node.prefix().join("pids/nginx.pid"),
+        format!("{}\n", std::process::id()),
+    )
+    .unwrap();
     let finding = first(&node, "STALE_PID_FILE");
-    assert!(finding["message"].as_str().unwrap().contains("doctor"), "{finding:#} {pid}");
+    assert!(
+        finding["message"].as_str().unwrap().contains("doctor"),
+        "{finding:#} {pid}"
+    );
     let (_, report) = doctor(&node, &["--fix"]);
     assert_eq!(codes(&report), ["KONG_DOWN"], "{report:#}");
     assert!(node.pid().is_none());
@@ -327,7 +435,9 @@ fn a_stopped_kong_and_a_stale_pid_file_are_told_apart() {
 
 #[test]
 fn an_unreachable_database_is_reported() {
-    let Some((node, database)) = Node::on_database() else { return };
+    let Some((node, database)) = Node::on_database() else {
+        return;
+    };
     assert_eq!(doctor(&node, &[]).0, 0);
     database.down();
     first(&node, "DATABASE_UNREACHABLE");
@@ -340,7 +450,9 @@ fn an_unreachable_database_is_reported() {
 
 #[test]
 fn a_plugin_with_an_entity_in_the_database_is_listed_again() {
-    let Some((node, _database)) = Node::on_database() else { return };
+    let Some((node, _database)) = Node::on_database() else {
+        return;
+    };
     let text = format!(
         "{}lua_package_path = {}/?.lua;;\nplugins = bundled,foo\n",
         node.read_conf(),
@@ -356,7 +468,13 @@ fn a_plugin_with_an_entity_in_the_database_is_listed_again() {
     });
     replace(&node, "plugins = bundled,foo", "plugins = bundled");
     let finding = first(&node, "IN_USE_NOT_ENABLED");
-    assert!(finding["details"][0].as_str().unwrap().contains("1 configuration references it"), "{finding:#}");
+    assert!(
+        finding["details"][0]
+            .as_str()
+            .unwrap()
+            .contains("1 configuration references it"),
+        "{finding:#}"
+    );
     if std::env::var_os("KCTL_TEST_KONG").is_some() {
         // A stopped Kong does not answer, but its database does.
         node.stop();
@@ -386,18 +504,37 @@ fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
             "json",
         ]);
         let ran: KctlOutput = command.output().unwrap().into();
-        (ran.code, serde_json::from_str::<Value>(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}")))
+        (
+            ran.code,
+            serde_json::from_str::<Value>(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}")),
+        )
     };
     let (exit, report) = with("/nowhere/kong");
-    assert_eq!((exit, codes(&report)[0]), (1, "KONG_NOT_FOUND"), "{report:#}");
+    assert_eq!(
+        (exit, codes(&report)[0]),
+        (1, "KONG_NOT_FOUND"),
+        "{report:#}"
+    );
     // The files are enough to find this.
     assert!(codes(&report).contains(&"NO_HANDLER"), "{report:#}");
     for (code, text) in [
         ("CONF_EMPTY", Some(String::new())),
         ("CONF_UNPARSABLE", Some(format!("{}[\n", node.read_conf()))),
-        ("CONF_IS_NGINX", Some("events {\n  worker_connections 64;\n}\n".into())),
-        ("CONF_REFUSED", Some(format!("{}log_level = nonsense\n", node.read_conf()))),
-        ("NGINX_DIRECTIVE_INVALID", Some(format!("{}nginx_proxy_no_such_directive = 1\n", node.read_conf()))),
+        (
+            "CONF_IS_NGINX",
+            Some("events {\n  worker_connections 64;\n}\n".into()),
+        ),
+        (
+            "CONF_REFUSED",
+            Some(format!("{}log_level = nonsense\n", node.read_conf())),
+        ),
+        (
+            "NGINX_DIRECTIVE_INVALID",
+            Some(format!(
+                "{}nginx_proxy_no_such_directive = 1\n",
+                node.read_conf()
+            )),
+        ),
         ("CONF_MISSING", None),
     ] {
         let before = node.read_conf();
@@ -409,7 +546,10 @@ fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
         assert_eq!((exit, codes(&report)[0]), (1, code), "{report:#}");
         node.write_conf(&before);
     }
-    let usage = Command::new(kctl_binary()).args(["doctor", "--conf", "/x"]).output().unwrap();
+    let usage = Command::new(kctl_binary())
+        .args(["doctor", "--conf", "/x"])
+        .output()
+        .unwrap();
     assert_eq!(usage.status.code(), Some(64));
 }
 
@@ -420,10 +560,22 @@ fn a_deleted_setting_that_is_still_prepared_is_repaired() {
     let sound = node.read_conf();
     node.write_conf(&format!("{sound}nginx_proxy_no_such_directive = 1\n"));
     let (conf, prefix) = (node.conf(), node.prefix());
-    let reloaded = node.kong(&["reload", "-c", conf.to_str().unwrap(), "-p", prefix.to_str().unwrap()]);
+    let reloaded = node.kong(&[
+        "reload",
+        "-c",
+        conf.to_str().unwrap(),
+        "-p",
+        prefix.to_str().unwrap(),
+    ]);
     assert!(!reloaded.status.success());
     node.write_conf(&sound);
     let finding = first(&node, "NGINX_DIRECTIVE_INVALID");
-    assert!(finding["kong_says"].as_str().unwrap().contains("no_such_directive"), "{finding:#}");
+    assert!(
+        finding["kong_says"]
+            .as_str()
+            .unwrap()
+            .contains("no_such_directive"),
+        "{finding:#}"
+    );
     healed(&node, &[]);
 }

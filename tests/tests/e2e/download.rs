@@ -17,7 +17,11 @@ fn kctl(dir: &Path, args: &[&str]) -> KctlOutput {
 /// A command without the proxy variables of this machine.
 fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(kctl_binary());
-    command.args(args).current_dir(dir).env_clear().env("HOME", dir);
+    command
+        .args(args)
+        .current_dir(dir)
+        .env_clear()
+        .env("HOME", dir);
     command
 }
 
@@ -38,9 +42,12 @@ fn answer(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream.try_clone()?).lines();
     let first = lines.next().transpose()?.unwrap_or_default();
     lines.map_while(Result::ok).find(String::is_empty);
-    let head = |status: &str, more: &str| format!("HTTP/1.1 {status}\r\nConnection: close\r\n{more}\r\n");
+    let head =
+        |status: &str, more: &str| format!("HTTP/1.1 {status}\r\nConnection: close\r\n{more}\r\n");
     match first.split(' ').nth(1).unwrap_or_default() {
-        "/latest" => stream.write_all(head("302 Found", "Location: /probe-2.1.0-1.all.rock\r\n").as_bytes()),
+        "/latest" => {
+            stream.write_all(head("302 Found", "Location: /probe-2.1.0-1.all.rock\r\n").as_bytes())
+        }
         "/loop" => stream.write_all(head("302 Found", "Location: /loop\r\n").as_bytes()),
         "/endless.rock" => {
             stream.write_all(head("200 OK", "").as_bytes())?;
@@ -48,11 +55,15 @@ fn answer(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
             (0..=MAX_ARTIFACT >> 20).try_for_each(|_| stream.write_all(&block))
         }
         "/probe-2.1.0-1.all.rock" => {
-            stream.write_all(head("200 OK", &format!("Content-Length: {}\r\n", rock.len())).as_bytes())?;
+            stream.write_all(
+                head("200 OK", &format!("Content-Length: {}\r\n", rock.len())).as_bytes(),
+            )?;
             stream.write_all(rock)
         }
         // Only a proxy is asked for a whole URL.
-        url if url.starts_with("http://") => stream.write_all(head("502 Bad Gateway", "").as_bytes()),
+        url if url.starts_with("http://") => {
+            stream.write_all(head("502 Bad Gateway", "").as_bytes())
+        }
         _ => stream.write_all(head("404 Not Found", "").as_bytes()),
     }
 }
@@ -61,7 +72,10 @@ fn answer(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
 fn a_plugin_can_be_given_as_a_url() {
     let temp = tempfile::tempdir().unwrap();
     let sources = plugins::good(temp.path(), "probe", "2.1.0");
-    let packed = kctl(temp.path(), &["plugin", "pack", sources.to_str().unwrap(), "-o", "name"]);
+    let packed = kctl(
+        temp.path(),
+        &["plugin", "pack", sources.to_str().unwrap(), "-o", "name"],
+    );
     let rock = std::fs::read(temp.path().join(packed.out.trim())).unwrap();
     let digest = Digest::of(&rock).to_string();
     let server = serve(rock);
@@ -71,21 +85,37 @@ fn a_plugin_can_be_given_as_a_url() {
     };
     for path in ["/probe-2.1.0-1.all.rock", "/latest"] {
         let ran = lint(path, &["--sha256", &digest]);
-        assert!(ran.code == 0 && ran.out.contains("probe 2.1.0"), "{path}: {ran:?}");
+        assert!(
+            ran.code == 0 && ran.out.contains("probe 2.1.0"),
+            "{path}: {ran:?}"
+        );
     }
     for (path, more, code) in [
-        ("/latest", &["--sha256", &Digest::of(b"other").to_string()][..], "SHA256_MISMATCH"),
+        (
+            "/latest",
+            &["--sha256", &Digest::of(b"other").to_string()][..],
+            "SHA256_MISMATCH",
+        ),
         ("/absent.rock", &[], "DOWNLOAD_FAILED"),
         ("/loop", &[], "DOWNLOAD_FAILED"),
         ("/endless.rock", &[], "ARCHIVE_TOO_LARGE"),
     ] {
         let ran = lint(path, more);
-        assert!(ran.code != 0 && ran.err.contains(code) && ran.out.is_empty(), "{path}: {ran:?}");
+        assert!(
+            ran.code != 0 && ran.err.contains(code) && ran.out.is_empty(),
+            "{path}: {ran:?}"
+        );
     }
     // `--sha256` applies to files too.
     let ran = kctl(
         temp.path(),
-        &["plugin", "lint", packed.out.trim(), "--sha256", &Digest::of(b"other").to_string()],
+        &[
+            "plugin",
+            "lint",
+            packed.out.trim(),
+            "--sha256",
+            &Digest::of(b"other").to_string(),
+        ],
     );
     assert!(ran.err.contains("SHA256_MISMATCH"), "{ran:?}");
 }
@@ -100,18 +130,63 @@ fn proxy_variables_follow_the_rules_of_curl() {
 
     for (url, variables, expected) in [
         (&server, &[("http_proxy", proxy)][..], PROXIED),
-        (&server, &[("http_proxy", ""), ("ALL_PROXY", proxy.trim_start_matches("http://"))], PROXIED),
-        (&server, &[("HTTP_PROXY", proxy), ("https_proxy", proxy)], DIRECT),
+        (
+            &server,
+            &[
+                ("http_proxy", ""),
+                ("ALL_PROXY", proxy.trim_start_matches("http://")),
+            ],
+            PROXIED,
+        ),
+        (
+            &server,
+            &[("HTTP_PROXY", proxy), ("https_proxy", proxy)],
+            DIRECT,
+        ),
         (&server, &[("http_proxy", proxy), ("no_proxy", "*")], DIRECT),
-        (&server, &[("http_proxy", proxy), ("NO_PROXY", "repo.lan, 127.0.0.0/8")], DIRECT),
-        (&server, &[("http_proxy", proxy), ("no_proxy", "10.0.0.0/8"), ("NO_PROXY", "*")], PROXIED),
-        (&named, &[("http_proxy", proxy), ("no_proxy", "repo.lan .LocalHost")], DIRECT),
-        (&named, &[("http_proxy", proxy), ("no_proxy", "host,127.0.0.1")], PROXIED),
-        (&server, &[("http_proxy", "me:secret@localhost:port")], "http_proxy is not the address"),
+        (
+            &server,
+            &[("http_proxy", proxy), ("NO_PROXY", "repo.lan, 127.0.0.0/8")],
+            DIRECT,
+        ),
+        (
+            &server,
+            &[
+                ("http_proxy", proxy),
+                ("no_proxy", "10.0.0.0/8"),
+                ("NO_PROXY", "*"),
+            ],
+            PROXIED,
+        ),
+        (
+            &named,
+            &[("http_proxy", proxy), ("no_proxy", "repo.lan .LocalHost")],
+            DIRECT,
+        ),
+        (
+            &named,
+            &[("http_proxy", proxy), ("no_proxy", "host,127.0.0.1")],
+            PROXIED,
+        ),
+        (
+            &server,
+            &[("http_proxy", "me:secret@localhost:port")],
+            "http_proxy is not the address",
+        ),
     ] {
-        let mut lint = command(temp.path(), &["plugin", "lint", &format!("{url}/absent.rock")]);
-        let ran: KctlOutput = lint.envs(variables.iter().copied()).output().unwrap().into();
-        assert!(ran.err.contains(expected) && !ran.err.contains("secret"), "{variables:?}: {ran:?}");
+        let mut lint = command(
+            temp.path(),
+            &["plugin", "lint", &format!("{url}/absent.rock")],
+        );
+        let ran: KctlOutput = lint
+            .envs(variables.iter().copied())
+            .output()
+            .unwrap()
+            .into();
+        assert!(
+            ran.err.contains(expected) && !ran.err.contains("secret"),
+            "{variables:?}: {ran:?}"
+        );
     }
 }
 
@@ -119,15 +194,36 @@ fn proxy_variables_follow_the_rules_of_curl() {
 fn an_install_finds_the_signature_that_was_made_for_its_url() {
     let cluster = Cluster::start(1, 1);
     let dir = cluster.temp();
-    let packed =
-        kctl(dir, &["plugin", "pack", plugins::good(dir, "probe", "2.1.0").to_str().unwrap(), "-o", "name"]);
+    let packed = kctl(
+        dir,
+        &[
+            "plugin",
+            "pack",
+            plugins::good(dir, "probe", "2.1.0").to_str().unwrap(),
+            "-o",
+            "name",
+        ],
+    );
     let url = serve(std::fs::read(dir.join(packed.out.trim())).unwrap()) + "/latest";
     kctl(dir, &["plugin", "keygen", "--file", "ours"]).ok();
-    cluster.kctl(&["group", "set", "--signed-by", dir.join("ours.pub").to_str().unwrap()]).ok();
+    cluster
+        .kctl(&[
+            "group",
+            "set",
+            "--signed-by",
+            dir.join("ours.pub").to_str().unwrap(),
+        ])
+        .ok();
 
     kctl(dir, &["plugin", "sign", &url, "--key", "ours.key"]).ok();
     let mut install = command(dir, &["plugin", "install", &url, "--all-nodes"]);
-    KctlOutput::from(install.env("KCTL_CONFIG", cluster.dir.join("kctl.toml")).output().unwrap()).ok();
+    KctlOutput::from(
+        install
+            .env("KCTL_CONFIG", cluster.dir.join("kctl.toml"))
+            .output()
+            .unwrap(),
+    )
+    .ok();
 }
 
 #[test]
@@ -135,16 +231,37 @@ fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
     let cluster = Cluster::start(1, 1);
     let dir = cluster.temp();
     let source = plugins::good(dir, "probe", "2.1.0");
-    kctl(dir, &["plugin", "pack", source.to_str().unwrap(), "--file", "served.rock"]).ok();
+    kctl(
+        dir,
+        &[
+            "plugin",
+            "pack",
+            source.to_str().unwrap(),
+            "--file",
+            "served.rock",
+        ],
+    )
+    .ok();
     let url = serve(std::fs::read(dir.join("served.rock")).unwrap()) + "/latest";
     let apply = |version: &str| {
         let (local, file) = (plugins::good(dir, "local", version), dir.join("kong.yaml"));
         let wanted = format!(
             "[{{name: probe, source: {url:?}}}, {{name: local, version: {version}, source: {local:?}}}]"
         );
-        std::fs::write(&file, format!("_format_version: \"3.0\"\n_kctl:\n  plugins: {wanted}\n")).unwrap();
+        std::fs::write(
+            &file,
+            format!("_format_version: \"3.0\"\n_kctl:\n  plugins: {wanted}\n"),
+        )
+        .unwrap();
         let mut apply = cluster.command(&["apply", "--yes", "-f"]);
-        KctlOutput::from(apply.arg(file).env("no_proxy", "127.0.0.1").output().unwrap()).ok();
+        KctlOutput::from(
+            apply
+                .arg(file)
+                .env("no_proxy", "127.0.0.1")
+                .output()
+                .unwrap(),
+        )
+        .ok();
     };
     let node = &cluster.nodes()[0];
     let reloads = cluster.hups(node);

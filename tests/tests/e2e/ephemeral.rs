@@ -28,21 +28,41 @@ impl Machine {
 
     fn set(&self, key: &str, value: &str) {
         let text = fs::read_to_string(&self.config).unwrap();
-        let others = text.lines().filter(|line| !line.starts_with(&format!("{key} =")));
-        fs::write(&self.config, format!("{key} = {value:?}\n{}", others.collect::<Vec<_>>().join("\n")))
-            .unwrap();
+        let others = text
+            .lines()
+            .filter(|line| !line.starts_with(&format!("{key} =")));
+        fs::write(
+            &self.config,
+            format!(
+                "{key} = {value:?}\n{}",
+                others.collect::<Vec<_>>().join("\n")
+            ),
+        )
+        .unwrap();
     }
 
     fn sync(&self) -> KctlOutput {
         let mut sync = Command::new(kctl_binary());
-        sync.args(["node-agent", "sync", "--once", "--wait", "5s", "--config"]).arg(&self.config);
+        sync.args(["node-agent", "sync", "--once", "--wait", "5s", "--config"])
+            .arg(&self.config);
         sync.output().unwrap().into()
     }
 
     fn kong(&self, args: &[&str]) {
         let text = fs::read_to_string(&self.config).unwrap();
-        let bin = text.lines().find_map(|line| line.strip_prefix("bin = ")).unwrap().trim_matches('"');
-        KctlOutput::from(Command::new(bin).args(args).current_dir(&self.home).output().unwrap()).ok();
+        let bin = text
+            .lines()
+            .find_map(|line| line.strip_prefix("bin = "))
+            .unwrap()
+            .trim_matches('"');
+        KctlOutput::from(
+            Command::new(bin)
+                .args(args)
+                .current_dir(&self.home)
+                .output()
+                .unwrap(),
+        )
+        .ok();
     }
 
     /// Starts as systemd would. Returns the agent, and the plugins that Kong started with.
@@ -62,29 +82,44 @@ impl Machine {
     /// The value of `plugins` in kong.conf.
     fn plugins(&self) -> String {
         let text = fs::read_to_string(self.home.join("kong.conf")).unwrap();
-        text.lines().find_map(|line| line.strip_prefix("plugins = ")).unwrap().replace(' ', "")
+        text.lines()
+            .find_map(|line| line.strip_prefix("plugins = "))
+            .unwrap()
+            .replace(' ', "")
     }
 }
 
 fn view(cluster: &Cluster, id: &str) -> Option<Value> {
-    let nodes: Value = serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).unwrap();
-    nodes.as_array().unwrap().iter().find(|node| node["id"] == id).cloned()
+    let nodes: Value =
+        serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).unwrap();
+    nodes
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|node| node["id"] == id)
+        .cloned()
 }
 
 /// Waits until the node has proven exactly these plugins.
 fn runs(cluster: &Cluster, id: &str, plugins: &[&str]) {
     until(&format!("{id} to run {plugins:?}"), || {
-        let nodes: Value = serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).ok()?;
+        let nodes: Value =
+            serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).ok()?;
         let node = nodes.as_array()?.iter().find(|node| node["id"] == id)?;
-        let proven =
-            node["plugins"].as_array()?.iter().map(|p| (p["stage"] == "Enabled").then(|| &p["name"]));
-        let is_up = node["state"] == "Live" && node["kong_state"] == "running" && node["ephemeral"] == true;
+        let proven = node["plugins"]
+            .as_array()?
+            .iter()
+            .map(|p| (p["stage"] == "Enabled").then(|| &p["name"]));
+        let is_up =
+            node["state"] == "Live" && node["kong_state"] == "running" && node["ephemeral"] == true;
         (is_up && proven.collect::<Option<Vec<_>>>()? == plugins).then_some(())
     });
 }
 
 fn is_forgotten(cluster: &Cluster, id: &str) {
-    until(&format!("{id} to be forgotten"), || view(cluster, id).is_none().then_some(()));
+    until(&format!("{id} to be forgotten"), || {
+        view(cluster, id).is_none().then_some(())
+    });
 }
 
 fn install(cluster: &Cluster, name: &str) -> KctlOutput {
@@ -135,7 +170,11 @@ fn a_new_machine_needs_no_approval_under_a_used_name_or_with_the_state_of_anothe
     namesake.set("node", "auto-1");
     let (_agent, plugins) = namesake.boot();
     assert_eq!(plugins, "bundled,old");
-    let is_cloned = || view(&cluster, "auto-1").unwrap()["conditions"].to_string().contains("NODE_ID_IN_USE");
+    let is_cloned = || {
+        view(&cluster, "auto-1").unwrap()["conditions"]
+            .to_string()
+            .contains("NODE_ID_IN_USE")
+    };
     until("the two to be noticed", || is_cloned().then_some(()));
 
     drop(agent);
@@ -148,12 +187,22 @@ fn a_new_machine_needs_no_approval_under_a_used_name_or_with_the_state_of_anothe
     machine.set("node", "auto-2");
     machine.sync().ok();
     // A Kong that is about to start with the plugin is no reason to reject a configuration.
-    cluster.kctl(&["config", "set", "new", "header=x-new", "--yes"]).ok();
+    cluster
+        .kctl(&["config", "set", "new", "header=x-new", "--yes"])
+        .ok();
     let (_agent, plugins) = machine.boot();
     assert_eq!(plugins, "bundled,new");
     runs(&cluster, "auto-2", &["new"]);
     let tokens = cluster.json(&["auth", "token", "list"]);
-    assert_eq!(tokens.as_array().unwrap().iter().find(|t| t["id"] == token["id"]).unwrap()["used"], 2);
+    assert_eq!(
+        tokens
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|t| t["id"] == token["id"])
+            .unwrap()["used"],
+        2
+    );
 }
 
 #[test]
@@ -165,7 +214,10 @@ fn a_silent_machine_is_named_then_forgotten_and_catches_up_when_it_is_back() {
 
     hold(&agent.pid());
     let ran = install(&cluster, "probe");
-    assert!(ran.out.contains("loaded on 1/2 nodes") && !ran.out.contains("Safe to attach"), "{ran:?}");
+    assert!(
+        ran.out.contains("loaded on 1/2 nodes") && !ran.out.contains("Safe to attach"),
+        "{ran:?}"
+    );
     ran.fails_with("excused auto-1: silent since");
     is_forgotten(&cluster, "auto-1");
 
@@ -176,7 +228,8 @@ fn a_silent_machine_is_named_then_forgotten_and_catches_up_when_it_is_back() {
 #[test]
 fn a_new_machine_starts_with_its_plugins_while_any_one_member_answers() {
     let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
-    let [first, second, third] = ["auto-1", "auto-2", "auto-3"].map(|id| Machine::new(&cluster, id, ""));
+    let [first, second, third] =
+        ["auto-1", "auto-2", "auto-3"].map(|id| Machine::new(&cluster, id, ""));
     install(&cluster, "probe").ok();
     let members = cluster.members();
     cluster.settle();
@@ -203,17 +256,30 @@ fn a_token_from_a_file_serves_its_own_group_until_it_is_revoked() {
     install(&cluster, "probe").ok();
     let member = &cluster.members()[0];
     let pin = fingerprint(&fs::read_to_string(cluster.dir.join("ca.pem")).unwrap()).unwrap();
-    let token = Token::new([7; 30], Some(pin), vec![member["grpc"].as_str().unwrap().into()]);
+    let token = Token::new(
+        [7; 30],
+        Some(pin),
+        vec![member["grpc"].as_str().unwrap().into()],
+    );
     let file = cluster.temp().join("token");
     fs::write(&file, format!("{token}\n")).unwrap();
     let [own, other, late] = ["own", "other", "late"].map(|id| Machine::new(&cluster, id, ""));
-    [&own, &other, &late].iter().for_each(|machine| machine.set("join_token", &token.to_string()));
+    [&own, &other, &late]
+        .iter()
+        .for_each(|machine| machine.set("join_token", &token.to_string()));
 
     stop(&member["pid"]);
-    prepend(&cluster.member_config(1), &format!("node_tokens = {{ default = {file:?} }}"));
+    prepend(
+        &cluster.member_config(1),
+        &format!("node_tokens = {{ default = {file:?} }}"),
+    );
     let _member = Daemon::member(&cluster.member_config(1));
     until("the token to count", || {
-        cluster.kctl(&["auth", "token", "list"]).out.contains(&token.id()).then_some(())
+        cluster
+            .kctl(&["auth", "token", "list"])
+            .out
+            .contains(&token.id())
+            .then_some(())
     });
     assert!(own.sync().ok().contains("probe 1.0.0"));
 

@@ -18,7 +18,13 @@ const PLUGIN: &str = "moody";
 
 fn install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> KctlOutput {
     let path = plugins::with_code(cluster.temp(), PLUGIN, version, code);
-    cluster.kctl(&[&["plugin", "install", path.to_str().unwrap(), "--all-nodes"], flags].concat())
+    cluster.kctl(
+        &[
+            &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],
+            flags,
+        ]
+        .concat(),
+    )
 }
 
 /// A handler's access phase with this body.
@@ -27,13 +33,21 @@ fn access(body: &str) -> String {
 }
 
 fn hups(cluster: &Cluster) -> Vec<usize> {
-    cluster.nodes().iter().map(|node| cluster.hups(node)).collect()
+    cluster
+        .nodes()
+        .iter()
+        .map(|node| cluster.hups(node))
+        .collect()
 }
 
 /// The entry of `kctl status` with this code.
 fn problem(cluster: &Cluster, code: &str) -> Option<Value> {
     let status = cluster.json(&["status"]);
-    status["attention"].as_array()?.iter().find(|item| item["code"] == code).cloned()
+    status["attention"]
+        .as_array()?
+        .iter()
+        .find(|item| item["code"] == code)
+        .cloned()
 }
 
 /// A cluster with release 1.0.0 of the plugin on a route whose upstream answers.
@@ -49,7 +63,10 @@ impl Shop {
 
     fn on(cluster: Cluster, code: &str) -> Self {
         install(&cluster, "1.0.0", code, &[]).ok();
-        let shop = Self { upstream: WebServer::start(cluster.temp(), None), cluster };
+        let shop = Self {
+            upstream: WebServer::start(cluster.temp(), None),
+            cluster,
+        };
         shop.upstream_answers(200);
         use_on_route_to(&shop.cluster, PLUGIN, &shop.upstream.url);
         until_served(&shop.cluster.nodes(), Some("1.0.0"));
@@ -57,20 +74,27 @@ impl Shop {
     }
 
     fn upstream_answers(&self, status: u16) {
-        self.upstream
-            .fail("", &format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"));
+        self.upstream.fail(
+            "",
+            &format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"),
+        );
     }
 }
 
 /// Sends traffic, and waits until the nodes have a past to compare with.
 fn clients(nodes: &[Value]) -> Clients {
     let clients = Clients::of(nodes);
-    until("the first requests", || (clients.fewest_requests() >= 100).then_some(()));
+    until("the first requests", || {
+        (clients.fewest_requests() >= 100).then_some(())
+    });
     clients
 }
 
 fn until_all_answer(nodes: &[Value], status: u16) {
-    let answers =
-        |node: &Value| get(&format!("{}/r", text(node, "proxy"))).is_ok_and(|(got, _)| got == status);
-    until(&format!("every node to answer with {status}"), || nodes.iter().all(answers).then_some(()));
+    let answers = |node: &Value| {
+        get(&format!("{}/r", text(node, "proxy"))).is_ok_and(|(got, _)| got == status)
+    };
+    until(&format!("every node to answer with {status}"), || {
+        nodes.iter().all(answers).then_some(())
+    });
 }

@@ -18,7 +18,11 @@ const PLUGINS: [&str; 5] = ["one", "two", "three", "four", "five"];
 fn kctl(servers: &[String], args: &[&str]) -> Value {
     let mut command = Command::new(kctl_binary());
     let servers = servers.iter().flat_map(|server| ["--server", server]);
-    command.args(servers).args(["-o", "json"]).args(args).env("NO_COLOR", "1");
+    command
+        .args(servers)
+        .args(["-o", "json"])
+        .args(args)
+        .env("NO_COLOR", "1");
     let ran: KctlOutput = command.output().unwrap().into();
     assert_eq!(ran.code, 0, "{args:?}: {}", ran.err);
     serde_json::from_str(&ran.out).unwrap()
@@ -26,15 +30,31 @@ fn kctl(servers: &[String], args: &[&str]) -> Value {
 
 /// Installs all plugins with one command, on all nodes at once.
 fn install(root: &Path, servers: &[String]) {
-    let sources = PLUGINS.map(|name| plugins::good(root, name, "1.0.0").to_str().unwrap().to_owned());
+    let sources = PLUGINS.map(|name| {
+        plugins::good(root, name, "1.0.0")
+            .to_str()
+            .unwrap()
+            .to_owned()
+    });
     let sources = sources.iter().map(String::as_str);
     let all_at_once = ["--all-nodes", "--waves", "100%", "--max-parallel", "100%"];
-    kctl(servers, &["plugin", "install"].into_iter().chain(sources).chain(all_at_once).collect::<Vec<_>>());
+    kctl(
+        servers,
+        &["plugin", "install"]
+            .into_iter()
+            .chain(sources)
+            .chain(all_at_once)
+            .collect::<Vec<_>>(),
+    );
 }
 
 fn is_whole(nodes: &Value, count: usize) -> bool {
     let nodes = nodes.as_array().unwrap();
-    let complete = |node: &Value| node["plugins"].as_array().is_some_and(|p| p.len() == PLUGINS.len());
+    let complete = |node: &Value| {
+        node["plugins"]
+            .as_array()
+            .is_some_and(|p| p.len() == PLUGINS.len())
+    };
     nodes.len() == count && nodes.iter().all(complete)
 }
 
@@ -48,20 +68,34 @@ async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
     agents.are_with(|url| *url == leader).await;
     let (root, servers) = (temp.path().to_owned(), members.urls());
     // The command waits for its operations, so the agents must run at the same time.
-    tokio::task::spawn_blocking(move || install(&root, &servers)).await.unwrap();
+    tokio::task::spawn_blocking(move || install(&root, &servers))
+        .await
+        .unwrap();
     members.join(4).await;
     tokio::task::spawn_blocking(move || {
         let servers = members.urls();
         until("all nodes to be listed with their plugins", || {
             is_whole(&kctl(&servers, &["node", "list"]), count).then_some(())
         });
-        assert_eq!(kctl(&servers, &["status"])["nodes"].as_array().map(Vec::len), Some(count));
-        let status = Command::new(kctl_binary()).args(["--server", &servers[0], "status"]).output();
+        assert_eq!(
+            kctl(&servers, &["status"])["nodes"]
+                .as_array()
+                .map(Vec::len),
+            Some(count)
+        );
+        let status = Command::new(kctl_binary())
+            .args(["--server", &servers[0], "status"])
+            .output();
         let status = KctlOutput::from(status.unwrap()).out;
-        assert!(status.contains(&format!("{count} nodes: ")) && status.lines().count() < 100, "{status}");
+        assert!(
+            status.contains(&format!("{count} nodes: ")) && status.lines().count() < 100,
+            "{status}"
+        );
         for http in members.pages() {
             until(&format!("{http} to know all nodes"), || {
-                get(&format!("{http}/api/v1/nodes")).ok().filter(|(_, told)| is_whole(&told["nodes"], count))
+                get(&format!("{http}/api/v1/nodes"))
+                    .ok()
+                    .filter(|(_, told)| is_whole(&told["nodes"], count))
             });
             let (status, page) = get(&http).unwrap();
             assert_eq!(status, 200, "{page}");

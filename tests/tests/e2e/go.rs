@@ -52,7 +52,10 @@ fn conf(node: &Value) -> String {
 /// Waits until the node has one server and one keeper; returns their pids.
 fn only_server(node: &Value) -> (u32, u32) {
     until("one server", || {
-        match (&processes(lua_dir(node), NAME)[..], &processes(lua_dir(node), KEEPER)[..]) {
+        match (
+            &processes(lua_dir(node), NAME)[..],
+            &processes(lua_dir(node), KEEPER)[..],
+        ) {
             ([server], [keeper]) => Some((*server, *keeper)),
             _ => None,
         }
@@ -62,20 +65,34 @@ fn only_server(node: &Value) -> (u32, u32) {
 /// The sockets, links and files below `dir`.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let below = |entry: fs::DirEntry| {
-        if entry.file_type().unwrap().is_dir() { files(&entry.path()) } else { vec![entry.path()] }
+        if entry.file_type().unwrap().is_dir() {
+            files(&entry.path())
+        } else {
+            vec![entry.path()]
+        }
     };
-    fs::read_dir(dir).unwrap().flatten().flat_map(below).collect()
+    fs::read_dir(dir)
+        .unwrap()
+        .flatten()
+        .flat_map(below)
+        .collect()
 }
 
 #[track_caller]
 fn assert_nothing_runs(dir: &Path) {
-    assert_eq!([NAME, KEEPER].map(|name| processes(dir, name).len()), [0, 0]);
+    assert_eq!(
+        [NAME, KEEPER].map(|name| processes(dir, name).len()),
+        [0, 0]
+    );
 }
 
 #[track_caller]
 fn assert_no_trace(node: &Value, original_conf: &str) {
     let prepared = fs::read_to_string(Path::new(text(node, "prefix")).join(".kong_env")).unwrap();
-    assert!(!prepared.contains("my_auth") && !prepared.contains(NAME), "{prepared}");
+    assert!(
+        !prepared.contains("my_auth") && !prepared.contains(NAME),
+        "{prepared}"
+    );
     assert_eq!(conf(node), original_conf);
     assert_nothing_runs(lua_dir(node));
     let mut left = files(lua_dir(node));
@@ -85,36 +102,55 @@ fn assert_no_trace(node: &Value, original_conf: &str) {
 }
 
 fn a_life_cycle_gives_no_wrong_answer(version: &str) {
-    let Some(cluster) = cluster(2, version) else { return };
+    let Some(cluster) = cluster(2, version) else {
+        return;
+    };
     let nodes = cluster.nodes();
     let originals: Vec<String> = nodes.iter().map(conf).collect();
     let is_old = cluster.json(&["node", "get", text(&nodes[0], "id")])["kong_version"] == "3.4.2";
 
     let first = install(&cluster, "1.0.0", Mode::Good);
-    assert!(first.code == 0 && first.err.contains("lets requests through") == is_old, "{first:?}");
+    assert!(
+        first.code == 0 && first.err.contains("lets requests through") == is_old,
+        "{first:?}"
+    );
     guard_route(&nodes[0], NAME);
     until_guarded(&nodes);
 
-    let runs = |version: &str| assert_eq!(cluster.loaded_on(NAME), vec![Some(version.to_owned()); 2]);
+    let runs =
+        |version: &str| assert_eq!(cluster.loaded_on(NAME), vec![Some(version.to_owned()); 2]);
     let wrong = wrong_answers(&nodes, || {
         install(&cluster, "1.1.0", Mode::Good).ok();
         runs("1.1.0");
-        cluster.kctl(&["plugin", "undo", NAME, "--all-nodes", "--yes"]).ok();
+        cluster
+            .kctl(&["plugin", "undo", NAME, "--all-nodes", "--yes"])
+            .ok();
         runs("1.0.0");
 
-        cluster.install(&plugins::good(cluster.temp(), "hello", "1.0.0")).ok();
+        cluster
+            .install(&plugins::good(cluster.temp(), "hello", "1.0.0"))
+            .ok();
         cluster.remove("hello").ok();
 
         let (conf, kong) = (text(&nodes[0], "conf"), text(&nodes[0], "kong"));
-        cluster.kctl(&["doctor", "--local", "--conf", conf, "--kong", kong]).ok();
+        cluster
+            .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
+            .ok();
         until("a clean status", || {
-            cluster.kctl(&["status"]).out.contains("Nothing needs attention").then_some(())
+            cluster
+                .kctl(&["status"])
+                .out
+                .contains("Nothing needs attention")
+                .then_some(())
         });
     });
     assert_eq!(wrong, [].into());
 
     cluster.remove(NAME).ok();
-    nodes.iter().zip(&originals).for_each(|(node, original)| assert_no_trace(node, original));
+    nodes
+        .iter()
+        .zip(&originals)
+        .for_each(|(node, original)| assert_no_trace(node, original));
 }
 
 #[test]

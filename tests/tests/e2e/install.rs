@@ -32,8 +32,12 @@ fn archive(dir: &std::path::Path, name: &str, to: &std::path::Path) {
             header.set_size(bytes.len() as u64);
             header.set_mode(0o644);
             header.set_cksum();
-            tar.append_data(&mut header, format!("{name}-1.0/kong/plugins/{name}/{path}"), bytes.as_slice())
-                .unwrap();
+            tar.append_data(
+                &mut header,
+                format!("{name}-1.0/kong/plugins/{name}/{path}"),
+                bytes.as_slice(),
+            )
+            .unwrap();
         }
         tar.into_inner().unwrap().finish().unwrap();
     }
@@ -46,7 +50,11 @@ fn directories_rocks_and_archives_can_be_installed() {
     let rock = root.join("kong-plugin-by-rock-1.1.0-1.all.rock");
     archive(&plugins::good(&root, "by-rock", "1.1.0"), "by-rock", &rock);
     let tgz = root.join("by-archive.tar.gz");
-    archive(&plugins::good(&root, "by-archive", "1.2.0"), "by-archive", &tgz);
+    archive(
+        &plugins::good(&root, "by-archive", "1.2.0"),
+        "by-archive",
+        &tgz,
+    );
     for (path, name, version) in [
         (plugins::good(&root, "by_Dir", "1.0.0"), "by_Dir", "1.0.0"),
         (rock, "by-rock", "1.1.0"),
@@ -59,20 +67,40 @@ fn directories_rocks_and_archives_can_be_installed() {
     let status = cluster.json(&["status"]);
     for node in cluster.nodes() {
         let id = node["id"].as_str().unwrap();
-        let seen = status["nodes"].as_array().unwrap().iter().find(|n| n["id"] == id).unwrap();
+        let seen = status["nodes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|n| n["id"] == id)
+            .unwrap();
         for name in ["by_Dir", "by-rock", "by-archive"] {
-            let plugin = seen["plugins"].as_array().unwrap().iter().find(|p| p["name"] == name).unwrap();
+            let plugin = seen["plugins"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|p| p["name"] == name)
+                .unwrap();
             assert_eq!(plugin["stage"], "Enabled");
-            assert_eq!(plugin["version"].as_str().map(str::to_owned), cluster.loaded(&node, name));
+            assert_eq!(
+                plugin["version"].as_str().map(str::to_owned),
+                cluster.loaded(&node, name)
+            );
         }
     }
     // Another version of an installed plugin is an upgrade.
     let ran = cluster.install(&plugins::good(&root, "by_Dir", "1.3.0"));
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert_eq!(cluster.loaded_on("by_Dir"), vec![Some("1.3.0".to_owned()); 5]);
+    assert_eq!(
+        cluster.loaded_on("by_Dir"),
+        vec![Some("1.3.0".to_owned()); 5]
+    );
     assert_eq!(cluster.newest_operation()["kind"], "upgrade");
     // The same version with other files is rejected.
-    std::fs::write(root.join("by_Dir-1.3.0/kong/plugins/by_Dir/extra.lua"), "return 1").unwrap();
+    std::fs::write(
+        root.join("by_Dir-1.3.0/kong/plugins/by_Dir/extra.lua"),
+        "return 1",
+    )
+    .unwrap();
     let ran = cluster.install(&root.join("by_Dir-1.3.0"));
     assert_eq!(ran.code, 6, "{ran:?}");
     assert!(ran.err.contains("VERSION_CONFLICT"), "{ran:?}");
@@ -82,11 +110,19 @@ fn directories_rocks_and_archives_can_be_installed() {
 fn a_plugin_that_kong_cannot_load_changes_nothing() {
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp().to_owned();
-    let before: Vec<_> = cluster.nodes().iter().map(|n| cluster.footprint(n)).collect();
+    let before: Vec<_> = cluster
+        .nodes()
+        .iter()
+        .map(|n| cluster.footprint(n))
+        .collect();
     for broken in BROKEN {
         let ran = cluster.install_unjudged(&broken.write(&root, "fresh"));
         assert_eq!(ran.code, 3, "{}: {ran:?}", broken.kind);
-        assert!(format!("{}{}", ran.out, ran.err).contains(broken.words), "{}: {ran:?}", broken.kind);
+        assert!(
+            format!("{}{}", ran.out, ran.err).contains(broken.words),
+            "{}: {ran:?}",
+            broken.kind
+        );
         for (node, before) in cluster.nodes().iter().zip(&before) {
             assert_eq!(&cluster.footprint(node), before, "{}", broken.kind);
             assert!(
@@ -99,7 +135,11 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
     }
     let ran = cluster.install(&plugins::good(&root, "old", "1.0.0"));
     assert_eq!(ran.code, 0, "{ran:?}");
-    let before: Vec<_> = cluster.nodes().iter().map(|n| cluster.footprint(n)).collect();
+    let before: Vec<_> = cluster
+        .nodes()
+        .iter()
+        .map(|n| cluster.footprint(n))
+        .collect();
     for broken in BROKEN {
         let ran = cluster.install_unjudged(&broken.write(&root, "old"));
         assert_eq!(ran.code, 3, "{}: {ran:?}", broken.kind);
@@ -114,14 +154,22 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
 fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp().to_owned();
-    assert_eq!(cluster.install(&plugins::good(&root, "late", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster.install(&plugins::good(&root, "late", "1.0.0")).code,
+        0
+    );
     let ran = cluster.install(&plugins::broken_init_worker(&root, "late", "2.0.0"));
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(format!("{}{}", ran.out, ran.err).contains("init_worker went wrong"), "{ran:?}");
+    assert!(
+        format!("{}{}", ran.out, ran.err).contains("init_worker went wrong"),
+        "{ran:?}"
+    );
     for node in cluster.nodes() {
         assert_eq!(cluster.loaded(&node, "late").as_deref(), Some("1.0.0"));
         let ready = format!("{}/status/ready", node["status"].as_str().unwrap());
-        until("the node to be ready again", || (get(&ready).ok()?.0 == 200).then_some(()));
+        until("the node to be ready again", || {
+            (get(&ready).ok()?.0 == 200).then_some(())
+        });
     }
 }
 
@@ -133,7 +181,13 @@ fn an_install_survives_every_kill() {
         let name = format!("tough{round}");
         let path = plugins::good(&root, &name, "1.0.0");
         let before: Vec<_> = cluster.nodes().iter().map(|n| cluster.hups(n)).collect();
-        let ran = cluster.kctl(&["plugin", "install", path.to_str().unwrap(), "--all-nodes", "--detach"]);
+        let ran = cluster.kctl(&[
+            "plugin",
+            "install",
+            path.to_str().unwrap(),
+            "--all-nodes",
+            "--detach",
+        ]);
         assert_eq!(ran.code, 0, "{ran:?}");
         let id = ran.out.trim().to_owned();
         match *victim {
@@ -143,11 +197,19 @@ fn an_install_survives_every_kill() {
         }
         let view = cluster.wait_ended(&id);
         assert_eq!(view["phase"], "Succeeded", "{victim}: {view:#}");
-        assert_eq!(cluster.loaded_on(&name), vec![Some("1.0.0".to_owned()); 3], "{victim}");
+        assert_eq!(
+            cluster.loaded_on(&name),
+            vec![Some("1.0.0".to_owned()); 3],
+            "{victim}"
+        );
         // The install needs one reload; a kill can cause a second one.
         for (node, before) in cluster.nodes().iter().zip(&before) {
             let more = cluster.hups(node) - before;
-            assert!((1..=2).contains(&more), "{victim}: {more} HUPs on {}", node["id"]);
+            assert!(
+                (1..=2).contains(&more),
+                "{victim}: {more} HUPs on {}",
+                node["id"]
+            );
         }
     }
 }
@@ -156,12 +218,28 @@ fn an_install_survives_every_kill() {
 fn an_installed_plugin_can_be_used_on_a_route() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp().to_owned();
-    assert_eq!(cluster.install(&plugins::good(&root, "marker", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "marker", "1.0.0"))
+            .code,
+        0
+    );
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
-    let post =
-        |path: &str, body| request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap();
-    assert_eq!(post("/services", json!({"name": "s", "url": format!("{admin}/status")})).0, 201);
-    assert_eq!(post("/services/s/routes", json!({"name": "r", "paths": ["/r"]})).0, 201);
+    let post = |path: &str, body| {
+        request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap()
+    };
+    assert_eq!(
+        post(
+            "/services",
+            json!({"name": "s", "url": format!("{admin}/status")})
+        )
+        .0,
+        201
+    );
+    assert_eq!(
+        post("/services/s/routes", json!({"name": "r", "paths": ["/r"]})).0,
+        201
+    );
     assert_eq!(post("/routes/r/plugins", json!({"name": "marker"})).0, 201);
     assert_eq!(post("/routes/r/plugins", json!({"name": "absent"})).0, 400);
 }
@@ -171,17 +249,26 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     let cluster = Cluster::start(1, 2);
     let node = cluster.node("kong-2");
     let lua_dir = std::path::PathBuf::from(node["lua_dir"].as_str().unwrap());
-    let Some(disk) = SmallFilesystem::mount(&lua_dir, "size=16m") else { return };
+    let Some(disk) = SmallFilesystem::mount(&lua_dir, "size=16m") else {
+        return;
+    };
     for part in ["store", "luarocks", "path", "gen", "staging", "trash"] {
         std::fs::create_dir(lua_dir.join(part)).unwrap();
     }
     let ballast = disk.fill(2 << 20);
     let path = plugins::good(cluster.temp(), "probe", "1.0.0");
-    let before: Vec<_> = cluster.nodes().iter().map(|n| cluster.footprint(n)).collect();
+    let before: Vec<_> = cluster
+        .nodes()
+        .iter()
+        .map(|n| cluster.footprint(n))
+        .collect();
     let untouched = || {
         for (node, before) in cluster.nodes().iter().zip(&before) {
             assert_eq!(cluster.footprint(node), *before);
-            assert_eq!((cluster.hups(node), cluster.files(node, "probe")), (0, vec![]));
+            assert_eq!(
+                (cluster.hups(node), cluster.files(node, "probe")),
+                (0, vec![])
+            );
         }
     };
 
@@ -190,7 +277,8 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     assert_ne!(ran.code, 0, "{ran:?}");
     let told = format!("{}{}", ran.out, ran.err);
     assert!(
-        told.contains("kong-2") && told.contains("bytes free, so nothing was changed; free some space"),
+        told.contains("kong-2")
+            && told.contains("bytes free, so nothing was changed; free some space"),
         "{told}"
     );
     untouched();
@@ -198,10 +286,16 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     // With a longer deadline the operation continues once there is room.
     let ran = cluster.kctl(&[&install[..], &["--detach"]].concat());
     assert_eq!(ran.code, 0, "{ran:?}");
-    let id = cluster.newest_operation()["id"].as_str().unwrap().to_owned();
+    let id = cluster.newest_operation()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     until("the operation to wait for room", || {
         let waits = cluster.operation(&id)["waiting_on"].as_array()?.clone();
-        waits.iter().any(|w| w["node"] == "kong-2" && w["reason"] == "DISK_FULL").then_some(())
+        waits
+            .iter()
+            .any(|w| w["node"] == "kong-2" && w["reason"] == "DISK_FULL")
+            .then_some(())
     });
     assert!(
         cluster.nodes().iter().all(|n| cluster.hups(n) == 0),
@@ -209,5 +303,8 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     );
     std::fs::remove_file(ballast).unwrap();
     assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
-    assert_eq!(cluster.loaded_on("probe"), vec![Some("1.0.0".to_owned()); 2]);
+    assert_eq!(
+        cluster.loaded_on("probe"),
+        vec![Some("1.0.0".to_owned()); 2]
+    );
 }

@@ -21,31 +21,48 @@ const MOMENTS_MS: u64 = 1_800;
 fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
     let kills = number("KCTL_TEST_KILLS", 30);
     let (mut dice, seed) = Dice::seeded();
-    let again =
-        format!("KCTL_TEST_KILLS={kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^kills::/)'");
+    let again = format!(
+        "KCTL_TEST_KILLS={kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^kills::/)'"
+    );
     println!("{again}");
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp().to_owned();
-    let (one, two) = (plugins::good(&root, NAME, "1.0.0"), plugins::good(&root, NAME, "2.0.0"));
+    let (one, two) = (
+        plugins::good(&root, NAME, "1.0.0"),
+        plugins::good(&root, NAME, "2.0.0"),
+    );
     let releases = [plugins::files(&one, NAME), plugins::files(&two, NAME)];
-    let watched: Vec<NodeInvariants> =
-        cluster.nodes().iter().map(|n| NodeInvariants::new(n, NAME, &releases)).collect();
+    let watched: Vec<NodeInvariants> = cluster
+        .nodes()
+        .iter()
+        .map(|n| NodeInvariants::new(n, NAME, &releases))
+        .collect();
     let (done, looks) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|threads| {
         let watcher = threads.spawn(|| {
             while !done.load(Ordering::Relaxed) {
                 for node in &watched {
-                    node.look().unwrap_or_else(|wrong| panic!("{}: {wrong}\n{again}", node.conf.display()));
+                    node.look().unwrap_or_else(|wrong| {
+                        panic!("{}: {wrong}\n{again}", node.conf.display())
+                    });
                 }
                 looks.fetch_add(1, Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        let killed = rounds(&cluster, &mut dice, kills, &[&one, &two], &again, &|| watcher.is_finished());
+        let killed = rounds(&cluster, &mut dice, kills, &[&one, &two], &again, &|| {
+            watcher.is_finished()
+        });
         done.store(true, Ordering::Relaxed);
         let told = watcher.join();
-        assert!(told.is_ok() && looks.load(Ordering::Relaxed) > 100, "{again}");
-        println!("{killed} kills during operations, {} checks", looks.load(Ordering::Relaxed));
+        assert!(
+            told.is_ok() && looks.load(Ordering::Relaxed) > 100,
+            "{again}"
+        );
+        println!(
+            "{killed} kills during operations, {} checks",
+            looks.load(Ordering::Relaxed)
+        );
     });
 }
 
@@ -61,8 +78,14 @@ fn rounds(
     let mut killed = 0;
     for round in 0.. {
         let (args, version): (Vec<&str>, _) = match round % 3 {
-            0 => (vec!["plugin", "install", sources[0].to_str().unwrap()], Some("1.0.0")),
-            1 => (vec!["plugin", "install", sources[1].to_str().unwrap()], Some("2.0.0")),
+            0 => (
+                vec!["plugin", "install", sources[0].to_str().unwrap()],
+                Some("1.0.0"),
+            ),
+            1 => (
+                vec!["plugin", "install", sources[1].to_str().unwrap()],
+                Some("2.0.0"),
+            ),
             _ => (vec!["plugin", "remove", NAME, "--yes"], None),
         };
         let ran = cluster.kctl(&[&args[..], &["--all-nodes", "--detach"]].concat());
@@ -82,16 +105,29 @@ fn rounds(
             let pid = victim["agent_pid"].as_u64().unwrap();
             let id = victim["id"].as_str().unwrap().to_owned();
             kctl_tests::until("the agent to be started again", || {
-                cluster.node(&id)["agent_pid"].as_u64().filter(|now| *now > 0 && *now != pid)
+                cluster.node(&id)["agent_pid"]
+                    .as_u64()
+                    .filter(|now| *now > 0 && *now != pid)
             });
         }
         let view = cluster.wait_ended(&id);
-        assert!(!gone_wrong(), "{args:?}: see the panic of the watcher\n{again}");
+        assert!(
+            !gone_wrong(),
+            "{args:?}: see the panic of the watcher\n{again}"
+        );
         assert_eq!(view["phase"], "Succeeded", "{args:?}: {view:#}\n{again}");
-        assert_eq!(cluster.loaded_on(NAME), vec![version.map(str::to_owned); 2], "{args:?}\n{again}");
+        assert_eq!(
+            cluster.loaded_on(NAME),
+            vec![version.map(str::to_owned); 2],
+            "{args:?}\n{again}"
+        );
         for node in cluster.nodes() {
             let files = cluster.files(&node, NAME);
-            assert_eq!(version.is_some(), !files.is_empty(), "{args:?}: {files:?}\n{again}");
+            assert_eq!(
+                version.is_some(),
+                !files.is_empty(),
+                "{args:?}: {files:?}\n{again}"
+            );
         }
         if killed >= kills && version.is_none() {
             break;

@@ -44,11 +44,22 @@ fn some_call(dice: &mut Dice, unique: &str) -> Call {
     let node = |dice: &mut Dice| format!("n{}", dice.below(NODES)).parse().unwrap();
     let plugin = |dice: &mut Dice| format!("p{}", dice.below(PLUGINS)).parse().unwrap();
     match dice.below(10) {
-        0..=3 => Call::Register { node: node(dice), boot: dice.below(30) },
+        0..=3 => Call::Register {
+            node: node(dice),
+            boot: dice.below(30),
+        },
         4..=6 => Call::Read { node: node(dice) },
-        7 => Call::Start { operation: unique.into(), plugin: plugin(dice), request: unique.into() },
-        8 => Call::Release { plugin: plugin(dice) },
-        _ => Call::Holder { plugin: plugin(dice) },
+        7 => Call::Start {
+            operation: unique.into(),
+            plugin: plugin(dice),
+            request: unique.into(),
+        },
+        8 => Call::Release {
+            plugin: plugin(dice),
+        },
+        _ => Call::Holder {
+            plugin: plugin(dice),
+        },
     }
 }
 
@@ -56,12 +67,16 @@ fn some_call(dice: &mut Dice, unique: &str) -> Call {
 async fn ask(door: &Consensus, call: &Call) -> Kind {
     let Some(command) = call.command() else {
         return match door.linearizable().await {
-            Ok(()) => Kind::Ok { told: door.with_state(|s| call.find(s)) },
+            Ok(()) => Kind::Ok {
+                told: door.with_state(|s| call.find(s)),
+            },
             Err(_) => Kind::Fail,
         };
     };
     match door.propose(vec![command]).await {
-        Ok(outcomes) => Kind::Ok { told: told(&outcomes[0]) },
+        Ok(outcomes) => Kind::Ok {
+            told: told(&outcomes[0]),
+        },
         Err(ProposeError::NotLeader) => Kind::Fail,
         Err(_) => Kind::Info,
     }
@@ -78,7 +93,10 @@ async fn client(doors: Doors, record: Arc<Record>, mut dice: Dice, name: u64) {
             let doors = doors.read().unwrap();
             match dice.below(8) {
                 0 => doors.get(dice.below(3) as usize).cloned(),
-                _ => doors.iter().find(|d| d.watch_leadership().borrow().is_leader).cloned(),
+                _ => doors
+                    .iter()
+                    .find(|d| d.watch_leadership().borrow().is_leader)
+                    .cloned(),
             }
         };
         let Some(door) = door else {
@@ -88,7 +106,11 @@ async fn client(doors: Doors, record: Arc<Record>, mut dice: Dice, name: u64) {
         record.push(process, Kind::Invoke { call: call.clone() });
         // A stopped member may never answer.
         let told = tokio::time::timeout(Duration::from_secs(2), ask(&door, &call)).await;
-        let kind = told.unwrap_or(if call.command().is_some() { Kind::Info } else { Kind::Fail });
+        let kind = told.unwrap_or(if call.command().is_some() {
+            Kind::Info
+        } else {
+            Kind::Fail
+        });
         let lost = kind == Kind::Info;
         answers += u64::from(matches!(kind, Kind::Ok { .. }));
         record.push(process, kind);
@@ -104,10 +126,26 @@ async fn history(seed: u64) -> Vec<Event> {
     let mut members = Members::at(dir.path(), &Members::free_addresses(3), 50);
     members.start_all().await.unwrap();
     members.leader().await;
-    let open = |members: &Members| members.ids().iter().filter_map(|id| members.get(*id).cloned()).collect();
-    let (doors, record) = (Doors::new(RwLock::new(open(&members))), Arc::new(Record::default()));
+    let open = |members: &Members| {
+        members
+            .ids()
+            .iter()
+            .filter_map(|id| members.get(*id).cloned())
+            .collect()
+    };
+    let (doors, record) = (
+        Doors::new(RwLock::new(open(&members))),
+        Arc::new(Record::default()),
+    );
     let clients: Vec<_> = (0..CLIENTS)
-        .map(|n| tokio::spawn(client(doors.clone(), record.clone(), Dice(dice.below(u64::MAX)), n)))
+        .map(|n| {
+            tokio::spawn(client(
+                doors.clone(),
+                record.clone(),
+                Dice(dice.below(u64::MAX)),
+                n,
+            ))
+        })
         .collect();
     let done = Arc::new(AtomicBool::new(false));
     let all = tokio::spawn({
@@ -146,7 +184,9 @@ async fn history(seed: u64) -> Vec<Event> {
     // Every acknowledged write must still be there at the end.
     let leader = members.confirmed_leader().await;
     for n in 0..NODES {
-        let call = Call::Read { node: format!("n{n}").parse().unwrap() };
+        let call = Call::Read {
+            node: format!("n{n}").parse().unwrap(),
+        };
         let told: CallResult = leader.with_state(|s| call.find(s));
         record.push(u64::MAX, Kind::Invoke { call });
         record.push(u64::MAX, Kind::Ok { told });
@@ -184,5 +224,8 @@ async fn client_histories_are_linearizable() {
         }
     }
     println!("{ok} calls with a result, {fail} without effect, {info} unknown; {again}");
-    assert!(ok > 100 && fail + info > 0, "too few results, or no call failed; {again}");
+    assert!(
+        ok > 100 && fail + info > 0,
+        "too few results, or no call failed; {again}"
+    );
 }

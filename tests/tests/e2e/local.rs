@@ -21,7 +21,8 @@ const FAILS: &str = "function Handler:access() return kong.response.exit(500) en
 /// A Kong whose route `/r` uses `moody` 1.0.0 with this code.
 fn with_plugin(code: &str) -> LoneKong {
     let lone = LoneKong::start();
-    lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", code)).ok();
+    lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", code))
+        .ok();
     use_on_route(&lone.cluster, "moody");
     serves(&lone, Some("1.0.0"));
     lone
@@ -33,16 +34,27 @@ fn serves(lone: &LoneKong, version: Option<&str>) {
 
 fn traffic(lone: &LoneKong) -> Clients {
     let clients = Clients::of(std::slice::from_ref(&lone.node));
-    until("some traffic", || (clients.fewest_requests() > 80).then_some(()));
+    until("some traffic", || {
+        (clients.fewest_requests() > 80).then_some(())
+    });
     clients
 }
 
 /// Starts a command, and returns once the daemons' log has one more line with `words`.
 fn until_logged(lone: &LoneKong, args: &[&str], words: &str, out: Stdio) -> Child {
-    let count =
-        || fs::read_to_string(lone.directory().join("state/log")).unwrap_or_default().matches(words).count();
+    let count = || {
+        fs::read_to_string(lone.directory().join("state/log"))
+            .unwrap_or_default()
+            .matches(words)
+            .count()
+    };
     let before = count();
-    let child = lone.command(args).stdout(out).stderr(Stdio::piped()).spawn().unwrap();
+    let child = lone
+        .command(args)
+        .stdout(out)
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     until(words, || (count() > before).then_some(()));
     child
 }
@@ -59,12 +71,21 @@ fn kill_at(lone: &LoneKong, args: &[&str], words: &str) {
     child.kill().unwrap();
 
     let ended = child.wait_with_output().unwrap();
-    assert_eq!(ended.status.code(), None, "{args:?} ended before the kill: {ended:?}");
+    assert_eq!(
+        ended.status.code(),
+        None,
+        "{args:?} ended before the kill: {ended:?}"
+    );
     assert_eq!(ports, [0_u16; 0]);
 }
 
 fn revisions(lone: &LoneKong) -> Vec<Value> {
-    lone.json(&["plugin", "history", "moody"]).as_array().unwrap().iter().map(|r| r["what"].clone()).collect()
+    lone.json(&["plugin", "history", "moody"])
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|r| r["what"].clone())
+        .collect()
 }
 
 #[test]
@@ -72,13 +93,25 @@ fn a_plugin_comes_fails_goes_and_returns_with_one_command_each() {
     let lone = LoneKong::start();
     let conf = fs::read_to_string(text(&lone.node, "conf")).unwrap();
     let installed = lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", ANSWERS));
-    assert!(installed.err.contains("Other nodes that share it need the same plugins"), "{installed:?}");
-    assert!(installed.ok().contains("✔ moody 1.0.0 is loaded on 1/1 node"));
+    assert!(
+        installed
+            .err
+            .contains("Other nodes that share it need the same plugins"),
+        "{installed:?}"
+    );
+    assert!(
+        installed
+            .ok()
+            .contains("✔ moody 1.0.0 is loaded on 1/1 node")
+    );
     use_on_route(&lone.cluster, "moody");
     serves(&lone, Some("1.0.0"));
 
     let clients = traffic(&lone);
-    for (version, code, why) in [("2.0.0", THROWS, "PLUGIN_THROWS"), ("3.0.0", FAILS, "ERRORS_ROSE")] {
+    for (version, code, why) in [
+        ("2.0.0", THROWS, "PLUGIN_THROWS"),
+        ("3.0.0", FAILS, "ERRORS_ROSE"),
+    ] {
         let upgraded = lone.install(&plugins::with_code(lone.temp(), "moody", version, code));
         assert!(
             upgraded.code == 3 && upgraded.err.contains("kctl operation status --local "),
@@ -90,25 +123,33 @@ fn a_plugin_comes_fails_goes_and_returns_with_one_command_each() {
     drop(clients);
 
     let removed = lone.kctl(&["plugin", "remove", "moody", "--yes"]).ok();
-    assert!(removed.contains("undo: kctl plugin undo moody --local\n"), "{removed}");
+    assert!(
+        removed.contains("undo: kctl plugin undo moody --local\n"),
+        "{removed}"
+    );
     assert_eq!(fs::read_to_string(text(&lone.node, "conf")).unwrap(), conf);
     assert_eq!(lone.json(&["plugin", "list"]), serde_json::json!([]));
 
     lone.kctl(&["plugin", "undo", "moody"]).ok();
     serves(&lone, Some("1.0.0"));
     let status = lone.kctl(&["status"]).ok();
-    assert!(status.contains("✔ moody 1.0.0") && !status.contains("MEMBER"), "{status}");
+    assert!(
+        status.contains("✔ moody 1.0.0") && !status.contains("MEMBER"),
+        "{status}"
+    );
 }
 
 #[test]
 fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
-    let code =
-        "function Handler:access(conf) assert(conf.header ~= 'bad') return kong.response.exit(200) end";
+    let code = "function Handler:access(conf) assert(conf.header ~= 'bad') return kong.response.exit(200) end";
     let lone = with_plugin(code);
     lone.kctl(&[
         "config",
         "adopt",
-        text(&lone.cluster.entities(&lone.node, "moody").unwrap()[0], "id"),
+        text(
+            &lone.cluster.entities(&lone.node, "moody").unwrap()[0],
+            "id",
+        ),
         "--yes",
     ])
     .ok();
@@ -118,8 +159,20 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
             reshape(&lone.node, &[("proxy_access_log", log)]);
         }
         let _clients = traffic(&lone);
-        let set = lone.kctl(&["config", "set", "moody", "header=bad", "--route", "r", "--yes"]);
-        assert_eq!(set.err.contains("measuring the traffic"), log == "off", "{set:?}");
+        let set = lone.kctl(&[
+            "config",
+            "set",
+            "moody",
+            "header=bad",
+            "--route",
+            "r",
+            "--yes",
+        ]);
+        assert_eq!(
+            set.err.contains("measuring the traffic"),
+            log == "off",
+            "{set:?}"
+        );
         set.fails_with("↺ Undone");
         serves(&lone, Some("1.0.0"));
     }
@@ -129,7 +182,11 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
 fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     let lone = LoneKong::start();
     let source = plugins::with_code(lone.temp(), "moody", "1.0.0", ANSWERS);
-    kill_at(&lone, &["plugin", "install", source.to_str().unwrap()], "trying a scratch Kong");
+    kill_at(
+        &lone,
+        &["plugin", "install", source.to_str().unwrap()],
+        "trying a scratch Kong",
+    );
     assert_eq!(lone.json(&["plugin", "list"])[0]["stage"], "Enabled");
     use_on_route(&lone.cluster, "moody");
     serves(&lone, Some("1.0.0"));
@@ -137,7 +194,11 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     let clients = traffic(&lone);
     let bad = plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS);
     // Only as JSON does a rollback have a result on standard output.
-    kill_at(&lone, &["plugin", "install", bad.to_str().unwrap(), "-o", "json"], "changing the running Kong");
+    kill_at(
+        &lone,
+        &["plugin", "install", bad.to_str().unwrap(), "-o", "json"],
+        "changing the running Kong",
+    );
     lone.kctl(&["status"]).ok();
     assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
     drop(clients);
@@ -179,12 +240,21 @@ fn only_a_change_repairs_what_others_did() {
     lone.install(&source).ok();
     fs::write(conf, &original).unwrap();
     kong(&lone.node, &["restart", "-c", conf, "-p", prefix]);
-    until("Kong", || (lone.json(&["status"])["nodes"][0]["ready"] == true).then_some(()));
+    until("Kong", || {
+        (lone.json(&["status"])["nodes"][0]["ready"] == true).then_some(())
+    });
 
     let status = lone.kctl(&["status"]).ok();
-    assert!(status.contains("DRIFT_CONF") && status.contains("the next change repairs this"), "{status}");
-    lone.kctl(&["plugin", "install", source.to_str().unwrap(), "--dry-run"]).ok();
-    assert_eq!((fs::read(conf).unwrap(), lone.loaded("moody")), (original, None));
+    assert!(
+        status.contains("DRIFT_CONF") && status.contains("the next change repairs this"),
+        "{status}"
+    );
+    lone.kctl(&["plugin", "install", source.to_str().unwrap(), "--dry-run"])
+        .ok();
+    assert_eq!(
+        (fs::read(conf).unwrap(), lone.loaded("moody")),
+        (original, None)
+    );
 
     lone.install(&source).ok();
     assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
@@ -196,7 +266,9 @@ fn status_shows_errors_from_before_the_command() {
     lone.kctl(&[
         "plugin",
         "install",
-        plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS).to_str().unwrap(),
+        plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS)
+            .to_str()
+            .unwrap(),
         "--no-traffic-check",
     ])
     .ok();
@@ -215,12 +287,26 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let (managed, directory) = (cluster.node("kong-2"), cluster.temp().join("second"));
     let source = plugins::good(cluster.temp(), "moody", "1.0.0");
-    cluster.kctl(&["plugin", "install", source.to_str().unwrap(), "--node", "kong-2"]).ok();
+    cluster
+        .kctl(&[
+            "plugin",
+            "install",
+            source.to_str().unwrap(),
+            "--node",
+            "kong-2",
+        ])
+        .ok();
     let lone = LoneKong::of(cluster);
     let list = |node: &Value, directory: &std::path::Path| {
-        let mut command = lone.cluster.command(&["plugin", "list", "--local", "--conf", text(node, "conf")]);
+        let mut command =
+            lone.cluster
+                .command(&["plugin", "list", "--local", "--conf", text(node, "conf")]);
         KctlOutput::from(
-            command.env("KCTL_LOCAL_DIR", directory).env("PATH", path_with_kong(node)).output().unwrap(),
+            command
+                .env("KCTL_LOCAL_DIR", directory)
+                .env("PATH", path_with_kong(node))
+                .output()
+                .unwrap(),
         )
     };
 
@@ -229,7 +315,8 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
     list(&managed, &directory).fails_with("AGENT_RUNNING");
 
     lone.install(&source).ok();
-    list(&lone.node, &directory).fails_with(&format!("KCTL_LOCAL_DIR={}", lone.directory().display()));
+    list(&lone.node, &directory)
+        .fails_with(&format!("KCTL_LOCAL_DIR={}", lone.directory().display()));
     list(&managed, &lone.directory()).fails_with("ALREADY_SET_UP");
     assert!(!directory.exists());
 
@@ -246,7 +333,13 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
 fn migrations_are_finished_before_the_command_ends() {
     let lone = LoneKong::start();
     let conf = text(&lone.node, "conf");
-    lone.install(&plugins::with_tables(lone.temp(), "moody", "1.0.0", &[("000_base", false)])).ok();
+    lone.install(&plugins::with_tables(
+        lone.temp(),
+        "moody",
+        "1.0.0",
+        &[("000_base", false)],
+    ))
+    .ok();
     lone.install(&plugins::with_tables(
         lone.temp(),
         "moody",
@@ -256,19 +349,24 @@ fn migrations_are_finished_before_the_command_ends() {
     .ok();
 
     let listed = kong(&lone.node, &["migrations", "list", "-c", conf]);
-    assert!(listed.contains("001_more") && !listed.contains("Pending"), "{listed}");
+    assert!(
+        listed.contains("001_more") && !listed.contains("Pending"),
+        "{listed}"
+    );
     assert_eq!(lone.json(&["status"])["attention"], serde_json::json!([]));
 }
 
 #[test]
 fn half_of_the_state_is_an_error_and_changes_nothing() {
     let lone = LoneKong::start();
-    lone.install(&plugins::good(lone.temp(), "moody", "1.0.0")).ok();
+    lone.install(&plugins::good(lone.temp(), "moody", "1.0.0"))
+        .ok();
     let aside = lone.temp().join("aside");
 
     for half in ["state/member", "state/agent"].map(|half| lone.directory().join(half)) {
         std::fs::rename(&half, &aside).unwrap();
-        lone.kctl(&["plugin", "remove", "moody", "--yes"]).fails_with("do not belong together");
+        lone.kctl(&["plugin", "remove", "moody", "--yes"])
+            .fails_with("do not belong together");
         std::fs::remove_dir_all(&half).unwrap();
         std::fs::rename(&aside, &half).unwrap();
     }

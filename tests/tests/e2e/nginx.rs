@@ -12,7 +12,13 @@ const NEED: &str = "nginx_http_lua_shared_dict = my_cache 10m";
 const DECLARED: &str = "[nginx]\nnginx_http_lua_shared_dict = \"my_cache 10m\"\n";
 
 fn install(cluster: &Cluster, path: &Path, more: &[&str]) -> KctlOutput {
-    cluster.kctl(&[&["plugin", "install", path.to_str().unwrap(), "--all-nodes"], more].concat())
+    cluster.kctl(
+        &[
+            &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],
+            more,
+        ]
+        .concat(),
+    )
 }
 
 fn conf(node: &Value) -> String {
@@ -25,8 +31,7 @@ fn confs(cluster: &Cluster) -> Vec<String> {
 
 /// A plugin that brings a module of its own, `resty.both`.
 fn with_module(root: &Path, name: &str, text: &str) -> std::path::PathBuf {
-    let handler =
-        "local shared = require \"resty.both\"\nreturn { PRIORITY = 801, VERSION = \"1.0.0\", x = shared }\n";
+    let handler = "local shared = require \"resty.both\"\nreturn { PRIORITY = 801, VERSION = \"1.0.0\", x = shared }\n";
     let base = plugins::write(root, name, name, Some(handler), Some(plugins::SCHEMA));
     fs::create_dir_all(base.join("resty")).unwrap();
     fs::write(base.join("resty/both.lua"), text).unwrap();
@@ -35,7 +40,11 @@ fn with_module(root: &Path, name: &str, text: &str) -> std::path::PathBuf {
 
 /// The lines of the node's kong.conf that define shared dictionaries.
 fn lines(node: &Value) -> Vec<String> {
-    conf(node).lines().filter(|l| l.starts_with(KEY)).map(str::to_owned).collect()
+    conf(node)
+        .lines()
+        .filter(|l| l.starts_with(KEY))
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
@@ -48,8 +57,14 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     // Without the flag kctl only names the setting. The install fails with Kong's error and leaves nothing behind.
     let ran = install(&cluster, &needy, &[]);
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(ran.err.contains(NEED) && ran.err.contains("--set-nginx"), "{ran:?}");
-    assert!(format!("{}{}", ran.out, ran.err).contains("my_cache"), "{ran:?}");
+    assert!(
+        ran.err.contains(NEED) && ran.err.contains("--set-nginx"),
+        "{ran:?}"
+    );
+    assert!(
+        format!("{}{}", ran.out, ran.err).contains("my_cache"),
+        "{ran:?}"
+    );
     assert_eq!(confs(&cluster), before);
 
     // With the flag kctl sets it. One node already has a line of its user's.
@@ -58,14 +73,23 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     fs::write(nodes[0]["conf"].as_str().unwrap(), &theirs).unwrap();
     let ran = install(&cluster, &needy, &["--set-nginx"]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert_eq!(cluster.loaded_on("needy"), vec![Some("1.0.0".to_owned()); 2]);
+    assert_eq!(
+        cluster.loaded_on("needy"),
+        vec![Some("1.0.0".to_owned()); 2]
+    );
     let ours = format!("{KEY} = mine 1m; lua_shared_dict my_cache 10m # added by kctl");
     assert_eq!(lines(&nodes[0]), [format!("{KEY} = mine 1m"), ours]);
     assert_eq!(lines(&nodes[1]), [format!("{NEED} # added by kctl")]);
     let view = cluster.json(&["plugin", "get", "needy"]);
-    assert_eq!((&view["nginx"], &view["set_nginx"]), (&json!([NEED]), &json!(true)));
+    assert_eq!(
+        (&view["nginx"], &view["set_nginx"]),
+        (&json!([NEED]), &json!(true))
+    );
     let shown = cluster.kctl(&["plugin", "get", "needy"]).out;
-    assert!(shown.contains(NEED) && shown.contains("set by kctl"), "{shown}");
+    assert!(
+        shown.contains(NEED) && shown.contains("set by kctl"),
+        "{shown}"
+    );
 
     // Another plugin with the same need shares the line. A plugin with a conflicting need changes nothing.
     let also = plugins::needs_dict(&root, "also", "1.0.0", "my_cache", Some(DECLARED));
@@ -75,19 +99,31 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     let clash = plugins::needs_dict(&root, "clash", "1.0.0", "my_cache", Some(&clash));
     let ran = install(&cluster, &clash, &["--set-nginx"]);
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(format!("{}{}", ran.out, ran.err).contains("NGINX_CONFLICT"), "{ran:?}");
+    assert!(
+        format!("{}{}", ran.out, ran.err).contains("NGINX_CONFLICT"),
+        "{ran:?}"
+    );
     assert_eq!(confs(&cluster), with_both);
 
     // The agent restores a line that a person deleted, like the name in `plugins`.
     let whole = conf(&nodes[1]);
-    let without: String = whole.lines().filter(|l| !l.starts_with(KEY)).map(|l| format!("{l}\n")).collect();
+    let without: String = whole
+        .lines()
+        .filter(|l| !l.starts_with(KEY))
+        .map(|l| format!("{l}\n"))
+        .collect();
     fs::write(nodes[1]["conf"].as_str().unwrap(), without).unwrap();
-    until("the agent to restore kong.conf", || (conf(&nodes[1]).contains(NEED)).then_some(()));
+    until("the agent to restore kong.conf", || {
+        (conf(&nodes[1]).contains(NEED)).then_some(())
+    });
 
     // An upgrade keeps the flag.
     let newer = plugins::needs_dict(&root, "needy", "1.1.0", "my_cache", Some(DECLARED));
     assert_eq!(install(&cluster, &newer, &[]).code, 0);
-    assert_eq!(cluster.loaded_on("needy"), vec![Some("1.1.0".to_owned()); 2]);
+    assert_eq!(
+        cluster.loaded_on("needy"),
+        vec![Some("1.1.0".to_owned()); 2]
+    );
 
     // A failed upgrade is rolled back together with its settings.
     let more = format!("{DECLARED}nginx_http_etag = \"off\"\n");
@@ -95,8 +131,15 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     fs::write(broken.join("kong/plugins/needy/kctl.toml"), more).unwrap();
     let ran = install(&cluster, &broken, &["--no-lint"]);
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(confs(&cluster).iter().all(|c| !c.contains("nginx_http_etag")));
-    assert_eq!(cluster.loaded_on("needy"), vec![Some("1.1.0".to_owned()); 2]);
+    assert!(
+        confs(&cluster)
+            .iter()
+            .all(|c| !c.contains("nginx_http_etag"))
+    );
+    assert_eq!(
+        cluster.loaded_on("needy"),
+        vec![Some("1.1.0".to_owned()); 2]
+    );
 
     // The line goes with the last plugin that needs it. The user's line never changed.
     assert_eq!(cluster.remove("also").code, 0);
@@ -132,7 +175,10 @@ fn nginx_settings_of_the_user_are_never_changed() {
     fs::write(&path, &other).unwrap();
     let ran = install(&cluster, &needy, &["--set-nginx"]);
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(format!("{}{}", ran.out, ran.err).contains("NGINX_CONFLICT"), "{ran:?}");
+    assert!(
+        format!("{}{}", ran.out, ran.err).contains("NGINX_CONFLICT"),
+        "{ran:?}"
+    );
     assert_eq!(conf(&node), other);
 }
 
@@ -140,12 +186,23 @@ fn nginx_settings_of_the_user_are_never_changed() {
 fn conflicting_modules_are_found_before_the_upload() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp().to_owned();
-    assert_eq!(install(&cluster, &with_module(&root, "first", "return 1"), &[]).code, 0);
+    assert_eq!(
+        install(&cluster, &with_module(&root, "first", "return 1"), &[]).code,
+        0
+    );
     let second = with_module(&root, "second", "return 2");
-    let lint = |more: &[&str]| cluster.kctl(&[&["plugin", "lint", second.to_str().unwrap()], more].concat());
+    let lint = |more: &[&str]| {
+        cluster.kctl(&[&["plugin", "lint", second.to_str().unwrap()], more].concat())
+    };
     assert!(!lint(&[]).out.contains("MODULE_CLASH"));
     let ran = lint(&["--against-cluster"]);
-    assert!(ran.code == 0 && ran.out.contains("MODULE_CLASH") && ran.out.contains("first 1.0.0"), "{ran:?}");
+    assert!(
+        ran.code == 0 && ran.out.contains("MODULE_CLASH") && ran.out.contains("first 1.0.0"),
+        "{ran:?}"
+    );
     let ran = install(&cluster, &second, &[]);
-    assert!(ran.code == 6 && ran.err.contains("MODULE_CONFLICT") && !ran.err.contains("uploaded"), "{ran:?}");
+    assert!(
+        ran.code == 6 && ran.err.contains("MODULE_CONFLICT") && !ran.err.contains("uploaded"),
+        "{ran:?}"
+    );
 }

@@ -57,14 +57,21 @@ fn binary() -> PathBuf {
     }
     let tests = std::env::current_exe().unwrap();
     let path = tests.parent().and_then(Path::parent).unwrap().join("kong");
-    assert!(path.exists(), "{} is not built: cargo build -p kctl-sandbox", path.display());
+    assert!(
+        path.exists(),
+        "{} is not built: cargo build -p kctl-sandbox",
+        path.display()
+    );
     path
 }
 
 impl Node {
     /// A node without a database, not started.
     pub fn new(more: &str) -> Self {
-        let temp = tempfile::Builder::new().prefix("kctl-gw-").tempdir().unwrap();
+        let temp = tempfile::Builder::new()
+            .prefix("kctl-gw-")
+            .tempdir()
+            .unwrap();
         fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let node = Self {
             temp,
@@ -76,7 +83,11 @@ impl Node {
             next: 1.into(),
         };
         fs::create_dir_all(node.lua_dir().join("gen")).unwrap();
-        let database = if more.contains("database =") { "" } else { "database = off\n" };
+        let database = if more.contains("database =") {
+            ""
+        } else {
+            "database = off\n"
+        };
         let [proxy, admin, status] = node.ports;
         let text = format!(
             "# a node\nprefix = {}\n{database}proxy_listen = 127.0.0.1:{proxy}\nadmin_listen = 127.0.0.1:{admin}\nstatus_listen = \
@@ -108,8 +119,12 @@ impl Node {
             let (list, listens, database) = if node.since(0, 6) {
                 (
                     "custom_plugins:\n  - # none yet\n",
-                    format!("proxy_listen: \"127.0.0.1:{proxy}\"\nadmin_api_listen: \"127.0.0.1:{admin}\"\n"),
-                    format!("database: postgres\npostgres:\n  host: \"{store}\"\n  database: kong\n"),
+                    format!(
+                        "proxy_listen: \"127.0.0.1:{proxy}\"\nadmin_api_listen: \"127.0.0.1:{admin}\"\n"
+                    ),
+                    format!(
+                        "database: postgres\npostgres:\n  host: \"{store}\"\n  database: kong\n"
+                    ),
                 )
             } else {
                 (
@@ -142,7 +157,9 @@ impl Node {
     pub fn has(&self, plugin: &str) -> bool {
         let root = self.get("/").unwrap().1;
         let available = &root["plugins"]["available_on_server"];
-        let listed = available.as_array().is_some_and(|names| names.contains(&plugin.into()));
+        let listed = available
+            .as_array()
+            .is_some_and(|names| names.contains(&plugin.into()));
         listed || !available[plugin].is_null()
     }
 
@@ -150,10 +167,17 @@ impl Node {
     pub fn on_database() -> Option<(Self, Database)> {
         let node = Self::new("database = off\n");
         let database = Database::create(node.temp.path())?;
-        let text = node.read_conf().replace("database = off\n", &database.conf());
+        let text = node
+            .read_conf()
+            .replace("database = off\n", &database.conf());
         node.write_conf(&(text + "db_update_frequency = 1\nworker_state_update_frequency = 1\n"));
         if database.needs_bootstrap() {
-            let ended = node.kong(&["migrations", "bootstrap", "-c", node.conf().to_str().unwrap()]);
+            let ended = node.kong(&[
+                "migrations",
+                "bootstrap",
+                "-c",
+                node.conf().to_str().unwrap(),
+            ]);
             assert!(ended.status.success(), "{ended:?}");
         }
         node.start();
@@ -167,7 +191,10 @@ impl Node {
     }
 
     pub fn with_environment(mut self, pairs: &[(&str, &str)]) -> Self {
-        self.environment = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        self.environment = pairs
+            .iter()
+            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+            .collect();
         self
     }
 
@@ -180,7 +207,14 @@ impl Node {
             // process that is forked while this one has the copy open for writing would make it impossible to run the
             // copy.
             let own = self.path("kong");
-            assert!(Command::new("cp").arg(&self.bin).arg(&own).status().unwrap().success());
+            assert!(
+                Command::new("cp")
+                    .arg(&self.bin)
+                    .arg(&own)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
             self.bin = own;
         }
         self.user = Some(user);
@@ -217,7 +251,11 @@ impl Node {
 
     fn kong_in(&self, directory: &Path, args: &[&str]) -> Output {
         let mut command = Command::new(&self.bin);
-        command.args(args).current_dir(directory).env_clear().envs(&self.environment);
+        command
+            .args(args)
+            .current_dir(directory)
+            .env_clear()
+            .envs(&self.environment);
         for key in ["PATH", "HOME"] {
             command.env(key, std::env::var_os(key).unwrap_or_default());
         }
@@ -242,7 +280,11 @@ impl Node {
     /// Runs `kong start` in the foreground, so that its process becomes the master.
     pub fn in_foreground(&self) -> std::process::Child {
         let mut command = Command::new(&self.bin);
-        command.args(["start", "-c"]).arg(self.conf()).current_dir("/").env_clear();
+        command
+            .args(["start", "-c"])
+            .arg(self.conf())
+            .current_dir("/")
+            .env_clear();
         for key in ["PATH", "HOME"] {
             command.env(key, std::env::var_os(key).unwrap_or_default());
         }
@@ -253,7 +295,9 @@ impl Node {
         // nginx deletes its pid file shortly before it ends.
         let pid = self.pid();
         let _ended = self.ask_to_stop();
-        kctl_tests::until("the master to end", || (!pid.is_some_and(is_alive)).then_some(()));
+        kctl_tests::until("the master to end", || {
+            (!pid.is_some_and(is_alive)).then_some(())
+        });
     }
 
     fn ask_to_stop(&self) -> Output {
@@ -266,8 +310,16 @@ impl Node {
     }
 
     pub fn pid(&self) -> Option<i32> {
-        let name = if self.since(0, 9) { "pids/nginx.pid" } else { "nginx.pid" };
-        fs::read_to_string(self.prefix().join(name)).ok()?.trim().parse().ok()
+        let name = if self.since(0, 9) {
+            "pids/nginx.pid"
+        } else {
+            "nginx.pid"
+        };
+        fs::read_to_string(self.prefix().join(name))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 
     pub fn is_up(&self) -> bool {
@@ -277,7 +329,12 @@ impl Node {
     pub fn signal(&self, signal: &str) {
         let pid = self.pid().unwrap();
         assert!(
-            Command::new("kill").arg(format!("-{signal}")).arg(pid.to_string()).status().unwrap().success()
+            Command::new("kill")
+                .arg(format!("-{signal}"))
+                .arg(pid.to_string())
+                .status()
+                .unwrap()
+                .success()
         );
     }
 
@@ -300,13 +357,19 @@ impl Node {
     /// The version that Kong reports for the plugin.
     pub fn loaded(&self, plugin: &str) -> Option<String> {
         let root = self.get("/").unwrap().1;
-        root["plugins"]["available_on_server"][plugin]["version"].as_str().map(str::to_owned)
+        root["plugins"]["available_on_server"][plugin]["version"]
+            .as_str()
+            .map(str::to_owned)
     }
 
     pub fn workers(&self) -> Vec<i64> {
         let root = self.get("/").unwrap().1;
-        let mut pids: Vec<i64> =
-            root["pids"]["workers"].as_array().unwrap().iter().map(|v| v.as_i64().unwrap()).collect();
+        let mut pids: Vec<i64> = root["pids"]["workers"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|v| v.as_i64().unwrap())
+            .collect();
         pids.sort_unstable();
         pids
     }
@@ -324,20 +387,36 @@ impl Node {
     }
 
     pub fn gateway_with(&self, preflight: Preflight) -> Kong {
-        Kong::new(KongConfig { preflight, ..self.config() })
+        Kong::new(KongConfig {
+            preflight,
+            ..self.config()
+        })
     }
 
     /// An adapter that applies changes by restarting Kong.
     pub fn restarting(&self) -> Kong {
-        Kong::new(KongConfig { apply: Apply::Restart, ..self.config() })
+        Kong::new(KongConfig {
+            apply: Apply::Restart,
+            ..self.config()
+        })
     }
 
     pub fn restarting_with(&self, bin: PathBuf) -> Kong {
-        Kong::new(KongConfig { apply: Apply::Restart, bin, ..self.config() })
+        Kong::new(KongConfig {
+            apply: Apply::Restart,
+            bin,
+            ..self.config()
+        })
     }
 
     pub fn gateway_on(&self, bin: PathBuf, limits: Limits) -> Kong {
-        Kong::with_limits(KongConfig { bin, ..self.config() }, limits)
+        Kong::with_limits(
+            KongConfig {
+                bin,
+                ..self.config()
+            },
+            limits,
+        )
     }
 
     pub fn config(&self) -> KongConfig {
@@ -368,7 +447,10 @@ impl Node {
                 })
             };
             if title.starts_with("nginx: worker") && ours() {
-                let _ended = Command::new("kill").arg("-KILL").arg(process.pid().to_string()).status();
+                let _ended = Command::new("kill")
+                    .arg("-KILL")
+                    .arg(process.pid().to_string())
+                    .status();
             }
         }
     }
@@ -378,7 +460,10 @@ impl Node {
         let number = self.next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let generation = self.lua_dir().join("gen").join(number.to_string());
         fs::create_dir_all(&generation).unwrap();
-        let mut wanted = WantedPlugins { generation: Some(generation.clone()), ..WantedPlugins::default() };
+        let mut wanted = WantedPlugins {
+            generation: Some(generation.clone()),
+            ..WantedPlugins::default()
+        };
         for (name, version, files) in plugins {
             let directory = generation.join("kong/plugins").join(name);
             fs::create_dir_all(&directory).unwrap();
@@ -387,7 +472,9 @@ impl Node {
             }
             let name = PluginName::parse(name).unwrap();
             let (digest, _) = hash_tree(&directory, &name).unwrap();
-            wanted.listed.insert(name, ReleaseRef::new(*version, digest));
+            wanted
+                .listed
+                .insert(name, ReleaseRef::new(*version, digest));
         }
         wanted
     }
@@ -397,7 +484,10 @@ impl Node {
         self.generation(&[(
             name,
             version,
-            &[("handler.lua", &handler(version, more)), ("schema.lua", SCHEMA)],
+            &[
+                ("handler.lua", &handler(version, more)),
+                ("schema.lua", SCHEMA),
+            ],
         )])
     }
 }
@@ -405,10 +495,16 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- kong.conf\n{}", fs::read_to_string(self.conf()).unwrap_or_default());
+            eprintln!(
+                "--- kong.conf\n{}",
+                fs::read_to_string(self.conf()).unwrap_or_default()
+            );
             let log = fs::read_to_string(self.prefix().join("logs/error.log")).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
-            eprintln!("--- error.log\n{}", lines[lines.len().saturating_sub(40)..].join("\n"));
+            eprintln!(
+                "--- error.log\n{}",
+                lines[lines.len().saturating_sub(40)..].join("\n")
+            );
         }
         if self.is_up() {
             self.signal("CONT");
@@ -422,7 +518,9 @@ impl Drop for Node {
 }
 
 pub fn is_alive(pid: i32) -> bool {
-    procfs::process::Process::new(pid).and_then(|p| p.stat()).is_ok_and(|stat| stat.state != 'Z')
+    procfs::process::Process::new(pid)
+        .and_then(|p| p.stat())
+        .is_ok_and(|stat| stat.state != 'Z')
 }
 
 pub fn get(url: &str) -> Result<(u16, Value), String> {
@@ -432,18 +530,29 @@ pub fn get(url: &str) -> Result<(u16, Value), String> {
 /// Runs on a thread of its own, so that it also works inside an async runtime.
 fn request(method: &str, url: &str, body: Option<Value>) -> Result<(u16, Value), String> {
     let (method, url) = (method.parse::<reqwest::Method>().unwrap(), url.to_owned());
-    std::thread::spawn(move || kctl_tests::cluster::request(method, &url, body).map_err(|e| e.to_string()))
-        .join()
-        .unwrap()
+    std::thread::spawn(move || {
+        kctl_tests::cluster::request(method, &url, body).map_err(|e| e.to_string())
+    })
+    .join()
+    .unwrap()
 }
 
 pub fn without(name: &str, generation: Option<PathBuf>) -> WantedPlugins {
     let unlisted = [PluginName::parse(name).unwrap()].into();
-    WantedPlugins { unlisted, generation, ..WantedPlugins::default() }
+    WantedPlugins {
+        unlisted,
+        generation,
+        ..WantedPlugins::default()
+    }
 }
 
-pub async fn enact(kong: &Kong, wanted: &WantedPlugins, before: &WantedPlugins) -> Result<(), EnactError> {
-    kong.enact(wanted, before, &Default::default(), &|_| {}).await
+pub async fn enact(
+    kong: &Kong,
+    wanted: &WantedPlugins,
+    before: &WantedPlugins,
+) -> Result<(), EnactError> {
+    kong.enact(wanted, before, &Default::default(), &|_| {})
+        .await
 }
 
 pub fn rolled_back(result: Result<(), EnactError>) -> Failure {

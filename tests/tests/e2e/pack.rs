@@ -8,7 +8,13 @@ use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::{plugins, skip};
 
 fn kctl(dir: &Path, args: &[&str]) -> KctlOutput {
-    Command::new(kctl_binary()).args(args).current_dir(dir).env("HOME", dir).output().unwrap().into()
+    Command::new(kctl_binary())
+        .args(args)
+        .current_dir(dir)
+        .env("HOME", dir)
+        .output()
+        .unwrap()
+        .into()
 }
 
 /// Packs a plugin and returns the path of the packed file.
@@ -37,7 +43,15 @@ fn files(root: &Path) -> Vec<String> {
         for entry in std::fs::read_dir(&dir).unwrap().flatten() {
             match entry.file_type().unwrap().is_dir() {
                 true => todo.push(entry.path()),
-                false => found.push(entry.path().strip_prefix(root).unwrap().to_str().unwrap().to_owned()),
+                false => found.push(
+                    entry
+                        .path()
+                        .strip_prefix(root)
+                        .unwrap()
+                        .to_str()
+                        .unwrap()
+                        .to_owned(),
+                ),
             }
         }
     }
@@ -54,15 +68,41 @@ fn the_same_sources_give_the_same_bytes_and_the_same_release() {
         let first = pack(temp.path(), &[root.to_str().unwrap(), "--format", format]);
         let name = first.file_name().unwrap().to_str().unwrap().to_owned();
         assert!(name.starts_with("kong-plugin-packed_up-1.2.3-1."), "{name}");
-        let again = pack(temp.path(), &[root.to_str().unwrap(), "--format", format, "--file", "again"]);
-        assert_eq!(std::fs::read(&first).unwrap(), std::fs::read(again).unwrap(), "{format}");
+        let again = pack(
+            temp.path(),
+            &[
+                root.to_str().unwrap(),
+                "--format",
+                format,
+                "--file",
+                "again",
+            ],
+        );
+        assert_eq!(
+            std::fs::read(&first).unwrap(),
+            std::fs::read(again).unwrap(),
+            "{format}"
+        );
         let packed = load(&first, &LoadOptions::default(), &NoEvaluator).unwrap();
-        assert_eq!((packed.digest(), &packed.version), (release.digest(), &release.version), "{format}");
+        assert_eq!(
+            (packed.digest(), &packed.version),
+            (release.digest(), &release.version),
+            "{format}"
+        );
     }
     let refused = kctl(temp.path(), &["plugin", "pack", "./absent"]);
     assert_eq!(refused.code, 1);
     assert!(refused.err.contains("SOURCE_UNREADABLE"), "{refused:?}");
-    let nowhere = kctl(temp.path(), &["plugin", "pack", root.to_str().unwrap(), "--file", "no/such/dir/x"]);
+    let nowhere = kctl(
+        temp.path(),
+        &[
+            "plugin",
+            "pack",
+            root.to_str().unwrap(),
+            "--file",
+            "no/such/dir/x",
+        ],
+    );
     assert_eq!(nowhere.code, 1);
     assert!(nowhere.err.contains("PACK_FAILED"), "{nowhere:?}");
 }
@@ -73,44 +113,98 @@ fn luarocks_and_tar_accept_packed_plugins() {
     let root = sources(temp.path());
     let placed = files(&root.join("kong"));
     let archive = pack(temp.path(), &[root.to_str().unwrap(), "--format", "tar-gz"]);
-    let unpacked = Command::new("tar").arg("-xzf").arg(&archive).current_dir(temp.path()).status().unwrap();
+    let unpacked = Command::new("tar")
+        .arg("-xzf")
+        .arg(&archive)
+        .current_dir(temp.path())
+        .status()
+        .unwrap();
     assert!(unpacked.success());
-    assert_eq!(files(&temp.path().join("kong-plugin-packed_up-1.2.3-1/kong")), placed);
+    assert_eq!(
+        files(&temp.path().join("kong-plugin-packed_up-1.2.3-1/kong")),
+        placed
+    );
 
     if Command::new("luarocks").arg("--version").output().is_err() {
         return skip("luarocks is not installed");
     }
     let luarocks = |dir: &Path, args: &[&str]| {
         let mut command = Command::new("luarocks");
-        command.args(["--lua-version", "5.1"]).args(args).args(["--deps-mode", "none"]);
-        let ended = command.current_dir(dir).env("HOME", temp.path()).output().unwrap();
+        command
+            .args(["--lua-version", "5.1"])
+            .args(args)
+            .args(["--deps-mode", "none"]);
+        let ended = command
+            .current_dir(dir)
+            .env("HOME", temp.path())
+            .output()
+            .unwrap();
         assert!(ended.status.success(), "{args:?}: {ended:?}");
     };
     let rock = pack(temp.path(), &[root.to_str().unwrap()]);
-    luarocks(temp.path(), &["install", "--tree", "by-rock", rock.to_str().unwrap()]);
-    assert_eq!(files(&temp.path().join("by-rock/share/lua/5.1/kong")), placed);
-    luarocks(&temp.path().join("kong-plugin-packed_up-1.2.3-1"), &["make", "--tree", "../by-make"]);
-    assert_eq!(files(&temp.path().join("by-make/share/lua/5.1/kong")), placed);
+    luarocks(
+        temp.path(),
+        &["install", "--tree", "by-rock", rock.to_str().unwrap()],
+    );
+    assert_eq!(
+        files(&temp.path().join("by-rock/share/lua/5.1/kong")),
+        placed
+    );
+    luarocks(
+        &temp.path().join("kong-plugin-packed_up-1.2.3-1"),
+        &["make", "--tree", "../by-make"],
+    );
+    assert_eq!(
+        files(&temp.path().join("by-make/share/lua/5.1/kong")),
+        placed
+    );
     // LuaRocks accepts no `-`, `+` or `_` in a version.
-    let odd = pack(temp.path(), &[root.to_str().unwrap(), "--as-version", "2.0.0-rc1+b_7"]);
-    assert!(odd.ends_with("kong-plugin-packed_up-2.0.0.rc1.b.7-1.all.rock"), "{odd:?}");
-    luarocks(temp.path(), &["install", "--tree", "odd", odd.to_str().unwrap()]);
+    let odd = pack(
+        temp.path(),
+        &[root.to_str().unwrap(), "--as-version", "2.0.0-rc1+b_7"],
+    );
+    assert!(
+        odd.ends_with("kong-plugin-packed_up-2.0.0.rc1.b.7-1.all.rock"),
+        "{odd:?}"
+    );
+    luarocks(
+        temp.path(),
+        &["install", "--tree", "odd", odd.to_str().unwrap()],
+    );
 }
 
 /// A rock of two modules, made by LuaRocks itself.
 fn dependency(dir: &Path) -> PathBuf {
     let sources = dir.join("dep");
     std::fs::create_dir_all(sources.join("lib/resty/foo")).unwrap();
-    std::fs::write(sources.join("lib/resty/foo/init.lua"), "return { name = \"foo\" }").unwrap();
-    std::fs::write(sources.join("lib/resty/bar.lua"), "return { name = \"bar\" }").unwrap();
+    std::fs::write(
+        sources.join("lib/resty/foo/init.lua"),
+        "return { name = \"foo\" }",
+    )
+    .unwrap();
+    std::fs::write(
+        sources.join("lib/resty/bar.lua"),
+        "return { name = \"bar\" }",
+    )
+    .unwrap();
     let spec = "package = \"lua-resty-foo\"\nversion = \"1.0-1\"\nsource = { url = \"file://x\" }\n\
                 build = { type = \"builtin\", modules = { [\"resty.foo\"] = \"lib/resty/foo/init.lua\", \
                 [\"resty.bar\"] = \"lib/resty/bar.lua\" } }\n";
     std::fs::write(sources.join("lua-resty-foo-1.0-1.rockspec"), spec).unwrap();
-    for args in [&["make", "--deps-mode=none"][..], &["pack", "lua-resty-foo"]] {
+    for args in [
+        &["make", "--deps-mode=none"][..],
+        &["pack", "lua-resty-foo"],
+    ] {
         let mut command = Command::new("luarocks");
-        command.args(["--lua-version=5.1", "--tree"]).arg(dir.join("dep-tree")).args(args);
-        let ended = command.current_dir(&sources).env("HOME", dir).output().unwrap();
+        command
+            .args(["--lua-version=5.1", "--tree"])
+            .arg(dir.join("dep-tree"))
+            .args(args);
+        let ended = command
+            .current_dir(&sources)
+            .env("HOME", dir)
+            .output()
+            .unwrap();
         assert!(ended.status.success(), "{args:?}: {ended:?}");
     }
     sources.join("lua-resty-foo-1.0-1.all.rock")
@@ -124,7 +218,10 @@ fn dependencies_are_packed_with_the_plugin() {
     let (source, rock) = (root.to_str().unwrap(), rock.to_str().unwrap());
     let modules = ["resty/bar.lua", "resty/foo/init.lua"];
     let json = |args: &[&str]| -> serde_json::Value {
-        let ran = kctl(temp.path(), &[&["plugin", "pack"], args, &["-o", "json"]].concat());
+        let ran = kctl(
+            temp.path(),
+            &[&["plugin", "pack"], args, &["-o", "json"]].concat(),
+        );
         assert_eq!(ran.code, 0, "{ran:?}");
         serde_json::from_str(&ran.out).unwrap()
     };
@@ -141,10 +238,21 @@ fn dependencies_are_packed_with_the_plugin() {
     ]);
     assert_eq!(by_sources["digest"], by_rock["digest"]);
     for packed in ["one.rock", "two.tar.gz"] {
-        assert_eq!(json(&[packed, "--file", "three.rock"])["digest"], by_rock["digest"], "{packed}");
+        assert_eq!(
+            json(&[packed, "--file", "three.rock"])["digest"],
+            by_rock["digest"],
+            "{packed}"
+        );
     }
     let installed = Command::new("luarocks")
-        .args(["--lua-version=5.1", "--tree", "tree", "install", "--deps-mode=none", "one.rock"])
+        .args([
+            "--lua-version=5.1",
+            "--tree",
+            "tree",
+            "install",
+            "--deps-mode=none",
+            "one.rock",
+        ])
         .current_dir(temp.path())
         .env("HOME", temp.path())
         .output()
@@ -153,7 +261,14 @@ fn dependencies_are_packed_with_the_plugin() {
     assert!(!installed.status.success(), "{installed:?}");
     let named = json(&[source, rock])["file"].as_str().unwrap().to_owned();
     let installed = Command::new("luarocks")
-        .args(["--lua-version=5.1", "--tree", "tree", "install", "--deps-mode=none", &named])
+        .args([
+            "--lua-version=5.1",
+            "--tree",
+            "tree",
+            "install",
+            "--deps-mode=none",
+            &named,
+        ])
         .current_dir(temp.path())
         .env("HOME", temp.path())
         .output()
@@ -166,8 +281,15 @@ fn dependencies_are_packed_with_the_plugin() {
     );
 
     let refused = |args: &[&str], code: &str| {
-        let ran = kctl(temp.path(), &[&["plugin", "pack", "--file", "no.rock"], args].concat());
-        assert_eq!(ran.code, if code == "MODULE_CONFLICT" { 6 } else { 1 }, "{args:?}: {ran:?}");
+        let ran = kctl(
+            temp.path(),
+            &[&["plugin", "pack", "--file", "no.rock"], args].concat(),
+        );
+        assert_eq!(
+            ran.code,
+            if code == "MODULE_CONFLICT" { 6 } else { 1 },
+            "{args:?}: {ran:?}"
+        );
         assert!(ran.err.contains(code), "{code}: {ran:?}");
         assert!(!temp.path().join("no.rock").exists());
     };
@@ -198,7 +320,11 @@ fn dependencies_are_packed_with_the_plugin() {
     refused(&[source, "make"], "ROCKSPEC_BUILD_TYPE");
     write("missing", "[\"resty.gone\"] = \"gone.lua\"", "builtin");
     refused(&[source, "missing"], "ROCKSPEC_MODULE_MISSING");
-    write("bundled", "[\"kong.plugins.key-auth.more\"] = \"x.lua\"", "builtin");
+    write(
+        "bundled",
+        "[\"kong.plugins.key-auth.more\"] = \"x.lua\"",
+        "builtin",
+    );
     refused(&[source, "bundled"], "PLUGIN_BUNDLED");
 }
 
@@ -211,17 +337,31 @@ fn a_generated_plugin_can_be_installed() {
     assert_eq!(ran.code, 0, "{ran:?}");
     assert_eq!(cluster.loaded_on("fresh-start"), [Some("0.1.0".to_owned())]);
     let again = kctl(cluster.temp(), &["plugin", "new", "fresh-start"]);
-    assert!(again.code == 1 && again.err.contains("DIRECTORY_NOT_EMPTY"), "{again:?}");
+    assert!(
+        again.code == 1 && again.err.contains("DIRECTORY_NOT_EMPTY"),
+        "{again:?}"
+    );
     let bundled = kctl(cluster.temp(), &["plugin", "new", "key-auth"]);
-    assert!(bundled.code == 1 && bundled.err.contains("PLUGIN_BUNDLED"), "{bundled:?}");
+    assert!(
+        bundled.code == 1 && bundled.err.contains("PLUGIN_BUNDLED"),
+        "{bundled:?}"
+    );
 }
 
 /// A repository with a rockspec of the build type `kind`. The plugin's handler only exists after the build.
 fn to_be_built(dir: &Path, kind: &str) -> PathBuf {
     let root = dir.join(kind);
     std::fs::create_dir_all(root.join("src")).unwrap();
-    std::fs::write(root.join("src/handler.in"), "return { PRIORITY = 7, VERSION = \"@V@\" }\n").unwrap();
-    std::fs::write(root.join("src/schema.lua"), plugins::SCHEMA.replace("NAME", "built")).unwrap();
+    std::fs::write(
+        root.join("src/handler.in"),
+        "return { PRIORITY = 7, VERSION = \"@V@\" }\n",
+    )
+    .unwrap();
+    std::fs::write(
+        root.join("src/schema.lua"),
+        plugins::SCHEMA.replace("NAME", "built"),
+    )
+    .unwrap();
     let build = "sed s/@V@/2.1.0/ src/handler.in > src/handler.lua";
     let place = "mkdir -p $(LUADIR)/kong/plugins/built $(LUADIR)/resty && cp src/*.lua $(LUADIR)/kong/plugins/built/ \
                  && echo 'return 1' > $(LUADIR)/resty/built.lua";
@@ -254,43 +394,97 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
             refused.err.contains("ROCKSPEC_BUILD_TYPE") && refused.err.contains("--allow-build"),
             "{refused:?}"
         );
-        let ran = kctl(temp.path(), &["plugin", "pack", text, "--allow-build", "--file", &out, "-o", "json"]);
+        let ran = kctl(
+            temp.path(),
+            &[
+                "plugin",
+                "pack",
+                text,
+                "--allow-build",
+                "--file",
+                &out,
+                "-o",
+                "json",
+            ],
+        );
         assert_eq!(ran.code, 0, "{kind}: {ran:?}");
         let packed: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
-        assert_eq!((&packed["plugin"], &packed["version"]), (&"built".into(), &"2.1.0".into()), "{packed}");
-        assert_eq!(packed["files"], serde_json::json!(["handler.lua", "schema.lua"]), "{packed}");
-        assert_eq!(packed["modules"], serde_json::json!(["resty/built.lua"]), "{packed}");
-        assert_eq!(files(&root), before, "the build must leave nothing in the sources");
+        assert_eq!(
+            (&packed["plugin"], &packed["version"]),
+            (&"built".into(), &"2.1.0".into()),
+            "{packed}"
+        );
+        assert_eq!(
+            packed["files"],
+            serde_json::json!(["handler.lua", "schema.lua"]),
+            "{packed}"
+        );
+        assert_eq!(
+            packed["modules"],
+            serde_json::json!(["resty/built.lua"]),
+            "{packed}"
+        );
+        assert_eq!(
+            files(&root),
+            before,
+            "the build must leave nothing in the sources"
+        );
         digests.push(packed["digest"].clone());
         let spec = root.join("kong-plugin-built-2.1.0-1.rockspec");
-        let lint = kctl(temp.path(), &["plugin", "lint", spec.to_str().unwrap(), "--allow-build"]);
+        let lint = kctl(
+            temp.path(),
+            &["plugin", "lint", spec.to_str().unwrap(), "--allow-build"],
+        );
         assert_eq!(lint.code, 0, "{lint:?}");
     }
-    assert_eq!(digests[0], digests[1], "the digest must depend only on the built files");
+    assert_eq!(
+        digests[0], digests[1],
+        "the digest must depend only on the built files"
+    );
 
     // A rockspec in a folder `rockspecs` describes the repository around that folder.
     let root = to_be_built(temp.path(), "make");
     let (name, folder) = ("kong-plugin-built-2.1.0-1.rockspec", root.join("rockspecs"));
     std::fs::create_dir(&folder).unwrap();
     std::fs::rename(root.join(name), folder.join(name)).unwrap();
-    let built = kctl(temp.path(), &["plugin", "lint", folder.join(name).to_str().unwrap(), "--allow-build"]);
+    let built = kctl(
+        temp.path(),
+        &[
+            "plugin",
+            "lint",
+            folder.join(name).to_str().unwrap(),
+            "--allow-build",
+        ],
+    );
     assert_eq!(built.code, 0, "{built:?}");
 
     let root = to_be_built(temp.path(), "command");
     let spec = root.join("kong-plugin-built-2.1.0-1.rockspec");
     let good = std::fs::read_to_string(&spec).unwrap();
-    let (text, spec_text) = (root.to_str().unwrap(), good.replace("sed s/", "exit 3; sed s/"));
+    let (text, spec_text) = (
+        root.to_str().unwrap(),
+        good.replace("sed s/", "exit 3; sed s/"),
+    );
     std::fs::write(&spec, spec_text).unwrap();
     let ran = kctl(temp.path(), &["plugin", "pack", text, "--allow-build"]);
     assert!(ran.code == 1 && ran.err.contains("BUILD_FAILED"), "{ran:?}");
-    std::fs::write(&spec, format!("{good}hooks = {{ post_install = \"true\" }}\n")).unwrap();
+    std::fs::write(
+        &spec,
+        format!("{good}hooks = {{ post_install = \"true\" }}\n"),
+    )
+    .unwrap();
     let ran = kctl(temp.path(), &["plugin", "pack", text, "--allow-build"]);
     assert!(ran.code == 1 && ran.err.contains("blocked by"), "{ran:?}");
     std::fs::write(&spec, good).unwrap();
     let mut bare = Command::new(kctl_binary());
-    bare.args(["plugin", "pack", text, "--allow-build"]).current_dir(temp.path()).env("PATH", "/nonexistent");
+    bare.args(["plugin", "pack", text, "--allow-build"])
+        .current_dir(temp.path())
+        .env("PATH", "/nonexistent");
     let ran = KctlOutput::from(bare.output().unwrap());
-    assert!(ran.code == 1 && ran.err.contains("LUAROCKS_NOT_FOUND"), "{ran:?}");
+    assert!(
+        ran.code == 1 && ran.err.contains("LUAROCKS_NOT_FOUND"),
+        "{ran:?}"
+    );
 }
 
 #[test]
@@ -299,13 +493,22 @@ fn nginx_settings_are_declared_in_a_file_or_on_the_command_line() {
     let toml = "[nginx]\nnginx_http_lua_shared_dict = \"my_cache 10m\"\n";
     let root = plugins::needs_dict(temp.path(), "needy", "1.0.0", "my_cache", Some(toml));
     let pack = |args: &[&str]| {
-        let ran = kctl(temp.path(), &[&["plugin", "pack"], args, &["-o", "json"]].concat());
+        let ran = kctl(
+            temp.path(),
+            &[&["plugin", "pack"], args, &["-o", "json"]].concat(),
+        );
         assert_eq!(ran.code, 0, "{ran:?}");
         serde_json::from_str::<serde_json::Value>(&ran.out).unwrap()
     };
     let need = "nginx_http_lua_shared_dict = my_cache 10m";
     for format in ["rock", "tar-gz"] {
-        let declared = pack(&[root.to_str().unwrap(), "--format", format, "--file", "packed"]);
+        let declared = pack(&[
+            root.to_str().unwrap(),
+            "--format",
+            format,
+            "--file",
+            "packed",
+        ]);
         assert_eq!(declared["nginx"], serde_json::json!([need]));
         let again = pack(&["packed", "--file", "again"]);
         assert_eq!(
@@ -314,20 +517,43 @@ fn nginx_settings_are_declared_in_a_file_or_on_the_command_line() {
             "{format}"
         );
     }
-    let lint =
-        |args: &[&str]| kctl(temp.path(), &[&["plugin", "lint", root.to_str().unwrap()], args].concat());
+    let lint = |args: &[&str]| {
+        kctl(
+            temp.path(),
+            &[&["plugin", "lint", root.to_str().unwrap()], args].concat(),
+        )
+    };
     assert!(!lint(&[]).out.contains("SHARED_DICT_UNDECLARED"));
     std::fs::remove_file(root.join("kong/plugins/needy/kctl.toml")).unwrap();
     let ran = lint(&[]);
-    assert!(ran.code == 0 && ran.out.contains("SHARED_DICT_UNDECLARED"), "{ran:?}");
     assert!(
-        !lint(&["--nginx", "nginx_http_lua_shared_dict=my_cache 10m"]).out.contains("SHARED_DICT_UNDECLARED")
+        ran.code == 0 && ran.out.contains("SHARED_DICT_UNDECLARED"),
+        "{ran:?}"
     );
-    let given = pack(&[root.to_str().unwrap(), "--nginx", "nginx_http_lua_shared_dict=my_cache 10m"]);
+    assert!(
+        !lint(&["--nginx", "nginx_http_lua_shared_dict=my_cache 10m"])
+            .out
+            .contains("SHARED_DICT_UNDECLARED")
+    );
+    let given = pack(&[
+        root.to_str().unwrap(),
+        "--nginx",
+        "nginx_http_lua_shared_dict=my_cache 10m",
+    ]);
     assert_eq!(given["nginx"], serde_json::json!([need]));
     let ran = lint(&["--nginx", "nginx_http_lua_shared_dict=a 1m; user root"]);
-    assert!(ran.code == 64 && ran.err.contains("NGINX_INVALID"), "{ran:?}");
-    std::fs::write(root.join("kong/plugins/needy/kctl.toml"), "[nginx]\nplugins = \"x\"\n").unwrap();
+    assert!(
+        ran.code == 64 && ran.err.contains("NGINX_INVALID"),
+        "{ran:?}"
+    );
+    std::fs::write(
+        root.join("kong/plugins/needy/kctl.toml"),
+        "[nginx]\nplugins = \"x\"\n",
+    )
+    .unwrap();
     let ran = lint(&[]);
-    assert!(ran.code == 1 && ran.out.contains("DECLARATION_INVALID"), "{ran:?}");
+    assert!(
+        ran.code == 1 && ran.out.contains("DECLARATION_INVALID"),
+        "{ran:?}"
+    );
 }

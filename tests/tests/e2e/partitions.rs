@@ -17,11 +17,28 @@ fn a_disconnected_leader_is_replaced_and_commits_nothing() {
     net.hosts.cut(old);
     let begun = Instant::now();
     let new = net.leader(Some(old));
-    println!("member {new} led {:.1} s after member {old} was cut off", begun.elapsed().as_secs_f64());
+    println!(
+        "member {new} led {:.1} s after member {old} was cut off",
+        begun.elapsed().as_secs_f64()
+    );
     // A user who still reaches only the old leader gets an error, because it has no quorum.
-    let ran = net.kctl_on(old, &[old], &["plugin", "remove", "remote", "--all-nodes", "--yes", "--detach"]);
+    let ran = net.kctl_on(
+        old,
+        &[old],
+        &[
+            "plugin",
+            "remove",
+            "remote",
+            "--all-nodes",
+            "--yes",
+            "--detach",
+        ],
+    );
     assert_eq!(ran.code, 7, "{ran:?}");
-    assert!(ran.err.contains("NO_QUORUM") || ran.err.contains("UNREACHABLE"), "{ran:?}");
+    assert!(
+        ran.err.contains("NO_QUORUM") || ran.err.contains("UNREACHABLE"),
+        "{ran:?}"
+    );
     net.kctl(&["operation", "promote", &id, "--detach"]).ok();
     net.succeeds(&id);
     net.hosts.mend(old);
@@ -41,15 +58,25 @@ fn a_leader_that_can_send_but_not_receive_is_replaced() {
     let Some(net) = Net::start(false) else { return };
     let old = net.leader(None);
     let others: Vec<_> = MEMBERS.into_iter().filter(|m| *m != old).collect();
-    others.iter().for_each(|other| net.hosts.deafen(old, *other));
+    others
+        .iter()
+        .for_each(|other| net.hosts.deafen(old, *other));
     let source = plugins::good(net.dir.path(), "remote", "1.0.0");
     net.leader(Some(old));
     let id = net.begin(&["plugin", "install", source.to_str().unwrap()]);
     net.succeeds(&id);
-    others.iter().for_each(|other| net.hosts.undeafen(old, *other));
+    others
+        .iter()
+        .for_each(|other| net.hosts.undeafen(old, *other));
     until("all members to have the result", || {
-        let says = |m: u8| net.kctl_on(DESK, &[m], &["operation", "status", &id, "-o", "json"]).out;
-        MEMBERS.iter().all(|m| says(*m).contains("\"Succeeded\"")).then_some(())
+        let says = |m: u8| {
+            net.kctl_on(DESK, &[m], &["operation", "status", &id, "-o", "json"])
+                .out
+        };
+        MEMBERS
+            .iter()
+            .all(|m| says(*m).contains("\"Succeeded\""))
+            .then_some(())
     });
 }
 
@@ -61,27 +88,56 @@ fn a_disconnected_agent_is_named_and_catches_up() {
     let cut = Instant::now();
     let id = net.begin(&["plugin", "install", source.to_str().unwrap()]);
     until("the missing node to be named", || net.waits_for(&id, "n5"));
-    println!("named {:.1} s after it was disconnected", cut.elapsed().as_secs_f64());
-    assert_eq!(NODES.map(|n| net.hups(n)), [0; 3], "enabled although a node was unreachable");
+    println!(
+        "named {:.1} s after it was disconnected",
+        cut.elapsed().as_secs_f64()
+    );
+    assert_eq!(
+        NODES.map(|n| net.hups(n)),
+        [0; 3],
+        "enabled although a node was unreachable"
+    );
     net.hosts.mend(NODES[1]);
     let mended = Instant::now();
-    until("the healed node to report", || match net.waits_for(&id, "n5") {
-        Some(()) => None,
-        None => Some(()),
+    until("the healed node to report", || {
+        match net.waits_for(&id, "n5") {
+            Some(()) => None,
+            None => Some(()),
+        }
     });
-    println!("reported {:.1} s after it was reconnected", mended.elapsed().as_secs_f64());
+    println!(
+        "reported {:.1} s after it was reconnected",
+        mended.elapsed().as_secs_f64()
+    );
     net.succeeds(&id);
     assert_eq!(NODES.map(|n| net.hups(n)), [1; 3]);
 
     // All members are disconnected from each other: no command succeeds, and Kong does not change.
     let before = NODES.map(|n| fs::read(net.path(&format!("conf-{n}"))).unwrap());
     MEMBERS.iter().for_each(|m| net.hosts.cut(*m));
-    let ran = net.kctl(&["plugin", "remove", "remote", "--all-nodes", "--yes", "--detach"]);
+    let ran = net.kctl(&[
+        "plugin",
+        "remove",
+        "remote",
+        "--all-nodes",
+        "--yes",
+        "--detach",
+    ]);
     assert_eq!(ran.code, 7, "{ran:?}");
     MEMBERS.iter().for_each(|m| net.hosts.mend(*m));
     let id = until("the members to elect a leader", || {
-        let ran = net.kctl(&["plugin", "remove", "remote", "--all-nodes", "--yes", "--detach"]);
-        assert_eq!(NODES.map(|n| fs::read(net.path(&format!("conf-{n}"))).unwrap()), before);
+        let ran = net.kctl(&[
+            "plugin",
+            "remove",
+            "remote",
+            "--all-nodes",
+            "--yes",
+            "--detach",
+        ]);
+        assert_eq!(
+            NODES.map(|n| fs::read(net.path(&format!("conf-{n}"))).unwrap()),
+            before
+        );
         (ran.code == 0).then(|| ran.out.trim().to_owned())
     });
     net.succeeds(&id);

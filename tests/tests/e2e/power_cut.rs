@@ -35,9 +35,17 @@ const BETWEEN: usize = 150;
 type Counters = BTreeMap<String, u64>;
 
 fn sh(command: &str) -> Result<(), String> {
-    let done = Command::new("sh").arg("-c").arg(command).output().map_err(|e| e.to_string())?;
+    let done = Command::new("sh")
+        .arg("-c")
+        .arg(command)
+        .output()
+        .map_err(|e| e.to_string())?;
     let told = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-    if done.status.success() { Ok(()) } else { Err(format!("{command}: {told}")) }
+    if done.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{command}: {told}"))
+    }
 }
 
 /// A disk whose power can be cut.
@@ -47,9 +55,17 @@ struct Disk {
 
 impl Disk {
     fn new() -> Result<Self, String> {
-        let disk = Self { dir: tempfile::Builder::new().prefix("kctl-power-").tempdir().unwrap() };
+        let disk = Self {
+            dir: tempfile::Builder::new()
+                .prefix("kctl-power-")
+                .tempdir()
+                .unwrap(),
+        };
         let image = disk.image();
-        fs::File::create(&image).unwrap().set_len(512 << 20).unwrap();
+        fs::File::create(&image)
+            .unwrap()
+            .set_len(512 << 20)
+            .unwrap();
         sh(&format!("mkfs.ext4 -q -F {}", image.display()))?;
         fs::create_dir(disk.mounted()).unwrap();
         disk.on()?;
@@ -65,7 +81,11 @@ impl Disk {
     }
 
     fn on(&self) -> Result<(), String> {
-        sh(&format!("mount -o loop {} {}", self.image().display(), self.mounted().display()))
+        sh(&format!(
+            "mount -o loop {} {}",
+            self.image().display(),
+            self.mounted().display()
+        ))
     }
 
     /// Copies the disk as it is at one moment. The kernel can write even while the writer is frozen, and a copy takes
@@ -109,13 +129,32 @@ fn read(stdout: ChildStdout, lines: Arc<Mutex<Vec<String>>>) {
 impl Writer {
     fn start(dir: &Path, addresses: &[String], mutant: &str) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "power_cut::members_in_a_process_of_their_own", "--ignored", "--nocapture"]);
-        command.env(DIR, dir).env(ADDRESSES, addresses.join(",")).env("KCTL_MUTANT", mutant);
-        let mut process = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        let (stdout, lines) = (process.stdout.take().unwrap(), Arc::new(Mutex::new(Vec::new())));
+        command.args([
+            "--exact",
+            "power_cut::members_in_a_process_of_their_own",
+            "--ignored",
+            "--nocapture",
+        ]);
+        command
+            .env(DIR, dir)
+            .env(ADDRESSES, addresses.join(","))
+            .env("KCTL_MUTANT", mutant);
+        let mut process = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let (stdout, lines) = (
+            process.stdout.take().unwrap(),
+            Arc::new(Mutex::new(Vec::new())),
+        );
         let kept = lines.clone();
         let reader = Some(std::thread::spawn(move || read(stdout, kept)));
-        Self { process, lines, reader }
+        Self {
+            process,
+            lines,
+            reader,
+        }
     }
 
     fn has_ended(&mut self) -> bool {
@@ -126,7 +165,9 @@ impl Writer {
     fn counters(&self, word: &str) -> Counters {
         let mut counters = Counters::new();
         for line in self.lines.lock().unwrap().iter() {
-            let [first, node, boot] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+            let [first, node, boot] = line.split(' ').collect::<Vec<_>>()[..] else {
+                continue;
+            };
             if first == word {
                 let known = counters.entry(node.to_owned()).or_default();
                 *known = boot.parse::<u64>().unwrap().max(*known);
@@ -136,7 +177,12 @@ impl Writer {
     }
 
     fn said(&self, start: &str) -> usize {
-        self.lines.lock().unwrap().iter().filter(|l| l.starts_with(start)).count()
+        self.lines
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|l| l.starts_with(start))
+            .count()
     }
 
     fn end(mut self) -> Counters {
@@ -163,10 +209,14 @@ fn cut_again_and_again(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, St
             return Err(format!("the members do not start after cut {cut}: {words}"));
         }
         let found = writer.counters("found");
-        let lost = promised.iter().find(|(node, boot)| found.get(*node).is_none_or(|f| f < boot));
+        let lost = promised
+            .iter()
+            .find(|(node, boot)| found.get(*node).is_none_or(|f| f < boot));
         if let Some((node, boot)) = lost {
             let now = found.get(node);
-            return Err(format!("{node} was acknowledged at {boot} and is at {now:?} after cut {cut}"));
+            return Err(format!(
+                "{node} was acknowledged at {boot} and is at {now:?} after cut {cut}"
+            ));
         }
         if cut == cuts {
             writer.end();
@@ -218,19 +268,34 @@ fn a_store_that_does_not_sync_loses_acknowledged_writes() {
 #[test]
 #[ignore = "a part of the other tests here"]
 fn members_in_a_process_of_their_own() {
-    let (Ok(dir), Ok(addresses)) = (std::env::var(DIR), std::env::var(ADDRESSES)) else { return };
+    let (Ok(dir), Ok(addresses)) = (std::env::var(DIR), std::env::var(ADDRESSES)) else {
+        return;
+    };
     let addresses: Vec<_> = addresses.split(',').map(str::to_owned).collect();
-    tokio::runtime::Runtime::new().unwrap().block_on(write(Path::new(&dir), &addresses));
+    tokio::runtime::Runtime::new()
+        .unwrap()
+        .block_on(write(Path::new(&dir), &addresses));
 }
 
 /// Prints a line with a single write, so that the pipe never has half a line.
 fn say(line: &str) {
-    std::io::stdout().write_all(format!("{line}\n").as_bytes()).unwrap();
+    std::io::stdout()
+        .write_all(format!("{line}\n").as_bytes())
+        .unwrap();
 }
 
 fn register(node: u64, boot: u64) -> Change {
-    let (node, group) = (NodeId::parse(&format!("n{node}")).unwrap(), GroupName::parse("default").unwrap());
-    Change::RegisterNode { node, group, nonce: "x".into(), boot, facts: NodeFacts::default() }
+    let (node, group) = (
+        NodeId::parse(&format!("n{node}")).unwrap(),
+        GroupName::parse("default").unwrap(),
+    );
+    Change::RegisterNode {
+        node,
+        group,
+        nonce: "x".into(),
+        boot,
+        facts: NodeFacts::default(),
+    }
 }
 
 async fn write(dir: &Path, addresses: &[String]) {
@@ -240,8 +305,11 @@ async fn write(dir: &Path, addresses: &[String]) {
         return say(&format!("{fault}"));
     }
     let leader = members.confirmed_leader().await;
-    let found: Vec<_> = leader.with_state(|s| s.nodes.iter().map(|(id, n)| (id.clone(), n.boot)).collect());
-    found.iter().for_each(|(node, boot)| say(&format!("found {node} {boot}")));
+    let found: Vec<_> =
+        leader.with_state(|s| s.nodes.iter().map(|(id, n)| (id.clone(), n.boot)).collect());
+    found
+        .iter()
+        .for_each(|(node, boot)| say(&format!("found {node} {boot}")));
     say("ready");
     let first = found.iter().map(|(_, boot)| *boot).max().unwrap_or(0) + 1;
     let tasks = (0..WRITERS).map(|writer| {

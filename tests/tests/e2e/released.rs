@@ -40,9 +40,12 @@ struct Released(TempDir);
 
 impl Released {
     fn of(commit: &str) -> Self {
-        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/{commit}.tar.gz"));
+        let archive =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/{commit}.tar.gz"));
         let dir = tempfile::tempdir().unwrap();
-        tar::Archive::new(flate2::read::GzDecoder::new(File::open(archive).unwrap())).unpack(&dir).unwrap();
+        tar::Archive::new(flate2::read::GzDecoder::new(File::open(archive).unwrap()))
+            .unpack(&dir)
+            .unwrap();
         Self(dir)
     }
 
@@ -62,20 +65,43 @@ impl Released {
             let dir = self.path(&format!("members/{id}"));
             let dialer = dialer(network.clone(), false).with_keys(network.keys.clone());
             let config = ConsensusConfig::new(id, dir.clone(), BTreeMap::new());
-            let (consensus, service) = Consensus::open(config, &Sled, dialer.clone()).await.unwrap();
+            let (consensus, service) = Consensus::open(config, &Sled, dialer.clone())
+                .await
+                .unwrap();
             let incoming = network.accept(&consensus.members()[&id].address.raft);
-            tokio::spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
+            tokio::spawn(
+                Server::builder()
+                    .add_service(service)
+                    .serve_with_incoming(incoming),
+            );
 
-            let keys =
-                Keys::new(Material::load(&dir.join("certificates")).unwrap().unwrap_or_default()).unwrap();
-            let own = MemberKeys { keys, sealing_keys: Vec::new() };
+            let keys = Keys::new(
+                Material::load(&dir.join("certificates"))
+                    .unwrap()
+                    .unwrap_or_default(),
+            )
+            .unwrap();
+            let own = MemberKeys {
+                keys,
+                sealing_keys: Vec::new(),
+            };
             let artifacts = Artifacts::open(&dir, consensus.clone(), dialer, own).unwrap();
-            members.push((consensus.clone(), Vault::new(Vec::new(), artifacts, consensus)));
+            members.push((
+                consensus.clone(),
+                Vault::new(Vec::new(), artifacts, consensus),
+            ));
         }
 
         let index = inspect(&self.path("backup.tar")).unwrap().manifest.index;
-        let replayed = || members.iter().all(|(consensus, _)| consensus.applied_index() >= index);
-        until_async("the logs to be applied", || async { replayed().then_some(()) }).await;
+        let replayed = || {
+            members
+                .iter()
+                .all(|(consensus, _)| consensus.applied_index() >= index)
+        };
+        until_async("the logs to be applied", || async {
+            replayed().then_some(())
+        })
+        .await;
         members
     }
 }
@@ -91,28 +117,46 @@ struct InMemory {
 impl InMemory {
     fn new() -> Self {
         let (authority, (key, request)) = (Authority::new(None).unwrap(), new_key().unwrap());
-        let chain = authority.issue(&Subject::Member(1).into(), &request, &[], LIFETIME).unwrap();
-        let material = Material { chain, key, trusted: authority.certificate, ..Material::default() };
-        Self { listeners: Mutex::default(), keys: Keys::new(material).unwrap() }
+        let chain = authority
+            .issue(&Subject::Member(1).into(), &request, &[], LIFETIME)
+            .unwrap();
+        let material = Material {
+            chain,
+            key,
+            trusted: authority.certificate,
+            ..Material::default()
+        };
+        Self {
+            listeners: Mutex::default(),
+            keys: Keys::new(material).unwrap(),
+        }
     }
 
     fn accept(&self, url: &str) -> UnboundedReceiverStream<io::Result<Io>> {
         let (listener, incoming) = unbounded_channel();
-        self.listeners.lock().unwrap().insert(url.parse::<Uri>().unwrap().port_u16(), listener);
+        self.listeners
+            .lock()
+            .unwrap()
+            .insert(url.parse::<Uri>().unwrap().port_u16(), listener);
         incoming.into()
     }
 }
 
 impl Network for InMemory {
     fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
-        let (listener, keys) =
-            (self.listeners.lock().unwrap().get(&uri.port_u16()).cloned(), self.keys.clone());
+        let (listener, keys) = (
+            self.listeners.lock().unwrap().get(&uri.port_u16()).cloned(),
+            self.keys.clone(),
+        );
         Box::pin(async move {
             let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
             let (near, far) = tokio::io::duplex(1 << 16);
             tokio::spawn(async move {
                 let accepted = match uri.scheme_str() {
-                    Some("https") => keys.accept(Box::new(far), Alpn::Grpc).await.map(|(io, _)| io),
+                    Some("https") => keys
+                        .accept(Box::new(far), Alpn::Grpc)
+                        .await
+                        .map(|(io, _)| io),
                     _ => Ok(Box::new(far) as Io),
                 };
                 listener.send(accepted).is_ok()
@@ -132,11 +176,17 @@ fn assert_keeps(then: &Value, now: &impl Serialize, what: &str) {
         (Value::Object(then), Value::Object(now)) => {
             for (name, value) in then {
                 let what = format!("{what}.{name}");
-                assert_keeps(value, now.get(name).unwrap_or_else(|| panic!("{what} is lost")), &what);
+                assert_keeps(
+                    value,
+                    now.get(name).unwrap_or_else(|| panic!("{what} is lost")),
+                    &what,
+                );
             }
         }
         (Value::Array(then), Value::Array(now)) if then.len() == now.len() => {
-            then.iter().zip(&now).for_each(|(then, now)| assert_keeps(then, now, what));
+            then.iter()
+                .zip(&now)
+                .for_each(|(then, now)| assert_keeps(then, now, what));
         }
         (then, now) => assert_eq!(*then, now, "{what}"),
     }
@@ -146,9 +196,10 @@ fn assert_keeps(then: &Value, now: &impl Serialize, what: &str) {
 fn untyped(state: &[u8]) -> Value {
     fn json(value: rmpv::Value) -> Value {
         match value {
-            rmpv::Value::Map(map) => {
-                map.into_iter().map(|(key, value)| (key.to_string(), json(value))).collect()
-            }
+            rmpv::Value::Map(map) => map
+                .into_iter()
+                .map(|(key, value)| (key.to_string(), json(value)))
+                .collect(),
             rmpv::Value::Array(list) => list.into_iter().map(json).collect(),
             other => other.to_string().into(),
         }
@@ -163,10 +214,18 @@ fn a_backup_opens_and_loses_no_field() {
         let mut archive = tar::Archive::new(File::open(backup.path("backup.tar")).unwrap());
         let mut parts = archive.entries().unwrap().map(Result::unwrap);
         let mut stored = Vec::new();
-        parts.find(|part| *part.path_bytes() == *b"state").unwrap().read_to_end(&mut stored).unwrap();
+        parts
+            .find(|part| *part.path_bytes() == *b"state")
+            .unwrap()
+            .read_to_end(&mut stored)
+            .unwrap();
 
         let state = inspect(&backup.path("backup.tar")).unwrap().state;
-        assert_keeps(&untyped(&stored), &untyped(&state.encoded().unwrap()), commit);
+        assert_keeps(
+            &untyped(&stored),
+            &untyped(&state.encoded().unwrap()),
+            commit,
+        );
     }
 }
 
@@ -176,7 +235,12 @@ async fn every_log_replays_to_the_state_that_the_release_had() {
         let released = Released::of(commit);
         let backup = inspect(&released.path("backup.tar")).unwrap().state;
         for (consensus, _) in released.members().await {
-            assert_eq!(consensus.capture().state, backup, "{commit}, member {}", consensus.id());
+            assert_eq!(
+                consensus.capture().state,
+                backup,
+                "{commit}, member {}",
+                consensus.id()
+            );
         }
     }
 }
@@ -186,19 +250,38 @@ fn operations_history_and_audit_say_what_they_said() {
     for commit in RELEASES {
         let released = Released::of(commit);
         let state = &inspect(&released.path("backup.tar")).unwrap().state;
-        let sources =
-            ViewSources { state, fleet: &Default::default(), report: &Default::default(), now: state.clock };
+        let sources = ViewSources {
+            state,
+            fleet: &Default::default(),
+            report: &Default::default(),
+            now: state.clock,
+        };
 
         for then in released.json("operations.json").as_array().unwrap() {
-            assert_keeps(then, &sources.operation(&state.operations[then["id"].as_str().unwrap()]), commit);
+            assert_keeps(
+                then,
+                &sources.operation(&state.operations[then["id"].as_str().unwrap()]),
+                commit,
+            );
         }
         for plugin in ["alpha", "gamma"] {
             let now = sources.history(&"default".parse().unwrap(), &plugin.parse().unwrap());
-            assert_keeps(&released.json(&format!("history-{plugin}.json")), &now, commit);
+            assert_keeps(
+                &released.json(&format!("history-{plugin}.json")),
+                &now,
+                commit,
+            );
         }
         let archive = fs::read_to_string(released.path("audit.jsonl")).unwrap();
-        let then = archive.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect();
-        assert_keeps(&then, &sources.audit(&AuditRequest::default()).records, commit);
+        let then = archive
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).unwrap())
+            .collect();
+        assert_keeps(
+            &then,
+            &sources.audit(&AuditRequest::default()).records,
+            commit,
+        );
         let file = released.path("audit.jsonl");
         kctl_tests::daemon::Workstation::default()
             .kctl(&["audit", "verify", "--file", file.to_str().unwrap()])
@@ -214,16 +297,29 @@ async fn sealed_data_opens_and_tokens_count() {
         let state: ClusterState = consensus.capture().state;
         vault.check().await.unwrap();
 
-        let saved = vault.open("default/gamma", state.saved_entities().first().unwrap()).await.unwrap();
-        assert_eq!(kctl_shared::saved_entities::decode(&saved).unwrap().len(), 1);
+        let saved = vault
+            .open("default/gamma", state.saved_entities().first().unwrap())
+            .await
+            .unwrap();
+        assert_eq!(
+            kctl_shared::saved_entities::decode(&saved).unwrap().len(),
+            1
+        );
         if !state.access.is_secured() {
             continue;
         }
 
         for revision in &state.groups.values().next().unwrap().configs.revisions {
-            let set = vault.open("default/configurations", &revision.set).await.unwrap();
+            let set = vault
+                .open("default/configurations", &revision.set)
+                .await
+                .unwrap();
             let read: kctl_kong_config::exchange::ConfigSet = serde_json::from_slice(&set).unwrap();
-            assert_keeps(&serde_json::from_slice(&set).unwrap(), &read, "configurations");
+            assert_keeps(
+                &serde_json::from_slice(&set).unwrap(),
+                &read,
+                "configurations",
+            );
         }
         assert!(
             vault
@@ -232,10 +328,21 @@ async fn sealed_data_opens_and_tokens_count() {
                 .starts_with(b"-----")
         );
         let find = |file| {
-            let token: Token = released.json(file)["token"].as_str().unwrap().parse().unwrap();
-            state.access.find(&token.id(), &token.hash(), state.clock).map(drop).map_err(|fault| fault.code)
+            let token: Token = released.json(file)["token"]
+                .as_str()
+                .unwrap()
+                .parse()
+                .unwrap();
+            state
+                .access
+                .find(&token.id(), &token.hash(), state.clock)
+                .map(drop)
+                .map_err(|fault| fault.code)
         };
-        assert_eq!(["viewer.json", "revoked.json"].map(find), [Ok(()), Err(Code::TOKEN_REVOKED)]);
+        assert_eq!(
+            ["viewer.json", "revoked.json"].map(find),
+            [Ok(()), Err(Code::TOKEN_REVOKED)]
+        );
     }
 }
 
@@ -248,15 +355,28 @@ fn the_state_of_agents_opens_and_loses_no_field() {
             let dir = released.path(&format!("agents/{node}"));
             let stored = fs::read_to_string(dir.join("ledger")).unwrap();
             let record = Ledger::peek(&dir).unwrap();
-            assert_keeps(&serde_json::from_str(stored.split_once('\n').unwrap().1).unwrap(), &record, commit);
+            assert_keeps(
+                &serde_json::from_str(stored.split_once('\n').unwrap().1).unwrap(),
+                &record,
+                commit,
+            );
             // Another hash would make the agent reject the spec that it has.
             let spec = kctl_control_plane::desired::node_spec(&state, node);
             assert_eq!(spec.hash(), record.spec.unwrap().hash(), "{commit}, {node}");
 
             let memory = released.json(&format!("agents/{node}/kong.json"));
-            assert_keeps(&memory, &serde_json::from_value::<AdapterState>(memory.clone()).unwrap(), commit);
-            let material = Material::load(&dir.join("certificates")).unwrap().unwrap_or_default();
-            assert_eq!(Keys::new(material).unwrap().can_serve(), state.access.is_secured());
+            assert_keeps(
+                &memory,
+                &serde_json::from_value::<AdapterState>(memory.clone()).unwrap(),
+                commit,
+            );
+            let material = Material::load(&dir.join("certificates"))
+                .unwrap()
+                .unwrap_or_default();
+            assert_eq!(
+                Keys::new(material).unwrap().can_serve(),
+                state.access.is_secured()
+            );
         }
     }
 }

@@ -17,7 +17,12 @@ use serde_json::{Value, json};
 /// Runs kctl in the test's directory.
 fn run(cluster: &Cluster, words: &str) -> KctlOutput {
     let words: Vec<&str> = words.split_whitespace().collect();
-    cluster.command(&words).current_dir(cluster.temp()).output().unwrap().into()
+    cluster
+        .command(&words)
+        .current_dir(cluster.temp())
+        .output()
+        .unwrap()
+        .into()
 }
 
 fn run_json(cluster: &Cluster, words: &str) -> Value {
@@ -47,12 +52,23 @@ impl Prod {
         );
         reshape(
             &node,
-            &[("database", "off"), ("declarative_config", home.join("kong.yml").to_str().unwrap())],
+            &[
+                ("database", "off"),
+                (
+                    "declarative_config",
+                    home.join("kong.yml").to_str().unwrap(),
+                ),
+            ],
         );
-        let prod = Self { node, _agent: Daemon::agent(&agent) };
+        let prod = Self {
+            node,
+            _agent: Daemon::agent(&agent),
+        };
         until("prod-1 to be ready", || {
             let node = run(cluster, "node get prod-1 -o json").out;
-            serde_json::from_str::<Value>(&node).ok().filter(|node| node["ready"] == true)
+            serde_json::from_str::<Value>(&node)
+                .ok()
+                .filter(|node| node["ready"] == true)
         });
         prod
     }
@@ -72,15 +88,27 @@ fn a_plugin_in_go_is_promoted_to_a_node_without_a_database() {
     let cluster = Cluster::start(1, 1);
     let prod = Prod::join(&cluster);
     let servers = || go::processes(cluster.dir.join("nodes/prod-1"), go::NAME);
-    cluster.install(&go::build(cluster.temp(), "1.0.0", Mode::Good)).ok();
+    cluster
+        .install(&go::build(cluster.temp(), "1.0.0", Mode::Good))
+        .ok();
 
-    run(&cluster, "plugin promote my-auth --from default --group prod").ok();
-    let digest = |group| run_json(&cluster, &format!("plugin get my-auth --group {group}"))["digest"].clone();
+    run(
+        &cluster,
+        "plugin promote my-auth --from default --group prod",
+    )
+    .ok();
+    let digest = |group| {
+        run_json(&cluster, &format!("plugin get my-auth --group {group}"))["digest"].clone()
+    };
     assert_eq!((digest("prod"), servers().len()), (digest("default"), 1));
 
     run(&cluster, "plugin remove my-auth --group prod --yes").ok();
     assert!(servers().is_empty());
-    assert!(!fs::read_to_string(text(&prod.node, "conf")).unwrap().contains("pluginserver"));
+    assert!(
+        !fs::read_to_string(text(&prod.node, "conf"))
+            .unwrap()
+            .contains("pluginserver")
+    );
 }
 
 #[test]
@@ -89,12 +117,18 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     let cluster = Cluster::start(1, 1);
     let prod = Prod::join(&cluster);
     let run = |words: &str| run(&cluster, words);
-    let digest = |group: &str| run_json(&cluster, &format!("plugin get x --group {group}"))["digest"].clone();
+    let digest = |group: &str| {
+        run_json(&cluster, &format!("plugin get x --group {group}"))["digest"].clone()
+    };
     let dict = Some("[nginx]\nnginx_http_lua_shared_dict = \"x_cache 1m\"\n");
     for version in ["1.0.0", "2.0.0"] {
         plugins::needs_dict(cluster.temp(), "x", version, "x_cache", dict);
     }
-    write(cluster.temp(), "x-1.0.0/kong/plugins/x/more.lua", "return require 'resty.http'");
+    write(
+        cluster.temp(),
+        "x-1.0.0/kong/plugins/x/more.lua",
+        "return require 'resty.http'",
+    );
     write(cluster.temp(), "x-1.0.0/resty/http.lua", "return {}");
     run("plugin keygen").ok();
     run("group set prod --signed-by kctl.pub").ok();
@@ -104,13 +138,21 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     run("plugin install x-1.0.0 --all-nodes --set-nginx --allow-shadow").ok();
     run("plugin promote x --from default --all-nodes").fails_with("both the source and the target");
     run(PROMOTE).fails_with("SIGNATURE_MISSING");
-    assert!(run("plugin pull x --file x.rock").ok().contains("--allow-shadow"));
+    assert!(
+        run("plugin pull x --file x.rock")
+            .ok()
+            .contains("--allow-shadow")
+    );
     run("plugin sign x.rock --key kctl.key --allow-shadow").ok();
     run(&format!("{PROMOTE} --signature x.rock.minisig --dry-run")).ok();
     run(PROMOTE).fails_with("SIGNATURE_MISSING");
     run(&format!("{PROMOTE} --signature x.rock.minisig")).ok();
     assert_eq!(digest("prod"), digest("default"));
-    assert!(fs::read_to_string(text(&prod.node, "conf")).unwrap().contains("x_cache 1m"));
+    assert!(
+        fs::read_to_string(text(&prod.node, "conf"))
+            .unwrap()
+            .contains("x_cache 1m")
+    );
     assert!(run(PROMOTE).ok().contains("nothing to do"));
 
     // Neither a running nor a failed rollout gets further.
@@ -121,7 +163,8 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     cluster.wait_ended(id.trim());
     let old = run(PROMOTE);
     assert!(
-        old.err.contains("x 2.0.0 in default ended as Aborted") && old.out.contains("nothing to do"),
+        old.err.contains("x 2.0.0 in default ended as Aborted")
+            && old.out.contains("nothing to do"),
         "{old:?}"
     );
     run("plugin promote x@2.0.0 --from default --group prod").fails_with("runs x 1.0.0, not 2.0.0");
@@ -131,12 +174,23 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     run(PROMOTE).fails_with("PLUGIN_PINNED");
     run("plugin unpin x --group prod").ok();
     let as_operator_of = |group: &str| {
-        let created = run_json(&cluster, &format!("auth token create --role operator --group {group}"));
+        let created = run_json(
+            &cluster,
+            &format!("auth token create --role operator --group {group}"),
+        );
         let mut kctl = cluster.command(&PROMOTE.split(' ').collect::<Vec<_>>());
-        KctlOutput::from(kctl.env("KCTL_TOKEN", text(&created, "token")).output().unwrap())
+        KctlOutput::from(
+            kctl.env("KCTL_TOKEN", text(&created, "token"))
+                .output()
+                .unwrap(),
+        )
     };
     as_operator_of("default").fails_with("GROUP_NOT_ALLOWED");
-    assert!(as_operator_of("prod").ok().contains("x 2.0.0 is loaded on 1/1"));
+    assert!(
+        as_operator_of("prod")
+            .ok()
+            .contains("x 2.0.0 is loaded on 1/1")
+    );
     assert_eq!(digest("prod"), digest("default"));
 
     run("plugin undo x --all-nodes --yes").ok();
@@ -149,7 +203,12 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
     let cluster = Cluster::start(1, 1);
     let run = |words: &str| run(&cluster, words);
     let source = |version: &str, fields: &str, more: &[(&str, &str)]| {
-        let root = plugins::with_code(cluster.temp(), "x", version, "local lib = require 'acme.lib'");
+        let root = plugins::with_code(
+            cluster.temp(),
+            "x",
+            version,
+            "local lib = require 'acme.lib'",
+        );
         let schema = format!(
             "return {{ name = 'x', fields = {{ {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}"
         );
@@ -189,7 +248,13 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
     let listed = |key: &str| -> String {
         let changes = diff[key].as_array().unwrap().iter();
         changes
-            .map(|c| format!("{} {}; ", text(c, "change"), text(c, "path").replace("kong/plugins/x/", "")))
+            .map(|c| {
+                format!(
+                    "{} {}; ",
+                    text(c, "change"),
+                    text(c, "path").replace("kong/plugins/x/", "")
+                )
+            })
             .collect()
     };
     assert_eq!(
@@ -200,8 +265,16 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
         listed("fields"),
         "removed config.gone; changed config.hosts[]; added config.hosts[].port; changed config.ttl; "
     );
-    write(cluster.temp(), "x-2.0.0/kong/plugins/x/schema.lua", "error('no')");
-    assert!(run("plugin diff x x-2.0.0").ok().contains("cannot compare fields"));
+    write(
+        cluster.temp(),
+        "x-2.0.0/kong/plugins/x/schema.lua",
+        "error('no')",
+    );
+    assert!(
+        run("plugin diff x x-2.0.0")
+            .ok()
+            .contains("cannot compare fields")
+    );
     plugins::good(cluster.temp(), "y", "1.0.0");
     run("plugin diff x y-1.0.0").fails_with("NAME_MISMATCH");
 
@@ -210,8 +283,14 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
     run("plugin pull x@3").fails_with("it has 1.0.0-rc.1");
     let pulled = run_json(&cluster, "plugin pull x@1.0.0-rc.1");
     let rock = text(&pulled, "file");
-    assert_eq!(pulled["install_options"], json!(["--as-version 1.0.0-rc.1"]));
-    assert_eq!(run_json(&cluster, &format!("plugin pack {rock} --file again.rock"))["digest"], digest);
+    assert_eq!(
+        pulled["install_options"],
+        json!(["--as-version 1.0.0-rc.1"])
+    );
+    assert_eq!(
+        run_json(&cluster, &format!("plugin pack {rock} --file again.rock"))["digest"],
+        digest
+    );
     let read = |name: &str| fs::read_to_string(cluster.temp().join(name)).unwrap();
     assert_eq!(read(&format!("{rock}.minisig")), read("x-1.0.0.minisig"));
 }

@@ -28,7 +28,10 @@ fn references(cluster: &Cluster, node: &Value) -> Option<usize> {
 /// Checks all nodes once. No files may be deleted while any node lists or runs the plugin, and no node may drop the
 /// plugin while an entity of it exists.
 fn look(cluster: &Cluster, nodes: &[Value], watched: &[NodeInvariants]) -> Result<(), String> {
-    watched.iter().try_for_each(|node| node.look().map_err(|e| format!("{}: {e}", node.conf.display())))?;
+    watched.iter().try_for_each(|node| {
+        node.look()
+            .map_err(|e| format!("{}: {e}", node.conf.display()))
+    })?;
     // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
     let gone = nodes.iter().find(|n| cluster.files(n, NAME).is_empty());
     let listed = nodes.iter().find(|n| cluster.directive(n).contains(NAME));
@@ -43,7 +46,10 @@ fn look(cluster: &Cluster, nodes: &[Value], watched: &[NodeInvariants]) -> Resul
     if let Some(dropped) = dropped
         && let Some(left @ 1..) = nodes.iter().find_map(|n| references(cluster, n))
     {
-        return Err(format!("{} dropped the plugin while it has {left} entities", dropped["id"]));
+        return Err(format!(
+            "{} dropped the plugin while it has {left} entities",
+            dropped["id"]
+        ));
     }
     Ok(())
 }
@@ -53,7 +59,8 @@ fn kill_some(cluster: &Cluster, dice: &mut Dice) -> u64 {
     let dev = cluster.dev();
     let pids = |list: &str, key: &str| -> Vec<Value> {
         let all = dev[list].as_array().unwrap().iter().map(|p| p[key].clone());
-        all.filter(|pid| pid.as_u64().is_some_and(|pid| pid > 0)).collect()
+        all.filter(|pid| pid.as_u64().is_some_and(|pid| pid > 0))
+            .collect()
     };
     let (members, agents) = (pids("members", "pid"), pids("nodes", "agent_pid"));
     let victims = match dice.below(12) {
@@ -83,22 +90,34 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
         assert_eq!(cluster.install(&source).code, 0, "{again}");
         for n in 0..3 {
             let body = json!({"name": NAME, "config": {"header": format!("x-{n}")}, "instance_name": format!("i{n}")});
-            let path = if n == 0 { "/plugins".to_owned() } else { format!("/services/s{n}/plugins") };
+            let path = if n == 0 {
+                "/plugins".to_owned()
+            } else {
+                format!("/services/s{n}/plugins")
+            };
             let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
             let service = json!({"name": format!("s{n}"), "url": "http://127.0.0.1:9"});
-            let _exists =
-                request(reqwest::Method::POST, &format!("{admin}/services"), Some(service)).unwrap();
+            let _exists = request(
+                reqwest::Method::POST,
+                &format!("{admin}/services"),
+                Some(service),
+            )
+            .unwrap();
             let (code, answer) =
                 request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap();
             assert_eq!(code, 201, "{answer}");
         }
         let nodes = cluster.nodes();
-        let watched: Vec<_> = nodes.iter().map(|n| NodeInvariants::new(n, NAME, &releases)).collect();
+        let watched: Vec<_> = nodes
+            .iter()
+            .map(|n| NodeInvariants::new(n, NAME, &releases))
+            .collect();
         done.store(false, Ordering::Relaxed);
         let id = std::thread::scope(|threads| {
             let watcher = threads.spawn(|| {
                 while !done.load(Ordering::Relaxed) {
-                    look(&cluster, &nodes, &watched).unwrap_or_else(|wrong| panic!("{wrong}\n{again}"));
+                    look(&cluster, &nodes, &watched)
+                        .unwrap_or_else(|wrong| panic!("{wrong}\n{again}"));
                     looks.fetch_add(1, Ordering::Relaxed);
                 }
             });
@@ -119,7 +138,10 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
             }
             let view = cluster.wait_ended(&id);
             done.store(true, Ordering::Relaxed);
-            assert!(watcher.join().is_ok(), "see the panic of the watcher\n{again}");
+            assert!(
+                watcher.join().is_ok(),
+                "see the panic of the watcher\n{again}"
+            );
             assert_eq!(view["phase"], "Succeeded", "{view:#}\n{again}");
             println!("{died} processes killed during one removal");
             id

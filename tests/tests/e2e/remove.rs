@@ -9,9 +9,13 @@ use serde_json::{Value, json};
 /// Enables `plugin` on a route, through the Admin API of the first node. Returns the entity's id.
 fn use_on_route(cluster: &Cluster, plugin: &str) -> String {
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
-    let post =
-        |path: &str, body| request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap();
-    let _exists = post("/services", json!({"name": "s", "url": "http://127.0.0.1:9"}));
+    let post = |path: &str, body| {
+        request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap()
+    };
+    let _exists = post(
+        "/services",
+        json!({"name": "s", "url": "http://127.0.0.1:9"}),
+    );
     let _exists = post("/services/s/routes", json!({"name": "r", "paths": ["/r"]}));
     let (code, entity) = post("/routes/r/plugins", json!({"name": plugin}));
     assert_eq!(code, 201, "{entity}");
@@ -21,11 +25,20 @@ fn use_on_route(cluster: &Cluster, plugin: &str) -> String {
 fn references(cluster: &Cluster, plugin: &str) -> usize {
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
     let (_, list) = get(&format!("{admin}/plugins")).unwrap();
-    list["data"].as_array().map_or(0, |d| d.iter().filter(|p| p["name"] == plugin).count())
+    list["data"]
+        .as_array()
+        .map_or(0, |d| d.iter().filter(|p| p["name"] == plugin).count())
 }
 
 fn detached_remove(cluster: &Cluster, plugin: &str) -> String {
-    let ran = cluster.kctl(&["plugin", "remove", plugin, "--all-nodes", "--yes", "--detach"]);
+    let ran = cluster.kctl(&[
+        "plugin",
+        "remove",
+        plugin,
+        "--all-nodes",
+        "--yes",
+        "--detach",
+    ]);
     assert_eq!(ran.code, 0, "{ran:?}");
     ran.out.trim().to_owned()
 }
@@ -34,7 +47,12 @@ fn detached_remove(cluster: &Cluster, plugin: &str) -> String {
 fn the_steps_of_a_removal_run_in_order() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp().to_owned();
-    assert_eq!(cluster.install(&plugins::good(&root, "golden", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "golden", "1.0.0"))
+            .code,
+        0
+    );
     use_on_route(&cluster, "golden");
     let id = detached_remove(&cluster, "golden");
     // Check all the time that nothing of a later step shows before the earlier step is complete.
@@ -42,12 +60,23 @@ fn the_steps_of_a_removal_run_in_order() {
         let nodes = cluster.nodes();
         // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
         let some_files_gone = nodes.iter().any(|n| cluster.files(n, "golden").is_empty());
-        let some_directive = nodes.iter().any(|n| !cluster.directive(n).contains("golden"));
-        let all_directives = nodes.iter().all(|n| !cluster.directive(n).contains("golden"));
+        let some_directive = nodes
+            .iter()
+            .any(|n| !cluster.directive(n).contains("golden"));
+        let all_directives = nodes
+            .iter()
+            .all(|n| !cluster.directive(n).contains("golden"));
         if some_directive {
-            assert_eq!(references(&cluster, "golden"), 0, "a node dropped the plugin while it had an entity");
+            assert_eq!(
+                references(&cluster, "golden"),
+                0,
+                "a node dropped the plugin while it had an entity"
+            );
         }
-        assert!(!some_files_gone || all_directives, "files were deleted while a node listed the plugin");
+        assert!(
+            !some_files_gone || all_directives,
+            "files were deleted while a node listed the plugin"
+        );
         let view = cluster.operation(&id);
         matches!(view["phase"].as_str(), Some("Succeeded" | "Failed")).then_some(view)
     });
@@ -63,10 +92,18 @@ fn the_steps_of_a_removal_run_in_order() {
 fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let root = cluster.temp().to_owned();
-    assert_eq!(cluster.install(&plugins::good(&root, "golden", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "golden", "1.0.0"))
+            .code,
+        0
+    );
     let asked = ["plugin", "remove", "golden", "--all-nodes", "--dry-run"];
     let preview = || cluster.json(&asked)["preview"].clone();
-    assert_eq!((&preview()["references"], &preview()["unknown"]), (&json!(0), &Value::Null));
+    assert_eq!(
+        (&preview()["references"], &preview()["unknown"]),
+        (&json!(0), &Value::Null)
+    );
     let id = use_on_route(&cluster, "golden");
     let found = preview();
     assert_eq!(found["references"], 1, "{found:#}");
@@ -74,7 +111,11 @@ fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
     assert_eq!(found["entities"][0]["scope"], "route");
     assert_eq!(found["entities"][0]["attached_to"], json!(["route r"]));
     let ran = cluster.kctl(&asked);
-    assert!(ran.out.contains("golden 1.0.0 is used by 1 route: route r."), "{ran:?}");
+    assert!(
+        ran.out
+            .contains("golden 1.0.0 is used by 1 route: route r."),
+        "{ran:?}"
+    );
     assert!(ran.out.contains("1 route loses it"), "{ran:?}");
     // A dry run starts and deletes nothing.
     assert_eq!(references(&cluster, "golden"), 1);
@@ -86,12 +127,20 @@ fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
         (preview()["unknown"]["code"] == "ADMIN_API_UNREACHABLE").then_some(())
     });
     let ran = cluster.kctl(&asked);
-    assert!(ran.out.contains("not known: no Admin API of group default answers"), "{ran:?}");
+    assert!(
+        ran.out
+            .contains("not known: no Admin API of group default answers"),
+        "{ran:?}"
+    );
 }
 
 fn waiting_nodes(view: &Value) -> Vec<String> {
     let waiting = view["waiting_on"].as_array().cloned().unwrap_or_default();
-    let mut nodes: Vec<_> = waiting.iter().filter_map(|w| w["node"].as_str()).map(str::to_owned).collect();
+    let mut nodes: Vec<_> = waiting
+        .iter()
+        .filter_map(|w| w["node"].as_str())
+        .map(str::to_owned)
+        .collect();
     nodes.dedup();
     nodes
 }
@@ -101,7 +150,12 @@ fn waiting_nodes(view: &Value) -> Vec<String> {
 fn held_by_a_kong(reason: &str, hold: impl Fn(&Value), heal: impl Fn(&Value)) {
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
     let root = cluster.temp().to_owned();
-    assert_eq!(cluster.install(&plugins::good(&root, "golden", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "golden", "1.0.0"))
+            .code,
+        0
+    );
     use_on_route(&cluster, "golden");
     let held = cluster.nodes()[2].clone();
     hold(&held);
@@ -112,7 +166,10 @@ fn held_by_a_kong(reason: &str, hold: impl Fn(&Value), heal: impl Fn(&Value)) {
         (named && view["waiting_on"][0]["reason"] == reason).then_some(())
     });
     assert!(
-        cluster.nodes().iter().all(|n| !cluster.files(n, "golden").is_empty()),
+        cluster
+            .nodes()
+            .iter()
+            .all(|n| !cluster.files(n, "golden").is_empty()),
         "files were deleted while a node was missing"
     );
     heal(&held);
@@ -124,7 +181,10 @@ fn held_by_a_kong(reason: &str, hold: impl Fn(&Value), heal: impl Fn(&Value)) {
 }
 
 fn kong(node: &Value, args: &[&str]) {
-    let done = std::process::Command::new(node["kong"].as_str().unwrap()).args(args).output().unwrap();
+    let done = std::process::Command::new(node["kong"].as_str().unwrap())
+        .args(args)
+        .output()
+        .unwrap();
     assert!(done.status.success(), "{args:?}: {done:?}");
 }
 
@@ -132,51 +192,105 @@ fn kong(node: &Value, args: &[&str]) {
 fn a_removal_waits_for_a_stopped_kong_and_names_its_node() {
     let text = |node: &Value, key: &str| node[key].as_str().unwrap().to_owned();
     held_by_a_kong("KONG_DOWN", stop_kong, |node| {
-        kong(node, &["start", "-c", &text(node, "conf"), "-p", &text(node, "prefix")])
+        kong(
+            node,
+            &[
+                "start",
+                "-c",
+                &text(node, "conf"),
+                "-p",
+                &text(node, "prefix"),
+            ],
+        )
     });
 }
 
 #[test]
 fn a_removal_waits_for_a_frozen_kong_and_names_its_node() {
-    held_by_a_kong("KONG_STOPPED", |node| hold(&node["kong_pid"]), |node| signal(&node["kong_pid"], "CONT"));
+    held_by_a_kong(
+        "KONG_STOPPED",
+        |node| hold(&node["kong_pid"]),
+        |node| signal(&node["kong_pid"], "CONT"),
+    );
 }
 
 #[test]
 fn an_entity_created_during_a_removal_is_deleted_too() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp().to_owned();
-    assert_eq!(cluster.install(&plugins::good(&root, "golden", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "golden", "1.0.0"))
+            .code,
+        0
+    );
     // Stop the agent of one node, so that its Kong keeps the plugin.
     let keeper = cluster.nodes()[2].clone();
     hold(&keeper["agent_pid"]);
     let id = detached_remove(&cluster, "golden");
     until("the other nodes to drop the plugin", || {
         let others = &cluster.nodes()[..2];
-        others.iter().all(|n| cluster.loaded(n, "golden").is_none()).then_some(())
+        others
+            .iter()
+            .all(|n| cluster.loaded(n, "golden").is_none())
+            .then_some(())
     });
     // Configure the plugin again, through the node that still has it.
     let url = format!("{}/plugins", keeper["admin"].as_str().unwrap());
-    let (code, answer) = request(reqwest::Method::POST, &url, Some(json!({"name": "golden"}))).unwrap();
+    let (code, answer) =
+        request(reqwest::Method::POST, &url, Some(json!({"name": "golden"}))).unwrap();
     assert_eq!(code, 201, "{answer}");
     signal(&keeper["agent_pid"], "CONT");
     let view = cluster.wait_ended(&id);
     assert_eq!(view["phase"], "Succeeded", "{view:#}");
     let steps = view["steps"].as_array().unwrap();
-    assert!(steps.iter().filter(|s| s["name"] == "detach").count() >= 2, "{view:#}");
+    assert!(
+        steps.iter().filter(|s| s["name"] == "detach").count() >= 2,
+        "{view:#}"
+    );
     assert_eq!(references(&cluster, "golden"), 0);
-    assert!(cluster.nodes().iter().all(|n| cluster.files(n, "golden").is_empty()));
+    assert!(
+        cluster
+            .nodes()
+            .iter()
+            .all(|n| cluster.files(n, "golden").is_empty())
+    );
 }
 
 fn stopped_after(cluster: &Cluster, step: &str) -> String {
-    let ran =
-        cluster.kctl(&["plugin", "remove", "golden", "--all-nodes", "--yes", "--step", step, "-o", "json"]);
+    let ran = cluster.kctl(&[
+        "plugin",
+        "remove",
+        "golden",
+        "--all-nodes",
+        "--yes",
+        "--step",
+        step,
+        "-o",
+        "json",
+    ]);
     assert_eq!(ran.code, 0, "{ran:?}");
     let view: Value = serde_json::from_str(&ran.out).unwrap();
-    assert_eq!((&view["phase"], &view["waiting_on"][0]["reason"]), (&json!("Paused"), &json!("STEP_DONE")));
-    let (id, message) = (view["id"].as_str().unwrap(), view["waiting_on"][0]["message"].to_string());
-    assert!(message.contains(&format!("kctl operation resume {id}")), "{message}");
+    assert_eq!(
+        (&view["phase"], &view["waiting_on"][0]["reason"]),
+        (&json!("Paused"), &json!("STEP_DONE"))
+    );
+    let (id, message) = (
+        view["id"].as_str().unwrap(),
+        view["waiting_on"][0]["message"].to_string(),
+    );
+    assert!(
+        message.contains(&format!("kctl operation resume {id}")),
+        "{message}"
+    );
     assert!(message.contains("kctl operation abort"), "{message}");
-    assert!(cluster.nodes().iter().all(|n| !cluster.files(n, "golden").is_empty()), "files were deleted");
+    assert!(
+        cluster
+            .nodes()
+            .iter()
+            .all(|n| !cluster.files(n, "golden").is_empty()),
+        "files were deleted"
+    );
     assert_eq!(references(cluster, "golden"), 0);
     id.to_owned()
 }
@@ -185,21 +299,45 @@ fn stopped_after(cluster: &Cluster, step: &str) -> String {
 fn a_removal_stops_after_the_requested_step() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp().to_owned();
-    assert_eq!(cluster.install(&plugins::good(&root, "golden", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "golden", "1.0.0"))
+            .code,
+        0
+    );
     use_on_route(&cluster, "golden");
-    let ran = cluster.kctl(&["plugin", "remove", "golden", "--all-nodes", "--yes", "--step", "nowhere"]);
+    let ran = cluster.kctl(&[
+        "plugin",
+        "remove",
+        "golden",
+        "--all-nodes",
+        "--yes",
+        "--step",
+        "nowhere",
+    ]);
     assert_eq!(ran.code, 64, "{ran:?}");
     assert_eq!(references(&cluster, "golden"), 1);
 
     let id = stopped_after(&cluster, "detach");
-    let still =
-        |node: &Value| cluster.directive(node).contains("golden") && cluster.loaded(node, "golden").is_some();
+    let still = |node: &Value| {
+        cluster.directive(node).contains("golden") && cluster.loaded(node, "golden").is_some()
+    };
     assert!(cluster.nodes().iter().all(still), "a node dropped it");
     let ran = cluster.kctl(&["operation", "resume", &id]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(cluster.nodes().iter().all(|n| cluster.files(n, "golden").is_empty()));
+    assert!(
+        cluster
+            .nodes()
+            .iter()
+            .all(|n| cluster.files(n, "golden").is_empty())
+    );
 
-    assert_eq!(cluster.install(&plugins::good(&root, "golden", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "golden", "1.0.0"))
+            .code,
+        0
+    );
     let entity = use_on_route(&cluster, "golden");
     let id = stopped_after(&cluster, "disable");
     let gone = |node: &Value| {
@@ -209,7 +347,10 @@ fn a_removal_stops_after_the_requested_step() {
     let ran = cluster.kctl(&["operation", "abort", &id]);
     assert_eq!(ran.code, 3, "{ran:?}");
     assert_eq!(cluster.operation(&id)["phase"], "Compensated");
-    assert!(cluster.nodes().iter().all(still), "a node did not get it back");
+    assert!(
+        cluster.nodes().iter().all(still),
+        "a node did not get it back"
+    );
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
     assert_eq!(get(&format!("{admin}/plugins/{entity}")).unwrap().0, 200);
 }
@@ -220,7 +361,12 @@ fn a_disabled_plugin_can_be_enabled_again() {
     let root = cluster.temp().to_owned();
     let ran = cluster.kctl(&["plugin", "enable", "golden"]);
     assert_eq!(ran.code, 5, "{ran:?}");
-    assert_eq!(cluster.install(&plugins::good(&root, "golden", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "golden", "1.0.0"))
+            .code,
+        0
+    );
     let entity = use_on_route(&cluster, "golden");
     let ran = cluster.kctl(&["plugin", "enable", "golden"]);
     assert_eq!(ran.code, 0, "{ran:?}");
@@ -257,23 +403,41 @@ fn comes_and_goes_on(version: &str) {
         let ran = cluster.kctl(args);
         assert_eq!(ran.code, 0, "{version}: {args:?}: {ran:?}");
     };
-    assert_eq!(cluster.install(&plugins::good(&root, "golden", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(&root, "golden", "1.0.0"))
+            .code,
+        0
+    );
     let entity = use_on_route(&cluster, "golden");
     let tried = cluster.json(&["plugin", "remove", "golden", "--all-nodes", "--dry-run"]);
-    assert_eq!(tried["preview"]["entities"][0]["attached_to"], json!(["route r"]), "{version}: {tried:#}");
+    assert_eq!(
+        tried["preview"]["entities"][0]["attached_to"],
+        json!(["route r"]),
+        "{version}: {tried:#}"
+    );
     let is_there = || {
         let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
         get(&format!("{admin}/plugins/{entity}")).unwrap().0 == 200
     };
 
     done(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
-    assert!(!is_there() && cluster.loaded_on("golden") == [None, None], "{version}: disabled");
+    assert!(
+        !is_there() && cluster.loaded_on("golden") == [None, None],
+        "{version}: disabled"
+    );
     done(&["plugin", "enable", "golden"]);
     assert!(is_there(), "{version}: enabled");
     done(&["plugin", "remove", "golden", "--all-nodes", "--yes"]);
-    assert!(!is_there() && cluster.loaded_on("golden") == [None, None], "{version}: removed");
+    assert!(
+        !is_there() && cluster.loaded_on("golden") == [None, None],
+        "{version}: removed"
+    );
     done(&["plugin", "undo", "golden", "--all-nodes"]);
-    assert!(is_there() && cluster.loaded_on("golden").iter().all(Option::is_some), "{version}: undone");
+    assert!(
+        is_there() && cluster.loaded_on("golden").iter().all(Option::is_some),
+        "{version}: undone"
+    );
 }
 
 #[test]

@@ -28,7 +28,9 @@ impl Home {
         let proxy = WebServer::start(&directory.path().join("public"), None);
         let home = Self(directory, proxy);
         home.configure("servers = ['server']");
-        rocks.iter().for_each(|rock| drop(rock.publish(&home.path("server"))));
+        rocks
+            .iter()
+            .for_each(|rock| drop(rock.publish(&home.path("server"))));
         home
     }
 
@@ -43,10 +45,21 @@ impl Home {
     /// Runs a command line in the home directory.
     fn run(&self, program: impl AsRef<Path>, line: &str) -> KctlOutput {
         let mut command = Command::new(program.as_ref());
-        command.args(line.split_whitespace()).current_dir(self.0.path()).env_clear();
-        command.env("HOME", self.0.path()).env("KCTL_CONFIG", self.path("config.toml"));
-        command.env("all_proxy", &self.1.url).env("no_proxy", "127.0.0.1");
-        command.env("PATH", std::env::var_os("PATH").unwrap()).output().unwrap().into()
+        command
+            .args(line.split_whitespace())
+            .current_dir(self.0.path())
+            .env_clear();
+        command
+            .env("HOME", self.0.path())
+            .env("KCTL_CONFIG", self.path("config.toml"));
+        command
+            .env("all_proxy", &self.1.url)
+            .env("no_proxy", "127.0.0.1");
+        command
+            .env("PATH", std::env::var_os("PATH").unwrap())
+            .output()
+            .unwrap()
+            .into()
     }
 
     fn plugin(&self, line: &str) -> KctlOutput {
@@ -56,19 +69,28 @@ impl Home {
     /// Packs a plugin. Returns its version, and the version that each test library in the release states.
     #[track_caller]
     fn packed(&self, line: &str) -> String {
-        let json = self.plugin(&format!("pack {line} --file packed.rock -o json")).ok();
+        let json = self
+            .plugin(&format!("pack {line} --file packed.rock -o json"))
+            .ok();
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
 
         let rock = RockContents::read(&self.path("packed.rock"), &NoEvaluator).unwrap();
-        let libraries =
-            rock.modules.iter().filter(|(path, _)| !path.starts_with("kong/")).map(|(path, text)| {
+        let libraries = rock
+            .modules
+            .iter()
+            .filter(|(path, _)| !path.starts_with("kong/"))
+            .map(|(path, text)| {
                 format!(
                     ", {} {}",
                     path.trim_end_matches(".lua"),
                     String::from_utf8_lossy(text).split('"').nth(1).unwrap()
                 )
             });
-        format!("{}{}", json["version"].as_str().unwrap(), libraries.collect::<String>())
+        format!(
+            "{}{}",
+            json["version"].as_str().unwrap(),
+            libraries.collect::<String>()
+        )
     }
 
     fn has(&self, program: &str) -> bool {
@@ -83,7 +105,12 @@ impl Home {
 /// The plugin `guard`, which needs `middle`, which needs `bottom`.
 fn chain() -> Vec<TestRock> {
     vec![
-        TestRock::plugin("guard", "1.0.0-1", &["lua >= 5.1", "middle ~> 2"], Some("middle")),
+        TestRock::plugin(
+            "guard",
+            "1.0.0-1",
+            &["lua >= 5.1", "middle ~> 2"],
+            Some("middle"),
+        ),
         TestRock::library("middle", "2.1-1", &["bottom"]),
         TestRock::library("bottom", "0.3-1", &[]),
     ]
@@ -94,5 +121,8 @@ const CHAIN: &str = "1.0.0, bottom 0.3-1, middle 2.1-1";
 /// Checks that a command failed, and that its error has all of these words.
 #[track_caller]
 fn refused(ran: &KctlOutput, words: &[&str]) {
-    assert!(ran.code != 0 && words.iter().all(|word| ran.err.contains(word)), "{words:?}: {ran:?}");
+    assert!(
+        ran.code != 0 && words.iter().all(|word| ran.err.contains(word)),
+        "{words:?}: {ran:?}"
+    );
 }

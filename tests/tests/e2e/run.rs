@@ -23,7 +23,9 @@ const THROWS: &str = "function Handler:access(conf) return conf.limits.minute en
 /// A cluster whose plugin `moody` 1.0.0 is in use.
 fn with_plugin() -> Cluster {
     let cluster = Cluster::start(1, 1);
-    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "moody");
     cluster
 }
@@ -35,7 +37,12 @@ fn until_serves(pod: &Pod, version: &str) {
 }
 
 fn node_ids(cluster: &Cluster) -> Vec<Value> {
-    cluster.json(&["status"])["nodes"].as_array().unwrap().iter().map(|node| node["id"].clone()).collect()
+    cluster.json(&["status"])["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|node| node["id"].clone())
+        .collect()
 }
 
 /// A silent node is forgotten too, but later.
@@ -79,20 +86,33 @@ fn plugins_come_change_and_go_in_one_kong_process() {
     let mut container = pod.start(&cluster);
     let master = container.master();
 
-    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "moody");
     until_serves(&pod, "1.0.0");
-    cluster.install(&plugins::good(cluster.temp(), "moody", "2.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
+        .ok();
     until_serves(&pod, "2.0.0");
     assert_eq!(pod.view(&cluster).unwrap()["conditions"], json!([]));
 
     // Only the pod has traffic, so only its standard error can show the errors.
     let clients = Clients::of(std::slice::from_ref(&pod.node));
-    let thrown = cluster.install(&plugins::with_code(cluster.temp(), "moody", "3.0.0", THROWS));
+    let thrown = cluster.install(&plugins::with_code(
+        cluster.temp(),
+        "moody",
+        "3.0.0",
+        THROWS,
+    ));
     assert!(thrown.err.contains("pod failed"), "{thrown:?}");
     thrown.fails_with("PLUGIN_THROWS");
     until_serves(&pod, "2.0.0");
-    assert!(container.said().contains("handler.lua:2: attempt to index field 'limits'"));
+    assert!(
+        container
+            .said()
+            .contains("handler.lua:2: attempt to index field 'limits'")
+    );
     drop(clients);
 
     fs::write(pod.path("prefix/poison"), "").unwrap();
@@ -111,7 +131,9 @@ fn plugins_come_change_and_go_in_one_kong_process() {
 #[test]
 fn the_hook_serves_an_init_container_and_then_the_proxy() {
     let cluster = with_plugin();
-    cluster.install(&plugins::good(cluster.temp(), "second", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "second", "1.0.0"))
+        .ok();
     let mut pod = Pod::new(&cluster, "pod");
     let volume = pod.unset("KCTL_DIR").unwrap();
     for _ in 0..2 {
@@ -124,11 +146,15 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     pod.set("KONG_PG_HOST_FILE", &pod.path("host"));
     let entrypoint = entrypoint(&pod);
 
-    let other = pod.command(&[&script(&pod, "other.sh", "echo $KONG_PLUGINS")]).output().unwrap();
+    let other = pod
+        .command(&[&script(&pod, "other.sh", "echo $KONG_PLUGINS")])
+        .output()
+        .unwrap();
     assert_eq!(KctlOutput::from(other).ok(), "bundled\n");
 
     let kong = pod.kong();
-    let wait_for_db = format!("export KONG_NGINX_DAEMON=on KONG_PREFIX=$PWD/job; {kong} start; {kong} stop");
+    let wait_for_db =
+        format!("export KONG_NGINX_DAEMON=on KONG_PREFIX=$PWD/job; {kong} start; {kong} stop");
     let mut job = pod.spawn(pod.command(&[&entrypoint, "bash", "-ec", &wait_for_db]));
     assert_eq!(job.exit_code(), Some(0));
     assert_eq!(node_ids(&cluster), ["kong-1"]);
@@ -137,17 +163,39 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     pod.until_up(&cluster);
     until_serves(&pod, "1.0.0");
     let environment = fs::read_to_string(pod.path("environment")).unwrap();
-    assert!(environment.contains("KONG_PLUGINS=bundled,moody,second\n"), "{environment}");
-    assert!(environment.contains(&format!("KONG_LUA_PACKAGE_PATH={volume}/lua/")), "{environment}");
-    assert!(!environment.contains("KCTL_JOIN_TOKEN") && !environment.contains("BASH_ENV"), "{environment}");
+    assert!(
+        environment.contains("KONG_PLUGINS=bundled,moody,second\n"),
+        "{environment}"
+    );
+    assert!(
+        environment.contains(&format!("KONG_LUA_PACKAGE_PATH={volume}/lua/")),
+        "{environment}"
+    );
+    assert!(
+        !environment.contains("KCTL_JOIN_TOKEN") && !environment.contains("BASH_ENV"),
+        "{environment}"
+    );
     until("both plugins to be proven", || {
         let plugins = pod.view(&cluster)?["plugins"].as_array()?.clone();
-        (plugins.iter().filter(|plugin| plugin["stage"] == "Enabled").count() == 2).then_some(())
+        (plugins
+            .iter()
+            .filter(|plugin| plugin["stage"] == "Enabled")
+            .count()
+            == 2)
+            .then_some(())
     });
-    assert!(!container.said().contains("SIGHUP"), "the proof needs no reload");
+    assert!(
+        !container.said().contains("SIGHUP"),
+        "the proof needs no reload"
+    );
 
     let _clients = Clients::of(std::slice::from_ref(&pod.node));
-    let thrown = cluster.install(&plugins::with_code(cluster.temp(), "moody", "2.0.0", THROWS));
+    let thrown = cluster.install(&plugins::with_code(
+        cluster.temp(),
+        "moody",
+        "2.0.0",
+        THROWS,
+    ));
     thrown.fails_with("PLUGIN_THROWS");
 
     let quit = pod.command(&[kong, "quit", "--wait=1"]).spawn();
@@ -164,7 +212,11 @@ fn a_job_gets_the_plugins_and_registers_nothing() {
 
     run(&[pod.kong(), "migrations", "up"]).ok();
     let ran = run(&["sh", "-c", "echo $KONG_PLUGINS $KCTL_JOIN_TOKEN; exit 7"]);
-    assert_eq!((ran.code, ran.out.as_str()), (7, "bundled,moody\n"), "{ran:?}");
+    assert_eq!(
+        (ran.code, ran.out.as_str()),
+        (7, "bundled,moody\n"),
+        "{ran:?}"
+    );
     let missing = cluster.temp().join("no-such-command");
     run(&[missing.to_str().unwrap()]).fails_with("KONG_NOT_FOUND");
     assert_eq!(node_ids(&cluster), ["kong-1"]);
@@ -173,7 +225,9 @@ fn a_job_gets_the_plugins_and_registers_nothing() {
 #[test]
 fn the_agent_repairs_a_reload_with_the_containers_variables() {
     let cluster = Cluster::start(1, 1);
-    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .ok();
     let mut pod = Pod::new(&cluster, "pod");
     let container = pod.start(&cluster);
     let until_repaired = |pod: &Pod, reloads: usize| {
@@ -187,7 +241,9 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
             (is_prepared && has_reloaded && is_loaded).then_some(())
         });
     };
-    until("the proof", || (pod.view(&cluster)?["plugins"][0]["stage"] == "Enabled").then_some(()));
+    until("the proof", || {
+        (pod.view(&cluster)?["plugins"][0]["stage"] == "Enabled").then_some(())
+    });
 
     // This reload succeeds without the plugin.
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
@@ -203,7 +259,12 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
     until_repaired(&pod, 3);
 
-    let kept = pod.under_run(&["sh", "-c", "echo $KONG_PLUGINS"]).output().unwrap();
+    let kept = pod
+        .under_run(&["sh", "-c", "echo $KONG_PLUGINS"])
+        .output()
+        .unwrap();
     assert_eq!(KctlOutput::from(kept).ok(), "bundled,moody\n");
-    cluster.install(&plugins::good(cluster.temp(), "moody", "2.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
+        .ok();
 }

@@ -46,9 +46,16 @@ fn play(script: &Script) -> Result<(), Failure> {
         typed.push(user.take_command_lines());
         if let Err(panic) = outcome {
             user.gateway.print_logs();
-            let script = Script { setup: script.setup, commands: script.commands[..typed.len()].to_vec() };
+            let script = Script {
+                setup: script.setup,
+                commands: script.commands[..typed.len()].to_vec(),
+            };
             let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
-            return Err(Failure { script, typed, message });
+            return Err(Failure {
+                script,
+                typed,
+                message,
+            });
         }
     }
     Ok(())
@@ -58,7 +65,11 @@ fn play(script: &Script) -> Result<(), Failure> {
 fn shrink(mut failure: Failure) -> Failure {
     let mut tried = Vec::new();
     for _ in 0..number("KCTL_TEST_SHRINKS", 6) {
-        let Some(shorter) = failure.script.shortenings().find(|script| !tried.contains(script)) else {
+        let Some(shorter) = failure
+            .script
+            .shortenings()
+            .find(|script| !tried.contains(script))
+        else {
             break;
         };
         match play(&shorter) {
@@ -74,10 +85,18 @@ fn assert_passes(script: &Script) {
         return;
     }
     let Err(failure) = play(script) else {
-        return println!("{} commands passed on: {}", script.commands.len(), script.setup);
+        return println!(
+            "{} commands passed on: {}",
+            script.commands.len(),
+            script.setup
+        );
     };
 
-    let Failure { script, typed, message } = shrink(failure);
+    let Failure {
+        script,
+        typed,
+        message,
+    } = shrink(failure);
     let mut text = script.setup.to_string();
     for (command, lines) in script.commands.iter().zip(typed) {
         text += &format!("\n{:18} # {}", command.as_str(), lines.join("; "));
@@ -116,10 +135,14 @@ fn a_rollback_and_the_fix_pass_the_limit_on_old_workers() {
 
 #[test]
 fn an_upgrade_does_not_begin_at_the_limit_on_old_workers() {
-    let script =
-        Script::parse("postgres cluster lua few-routes websockets install set-key install install install");
+    let script = Script::parse(
+        "postgres cluster lua few-routes websockets install set-key install install install",
+    );
     let mut user = User::of(script.setup);
-    script.commands.into_iter().for_each(|command| user.run(command));
+    script
+        .commands
+        .into_iter()
+        .for_each(|command| user.run(command));
     user.assert_change_waits_for_old_workers();
 }
 
@@ -155,5 +178,7 @@ fn many_seeds_keep_the_laws() {
 #[test]
 #[ignore = "needs KCTL_TEST_SCRIPT"]
 fn a_given_script_keeps_the_laws() {
-    assert_passes(&Script::parse(&std::env::var("KCTL_TEST_SCRIPT").expect("KCTL_TEST_SCRIPT")));
+    assert_passes(&Script::parse(
+        &std::env::var("KCTL_TEST_SCRIPT").expect("KCTL_TEST_SCRIPT"),
+    ));
 }

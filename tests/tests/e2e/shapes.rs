@@ -36,7 +36,9 @@ fn declare(node: &Value, plugins: &str) {
     let routes = format!("  routes:\n  - name: r\n    paths: [/r]\n{plugins}");
     fs::write(
         file,
-        format!("_format_version: '3.0'\nservices:\n- name: s\n  url: http://127.0.0.1:9\n{routes}"),
+        format!(
+            "_format_version: '3.0'\nservices:\n- name: s\n  url: http://127.0.0.1:9\n{routes}"
+        ),
     )
     .unwrap();
 }
@@ -48,13 +50,28 @@ fn nodes_without_a_database_keep_their_own_configuration() {
     for node in &nodes {
         declare(node, "");
         let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
-        reshape(node, &[("database", "off"), ("declarative_config", file.to_str().unwrap())]);
+        reshape(
+            node,
+            &[
+                ("database", "off"),
+                ("declarative_config", file.to_str().unwrap()),
+            ],
+        );
     }
     let uses = "    plugins:\n    - name: golden\n";
     comes(&cluster, "golden", || {
         for node in &nodes {
             declare(node, uses);
-            kong(node, &["reload", "-p", text(node, "prefix"), "-c", text(node, "conf")]);
+            kong(
+                node,
+                &[
+                    "reload",
+                    "-p",
+                    text(node, "prefix"),
+                    "-c",
+                    text(node, "conf"),
+                ],
+            );
         }
     });
     let preview = cluster.kctl(&["plugin", "remove", "golden", "--all-nodes", "--dry-run"]);
@@ -63,12 +80,23 @@ fn nodes_without_a_database_keep_their_own_configuration() {
         let line = format!("{}: {}", text(node, "id"), file.display());
         assert!(preview.out.contains(&line), "{preview:?}");
     }
-    let begun = cluster.kctl(&["plugin", "remove", "golden", "--all-nodes", "--yes", "--detach"]);
+    let begun = cluster.kctl(&[
+        "plugin",
+        "remove",
+        "golden",
+        "--all-nodes",
+        "--yes",
+        "--detach",
+    ]);
     let id = begun.out.trim();
     until("the removal to wait for the declarative file", || {
         (cluster.operation(id)["waiting_on"][0]["reason"] == "DECLARED_IN_FILE").then_some(())
     });
-    assert!(nodes.iter().all(|node| cluster.directive(node).contains("golden")));
+    assert!(
+        nodes
+            .iter()
+            .all(|node| cluster.directive(node).contains("golden"))
+    );
     nodes.iter().for_each(|node| declare(node, ""));
     assert_eq!(cluster.wait_ended(id)["phase"], "Succeeded");
     until_served(&nodes, None);
@@ -92,21 +120,29 @@ fn start_from_environment(node: &Value, settings: &str, more: &[(&str, &str)]) {
 fn settings_from_the_environment_are_kept() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
-    let settings: Vec<_> = nodes.iter().map(|node| fs::read_to_string(text(node, "conf")).unwrap()).collect();
+    let settings: Vec<_> = nodes
+        .iter()
+        .map(|node| fs::read_to_string(text(node, "conf")).unwrap())
+        .collect();
     let restart = |more: &[(&str, &str)]| {
         for (node, settings) in nodes.iter().zip(&settings) {
             stop_kong(node);
             start_from_environment(node, settings, more);
         }
     };
-    nodes.iter().for_each(|node| fs::write(text(node, "conf"), "# see the environment\n").unwrap());
+    nodes
+        .iter()
+        .for_each(|node| fs::write(text(node, "conf"), "# see the environment\n").unwrap());
     restart(&[]);
     comes(&cluster, "golden", || use_on_route(&cluster, "golden"));
     goes(&cluster, "golden");
 
     restart(&[("KONG_PLUGINS", "bundled")]);
     let named = cluster.install(&plugins::good(cluster.temp(), "hidden", "1.0.0"));
-    assert!(format!("{named:?}").contains("KONG_PLUGINS=bundled,hidden"), "{named:?}");
+    assert!(
+        format!("{named:?}").contains("KONG_PLUGINS=bundled,hidden"),
+        "{named:?}"
+    );
 }
 
 #[test]
@@ -118,17 +154,40 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     let installed = cluster.install(&first);
     assert_eq!(installed.code, 0, "{installed:?}");
     let node = cluster.nodes()[0].clone();
-    assert!(state(&node).contains("tabled: 000_base\n"), "{}", state(&node));
+    assert!(
+        state(&node).contains("tabled: 000_base\n"),
+        "{}",
+        state(&node)
+    );
     use_on_route(&cluster, "tabled");
-    let next = plugins::with_tables(&root, "tabled", "2.0.0", &[("000_base", false), ("001_more", true)]);
+    let next = plugins::with_tables(
+        &root,
+        "tabled",
+        "2.0.0",
+        &[("000_base", false), ("001_more", true)],
+    );
     let upgraded = cluster.install(&next);
     assert_eq!(upgraded.code, 0, "{upgraded:?}");
-    until("the second part to run", || state(&node).contains("tabled: 000_base, 001_more\n").then_some(()));
+    until("the second part to run", || {
+        state(&node)
+            .contains("tabled: 000_base, 001_more\n")
+            .then_some(())
+    });
     let plain = cluster.install(&plugins::good(&root, "plain", "1.0.0"));
     assert_eq!(plain.code, 0, "{plain:?}");
-    let removed = cluster.kctl(&["plugin", "remove", "tabled", "plain", "--all-nodes", "--yes"]);
+    let removed = cluster.kctl(&[
+        "plugin",
+        "remove",
+        "tabled",
+        "plain",
+        "--all-nodes",
+        "--yes",
+    ]);
     assert_eq!(removed.code, 0, "{removed:?}");
-    assert!(removed.out.contains("tabled_000_base, tabled_001_more"), "{removed:?}");
+    assert!(
+        removed.out.contains("tabled_000_base, tabled_001_more"),
+        "{removed:?}"
+    );
 }
 
 #[test]
@@ -138,10 +197,29 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
     let file = |node: &Value| Path::new(text(node, "conf")).with_file_name("kong.yml");
     for node in &nodes {
         declare(node, "    plugins:\n    - name: key-auth\n");
-        reshape(node, &[("database", "off"), ("declarative_config", file(node).to_str().unwrap())]);
+        reshape(
+            node,
+            &[
+                ("database", "off"),
+                ("declarative_config", file(node).to_str().unwrap()),
+            ],
+        );
     }
-    assert_eq!(cluster.install(&plugins::good(cluster.temp(), "golden", "1.0.0")).code, 0);
-    let set = ["config", "set", "golden", "header=x-mine", "--route", "r", "-y"];
+    assert_eq!(
+        cluster
+            .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+            .code,
+        0
+    );
+    let set = [
+        "config",
+        "set",
+        "golden",
+        "header=x-mine",
+        "--route",
+        "r",
+        "-y",
+    ];
     let ran = cluster.kctl(&set);
     assert!(ran.code == 6 && ran.err.contains("--own-config"), "{ran:?}");
     assert_eq!(cluster.kctl(&["group", "set", "--own-config"]).code, 0);
@@ -149,11 +227,18 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
     assert_eq!(ran.code, 0, "{ran:?}");
     for node in &nodes {
         let declared = fs::read_to_string(file(node)).unwrap();
-        assert!(declared.contains("x-mine") && declared.contains("key-auth"), "{declared}");
+        assert!(
+            declared.contains("x-mine") && declared.contains("key-auth"),
+            "{declared}"
+        );
         let entities = cluster.entities(node, "golden").unwrap();
         assert_eq!(entities[0]["config"]["header"], "x-mine", "{entities:#?}");
     }
     // Its removal takes the configuration out of the files without help.
     assert_eq!(cluster.remove("golden").code, 0);
-    assert!(nodes.iter().all(|node| !fs::read_to_string(file(node)).unwrap().contains("golden")));
+    assert!(
+        nodes
+            .iter()
+            .all(|node| !fs::read_to_string(file(node)).unwrap().contains("golden"))
+    );
 }

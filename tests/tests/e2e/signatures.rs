@@ -47,17 +47,36 @@ fn a_group_accepts_only_plugins_that_its_keys_signed() {
     sign(&cluster, &other, &stranger);
     refused(&cluster.install(&other), "SIGNATURE_KEY_UNKNOWN");
     let golden = format!("{}.minisig", plugin.display());
-    let with = ["plugin", "install", other.to_str().unwrap(), "--all-nodes", "--signature"];
-    refused(&cluster.kctl(&[&with[..], &[&golden]].concat()), "SIGNATURE_INVALID");
+    let with = [
+        "plugin",
+        "install",
+        other.to_str().unwrap(),
+        "--all-nodes",
+        "--signature",
+    ];
+    refused(
+        &cluster.kctl(&[&with[..], &[&golden]].concat()),
+        "SIGNATURE_INVALID",
+    );
     sign(&cluster, &other, &secret);
     let path = other.to_str().unwrap();
-    assert_eq!(cluster.kctl(&["plugin", "install", path, "--all-nodes", "--dry-run"]).code, 0);
+    assert_eq!(
+        cluster
+            .kctl(&["plugin", "install", path, "--all-nodes", "--dry-run"])
+            .code,
+        0
+    );
     assert_eq!(cluster.install(&other).code, 0);
     fs::write(other.join("kong/plugins/other/more.lua"), "return {}\n").unwrap();
     refused(&cluster.install(&other), "SIGNATURE_INVALID");
 
     assert_eq!(cluster.kctl(&["group", "set", "--no-signed-by"]).code, 0);
-    assert_eq!(cluster.install(&plugins::good(cluster.temp(), "third", "1.0.0")).code, 0);
+    assert_eq!(
+        cluster
+            .install(&plugins::good(cluster.temp(), "third", "1.0.0"))
+            .code,
+        0
+    );
 }
 
 #[test]
@@ -68,7 +87,11 @@ fn an_agent_checks_signatures_whatever_the_control_plane_says() {
     let config = agent_config(&node);
     let key = fs::read_to_string(&public).unwrap();
     let agent = fs::read_to_string(&config).unwrap();
-    fs::write(&config, format!("signed_by = [{:?}]\n{agent}", key.lines().last().unwrap())).unwrap();
+    fs::write(
+        &config,
+        format!("signed_by = [{:?}]\n{agent}", key.lines().last().unwrap()),
+    )
+    .unwrap();
     // It starts again with the new file.
     kill(&node["agent_pid"]);
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
@@ -97,7 +120,16 @@ fn no_number_of_other_signatures_displaces_or_keeps_out_an_accepted_one() {
     }
 
     let [secret, public] = keys(&cluster, "next");
-    cluster.kctl(&["group", "set", "--signed-by", &first[0], "--signed-by", &public]).ok();
+    cluster
+        .kctl(&[
+            "group",
+            "set",
+            "--signed-by",
+            &first[0],
+            "--signed-by",
+            &public,
+        ])
+        .ok();
     sign(&cluster, &plugin, &secret);
     cluster.install(&plugin).ok();
     cluster.kctl(&["group", "set", "--signed-by", &public]).ok();
@@ -109,7 +141,11 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
     let minisign = |words: &str| {
         let mut minisign = std::process::Command::new("minisign");
         KctlOutput::from(
-            minisign.args(words.split_whitespace()).current_dir(cluster.temp()).output().unwrap(),
+            minisign
+                .args(words.split_whitespace())
+                .current_dir(cluster.temp())
+                .output()
+                .unwrap(),
         )
         .ok()
     };
@@ -117,7 +153,14 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
     minisign("-G -W -p theirs.pub -s theirs.key");
     keys(&cluster, "ours");
     cluster
-        .kctl(&["group", "set", "--signed-by", &path("theirs.pub"), "--signed-by", &path("ours.pub")])
+        .kctl(&[
+            "group",
+            "set",
+            "--signed-by",
+            &path("theirs.pub"),
+            "--signed-by",
+            &path("ours.pub"),
+        ])
         .ok();
 
     for name in ["theirs", "ours"] {
@@ -129,9 +172,17 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
             "--key",
             &path(&format!("{name}.key")),
         ]);
-        fs::write(path("statement"), format!("{name} {}\n", signed["digest"].as_str().unwrap())).unwrap();
-        minisign(&format!("-V -m statement -p {name}.pub -x {name}-1.0.0.minisig"));
-        minisign(&format!("-S -m statement -s {name}.key -x {name}-1.0.0.minisig"));
+        fs::write(
+            path("statement"),
+            format!("{name} {}\n", signed["digest"].as_str().unwrap()),
+        )
+        .unwrap();
+        minisign(&format!(
+            "-V -m statement -p {name}.pub -x {name}-1.0.0.minisig"
+        ));
+        minisign(&format!(
+            "-S -m statement -s {name}.key -x {name}-1.0.0.minisig"
+        ));
         cluster.install(&plugin).ok();
     }
 }

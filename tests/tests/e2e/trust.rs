@@ -26,7 +26,10 @@ struct Site {
 impl Site {
     fn without_agent(master: Master) -> Option<Self> {
         let cluster = can_switch_users().then(|| Cluster::start_with(1, 1, &["--no-restart"]))?;
-        Some(Self { kong: PackagedNode::convert(&cluster, "kong-1", master), cluster })
+        Some(Self {
+            kong: PackagedNode::convert(&cluster, "kong-1", master),
+            cluster,
+        })
     }
 
     fn start(master: Master) -> Option<Self> {
@@ -51,21 +54,44 @@ impl Site {
     fn install_with(&self, version: &str, flags: &[&str]) -> KctlOutput {
         let source = plugins::good(self.cluster.temp(), PLUGIN, version);
         self.cluster.kctl(
-            &[&["plugin", "install", source.to_str().unwrap(), "--all-nodes", "--timeout", "90s"], flags]
-                .concat(),
+            &[
+                &[
+                    "plugin",
+                    "install",
+                    source.to_str().unwrap(),
+                    "--all-nodes",
+                    "--timeout",
+                    "90s",
+                ],
+                flags,
+            ]
+            .concat(),
         )
     }
 
     #[track_caller]
     fn assert_runs(&self, version: &str) {
-        assert_eq!(self.cluster.loaded(&self.kong.node, PLUGIN).as_deref(), Some(version));
+        assert_eq!(
+            self.cluster.loaded(&self.kong.node, PLUGIN).as_deref(),
+            Some(version)
+        );
     }
 
     fn doctor(&self, flags: &[&str]) -> Command {
         let node = &self.kong.node;
         self.cluster.command(
-            &[&["doctor", "--local", "--conf", text(node, "conf"), "--kong", text(node, "kong")], flags]
-                .concat(),
+            &[
+                &[
+                    "doctor",
+                    "--local",
+                    "--conf",
+                    text(node, "conf"),
+                    "--kong",
+                    text(node, "kong"),
+                ],
+                flags,
+            ]
+            .concat(),
         )
     }
 
@@ -73,7 +99,11 @@ impl Site {
     fn before_each_command(&self, line: &str) {
         let script = std::fs::read_to_string(self.kong.path("kong")).unwrap();
         let edited = self.at("bin/edited");
-        write_with_mode(&edited, &script.replace("\nexec ", &format!("\n{line}\nexec ")), 0o755);
+        write_with_mode(
+            &edited,
+            &script.replace("\nexec ", &format!("\n{line}\nexec ")),
+            0o755,
+        );
         give_to_kong(&edited);
         std::fs::rename(edited, self.kong.path("kong")).unwrap();
     }

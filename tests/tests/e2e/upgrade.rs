@@ -26,11 +26,17 @@ impl Upgrade {
     /// Runs the released kctl, as scripts do during and after the upgrade.
     fn old(&self, words: &str) -> KctlOutput {
         let args: Vec<_> = words.split_whitespace().collect();
-        self.cluster.command_of(&self.released, &args).output().unwrap().into()
+        self.cluster
+            .command_of(&self.released, &args)
+            .output()
+            .unwrap()
+            .into()
     }
 
     fn source(&self, name: &str) -> String {
-        plugins::good(self.cluster.temp(), name, "1.0.0").display().to_string()
+        plugins::good(self.cluster.temp(), name, "1.0.0")
+            .display()
+            .to_string()
     }
 
     fn lead(&self, id: u64) {
@@ -41,7 +47,8 @@ impl Upgrade {
 
     fn replace_member(&mut self, id: u64) {
         stop(&self.cluster.members()[id as usize - 1]["pid"]);
-        self.replaced.push(Daemon::member(&self.cluster.member_config(id)));
+        self.replaced
+            .push(Daemon::member(&self.cluster.member_config(id)));
         self.lead(id);
     }
 
@@ -62,11 +69,15 @@ impl Upgrade {
                 (self.cluster.operation(id)["phase"] == "Paused").then_some(())
             });
         }
-        operations.iter().for_each(|id| drop(self.old(&format!("operation promote {id} --detach")).ok()));
+        operations
+            .iter()
+            .for_each(|id| drop(self.old(&format!("operation promote {id} --detach")).ok()));
     }
 
     fn level(&self) -> u64 {
-        self.cluster.json(&["status"])["cluster"]["feature_level"].as_u64().unwrap()
+        self.cluster.json(&["status"])["cluster"]["feature_level"]
+            .as_u64()
+            .unwrap()
     }
 }
 
@@ -77,8 +88,16 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
         return skip("KCTL_TEST_RELEASED names no executable");
     };
     let cluster = Cluster::start_of(&released, 3, 3, &["--no-restart"]);
-    let mut up = Upgrade { replaced: Vec::new(), cluster, released };
-    up.old(&format!("plugin install {} --all-nodes", up.source("going"))).ok();
+    let mut up = Upgrade {
+        replaced: Vec::new(),
+        cluster,
+        released,
+    };
+    up.old(&format!(
+        "plugin install {} --all-nodes",
+        up.source("going")
+    ))
+    .ok();
     use_on_route(&up.cluster, "going");
     // Builds below level 3 report none.
     let former_level = up.level();
@@ -86,21 +105,41 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     let _traffic = Clients::of(&up.cluster.nodes());
     let slowly = "--all-nodes --detach --waves 1,2,100% --pause-after 1,2,3";
     let begin = |words: String| up.old(&format!("{words} {slowly}")).ok().trim().to_owned();
-    let operations =
-        [format!("plugin install {}", up.source("coming")), "plugin remove going --yes".into()].map(begin);
+    let operations = [
+        format!("plugin install {}", up.source("coming")),
+        "plugin remove going --yes".into(),
+    ]
+    .map(begin);
 
     // A new leader with two old members, which must understand every entry for a quorum.
     up.replace_member(1);
     let mixed = up.source("mixed");
     if reports_level {
-        up.cluster.kctl(&["plugin", "install", &mixed, "--all-nodes"]).ok();
+        up.cluster
+            .kctl(&["plugin", "install", &mixed, "--all-nodes"])
+            .ok();
         assert_eq!(up.level(), former_level);
     } else {
         up.cluster
-            .kctl(&["plugin", "install", &mixed, "--all-nodes", "--probe", "GET /r"])
+            .kctl(&[
+                "plugin",
+                "install",
+                &mixed,
+                "--all-nodes",
+                "--probe",
+                "GET /r",
+            ])
             .fails_with("but member 2 runs an older kctl");
-        let ran = up.cluster.kctl(&["plugin", "install", &mixed, "--all-nodes"]);
-        assert!(ran.code == 0 && ran.out.contains("not checked (a member runs an older kctl)"), "{ran:?}");
+        let ran = up
+            .cluster
+            .kctl(&["plugin", "install", &mixed, "--all-nodes"]);
+        assert!(
+            ran.code == 0
+                && ran
+                    .out
+                    .contains("not checked (a member runs an older kctl)"),
+            "{ran:?}"
+        );
     }
     let has_configs = up.old("config --help").code == 0;
     let secret_fields = ["group", "set", "--secret-fields", "mixed=config.header"];
@@ -120,18 +159,28 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     // New members with an old agent.
     up.promote(&operations);
     up.replace_member(3);
-    until("the level to rise", || (up.level() == u64::from(Level::SUPPORTED.0)).then_some(()));
+    until("the level to rise", || {
+        (up.level() == u64::from(Level::SUPPORTED.0)).then_some(())
+    });
     up.cluster.kctl(&secret_fields).ok();
-    up.old(&format!("plugin install {} --all-nodes", up.source("late"))).ok();
+    up.old(&format!("plugin install {} --all-nodes", up.source("late")))
+        .ok();
     up.replace_agent("kong-3");
 
     up.promote(&operations);
     for id in &operations {
         assert_eq!(up.cluster.wait_ended(id)["phase"], "Succeeded");
     }
-    assert_eq!(up.cluster.loaded_on("coming"), vec![Some("1.0.0".to_owned()); 3]);
+    assert_eq!(
+        up.cluster.loaded_on("coming"),
+        vec![Some("1.0.0".to_owned()); 3]
+    );
     assert_eq!(up.cluster.loaded_on("going"), [None, None, None]);
-    assert!(up.replaced.iter().all(|daemon| !daemon.said().contains("SPEC_CONFLICT")));
+    assert!(
+        up.replaced
+            .iter()
+            .all(|daemon| !daemon.said().contains("SPEC_CONFLICT"))
+    );
 
     // Each member has computed the chain of the audit log by itself.
     until("all members to agree", || {
@@ -147,6 +196,14 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
 
     // The released build must not take the store for its own.
     up.replaced.clear();
-    Daemon::start(Command::new(&up.released), "control-plane", &up.cluster.member_config(1))
-        .fails_with(if reports_level { "FEATURE_LEVEL" } else { "STORE_CORRUPT" });
+    Daemon::start(
+        Command::new(&up.released),
+        "control-plane",
+        &up.cluster.member_config(1),
+    )
+    .fails_with(if reports_level {
+        "FEATURE_LEVEL"
+    } else {
+        "STORE_CORRUPT"
+    });
 }

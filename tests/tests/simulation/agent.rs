@@ -118,8 +118,15 @@ impl Agent {
     /// Another installation of the agent. `serial` makes its nonce unique.
     pub fn new(node: &NodeId, serial: u64) -> Self {
         let nonce = format!("nonce-{node}-{serial}");
-        let record = LedgerState { node: Some(node.clone()), nonce, ..LedgerState::default() };
-        let mut agent = Self { record, process: None };
+        let record = LedgerState {
+            node: Some(node.clone()),
+            nonce,
+            ..LedgerState::default()
+        };
+        let mut agent = Self {
+            record,
+            process: None,
+        };
         agent.start();
         agent
     }
@@ -130,13 +137,23 @@ impl Agent {
         let mut record: LedgerState = serde_json::from_slice(&written).unwrap();
         record.restart();
         self.record = record.clone();
-        self.process = Some(Process { record, ..Process::default() });
+        self.process = Some(Process {
+            record,
+            ..Process::default()
+        });
     }
 
     /// Performs one small step. Returns whether there was anything to do.
     pub fn step(&mut self, machine: &mut Machine, around: &mut Surroundings<'_>) -> bool {
-        let Self { record, process: Some(process) } = self else { return false };
-        let entity_work = process.entity_step(machine, around) | process.config_step(machine, around);
+        let Self {
+            record,
+            process: Some(process),
+        } = self
+        else {
+            return false;
+        };
+        let entity_work =
+            process.entity_step(machine, around) | process.config_step(machine, around);
         if let Some(doing) = process.doing.take() {
             process.doing = process.enact_step(doing, machine, around);
             *record = process.record.clone();
@@ -158,9 +175,15 @@ impl Agent {
         let in_use = in_use(around.entities);
         let observed = process.observe(machine, &in_use);
         let spec = process.record.spec.as_ref();
-        let traffic =
-            machine.clients.as_mut().map(|clients| clients.measure(around.now, &machine.loaded, spec));
-        if process.changed || entity_work || traffic.is_some() || process.looked.as_ref() != Some(&observed) {
+        let traffic = machine
+            .clients
+            .as_mut()
+            .map(|clients| clients.measure(around.now, &machine.loaded, spec));
+        if process.changed
+            || entity_work
+            || traffic.is_some()
+            || process.looked.as_ref() != Some(&observed)
+        {
             let mut status = status::compose(spec, &observed, &process.record.attempts, None);
             status.traffic = traffic;
             status.task.clone_from(&process.report);
@@ -173,13 +196,22 @@ impl Agent {
             process.changed = false;
         }
         let action = spec.and_then(|spec| {
-            reconcile(spec, &observed, &process.record.attempts, around.now).into_iter().next()
+            reconcile(spec, &observed, &process.record.attempts, around.now)
+                .into_iter()
+                .next()
         });
         let acts = action.is_some();
         if spec.is_some_and(|s| s.hold.is_some()) {
-            let leaves =
-                |a: &&Action| !matches!(a, Action::Drain { .. } | Action::Undrain | Action::RollBack);
-            around.facts.extend(action.iter().find(leaves).cloned().map(Fact::BegunWhileHeld));
+            let leaves = |a: &&Action| {
+                !matches!(a, Action::Drain { .. } | Action::Undrain | Action::RollBack)
+            };
+            around.facts.extend(
+                action
+                    .iter()
+                    .find(leaves)
+                    .cloned()
+                    .map(Fact::BegunWhileHeld),
+            );
         }
         if let Some(action) = action {
             process.execute(action, &observed, machine, around);
@@ -220,7 +252,11 @@ impl Process {
             idle_generations: machine.generations.keys().any(|g| !used.contains(g)),
             tainted: record.tainted.clone(),
             last_reload: record.last_reload,
-            policy: AgentPolicy { reload_interval_ms: 300, drains: machine.drains, ..AgentPolicy::default() },
+            policy: AgentPolicy {
+                reload_interval_ms: 300,
+                drains: machine.drains,
+                ..AgentPolicy::default()
+            },
             traffic: record.traffic,
             ..NodeObservation::default()
         }
@@ -236,15 +272,30 @@ impl Process {
         let attempts = &mut self.record.attempts;
         let unlucky = around.chaos && around.rng.random_bool(0.1);
         match action {
-            Action::Fetch { plugin, grant, .. } if unlucky => {
-                attempts.wait(&plugin, grant, Failure::new(Code::FETCH_FAILED, "made up"), around.now)
-            }
-            Action::Fetch { plugin, grant, release } => {
-                machine.stored.entry(plugin.clone()).or_default().insert(release.placement());
+            Action::Fetch { plugin, grant, .. } if unlucky => attempts.wait(
+                &plugin,
+                grant,
+                Failure::new(Code::FETCH_FAILED, "made up"),
+                around.now,
+            ),
+            Action::Fetch {
+                plugin,
+                grant,
+                release,
+            } => {
+                machine
+                    .stored
+                    .entry(plugin.clone())
+                    .or_default()
+                    .insert(release.placement());
                 attempts.succeed(&plugin, grant);
                 around.facts.push(Fact::Fetched(plugin));
             }
-            Action::Preflight { plugins, wanted, how } => {
+            Action::Preflight {
+                plugins,
+                wanted,
+                how,
+            } => {
                 // A preflight does not find every error.
                 if machine.tries(&wanted) || (around.chaos && around.rng.random_bool(0.3)) {
                     attempts.pass_all(&plugins, &wanted, how);
@@ -252,28 +303,58 @@ impl Process {
                     attempts.reject(&plugins, &Failure::new(Code::PREFLIGHT_FAILED, "made up"));
                 }
             }
-            Action::Enact { plugins, mut wanted } => {
-                if !wanted.listed.iter().all(|(name, release)| machine.has(name, release)) {
+            Action::Enact {
+                plugins,
+                mut wanted,
+            } => {
+                if !wanted
+                    .listed
+                    .iter()
+                    .all(|(name, release)| machine.has(name, release))
+                {
                     return self.give_up(&plugins, "FILES_CHANGED");
                 }
                 let known = [&observed.kong.conf_generation, &observed.proven.generation];
-                let known = known.into_iter().flatten().find(|g| machine.links_exactly(g, &wanted)).cloned();
+                let known = known
+                    .into_iter()
+                    .flatten()
+                    .find(|g| machine.links_exactly(g, &wanted))
+                    .cloned();
                 wanted.generation = known.or_else(|| machine.link(self.next_generation(), &wanted));
                 self.record.managed.extend(plugins.keys().cloned());
                 self.record.last_reload = Some(around.now);
                 let unlucky = unlucky && around.rng.random_bool(0.4);
-                self.doing = Some(Doing { plugins, wanted, at: At::Write, unlucky });
+                self.doing = Some(Doing {
+                    plugins,
+                    wanted,
+                    at: At::Write,
+                    unlucky,
+                });
             }
-            Action::Arrange { plugin, grant, wanted } if !machine.tries(&wanted) => {
-                attempts.fail(&plugin, grant, Failure::new(Code::PREFLIGHT_FAILED, "made up"));
+            Action::Arrange {
+                plugin,
+                grant,
+                wanted,
+            } if !machine.tries(&wanted) => {
+                attempts.fail(
+                    &plugin,
+                    grant,
+                    Failure::new(Code::PREFLIGHT_FAILED, "made up"),
+                );
             }
-            Action::Arrange { plugin, grant, mut wanted } => {
+            Action::Arrange {
+                plugin,
+                grant,
+                mut wanted,
+            } => {
                 wanted.generation = machine.link(self.next_generation(), &wanted);
                 machine.conf.edit(&wanted);
                 // A real start prepares by itself.
                 machine.armed = machine.conf.clone();
                 let record = &mut self.record;
-                record.next_start.arranged(&plugin, grant, &wanted, &mut record.attempts);
+                record
+                    .next_start
+                    .arranged(&plugin, grant, &wanted, &mut record.attempts);
                 record.managed.insert(plugin);
                 (record.proven, record.rollback_due) = (wanted, false);
             }
@@ -298,10 +379,18 @@ impl Process {
                 around.facts.push(Fact::Deleted { plugin, placement });
             }
             Action::Drain { .. } => {
-                self.record.traffic = if unlucky { DrainState::Unsure } else { DrainState::Out }
+                self.record.traffic = if unlucky {
+                    DrainState::Unsure
+                } else {
+                    DrainState::Out
+                }
             }
             Action::Undrain => {
-                self.record.traffic = if unlucky { DrainState::Unsure } else { DrainState::In }
+                self.record.traffic = if unlucky {
+                    DrainState::Unsure
+                } else {
+                    DrainState::In
+                }
             }
             Action::CollectGenerations => {
                 let used = machine.used(&self.record.proven);
@@ -313,7 +402,12 @@ impl Process {
     /// The configuration to roll back to: the verified plugins, and no others of kctl.
     fn rollback_target(&self) -> WantedPlugins {
         let mut back = self.record.proven.clone();
-        let ours = self.record.managed.iter().filter(|n| !back.listed.contains_key(*n)).cloned();
+        let ours = self
+            .record
+            .managed
+            .iter()
+            .filter(|n| !back.listed.contains_key(*n))
+            .cloned();
         back.unlisted = ours.collect();
         back
     }
@@ -406,12 +500,22 @@ impl Process {
         Some(doing)
     }
 
-    fn hup(&mut self, machine: &mut Machine, used: &BTreeSet<PluginName>, around: &mut Surroundings<'_>) {
+    fn hup(
+        &mut self,
+        machine: &mut Machine,
+        used: &BTreeSet<PluginName>,
+        around: &mut Surroundings<'_>,
+    ) {
         let before = machine.loaded.clone();
         if machine.hup(used) {
             let asked = self.record.spec.clone().map(Box::new);
             let proven = self.record.proven.clone();
-            around.facts.push(Fact::Reloaded { before, after: machine.loaded.clone(), proven, asked });
+            around.facts.push(Fact::Reloaded {
+                before,
+                after: machine.loaded.clone(),
+                proven,
+                asked,
+            });
         }
     }
 
@@ -430,6 +534,8 @@ impl Process {
     }
 
     fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, code: &str) {
-        self.record.attempts.give_up(plugins, &Failure::new(Code::parse(code), "made up"));
+        self.record
+            .attempts
+            .give_up(plugins, &Failure::new(Code::parse(code), "made up"));
     }
 }

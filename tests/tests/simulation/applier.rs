@@ -31,10 +31,14 @@ impl Process {
             return self.report.take().is_some();
         };
         let begun = EntityReport::of(&task);
-        let mut report = self.report.take().filter(|r| r.is_of_same(&begun)).unwrap_or_else(|| {
-            self.scan = None;
-            begun
-        });
+        let mut report = self
+            .report
+            .take()
+            .filter(|r| r.is_of_same(&begun))
+            .unwrap_or_else(|| {
+                self.scan = None;
+                begun
+            });
         let leased = around.now.plus_ms(MARGIN_MS) < self.lease_until;
         if !leased || !machine.up {
             self.scan = None;
@@ -45,7 +49,10 @@ impl Process {
         let due = around.now.since(self.scanned_at) >= SCAN_EVERY_MS || report.scans == 0;
         match self.scan.take() {
             None if due => {
-                let found = around.entities.iter().filter(|(_, plugin)| **plugin == task.plugin);
+                let found = around
+                    .entities
+                    .iter()
+                    .filter(|(_, plugin)| **plugin == task.plugin);
                 let found: Vec<_> = found
                     .map(|(id, _)| Entity {
                         id: id.clone(),
@@ -56,7 +63,12 @@ impl Process {
                     })
                     .collect();
                 let missing = missing(&task, &found).into_iter().collect();
-                self.scan = Some(Scan { found, next: 0, missing, refused: BTreeMap::new() });
+                self.scan = Some(Scan {
+                    found,
+                    next: 0,
+                    missing,
+                    refused: BTreeMap::new(),
+                });
             }
             None => {
                 self.report = Some(report);
@@ -65,15 +77,20 @@ impl Process {
             Some(mut scan) => {
                 if let Some(id) = scan.missing.pop() {
                     if !machine.loaded.contains_key(&task.plugin) {
-                        report.waiting = Some(Failure::new(Code::ADMIN_API_BAD_ANSWER, "not enabled"));
+                        report.waiting =
+                            Some(Failure::new(Code::ADMIN_API_BAD_ANSWER, "not enabled"));
                         self.report = Some(report);
                         return false;
                     }
                     if around.orphans.contains(&id) {
-                        scan.refused.insert(id, Failure::new(Code::ENTITY_REFUSED, "made up"));
+                        scan.refused
+                            .insert(id, Failure::new(Code::ENTITY_REFUSED, "made up"));
                     } else {
                         around.entities.insert(id.clone(), task.plugin.clone());
-                        around.facts.push(Fact::EntityAttached { id, plugin: task.plugin.clone() });
+                        around.facts.push(Fact::EntityAttached {
+                            id,
+                            plugin: task.plugin.clone(),
+                        });
                     }
                     self.scan = Some(scan);
                     self.report = Some(report);
@@ -83,7 +100,9 @@ impl Process {
                     scan.next += 1;
                     if is_due(&task, entity) {
                         if around.entities.remove(&entity.id).is_some() {
-                            around.facts.push(Fact::EntityDeleted { id: entity.id.clone() });
+                            around.facts.push(Fact::EntityDeleted {
+                                id: entity.id.clone(),
+                            });
                         }
                         self.scan = Some(scan);
                         self.report = Some(report);

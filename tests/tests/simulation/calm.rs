@@ -30,7 +30,9 @@ impl World {
             }
         }
         self.close_unserved();
-        self.nodes.values_mut().for_each(|node| node.machine.broken.clear());
+        self.nodes
+            .values_mut()
+            .for_each(|node| node.machine.broken.clear());
         self.unhold(self.leader);
         self.fickle = true;
         let converged = self.converge();
@@ -55,14 +57,23 @@ impl World {
             if round.is_multiple_of(PATIENCE) {
                 // Users create entities of these plugins again and again. This blocks a removal, or the rollback of an
                 // install.
-                let live: Vec<_> = self.truth.live_operations().map(|o| o.plugin.clone()).collect();
+                let live: Vec<_> = self
+                    .truth
+                    .live_operations()
+                    .map(|o| o.plugin.clone())
+                    .collect();
                 // A rollback that would drop a plugin waits until the plugin has no entity.
                 let stuck = self.nodes.values().any(|n| n.agent.record.rollback_due);
                 // A node that joined but could not load a plugin cannot reload either while the plugin has entities.
                 let lacks = |id: &NodeId, plugin: &PluginName| {
                     let spec = node_spec(&self.truth, id).plugins.remove(plugin);
                     let failed = |p: PluginSpec| {
-                        self.nodes[id].agent.record.attempts.failure(plugin, p.grant).is_some()
+                        self.nodes[id]
+                            .agent
+                            .record
+                            .attempts
+                            .failure(plugin, p.grant)
+                            .is_some()
                     };
                     spec.is_some_and(failed)
                 };
@@ -75,11 +86,21 @@ impl World {
                 let stuck = stuck || leaving;
                 // No Kong starts while an entity exists of a plugin that no node should have. Its nodes may all be
                 // gone.
-                let plugins = self.truth.groups.get(&group()).map(|g| g.plugins.clone()).unwrap_or_default();
+                let plugins = self
+                    .truth
+                    .groups
+                    .get(&group())
+                    .map(|g| g.plugins.clone())
+                    .unwrap_or_default();
                 let unloadable =
                     |plugin: &PluginName| frozen.contains(plugin) || !plugins.contains_key(plugin);
-                let in_the_way = |plugin: &PluginName| stuck || live.contains(plugin) || unloadable(plugin);
-                if self.truth.groups.get(&group()).is_some_and(|g| g.configs.heal)
+                let in_the_way =
+                    |plugin: &PluginName| stuck || live.contains(plugin) || unloadable(plugin);
+                if self
+                    .truth
+                    .groups
+                    .get(&group())
+                    .is_some_and(|g| g.configs.heal)
                     && self.entities.values().any(in_the_way)
                 {
                     // Agents would create them again.
@@ -89,20 +110,31 @@ impl World {
                 self.remove_by_hand(|_, plugin| in_the_way(plugin));
             }
         }
-        let live: Vec<_> =
-            self.truth.live_operations().map(|o| (o.id.clone(), o.kind, o.phase, o.cursor)).collect();
+        let live: Vec<_> = self
+            .truth
+            .live_operations()
+            .map(|o| (o.id.clone(), o.kind, o.phase, o.cursor))
+            .collect();
         let differs: Vec<_> = self.nodes.keys().filter_map(|n| self.differs(n)).collect();
         let waiting = &self.members[self.leader].waiting;
         let says = self.members[self.leader].inventory.with(|fleet| {
-            let each =
-                fleet.reports.iter().flat_map(|(node, r)| r.status.plugins.iter().map(move |p| (node, p)));
+            let each = fleet
+                .reports
+                .iter()
+                .flat_map(|(node, r)| r.status.plugins.iter().map(move |p| (node, p)));
             let why = each.filter_map(|(node, (plugin, s))| {
-                Some(format!("{node} {plugin} {}", s.waiting.as_ref().or(s.failure.as_ref())?.code))
+                Some(format!(
+                    "{node} {plugin} {}",
+                    s.waiting.as_ref().or(s.failure.as_ref())?.code
+                ))
             });
             why.collect::<Vec<_>>()
         });
-        let down =
-            self.nodes.iter().filter(|(_, n)| !n.machine.up).map(|(id, n)| format!("{id}: {:?}", n.machine));
+        let down = self
+            .nodes
+            .iter()
+            .filter(|(_, n)| !n.machine.up)
+            .map(|(id, n)| format!("{id}: {:?}", n.machine));
         let down: Vec<_> = down.collect();
         Err(Law::new(
             "converges",
@@ -121,7 +153,10 @@ impl World {
         self.proposals.is_empty()
             && self.unconfigured().is_none()
             && self.truth.nodes.len() == self.nodes.len()
-            && self.nodes.keys().all(|n| known(n) && self.follows(n) && self.differs(n).is_none())
+            && self
+                .nodes
+                .keys()
+                .all(|n| known(n) && self.follows(n) && self.differs(n).is_none())
     }
 
     pub fn follows(&self, id: &NodeId) -> bool {
@@ -167,7 +202,11 @@ impl World {
         }
         let sessions: Vec<_> = self.streams.keys().copied().collect();
         for session in sessions {
-            while self.streams.get(&session).is_some_and(|s| !s.blocked && !s.queue.is_empty()) {
+            while self
+                .streams
+                .get(&session)
+                .is_some_and(|s| !s.blocked && !s.queue.is_empty())
+            {
                 self.deliver_up(session);
                 self.events += 1;
             }
@@ -183,7 +222,9 @@ impl World {
         }
         if self.pods.exist() {
             let leader = &self.members[self.leader];
-            leader.inventory.prune(&leader.state, leader.clock(self.now));
+            leader
+                .inventory
+                .prune(&leader.state, leader.clock(self.now));
         }
         self.serve(self.leader);
         while !self.down.is_empty() {
@@ -208,7 +249,9 @@ impl World {
                 break;
             }
         }
-        let Some(id) = id else { return Err(Law::new("serves", "no request was possible".into())) };
+        let Some(id) = id else {
+            return Err(Law::new("serves", "no request was possible".into()));
+        };
         self.commit(0)?;
         self.converge()?;
         let phase = self.truth.operations.get(&id).map(|o| o.phase);
@@ -217,15 +260,25 @@ impl World {
         }
         Err(Law::new(
             "serves",
-            format!("{id} ended as {phase:?}: {:?}", self.truth.operations.get(&id).map(|o| &o.error)),
+            format!(
+                "{id} ended as {phase:?}: {:?}",
+                self.truth.operations.get(&id).map(|o| &o.error)
+            ),
         ))
     }
 
     /// Deletes entities of plugins that some node does not run, because such a node accepts no change. It could not
     /// load the plugin when it joined, or the plugin was not installed on it.
     fn thaw(&mut self) {
-        let runs_everywhere = |p: &PluginName| self.nodes.values().all(|n| n.machine.loaded.contains_key(p));
-        let frozen: Vec<_> = in_use(&self.entities).into_iter().filter(|p| !runs_everywhere(p)).collect();
+        let runs_everywhere = |p: &PluginName| {
+            self.nodes
+                .values()
+                .all(|n| n.machine.loaded.contains_key(p))
+        };
+        let frozen: Vec<_> = in_use(&self.entities)
+            .into_iter()
+            .filter(|p| !runs_everywhere(p))
+            .collect();
         self.remove_by_hand(|_, plugin| frozen.contains(plugin));
     }
 }

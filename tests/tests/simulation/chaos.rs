@@ -73,7 +73,11 @@ impl World {
 
     pub fn event(&mut self) -> Result<(), Law> {
         self.events += 1;
-        let ms = if self.rng.random_bool(0.02) { 3_000 } else { self.rng.random_range(0..120) };
+        let ms = if self.rng.random_bool(0.02) {
+            3_000
+        } else {
+            self.rng.random_range(0..120)
+        };
         self.now = self.now.plus_ms(ms);
         if self.pods.exist() && self.churn()? {
             return Ok(());
@@ -84,14 +88,21 @@ impl World {
         }
         if self.configures && self.dice.random_bool(0.03) {
             let member = self.leader;
-            if self.dice.random_bool(0.6) { self.configure(member) } else { self.meddle() }
+            if self.dice.random_bool(0.6) {
+                self.configure(member)
+            } else {
+                self.meddle()
+            }
         }
         match self.rng.random_range(0..1000) {
             0..315 => {
                 let id = self.anybody();
                 if self.nodes[&id].session.is_none() {
-                    let member =
-                        if self.rng.random_bool(0.6) { self.leader } else { self.rng.random_range(0..3) };
+                    let member = if self.rng.random_bool(0.6) {
+                        self.leader
+                    } else {
+                        self.rng.random_range(0..3)
+                    };
                     if !self.cut.contains(&(id.clone(), member)) {
                         self.connect(&id, member);
                     }
@@ -154,7 +165,11 @@ impl World {
 
     fn somebody_leading(&mut self) -> usize {
         let member = self.rng.random_range(0..3);
-        if self.members[member].leads { member } else { self.leader }
+        if self.members[member].leads {
+            member
+        } else {
+            self.leader
+        }
     }
 
     fn some_up(&mut self) {
@@ -252,7 +267,9 @@ impl World {
             }
             14 => {
                 let used = super::agent::in_use(&self.entities);
-                let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+                let Some(node) = self.nodes.get_mut(&id) else {
+                    return Ok(());
+                };
                 if node.machine.up {
                     node.machine.stop();
                     self.count("Kong stopped");
@@ -262,18 +279,33 @@ impl World {
             }
             15 => {
                 let used = super::agent::in_use(&self.entities);
-                self.nodes.values_mut().filter(|n| !n.machine.up).for_each(|n| n.machine.start(&used));
+                self.nodes
+                    .values_mut()
+                    .filter(|n| !n.machine.up)
+                    .for_each(|n| n.machine.start(&used));
                 if self.rng.random_bool(0.3) {
-                    let (name, version) =
-                        (plugin(self.rng.random_range(0..PLUGINS.len())), self.rng.random_range(1..=3));
+                    let (name, version) = (
+                        plugin(self.rng.random_range(0..PLUGINS.len())),
+                        self.rng.random_range(1..=3),
+                    );
                     let digest = digest(&name, version);
-                    let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+                    let Some(node) = self.nodes.get_mut(&id) else {
+                        return Ok(());
+                    };
                     // A release that runs does not break by itself.
                     let runs = |m: &super::machine::Machine| {
-                        m.loaded.get(&name).is_some_and(|l| l.as_ref().is_some_and(|p| p.digest == digest))
+                        m.loaded
+                            .get(&name)
+                            .is_some_and(|l| l.as_ref().is_some_and(|p| p.digest == digest))
                     };
                     if !runs(&node.machine)
-                        && node.agent.record.proven.listed.get(&name).is_none_or(|r| r.digest != digest)
+                        && node
+                            .agent
+                            .record
+                            .proven
+                            .listed
+                            .get(&name)
+                            .is_none_or(|r| r.digest != digest)
                     {
                         node.machine.broken.insert(digest);
                         self.count("release broken on a node");
@@ -301,10 +333,20 @@ impl World {
 
     /// Creates an entity through a node that has loaded the plugin, preferably of a plugin that is being removed.
     fn create_entity(&mut self) {
-        let live = self.truth.live_operations().filter(|o| o.kind == OperationKind::Remove);
-        let removed: Vec<_> = live.filter(|o| o.cursor > 0).map(|o| o.plugin.clone()).collect();
+        let live = self
+            .truth
+            .live_operations()
+            .filter(|o| o.kind == OperationKind::Remove);
+        let removed: Vec<_> = live
+            .filter(|o| o.cursor > 0)
+            .map(|o| o.plugin.clone())
+            .collect();
         let any = plugin(self.rng.random_range(0..PLUGINS.len()));
-        let name = removed.into_iter().next().filter(|_| self.rng.random_bool(0.8)).unwrap_or(any);
+        let name = removed
+            .into_iter()
+            .next()
+            .filter(|_| self.rng.random_bool(0.8))
+            .unwrap_or(any);
         // Users configure nothing through a node that has left the cluster or is leaving it.
         let takes = |(id, n): (&NodeId, &Node)| {
             let m = &n.machine;
@@ -343,7 +385,10 @@ impl World {
         let leader = self.leader;
         self.members[leader].catch_up(&self.log, upto);
         if self.members[leader].state != self.truth {
-            return Err(Law::new("I10", format!("member {leader} has another state")));
+            return Err(Law::new(
+                "I10",
+                format!("member {leader} has another state"),
+            ));
         }
         self.members[leader].lead(now);
         self.close_unserved();
@@ -351,8 +396,12 @@ impl World {
     }
 
     pub fn close_unserved(&mut self) {
-        let gone: Vec<u64> =
-            self.streams.iter().filter(|(_, s)| !self.members[s.to].leads).map(|(id, _)| *id).collect();
+        let gone: Vec<u64> = self
+            .streams
+            .iter()
+            .filter(|(_, s)| !self.members[s.to].leads)
+            .map(|(id, _)| *id)
+            .collect();
         gone.into_iter().for_each(|session| self.hang_up(session));
     }
 }

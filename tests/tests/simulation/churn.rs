@@ -45,20 +45,45 @@ impl Churn {
         let operations = &seen.truth.operations;
         match command {
             Command::ChangeEphemeral { node, change } => self.changed(node, change)?,
-            Command::RegisterNode { node, nonce, boot, .. } if is_pod(node) => {
-                self.starts.insert(node.clone(), AgentStart { nonce: nonce.clone(), boot: *boot });
+            Command::RegisterNode {
+                node, nonce, boot, ..
+            } if is_pod(node) => {
+                self.starts.insert(
+                    node.clone(),
+                    AgentStart {
+                        nonce: nonce.clone(),
+                        boot: *boot,
+                    },
+                );
             }
-            Command::Settle { operation, step, verdicts, .. }
-                if matches!(operations[operation].steps[*step].kind, StepKind::Enable | StepKind::Purge) =>
+            Command::Settle {
+                operation,
+                step,
+                verdicts,
+                ..
+            } if matches!(
+                operations[operation].steps[*step].kind,
+                StepKind::Enable | StepKind::Purge
+            ) =>
             {
-                for (node, _) in verdicts.iter().filter(|(_, verdict)| **verdict == Verdict::Verified) {
-                    self.proofs.entry(node.clone()).or_default().insert((operation.clone(), *step));
+                for (node, _) in verdicts
+                    .iter()
+                    .filter(|(_, verdict)| **verdict == Verdict::Verified)
+                {
+                    self.proofs
+                        .entry(node.clone())
+                        .or_default()
+                        .insert((operation.clone(), *step));
                 }
             }
-            Command::AdvanceCursor { operation, from, .. } => {
-                self.passed(&operations[operation], *from, seen)?
-            }
-            Command::FinishOperation { operation, phase: Phase::Succeeded, .. } => {
+            Command::AdvanceCursor {
+                operation, from, ..
+            } => self.passed(&operations[operation], *from, seen)?,
+            Command::FinishOperation {
+                operation,
+                phase: Phase::Succeeded,
+                ..
+            } => {
                 self.succeeded(&operations[operation], seen)?;
             }
             _ => {}
@@ -68,8 +93,14 @@ impl Churn {
 
     fn changed(&mut self, node: &NodeId, change: &EphemeralChange) -> Judged {
         let start = match change {
-            EphemeralChange::Arrive { agent: EphemeralAgent { start, .. }, .. } => {
-                *self.arrivals.entry((start.nonce.clone(), start.boot)).or_default() += 1;
+            EphemeralChange::Arrive {
+                agent: EphemeralAgent { start, .. },
+                ..
+            } => {
+                *self
+                    .arrivals
+                    .entry((start.nonce.clone(), start.boot))
+                    .or_default() += 1;
                 self.starts.insert(node.clone(), start.clone());
                 self.proofs.remove(node);
                 return Ok(());
@@ -82,13 +113,18 @@ impl Churn {
         };
 
         let known = self.starts.get(node);
-        let is_meant = known.is_some_and(|known| known.nonce == start.nonce && known.boot <= start.boot);
-        hold("Goodbye", is_meant, || format!("the end of {start:?} removed {known:?} of {node}"))
+        let is_meant =
+            known.is_some_and(|known| known.nonce == start.nonce && known.boot <= start.boot);
+        hold("Goodbye", is_meant, || {
+            format!("the end of {start:?} removed {known:?} of {node}")
+        })
     }
 
     /// Whether this start of the agent has arrived more than once.
     pub fn has_returned(&self, agent: &EphemeralAgent) -> bool {
-        self.arrivals.get(&(agent.start.nonce.clone(), agent.start.boot)).is_some_and(|times| *times > 1)
+        self.arrivals
+            .get(&(agent.start.nonce.clone(), agent.start.boot))
+            .is_some_and(|times| *times > 1)
     }
 
     /// The steps of the operation that the node has proved.
@@ -109,22 +145,40 @@ impl Churn {
 
         let is_open = |step: &Step| step.open_nodes().next().is_some();
         let others_wait = operation.steps[from + 1..].iter().any(is_open);
-        let there = seen.truth.nodes.iter().filter(|(_, record)| record.silent_since().is_none());
+        let there = seen
+            .truth
+            .nodes
+            .iter()
+            .filter(|(_, record)| record.silent_since().is_none());
         let mut proofs = there.flat_map(|(node, _)| self.proved(node, operation));
-        hold("Proof", proofs.any(|step| step == from || !others_wait), || {
-            format!(
-                "wave {} of {} passed, but no node that proved the release is left",
-                wave.wave, operation.id
-            )
-        })
+        hold(
+            "Proof",
+            proofs.any(|step| step == from || !others_wait),
+            || {
+                format!(
+                    "wave {} of {} passed, but no node that proved the release is left",
+                    wave.wave, operation.id
+                )
+            },
+        )
     }
 
     fn succeeded(&self, operation: &Operation, seen: &Seen<'_>) -> Judged {
         let mut named = operation.unserved();
-        named.extend(operation.churn.iter().flat_map(|churn| churn.absent.clone()));
-        let silent = seen.truth.nodes.iter().filter(|(_, record)| record.silent_since().is_some());
-        let mut missed =
-            silent.map(|(node, _)| node).filter(|node| self.proved(node, operation).next().is_none());
+        named.extend(
+            operation
+                .churn
+                .iter()
+                .flat_map(|churn| churn.absent.clone()),
+        );
+        let silent = seen
+            .truth
+            .nodes
+            .iter()
+            .filter(|(_, record)| record.silent_since().is_some());
+        let mut missed = silent
+            .map(|(node, _)| node)
+            .filter(|node| self.proved(node, operation).next().is_none());
         let unnamed = missed.find(|node| !named.contains(*node));
         hold("Named", unnamed.is_none(), || {
             format!("{} succeeded and does not name {unnamed:?}", operation.id)
@@ -145,9 +199,12 @@ impl Churn {
 
     /// Checks an agent after one of its steps.
     pub fn works(&self, id: &NodeId, node: &Node, now: Timestamp) -> Judged {
-        let works = |until: Option<Timestamp>| until.is_some_and(|until| now.plus_ms(MARGIN_MS) < until);
+        let works =
+            |until: Option<Timestamp>| until.is_some_and(|until| now.plus_ms(MARGIN_MS) < until);
         let both = works(self.displaced.get(id).copied()) && works(leased_until(node));
-        hold("Task", !both || now < self.unsure_until, || format!("two agents work as {id}"))
+        hold("Task", !both || now < self.unsure_until, || {
+            format!("two agents work as {id}")
+        })
     }
 }
 

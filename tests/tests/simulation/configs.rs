@@ -85,7 +85,12 @@ struct Round {
 }
 
 impl Shop {
-    fn has(&self, entities: &BTreeMap<String, PluginName>, id: &str, to: &(PluginName, u64)) -> bool {
+    fn has(
+        &self,
+        entities: &BTreeMap<String, PluginName>,
+        id: &str,
+        to: &(PluginName, u64),
+    ) -> bool {
         entities.get(id) == Some(&to.0) && self.values.get(id) == Some(&to.1)
     }
 
@@ -96,14 +101,24 @@ impl Shop {
         set: &Set,
         except: &BTreeSet<String>,
     ) -> Vec<(String, Option<(PluginName, u64)>)> {
-        let wanted = set.entries.iter().filter(|(id, to)| !self.has(entities, id, to));
+        let wanted = set
+            .entries
+            .iter()
+            .filter(|(id, to)| !self.has(entities, id, to));
         let wanted = wanted.map(|(id, to)| (id.clone(), Some(to.clone())));
-        let gone = set.owned.iter().filter(|id| !set.entries.contains_key(*id) && entities.contains_key(*id));
+        let gone = set
+            .owned
+            .iter()
+            .filter(|id| !set.entries.contains_key(*id) && entities.contains_key(*id));
         let all = wanted.chain(gone.map(|id| (id.clone(), None)));
         let plugin = |id: &str, to: &Option<(PluginName, u64)>| {
-            to.as_ref().map(|(plugin, _)| plugin).or(entities.get(id)).map(ToString::to_string)
+            to.as_ref()
+                .map(|(plugin, _)| plugin)
+                .or(entities.get(id))
+                .map(ToString::to_string)
         };
-        all.filter(|(id, to)| !plugin(id, to).is_some_and(|plugin| except.contains(&plugin))).collect()
+        all.filter(|(id, to)| !plugin(id, to).is_some_and(|plugin| except.contains(&plugin)))
+            .collect()
     }
 
     /// Checks a write of an agent.
@@ -111,16 +126,28 @@ impl Shop {
         let Write { id, to, task } = write;
         if let Some((grant, other)) = &self.written {
             hold("C1", other == node || *grant <= task.grant, || {
-                format!("{node} wrote {id} for {}, but {other} has written for {grant}", task.grant)
+                format!(
+                    "{node} wrote {id} for {}, but {other} has written for {grant}",
+                    task.grant
+                )
             })?;
         }
-        let kept = self.by_hand.get(id).is_some_and(|revision| task.revision <= *revision && !task.heal);
+        let kept = self
+            .by_hand
+            .get(id)
+            .is_some_and(|revision| task.revision <= *revision && !task.heal);
         hold("C2", !kept, || {
-            format!("{node} changed {id} to {to:?} for revision {}, which was applied before", task.revision)
+            format!(
+                "{node} changed {id} to {to:?} for revision {}, which was applied before",
+                task.revision
+            )
         })?;
         let set = &self.sets[&task.set];
         hold("C2", task.heal || set.changed.contains(id), || {
-            format!("{node} changed {id}, which revision {} does not change", task.revision)
+            format!(
+                "{node} changed {id}, which revision {} does not change",
+                task.revision
+            )
         })?;
         self.by_hand.remove(id);
         self.written = Some((task.grant, node.clone()));
@@ -138,16 +165,26 @@ impl Shop {
             Command::SetConfigs { .. } => self.touched.clear(),
             Command::ConcludeConfigs { refused, .. } => {
                 let record = &truth.groups[&group()];
-                let Some(newest) = record.configs.newest() else { return Ok(()) };
+                let Some(newest) = record.configs.newest() else {
+                    return Ok(());
+                };
                 let set = &self.sets[&newest.set];
                 let except = suspended(truth, record);
                 let excused = |id: &String, plugin: &PluginName| {
-                    refused.contains_key(id) || self.touched.contains(id) || except.contains(plugin.as_str())
+                    refused.contains_key(id)
+                        || self.touched.contains(id)
+                        || except.contains(plugin.as_str())
                 };
-                let mut due = set.entries.iter().filter(|(id, _)| set.changed.contains(*id));
+                let mut due = set
+                    .entries
+                    .iter()
+                    .filter(|(id, _)| set.changed.contains(*id));
                 let lost = due.find(|(id, to)| !excused(id, &to.0) && !self.has(entities, id, to));
                 hold("C3", lost.is_none(), || {
-                    format!("revision {} counts as applied, but Kong lacks {lost:?}", newest.number)
+                    format!(
+                        "revision {} counts as applied, but Kong lacks {lost:?}",
+                        newest.number
+                    )
                 })?;
             }
             _ => {}
@@ -158,7 +195,10 @@ impl Shop {
     /// Somebody else changed or deleted the entity.
     pub fn changed_by_others(&mut self, id: &str, configs: Option<&Configs>) {
         self.touched.insert(id.to_owned());
-        if let Some(newest) = configs.and_then(Configs::newest).filter(|r| r.applied.is_some()) {
+        if let Some(newest) = configs
+            .and_then(Configs::newest)
+            .filter(|r| r.applied.is_some())
+        {
             self.by_hand.insert(id.to_owned(), newest.number);
         }
     }
@@ -167,7 +207,9 @@ impl Shop {
 impl Process {
     /// Compares, or makes one write. Returns whether it did anything.
     pub fn config_step(&mut self, machine: &Machine, around: &mut Surroundings<'_>) -> bool {
-        let Some(mut round) = self.configs.round.take() else { return self.compare(machine, around) };
+        let Some(mut round) = self.configs.round.take() else {
+            return self.compare(machine, around);
+        };
         let leased = around.now < round.until && around.now.plus_ms(MARGIN_MS) < self.lease_until;
         if !leased || !machine.up || machine.pid != round.pid {
             return self.interrupted(&round.task, "LEASE_LOST");
@@ -179,7 +221,10 @@ impl Process {
             report.except.clone_from(&round.task.except);
             report.scans += 1;
             if report.pending == 0 {
-                self.configs.done = Some(FinishedTask { task: round.task, refused: report.refused.clone() });
+                self.configs.done = Some(FinishedTask {
+                    task: round.task,
+                    refused: report.refused.clone(),
+                });
             }
             self.configs.report = Some(report);
             return true;
@@ -192,7 +237,9 @@ impl Process {
         } else if let Some((id, to)) = round.open.pop() {
             match &to {
                 Some((plugin, _)) if !machine.loaded.contains_key(plugin) => {
-                    round.refused.insert(id, Failure::new(Code::ENTITY_REFUSED, "not enabled"));
+                    round
+                        .refused
+                        .insert(id, Failure::new(Code::ENTITY_REFUSED, "not enabled"));
                     self.configs.refused_at = around.now;
                     self.configs.round = Some(round);
                     return true;
@@ -203,18 +250,29 @@ impl Process {
                 }
                 None => drop(around.entities.remove(&id)),
             }
-            around.writes.push(Write { id, to, task: round.task.clone() });
+            around.writes.push(Write {
+                id,
+                to,
+                task: round.task.clone(),
+            });
         }
         self.configs.round = Some(round);
         true
     }
 
     fn compare(&mut self, machine: &Machine, around: &Surroundings<'_>) -> bool {
-        let Some(task) = self.record.spec.as_ref().and_then(|spec| spec.configs.clone()) else {
+        let Some(task) = self
+            .record
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.configs.clone())
+        else {
             return self.configs.report.take().is_some();
         };
         let report = self.report_on(&task);
-        if around.now.since(self.configs.looked_at) < SCAN_EVERY_MS && report.scans > 0 && report.pending == 0
+        if around.now.since(self.configs.looked_at) < SCAN_EVERY_MS
+            && report.scans > 0
+            && report.pending == 0
         {
             return false;
         }
@@ -225,21 +283,45 @@ impl Process {
         let set = &around.shop.sets[&task.set];
         let mut open = around.shop.differences(around.entities, set, &task.except);
         let present = remaining(&task, self.configs.done.as_ref());
-        open.retain(|(id, _)| is_due(&present, &set.changed, id) || present.refused.contains_key(id));
+        open.retain(|(id, _)| {
+            is_due(&present, &set.changed, id) || present.refused.contains_key(id)
+        });
         // Rejected configurations are tried again now and then.
         let tried = around.now.since(self.configs.refused_at) < TRY_REFUSED_EVERY_MS;
-        let before =
-            |id: &String| report.refused.get(id).filter(|_| tried).or(present.refused.get(id)).cloned();
+        let before = |id: &String| {
+            report
+                .refused
+                .get(id)
+                .filter(|_| tried)
+                .or(present.refused.get(id))
+                .cloned()
+        };
         let known = |id: &String| Some((id.clone(), before(id)?));
         let refused: BTreeMap<_, _> = open.iter().filter_map(|(id, _)| known(id)).collect();
         open.retain(|(id, _)| !refused.contains_key(id));
-        let (pid, until, due) = (machine.pid, self.lease_until, u32::try_from(open.len()).unwrap());
-        self.configs.round = Some(Round { task, pid, until, due, open, refused, confirmed: false });
+        let (pid, until, due) = (
+            machine.pid,
+            self.lease_until,
+            u32::try_from(open.len()).unwrap(),
+        );
+        self.configs.round = Some(Round {
+            task,
+            pid,
+            until,
+            due,
+            open,
+            refused,
+            confirmed: false,
+        });
         true
     }
 
     fn report_on(&self, task: &ConfigTask) -> ConfigReport {
-        let known = self.configs.report.clone().filter(|report| report.grant == task.grant);
+        let known = self
+            .configs
+            .report
+            .clone()
+            .filter(|report| report.grant == task.grant);
         known.unwrap_or_else(|| ConfigReport::of(task))
     }
 
@@ -258,7 +340,9 @@ impl World {
         let serial = self.serial();
         let name = plugin(self.dice.random_range(0..PLUGINS.len()));
         let state = &self.members[member].state;
-        let Some(record) = state.groups.get(&group()) else { return };
+        let Some(record) = state.groups.get(&group()) else {
+            return;
+        };
         if self.dice.random_bool(0.1) {
             let change = GroupChange::HealConfigs(!record.configs.heal);
             return self.say_of_group(member, "drift treated in another way", change);
@@ -266,16 +350,23 @@ impl World {
         // As the API does: only where every node runs the plugin.
         let runs = |node: &NodeId| {
             self.members[member].inventory.with(|fleet| {
-                let status = fleet.status(node).and_then(|status| status.plugins.get(&name));
+                let status = fleet
+                    .status(node)
+                    .and_then(|status| status.plugins.get(&name));
                 status.is_some_and(|status| status.stage == Stage::Enabled)
             })
         };
         let everywhere = state.staying_in(&group()).all(|(node, _)| runs(node));
-        if !everywhere || !record.plugins.contains_key(&name) || is_suspended(state, record, name.as_str()) {
+        if !everywhere
+            || !record.plugins.contains_key(&name)
+            || is_suspended(state, record, name.as_str())
+        {
             return;
         }
         let newest = record.configs.newest();
-        let mut set = newest.map(|r| self.shop.sets[&r.set].clone()).unwrap_or_default();
+        let mut set = newest
+            .map(|r| self.shop.sets[&r.set].clone())
+            .unwrap_or_default();
         if newest.is_some_and(|r| r.applied.is_some()) {
             set.changed.clear();
         }
@@ -291,10 +382,17 @@ impl World {
             number: newest.map_or(0, |r| r.number) + 1,
             set: Digest::of(&serial.to_be_bytes()),
             count: u32::try_from(set.entries.len()).unwrap(),
-            plugins: set.entries.values().map(|(plugin, _)| plugin.to_string()).collect(),
+            plugins: set
+                .entries
+                .values()
+                .map(|(plugin, _)| plugin.to_string())
+                .collect(),
             summary: String::new(),
             undo_to: None,
-            request: RequestKey { id: format!("configs-{serial}"), body: "b".into() },
+            request: RequestKey {
+                id: format!("configs-{serial}"),
+                body: "b".into(),
+            },
             reason: String::new(),
             at: self.now,
             applied: None,
@@ -304,29 +402,44 @@ impl World {
         self.count("configurations set");
         self.propose(
             member,
-            vec![Command::SetConfigs { group: group(), revision: Box::new(revision) }],
+            vec![Command::SetConfigs {
+                group: group(),
+                revision: Box::new(revision),
+            }],
             None,
         );
     }
 
     /// Somebody changes a configuration of kctl's without kctl.
     pub fn meddle(&mut self) {
-        let there: Vec<String> =
-            self.shop.values.keys().filter(|id| self.entities.contains_key(*id)).cloned().collect();
+        let there: Vec<String> = self
+            .shop
+            .values
+            .keys()
+            .filter(|id| self.entities.contains_key(*id))
+            .cloned()
+            .collect();
         if there.is_empty() {
             return;
         }
-        let (id, serial) = (there[self.dice.random_range(0..there.len())].clone(), self.serial());
+        let (id, serial) = (
+            there[self.dice.random_range(0..there.len())].clone(),
+            self.serial(),
+        );
         self.count("configuration changed by others");
         self.say(|| format!("{id} changed by others"));
-        self.shop.changed_by_others(&id, self.truth.groups.get(&group()).map(|g| &g.configs));
+        self.shop
+            .changed_by_others(&id, self.truth.groups.get(&group()).map(|g| &g.configs));
         self.shop.values.insert(id, serial);
     }
 
     /// Why the configurations are not as they should be yet, if so.
     pub fn unconfigured(&self) -> Option<String> {
         let record = self.truth.groups.get(&group())?;
-        let newest = record.configs.current().filter(|_| self.nodes.values().any(|n| n.machine.admin))?;
+        let newest = record
+            .configs
+            .current()
+            .filter(|_| self.nodes.values().any(|n| n.machine.admin))?;
         if newest.applied.is_none() {
             let node = record.configs.applier.as_ref().map(|(node, _)| node);
             let process = node.and_then(|node| self.nodes.get(node)?.agent.process.as_ref());
@@ -339,10 +452,22 @@ impl World {
         let (except, set) = (suspended(&self.truth, record), &self.shop.sets[&newest.set]);
         let differing = self.shop.differences(&self.entities, set, &except);
         let refused = newest.applied.as_ref()?;
-        let differing = differing.into_iter().find(|(id, _)| !refused.contains_key(id));
+        let differing = differing
+            .into_iter()
+            .find(|(id, _)| !refused.contains_key(id));
         let (id, _) = differing.filter(|_| record.configs.heal)?;
         let (node, _) = record.configs.applier.as_ref()?;
-        let report = self.nodes.get(node)?.agent.process.as_ref()?.configs.report.as_ref();
-        Some(format!("{id} is not healed by {node}, which reports {report:?}"))
+        let report = self
+            .nodes
+            .get(node)?
+            .agent
+            .process
+            .as_ref()?
+            .configs
+            .report
+            .as_ref();
+        Some(format!(
+            "{id} is not healed by {node}, which reports {report:?}"
+        ))
     }
 }

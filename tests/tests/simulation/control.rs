@@ -134,13 +134,24 @@ impl Member {
             return Ok(Vec::new());
         }
         let at = self.clock(now);
-        let plan = self.inventory.with(|fleet| rollout::plan(&self.state, fleet, at));
-        self.waiting = plan.report.values().flatten().map(|w| w.reason.to_string()).collect();
+        let plan = self
+            .inventory
+            .with(|fleet| rollout::plan(&self.state, fleet, at));
+        self.waiting = plan
+            .report
+            .values()
+            .flatten()
+            .map(|w| w.reason.to_string())
+            .collect();
         for command in &plan.commands {
-            let Command::Settle { verdicts, .. } = command else { continue };
+            let Command::Settle { verdicts, .. } = command else {
+                continue;
+            };
             let old = verdicts.iter().find(|(node, verdict)| {
-                matches!(verdict, kctl_control_plane::state::operation::Verdict::Verified)
-                    && self.heard.get(*node) != self.state.nodes.get(*node).map(|n| &n.boot)
+                matches!(
+                    verdict,
+                    kctl_control_plane::state::operation::Verdict::Verified
+                ) && self.heard.get(*node) != self.state.nodes.get(*node).map(|n| &n.boot)
             });
             if let Some((node, _)) = old {
                 return Err(Law::new(
@@ -155,7 +166,15 @@ impl Member {
     fn stranger(&self, who: &Who, generation: u64) -> Option<RejectReason> {
         let connected = self.inventory.is_connected(&who.node);
         let heard = self.inventory.followed(&who.node);
-        stranger(&self.state, &who.node, &who.nonce, who.boot, generation, heard, connected)
+        stranger(
+            &self.state,
+            &who.node,
+            &who.nonce,
+            who.boot,
+            generation,
+            heard,
+            connected,
+        )
     }
 
     /// What to do with the agent if it is that of an ephemeral node.
@@ -167,16 +186,35 @@ impl Member {
         now: Timestamp,
     ) -> Option<Arrival> {
         let (node, agent) = (&who.node, who.ephemeral.clone()?);
-        let (stranger, connected) = (self.stranger(who, generation), self.inventory.is_connected(node));
-        let newcomer = Newcomer { node, agent, kong: &status.kong, stranger, connected };
-        Some(self.inventory.with(|fleet| arrival(&self.state, fleet, self.clock(now), newcomer)))
+        let (stranger, connected) = (
+            self.stranger(who, generation),
+            self.inventory.is_connected(node),
+        );
+        let newcomer = Newcomer {
+            node,
+            agent,
+            kong: &status.kong,
+            stranger,
+            connected,
+        };
+        Some(
+            self.inventory
+                .with(|fleet| arrival(&self.state, fleet, self.clock(now), newcomer)),
+        )
     }
 
     /// Why the agent is rejected, if it is. It then waits for approval.
     pub fn refuses(&self, who: &Who, generation: u64, now: Timestamp) -> Option<RejectReason> {
         let why = self.stranger(who, generation)?;
         let (nonce, boot, since) = (who.nonce.clone(), who.boot, self.clock(now));
-        let asks = RejectedAgent { why, epoch: self.state.epoch, nonce, boot, group: group(), since };
+        let asks = RejectedAgent {
+            why,
+            epoch: self.state.epoch,
+            nonce,
+            boot,
+            group: group(),
+            since,
+        };
         self.inventory.refuse(&who.node, asks);
         Some(why)
     }
@@ -190,20 +228,39 @@ impl Member {
 
     /// The registration that must be committed before a report of this agent counts, if one is needed.
     pub fn registration(&self, who: &Who, status: &NodeStatus) -> Option<Command> {
-        presented(&self.state, &who.node, &group(), &who.nonce, who.boot, &status.kong)
+        presented(
+            &self.state,
+            &who.node,
+            &group(),
+            &who.nonce,
+            who.boot,
+            &status.kong,
+        )
     }
 
     /// Accepts a report of a registered node. Returns whether its stream is still open.
     pub fn take(&mut self, who: &Who, hello: bool, status: NodeStatus, now: Timestamp) -> bool {
         let at = self.clock(now);
         if hello {
-            let opened = self.inventory.open(who.node.clone(), who.boot, 0, Default::default(), at);
-            let Ok((ticket, _)) = opened else { return false };
-            let served = Served { session: who.session, ticket, sent: String::new() };
+            let opened = self
+                .inventory
+                .open(who.node.clone(), who.boot, 0, Default::default(), at);
+            let Ok((ticket, _)) = opened else {
+                return false;
+            };
+            let served = Served {
+                session: who.session,
+                ticket,
+                sent: String::new(),
+            };
             self.sessions.insert(who.node.clone(), served);
             self.unserved = true;
         }
-        match self.sessions.get(&who.node).filter(|s| s.session == who.session) {
+        match self
+            .sessions
+            .get(&who.node)
+            .filter(|s| s.session == who.session)
+        {
             Some(served) => {
                 self.inventory.ingest(&served.ticket, status, at);
                 self.heard.insert(who.node.clone(), who.boot);
@@ -218,7 +275,11 @@ impl Member {
             return false;
         }
         let at = self.clock(now);
-        match self.sessions.get(&who.node).filter(|s| s.session == who.session) {
+        match self
+            .sessions
+            .get(&who.node)
+            .filter(|s| s.session == who.session)
+        {
             Some(served) => {
                 self.inventory.heard(&served.ticket, at);
                 true
@@ -234,7 +295,12 @@ impl Member {
             return out;
         }
         for (node, served) in &mut self.sessions {
-            if self.state.nodes.get(node).is_none_or(|record| record.silent_since().is_some()) {
+            if self
+                .state
+                .nodes
+                .get(node)
+                .is_none_or(|record| record.silent_since().is_some())
+            {
                 out.push((node.clone(), served.session, None));
                 continue;
             }
@@ -256,7 +322,16 @@ pub fn stamped(entry: &Entry, index: u64) -> impl Iterator<Item = (LogStamp, Com
         .iter()
         .cloned()
         .zip(0..)
-        .map(move |(command, offset)| (LogStamp { index, offset, proposed_at: at }, command))
+        .map(move |(command, offset)| {
+            (
+                LogStamp {
+                    index,
+                    offset,
+                    proposed_at: at,
+                },
+                command,
+            )
+        })
 }
 
 pub const LEASE: u64 = LEASE_MS;

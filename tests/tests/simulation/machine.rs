@@ -67,7 +67,10 @@ pub struct Machine {
 impl Machine {
     pub fn new(admin: bool) -> Self {
         let foreign = PluginName::parse(FOREIGN).unwrap();
-        let conf = Conf { listed: BTreeSet::from([foreign.clone()]), generation: None };
+        let conf = Conf {
+            listed: BTreeSet::from([foreign.clone()]),
+            generation: None,
+        };
         Self {
             admin,
             up: true,
@@ -89,7 +92,9 @@ impl Machine {
     }
 
     pub fn has(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
-        self.stored.get(plugin).is_some_and(|s| s.contains(&release.placement()))
+        self.stored
+            .get(plugin)
+            .is_some_and(|s| s.contains(&release.placement()))
     }
 
     /// The plugins that workers would load with this configuration; `None` if Kong rejects it.
@@ -97,7 +102,10 @@ impl Machine {
         if !in_use.is_subset(&conf.listed) {
             return None;
         }
-        let links = conf.generation.as_ref().and_then(|g| self.generations.get(g));
+        let links = conf
+            .generation
+            .as_ref()
+            .and_then(|g| self.generations.get(g));
         let load = |name: &PluginName| {
             if name.as_str() == FOREIGN {
                 return Some((name.clone(), None));
@@ -112,12 +120,17 @@ impl Machine {
 
     /// Whether a scratch Kong loads `wanted`.
     pub fn tries(&self, wanted: &WantedPlugins) -> bool {
-        wanted.listed.iter().all(|(name, r)| self.has(name, r) && !self.broken.contains(&r.digest))
+        wanted
+            .listed
+            .iter()
+            .all(|(name, r)| self.has(name, r) && !self.broken.contains(&r.digest))
     }
 
     /// Reloads Kong. Returns `false` if Kong rejects the new configuration.
     pub fn hup(&mut self, in_use: &BTreeSet<PluginName>) -> bool {
-        let Some(new) = self.resolve(&self.armed, in_use).filter(|_| self.up) else { return false };
+        let Some(new) = self.resolve(&self.armed, in_use).filter(|_| self.up) else {
+            return false;
+        };
         let former = std::mem::replace(&mut self.loaded, new);
         self.old.push(former);
         self.long_lived_sets += usize::from(self.has_websockets);
@@ -145,13 +158,18 @@ impl Machine {
     /// The agent's verification: the loaded, the prepared and the written configuration all match `wanted`.
     pub fn proves(&self, wanted: &WantedPlugins) -> bool {
         let is_loaded = |(name, release): (&PluginName, &ReleaseRef)| {
-            self.loaded.get(name).is_some_and(|l| l.as_ref() == Some(&release.placement()))
+            self.loaded
+                .get(name)
+                .is_some_and(|l| l.as_ref() == Some(&release.placement()))
         };
         self.up
             && self.conf == self.armed
             && self.conf.generation == wanted.generation
             && wanted.listed.iter().all(is_loaded)
-            && !wanted.unlisted.iter().any(|n| self.loaded.contains_key(n) || self.conf.listed.contains(n))
+            && !wanted
+                .unlisted
+                .iter()
+                .any(|n| self.loaded.contains_key(n) || self.conf.listed.contains(n))
     }
 
     /// Whether the verified releases are still loaded.
@@ -159,7 +177,9 @@ impl Machine {
         proven.listed.is_empty()
             || (self.up
                 && proven.listed.iter().all(|(name, release)| {
-                    self.loaded.get(name).is_some_and(|l| l.as_ref() == Some(&release.placement()))
+                    self.loaded
+                        .get(name)
+                        .is_some_and(|l| l.as_ref() == Some(&release.placement()))
                 }))
     }
 
@@ -178,23 +198,33 @@ impl Machine {
     }
 
     pub fn links_exactly(&self, generation: &PathBuf, wanted: &WantedPlugins) -> bool {
-        self.generations.get(generation).is_some_and(|there| *there == links(wanted))
+        self.generations
+            .get(generation)
+            .is_some_and(|there| *there == links(wanted))
     }
 
     /// Generation directories that something may still read.
     pub fn used(&self, proven: &WantedPlugins) -> BTreeSet<PathBuf> {
-        [&self.conf.generation, &self.armed.generation, &proven.generation]
-            .into_iter()
-            .flatten()
-            .cloned()
-            .collect()
+        [
+            &self.conf.generation,
+            &self.armed.generation,
+            &proven.generation,
+        ]
+        .into_iter()
+        .flatten()
+        .cloned()
+        .collect()
     }
 
     pub fn observe(&self, in_use: &BTreeSet<PluginName>) -> KongObservation {
         let names = |set: &BTreeSet<PluginName>| set.iter().map(ToString::to_string).collect();
         KongObservation {
             facts: KongFacts {
-                state: if self.up { KongState::Running } else { KongState::Down },
+                state: if self.up {
+                    KongState::Running
+                } else {
+                    KongState::Down
+                },
                 ready: self.up,
                 has_admin_api: self.admin && self.up,
                 datastore: "d".into(),
@@ -209,7 +239,9 @@ impl Machine {
             conf_generation: self.conf.generation.clone(),
             armed_generation: self.armed.generation.clone(),
             conf_nginx: Some(BTreeSet::new()),
-            loaded: self.up.then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
+            loaded: self
+                .up
+                .then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
             enabled_in_cluster: (self.admin && self.up).then(|| names(in_use)),
             ..KongObservation::default()
         }
@@ -217,5 +249,9 @@ impl Machine {
 }
 
 fn links(wanted: &WantedPlugins) -> BTreeMap<PluginName, Placement> {
-    wanted.listed.iter().map(|(name, release)| (name.clone(), release.placement())).collect()
+    wanted
+        .listed
+        .iter()
+        .map(|(name, release)| (name.clone(), release.placement()))
+        .collect()
 }

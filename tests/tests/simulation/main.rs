@@ -45,8 +45,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SCHEDULES: u64 = 2_000;
 /// Seeds that once violated an invariant. A run from seed 0 always includes them.
 const ONCE_FAILED: [u64; 20] = [
-    3_799, 7_536, 10_070, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355, 221_142,
-    237_865, 239_135, 241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
+    3_799, 7_536, 10_070, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355,
+    221_142, 237_865, 239_135, 241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
 ];
 /// The test stops after so many seeds with a violation. It does not stop at the first, so that a long run reports more.
 const ENOUGH: usize = 10;
@@ -68,11 +68,18 @@ fn run(seed: u64, traced: bool) -> Run {
     let mut world = match World::new(seed, traced) {
         Ok(world) => world,
         Err(law) => {
-            return Run { violated: Some(law), events: 0, counts: BTreeMap::new(), trace: Vec::new() };
+            return Run {
+                violated: Some(law),
+                events: 0,
+                counts: BTreeMap::new(),
+                trace: Vec::new(),
+            };
         }
     };
     let lived = panic::catch_unwind(AssertUnwindSafe(|| live(&mut world, seed)));
-    let violated = lived.unwrap_or_else(|told| Err(Law::new("goes on", said(&*told)))).err();
+    let violated = lived
+        .unwrap_or_else(|told| Err(Law::new("goes on", said(&*told))))
+        .err();
     for operation in world.truth.operations.values() {
         let what = match operation.phase {
             Phase::Succeeded => "operations that succeeded",
@@ -84,25 +91,38 @@ fn run(seed: u64, traced: bool) -> Run {
             *world.counts.entry(how).or_default() += 1;
         }
         if operation.phase == Phase::Succeeded && operation.unserved().iter().any(pods::is_pod) {
-            *world.counts.entry("succeeded without a silent pod").or_default() += 1;
+            *world
+                .counts
+                .entry("succeeded without a silent pod")
+                .or_default() += 1;
         }
         if operation.undo_to.is_some() && what == "operations that succeeded" {
             *world.counts.entry("operations undone").or_default() += 1;
         }
     }
     let trace = world.trace.take().into_iter().flatten().collect();
-    Run { violated, events: world.events, counts: world.counts, trace }
+    Run {
+        violated,
+        events: world.events,
+        counts: world.counts,
+        trace,
+    }
 }
 
 /// The message of a panic. The seed is enough to reproduce the rest.
 fn said(told: &(dyn Any + Send)) -> String {
     let text = told.downcast_ref::<String>().map(String::as_str);
-    text.or(told.downcast_ref::<&str>().copied()).unwrap_or("it panicked").to_owned()
+    text.or(told.downcast_ref::<&str>().copied())
+        .unwrap_or("it panicked")
+        .to_owned()
 }
 
 /// The result of an operation that was part of a batch.
 fn how_together(operation: &Operation) -> Option<&'static str> {
-    let followed = operation.error.as_ref().is_some_and(|e| e.code == Code::BATCH_WENT_BACK);
+    let followed = operation
+        .error
+        .as_ref()
+        .is_some_and(|e| e.code == Code::BATCH_WENT_BACK);
     match (operation.phase, operation.kind) {
         _ if operation.batch.is_none() => None,
         (Phase::Succeeded, OperationKind::Remove) => Some("removed together"),
@@ -117,7 +137,11 @@ fn live(world: &mut World, seed: u64) -> Result<(), Law> {
     }
     world.heal()?;
     world.serve_again()?;
-    if seed % WITH_TRAFFIC == 1 { world.change_under_traffic() } else { Ok(()) }
+    if seed % WITH_TRAFFIC == 1 {
+        world.change_under_traffic()
+    } else {
+        Ok(())
+    }
 }
 
 /// Runs `work` once on each processor, at the same time.
@@ -136,16 +160,29 @@ fn replay_command(seed: u64) -> String {
 
 fn replay(seed: u64, law: &Law) -> String {
     let trace = run(seed, true).trace.join("\n");
-    format!("{trace}\n\nseed {seed} violates {}: {}\nagain: {}", law.name, law.detail, replay_command(seed))
+    format!(
+        "{trace}\n\nseed {seed} violates {}: {}\nagain: {}",
+        law.name,
+        law.detail,
+        replay_command(seed)
+    )
 }
 
 #[test]
 fn invariants_hold_under_faults_and_every_operation_ends() {
     let one = number("KCTL_SIM_SEED");
     let from = one.or(number("KCTL_SIM_FROM")).unwrap_or_default();
-    let count = if one.is_some() { 1 } else { number("KCTL_SIM_SCHEDULES").unwrap_or(SCHEDULES) };
+    let count = if one.is_some() {
+        1
+    } else {
+        number("KCTL_SIM_SCHEDULES").unwrap_or(SCHEDULES)
+    };
     let sample = from == 0 && count > 1;
-    let seeds: Vec<u64> = ONCE_FAILED.into_iter().filter(|_| sample).chain(from..from + count).collect();
+    let seeds: Vec<u64> = ONCE_FAILED
+        .into_iter()
+        .filter(|_| sample)
+        .chain(from..from + count)
+        .collect();
     let (begun, schedules) = (Instant::now(), seeds.len() as u64);
     let next = AtomicUsize::new(0);
     let failed = Mutex::new(BTreeMap::new());
@@ -153,7 +190,9 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
     on_all_processors(|| {
         loop {
             let played = next.fetch_add(1, Ordering::Relaxed);
-            let Some(&seed) = seeds.get(played) else { return };
+            let Some(&seed) = seeds.get(played) else {
+                return;
+            };
             if played > 0 && played.is_multiple_of(REPORT) {
                 println!("{played} schedules, {:.0} s", begun.elapsed().as_secs_f64());
             }
@@ -170,14 +209,23 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
             let mut totals = totals.lock().unwrap();
             totals.0 += run.events;
             totals.1 = totals.1.min(run.events);
-            run.counts.iter().for_each(|(what, n)| *totals.2.entry(what).or_default() += n);
+            run.counts
+                .iter()
+                .for_each(|(what, n)| *totals.2.entry(what).or_default() += n);
         }
     });
     let (events, least, counts) = totals.into_inner().unwrap();
     let failed = failed.into_inner().unwrap();
     if let Some((seed, law)) = failed.first_key_value() {
-        let all: Vec<_> = failed.iter().map(|(seed, law)| format!("{seed} {}", law.name)).collect();
-        panic!("{}\nall that failed: {}", replay(*seed, law), all.join(", "));
+        let all: Vec<_> = failed
+            .iter()
+            .map(|(seed, law)| format!("{seed} {}", law.name))
+            .collect();
+        panic!(
+            "{}\nall that failed: {}",
+            replay(*seed, law),
+            all.join(", ")
+        );
     }
     let seconds = begun.elapsed().as_secs_f64();
     println!(
@@ -185,9 +233,14 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
         schedules as f64 / seconds,
         events / schedules
     );
-    counts.iter().for_each(|(what, n)| println!("{n:>9} {what}"));
+    counts
+        .iter()
+        .for_each(|(what, n)| println!("{n:>9} {what}"));
     if one.is_none() && schedules >= 500 {
-        let wanted = chaos::WANTED.iter().chain(&pods::WANTED).chain(&["changes under traffic"]);
+        let wanted = chaos::WANTED
+            .iter()
+            .chain(&pods::WANTED)
+            .chain(&["changes under traffic"]);
         let missing: Vec<_> = wanted.filter(|w| !counts.contains_key(*w)).collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }

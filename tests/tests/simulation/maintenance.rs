@@ -23,7 +23,11 @@ impl World {
     pub fn maintenance(&mut self, member: usize) -> Result<(), Law> {
         let id = self.anybody();
         // Only few restored machines reveal this bug, so the search for it makes and restores images all the time.
-        let choices = if Mutant::OldStateAccepted.is_planted() { 11..13 } else { 0..16 };
+        let choices = if Mutant::OldStateAccepted.is_planted() {
+            11..13
+        } else {
+            0..16
+        };
         match self.rng.random_range(choices) {
             0 => {
                 let drain = self.rng.random_bool(0.5);
@@ -38,12 +42,22 @@ impl World {
                 };
                 self.say_of_group(member, what, change);
             }
-            5..8 if self.truth.nodes.get(&id).is_some_and(|n| n.leaving.is_some()) => {
+            5..8 if self
+                .truth
+                .nodes
+                .get(&id)
+                .is_some_and(|n| n.leaving.is_some()) =>
+            {
                 self.say_of(member, &id, "asked to stay", NodeChange::Stay);
             }
             5 => self.say_of(member, &id, "tried again", NodeChange::Reconcile),
             6 | 7 if self.may_go(&id) => {
-                self.say_of(member, &id, "decommissioned", NodeChange::Decommission { attested: false });
+                self.say_of(
+                    member,
+                    &id,
+                    "decommissioned",
+                    NodeChange::Decommission { attested: false },
+                );
             }
             8 if self.may_go(&id) && !is_pod(&id) => self.lose_machine(&id),
             9 => self.attest(member, true),
@@ -59,7 +73,11 @@ impl World {
     fn say_of(&mut self, member: usize, node: &NodeId, what: &'static str, change: NodeChange) {
         if self.members[member].state.nodes.contains_key(node) {
             self.count(what);
-            let command = Command::ChangeNode { node: node.clone(), change, reason: String::new() };
+            let command = Command::ChangeNode {
+                node: node.clone(),
+                change,
+                reason: String::new(),
+            };
             self.propose(member, vec![command], None);
         }
     }
@@ -67,7 +85,11 @@ impl World {
     pub fn say_of_group(&mut self, member: usize, what: &'static str, change: GroupChange) {
         if self.members[member].state.groups.contains_key(&group()) {
             self.count(what);
-            let command = Command::ChangeGroup { group: group(), change, reason: String::new() };
+            let command = Command::ChangeGroup {
+                group: group(),
+                change,
+                reason: String::new(),
+            };
             self.propose(member, vec![command], None);
         }
     }
@@ -75,11 +97,18 @@ impl World {
     /// Releases all holds and opens all windows.
     pub fn unhold(&mut self, member: usize) {
         let state = &self.members[member].state;
-        let held: Vec<_> =
-            state.nodes.iter().filter(|(_, n)| n.hold.is_some()).map(|(id, _)| id.clone()).collect();
+        let held: Vec<_> = state
+            .nodes
+            .iter()
+            .filter(|(_, n)| n.hold.is_some())
+            .map(|(id, _)| id.clone())
+            .collect();
         let record = state.groups.get(&group());
-        let (is_held, closed) = record.map_or((false, false), |g| (g.hold.is_some(), !g.windows.is_empty()));
-        held.iter().for_each(|id| self.say_of(member, id, "node let go", NodeChange::Unhold));
+        let (is_held, closed) = record.map_or((false, false), |g| {
+            (g.hold.is_some(), !g.windows.is_empty())
+        });
+        held.iter()
+            .for_each(|id| self.say_of(member, id, "node let go", NodeChange::Unhold));
         if is_held {
             self.say_of_group(member, "group let go", GroupChange::Unhold);
         }
@@ -91,7 +120,12 @@ impl World {
     /// Whether enough nodes stay without this one, at least one of them with an Admin API.
     fn may_go(&self, id: &NodeId) -> bool {
         let stays = |n: &&NodeId| {
-            *n != id && self.truth.nodes.get(*n).is_some_and(|n| n.leaving.is_none() && n.hold.is_none())
+            *n != id
+                && self
+                    .truth
+                    .nodes
+                    .get(*n)
+                    .is_some_and(|n| n.leaving.is_none() && n.hold.is_none())
         };
         let rest: Vec<_> = self.nodes.keys().filter(stays).collect();
         rest.len() >= LEFT && rest.iter().any(|n| self.nodes[*n].machine.admin)
@@ -109,12 +143,22 @@ impl World {
     pub fn attest(&mut self, member: usize, rashly: bool) {
         let state = &self.members[member].state;
         let absent = |id: &&NodeId| !is_pod(id) && !self.members[member].inventory.is_connected(id);
-        let dead = state.nodes.keys().filter(absent).find(|id| !self.nodes.contains_key(*id)).cloned();
+        let dead = state
+            .nodes
+            .keys()
+            .filter(absent)
+            .find(|id| !self.nodes.contains_key(*id))
+            .cloned();
         let change = NodeChange::Decommission { attested: true };
         if let Some(id) = dead {
             return self.say_of(member, &id, "attested", change);
         }
-        let lives = state.nodes.keys().filter(absent).find(|id| self.may_go(id)).cloned();
+        let lives = state
+            .nodes
+            .keys()
+            .filter(absent)
+            .find(|id| self.may_go(id))
+            .cloned();
         if let Some(id) = lives.filter(|_| rashly && self.rng.random_bool(0.3)) {
             self.say_of(member, &id, "attested rashly", change);
         }
@@ -123,15 +167,25 @@ impl World {
     /// Approves an agent that was rejected.
     pub fn approve(&mut self, member: usize) {
         let inventory = &self.members[member].inventory;
-        let asks = inventory.with(|f| f.refused.iter().next().map(|(id, r)| (id.clone(), r.clone())));
+        let asks = inventory.with(|f| {
+            f.refused
+                .iter()
+                .next()
+                .map(|(id, r)| (id.clone(), r.clone()))
+        });
         let Some((id, asks)) = asks else { return };
         let connected = inventory.is_connected(&id);
         // An agent that no longer exists does not wait for approval.
         inventory.admit(&id);
         // A pod needs no approval, unless a person decommissioned it.
         let is_due = !is_pod(&id) || self.members[member].state.gone.contains_key(&id);
-        let present = is_due && self.nodes.get(&id).is_some_and(|n| n.agent.record.nonce == asks.nonce);
-        if let Ok(command) = asks.admission(&self.members[member].state, id, connected, String::new())
+        let present = is_due
+            && self
+                .nodes
+                .get(&id)
+                .is_some_and(|n| n.agent.record.nonce == asks.nonce);
+        if let Ok(command) =
+            asks.admission(&self.members[member].state, id, connected, String::new())
             && present
         {
             self.count("approved");
@@ -143,7 +197,9 @@ impl World {
     pub fn set_up_anew(&mut self, id: &NodeId) {
         self.cut_off(id);
         let (serial, used) = (self.serial(), in_use(&self.entities));
-        let Some(node) = self.nodes.get_mut(id) else { return };
+        let Some(node) = self.nodes.get_mut(id) else {
+            return;
+        };
         node.machine = Machine::new(node.machine.admin);
         node.machine.is_strange = true;
         // Its Kong cannot start while plugins that it lacks have entities.
@@ -156,10 +212,23 @@ impl World {
 
     /// Makes an image of the machine, if nothing is changing.
     pub fn remember(&mut self, id: &NodeId) {
-        let at_rest =
-            !is_pod(id) && self.truth.live_operations().next().is_none() && self.differs(id).is_none();
-        let Some(node) = self.nodes.get_mut(id).filter(|n| at_rest && !n.machine.is_strange) else { return };
-        if node.machine.up && node.agent.process.as_ref().is_some_and(super::agent::Process::is_at_rest) {
+        let at_rest = !is_pod(id)
+            && self.truth.live_operations().next().is_none()
+            && self.differs(id).is_none();
+        let Some(node) = self
+            .nodes
+            .get_mut(id)
+            .filter(|n| at_rest && !n.machine.is_strange)
+        else {
+            return;
+        };
+        if node.machine.up
+            && node
+                .agent
+                .process
+                .as_ref()
+                .is_some_and(super::agent::Process::is_at_rest)
+        {
             node.memory = Some(Box::new((node.agent.record.clone(), node.machine.clone())));
         }
     }
@@ -168,17 +237,33 @@ impl World {
     fn restore_image(&mut self, id: &NodeId) {
         // A leaving node without plugins may already have reported that. Then it is forgotten for a good reason,
         // whatever happens to its disk.
-        let leaves = self.truth.nodes.get(id).is_some_and(|n| n.leaving.is_some());
-        if leaves && self.nodes.get(id).is_some_and(|n| is_empty(&n.machine, true)) {
+        let leaves = self
+            .truth
+            .nodes
+            .get(id)
+            .is_some_and(|n| n.leaving.is_some());
+        if leaves
+            && self
+                .nodes
+                .get(id)
+                .is_some_and(|n| is_empty(&n.machine, true))
+        {
             return;
         }
-        let Some((record, machine)) = self.nodes.get_mut(id).and_then(|n| n.memory.take()).map(|m| *m) else {
+        let Some((record, machine)) = self
+            .nodes
+            .get_mut(id)
+            .and_then(|n| n.memory.take())
+            .map(|m| *m)
+        else {
             return;
         };
         self.cut_off(id);
         self.ghost.forget(&record.nonce);
         let used = in_use(&self.entities);
-        let Some(node) = self.nodes.get_mut(id) else { return };
+        let Some(node) = self.nodes.get_mut(id) else {
+            return;
+        };
         node.machine = machine;
         node.machine.is_strange = true;
         node.machine.may_have_more = true;
@@ -192,23 +277,35 @@ impl World {
     /// Drops all messages of the machine, and all proposals that are based on them. Restoring a machine takes longer
     /// than an election, so by then no former leader believes that it leads.
     fn cut_off(&mut self, id: &NodeId) {
-        let streams: Vec<_> =
-            self.streams.iter().filter(|(_, s)| s.who.node == *id).map(|(session, _)| *session).collect();
-        streams.into_iter().for_each(|session| self.hang_up(session));
+        let streams: Vec<_> = self
+            .streams
+            .iter()
+            .filter(|(_, s)| s.who.node == *id)
+            .map(|(session, _)| *session)
+            .collect();
+        streams
+            .into_iter()
+            .for_each(|session| self.hang_up(session));
         if let Some(node) = self.nodes.get_mut(id) {
             node.session = None;
         }
         self.members.iter_mut().for_each(|member| member.close(id));
         self.down.retain(|(node, ..)| node != id);
         let leader = self.leader;
-        (0..self.members.len()).filter(|n| *n != leader).for_each(|n| self.members[n].step_down());
+        (0..self.members.len())
+            .filter(|n| *n != leader)
+            .for_each(|n| self.members[n].step_down());
         self.close_unserved();
         let says = |c: &Command| match c {
             Command::Settle { verdicts, .. } => verdicts.contains_key(id),
             Command::RegisterNode { node, .. } => node == id,
             _ => false,
         };
-        while let Some(index) = self.proposals.iter().position(|p| p.commands.iter().any(says)) {
+        while let Some(index) = self
+            .proposals
+            .iter()
+            .position(|p| p.commands.iter().any(says))
+        {
             self.lose(index);
         }
     }
@@ -221,7 +318,9 @@ impl World {
         if let Command::ChangeEphemeral { node, change } = command {
             self.pod_changed(node, change);
         }
-        let Command::ChangeNode { node, change, .. } = command else { return };
+        let Command::ChangeNode { node, change, .. } = command else {
+            return;
+        };
         match change {
             NodeChange::Readmit { .. } => {
                 self.count("let in again");
@@ -261,15 +360,27 @@ impl World {
             })
         };
         // A failure in an operation fails the operation. Any other failure is retried only when a person asks for it.
-        let stuck: Vec<_> = self.truth.nodes.keys().filter(|id| failed(id)).cloned().collect();
-        stuck.iter().for_each(|id| self.say_of(leader, id, "tried again", NodeChange::Reconcile));
+        let stuck: Vec<_> = self
+            .truth
+            .nodes
+            .keys()
+            .filter(|id| failed(id))
+            .cloned()
+            .collect();
+        stuck
+            .iter()
+            .for_each(|id| self.say_of(leader, id, "tried again", NodeChange::Reconcile));
         // Plugins that were removed in the meantime are in no spec, so no agent deletes them. Reinstall such nodes.
         let stale = |id: &NodeId, machine: &Machine| {
             let spec = node_spec(&self.truth, id).plugins;
-            machine.stored.keys().any(|plugin| !spec.contains_key(plugin))
+            machine
+                .stored
+                .keys()
+                .any(|plugin| !spec.contains_key(plugin))
         };
         let suspects = self.nodes.iter().filter(|(_, n)| n.machine.may_have_more);
-        let stale = suspects.filter(|(id, n)| self.truth.nodes.contains_key(*id) && stale(id, &n.machine));
+        let stale =
+            suspects.filter(|(id, n)| self.truth.nodes.contains_key(*id) && stale(id, &n.machine));
         let stale: Vec<_> = stale.map(|(id, _)| id.clone()).collect();
         stale.iter().for_each(|id| self.set_up_anew(id));
     }

@@ -27,7 +27,10 @@ const SHOWN: [(Mutant, u64); 8] = [
 fn every_planted_bug_is_caught() {
     let only = std::env::var("KCTL_SIM_MUTANT").ok();
     // This simulation has no disks; `power_cut` plants that bug.
-    let mut planted: Vec<_> = Mutant::ALL.iter().filter(|mutant| **mutant != Mutant::NoFdatasync).collect();
+    let mut planted: Vec<_> = Mutant::ALL
+        .iter()
+        .filter(|mutant| **mutant != Mutant::NoFdatasync)
+        .collect();
     planted.retain(|mutant| only.as_ref().is_none_or(|name| name == mutant.name()));
     assert!(!planted.is_empty(), "{only:?} is none of {:?}", Mutant::ALL);
 
@@ -37,7 +40,10 @@ fn every_planted_bug_is_caught() {
     on_all_processors(|| {
         while let Some(&mutant) = planted.get(next.fetch_add(1, Ordering::Relaxed)) {
             let found = mutant.plant(|| {
-                let first = SHOWN.iter().filter(|(shown, _)| shown == mutant).map(|(_, seed)| *seed);
+                let first = SHOWN
+                    .iter()
+                    .filter(|(shown, _)| shown == mutant)
+                    .map(|(_, seed)| *seed);
                 first
                     .chain(from..from + WITHIN)
                     .find_map(|seed| run(seed, false).violated.map(|law| (seed, law)))
@@ -47,7 +53,10 @@ fn every_planted_bug_is_caught() {
     });
     let mut caught = caught.into_inner().unwrap();
     let mut missed = Vec::new();
-    println!("{:<28} {:>6}  {:<10} what was seen", "bug", "seed", "invariant");
+    println!(
+        "{:<28} {:>6}  {:<10} what was seen",
+        "bug", "seed", "invariant"
+    );
     for mutant in planted {
         let name = mutant.name();
         match caught.remove(mutant).flatten() {
@@ -61,5 +70,9 @@ fn every_planted_bug_is_caught() {
             }
         }
     }
-    assert!(missed.is_empty(), "not caught in {WITHIN} schedules: {missed:?}; {}", replay_command(0));
+    assert!(
+        missed.is_empty(),
+        "not caught in {WITHIN} schedules: {missed:?}; {}",
+        replay_command(0)
+    );
 }

@@ -39,10 +39,18 @@ pub enum Down {
 impl World {
     /// Sends the agent's new status and its heartbeat.
     pub fn talk(&mut self, id: &NodeId) {
-        let Some(node) = self.nodes.get_mut(id) else { return };
-        let Some(process) = &mut node.agent.process else { return };
-        let Some((session, _)) = node.session else { return };
-        let Some(stream) = self.streams.get_mut(&session) else { return };
+        let Some(node) = self.nodes.get_mut(id) else {
+            return;
+        };
+        let Some(process) = &mut node.agent.process else {
+            return;
+        };
+        let Some((session, _)) = node.session else {
+            return;
+        };
+        let Some(stream) = self.streams.get_mut(&session) else {
+            return;
+        };
         if let Some(status) = process.status.take() {
             process.told = Some(status.clone());
             stream.queue.push_back((self.now, Up::Status(status)));
@@ -56,11 +64,24 @@ impl World {
     /// Opens a stream from an agent to a member.
     pub fn connect(&mut self, id: &NodeId, member: usize) {
         let session = self.serial();
-        let Some(node) = self.nodes.get_mut(id).filter(|_| !self.pods.is_away(id)) else { return };
+        let Some(node) = self.nodes.get_mut(id).filter(|_| !self.pods.is_away(id)) else {
+            return;
+        };
         let ephemeral = is_pod(id).then(|| node.introduction());
-        let Some(process) = &mut node.agent.process else { return };
-        let fence = process.record.spec.as_ref().map(|s| (s.epoch, s.generation)).unwrap_or_default();
-        let status = process.status.take().or_else(|| process.told.clone()).unwrap_or_default();
+        let Some(process) = &mut node.agent.process else {
+            return;
+        };
+        let fence = process
+            .record
+            .spec
+            .as_ref()
+            .map(|s| (s.epoch, s.generation))
+            .unwrap_or_default();
+        let status = process
+            .status
+            .take()
+            .or_else(|| process.told.clone())
+            .unwrap_or_default();
         process.told = Some(status.clone());
         let who = Who {
             node: id.clone(),
@@ -71,11 +92,21 @@ impl World {
         };
         node.session = Some((session, member));
         let queue = VecDeque::from([(self.now, Up::Hello(status, fence))]);
-        self.streams.insert(session, Stream { to: member, who, queue, blocked: false });
+        self.streams.insert(
+            session,
+            Stream {
+                to: member,
+                who,
+                queue,
+                blocked: false,
+            },
+        );
     }
 
     pub fn hang_up(&mut self, session: u64) {
-        let Some(stream) = self.streams.remove(&session) else { return };
+        let Some(stream) = self.streams.remove(&session) else {
+            return;
+        };
         self.ended(session, stream.to, &stream.who.node);
         if let Some(node) = self.nodes.get_mut(&stream.who.node)
             && node.session.is_some_and(|(s, _)| s == session)
@@ -87,15 +118,23 @@ impl World {
     /// Closes the member's side of a stream that has ended.
     pub fn ended(&mut self, session: u64, to: usize, node: &NodeId) {
         let member = &mut self.members[to];
-        if member.sessions.get(node).is_some_and(|s| s.session == session) {
+        if member
+            .sessions
+            .get(node)
+            .is_some_and(|s| s.session == session)
+        {
             member.close(node);
         }
     }
 
     /// Delivers the next message of a stream to its member.
     pub fn deliver_up(&mut self, session: u64) {
-        let Some(stream) = self.streams.get_mut(&session).filter(|s| !s.blocked) else { return };
-        let Some((sent, message)) = stream.queue.pop_front() else { return };
+        let Some(stream) = self.streams.get_mut(&session).filter(|s| !s.blocked) else {
+            return;
+        };
+        let Some((sent, message)) = stream.queue.pop_front() else {
+            return;
+        };
         let (to, who) = (stream.to, stream.who.clone());
         let node = self.nodes.get(&who.node);
         let present = node.is_some_and(|n| n.session.is_some_and(|(s, _)| s == session));
@@ -122,11 +161,14 @@ impl World {
                 return self.hang_up(session);
             }
             Up::Hello(ref status, fence)
-                if let Some(arrival @ (Arrival::New(_) | Arrival::Clone(_) | Arrival::Early(_))) =
-                    member.arrival(&who, status, fence.1, now) =>
+                if let Some(
+                    arrival @ (Arrival::New(_) | Arrival::Clone(_) | Arrival::Early(_)),
+                ) = member.arrival(&who, status, fence.1, now) =>
             {
                 match arrival {
-                    Arrival::New(command) => return self.register(to, *command, who, true, status.clone()),
+                    Arrival::New(command) => {
+                        return self.register(to, *command, who, true, status.clone());
+                    }
                     Arrival::Clone(_) => {
                         member.inventory.found_clone(&who.node, member.clock(now));
                         self.count("pod taken for a clone");
@@ -139,7 +181,9 @@ impl World {
                 self.count(match why {
                     RejectReason::Installation => "another installation refused",
                     RejectReason::Decommissioned => "decommissioned one refused",
-                    RejectReason::RolledBack | RejectReason::Epoch => "one that was set back refused",
+                    RejectReason::RolledBack | RejectReason::Epoch => {
+                        "one that was set back refused"
+                    }
                 });
                 return self.hang_up(session);
             }
@@ -168,7 +212,10 @@ impl World {
         if !taken {
             return self.hang_up(who.session);
         }
-        let node = self.nodes.get_mut(&who.node).filter(|n| n.agent.record.nonce == who.nonce);
+        let node = self
+            .nodes
+            .get_mut(&who.node)
+            .filter(|n| n.agent.record.nonce == who.nonce);
         if let Some(node) = node.filter(|_| by == self.leader) {
             node.machine.is_strange = false;
         }
@@ -182,15 +229,21 @@ impl World {
         } else {
             self.down.remove(index)
         };
-        let Some(node) = self.nodes.get_mut(&id) else { return };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
         let present = node.session.is_some_and(|(s, _)| s == session);
-        let Some(process) = &mut node.agent.process else { return };
+        let Some(process) = &mut node.agent.process else {
+            return;
+        };
         match message {
             // A former stream may be that of another pod of this name.
             Down::Spec(_) if is_pod(&id) && !present => {}
             // A spec may come by any stream, because the agent's fence decides.
             Down::Spec(spec) => process.inbox.push_back(*spec),
-            Down::Ack(sent) if present => process.lease_until = process.lease_until.max(sent.plus_ms(LEASE)),
+            Down::Ack(sent) if present => {
+                process.lease_until = process.lease_until.max(sent.plus_ms(LEASE))
+            }
             Down::Ack(_) => {}
         }
     }

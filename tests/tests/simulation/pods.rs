@@ -68,7 +68,11 @@ impl Pods {
             return Self::default();
         }
         let pick = |among: [f64; 3], by: u64| among[(seed / by % 3) as usize];
-        Self { share: pick([1.0, 1.0, 0.5], 5), pace: pick([0.0, 0.05, 0.15], 15), ..Self::default() }
+        Self {
+            share: pick([1.0, 1.0, 0.5], 5),
+            pace: pick([0.0, 0.05, 0.15], 15),
+            ..Self::default()
+        }
     }
 
     pub fn exist(&self) -> bool {
@@ -86,15 +90,35 @@ pub fn is_pod(id: &NodeId) -> bool {
 
 impl Node {
     fn start(&self) -> AgentStart {
-        AgentStart { nonce: self.agent.record.nonce.clone(), boot: self.agent.record.boot }
+        AgentStart {
+            nonce: self.agent.record.nonce.clone(),
+            boot: self.agent.record.boot,
+        }
     }
 
     /// What the agent of a pod says about itself.
     pub fn introduction(&self) -> EphemeralAgent {
-        let specs = self.agent.process.iter().flat_map(|p| p.record.spec.iter().chain(&p.inbox));
-        let coming = specs.flat_map(|spec| &spec.plugins).filter(|(_, plugin)| !plugin.staged.is_empty());
-        let plugins = self.machine.stored.keys().chain(coming.map(|(name, _)| name)).cloned().collect();
-        EphemeralAgent { group: group(), start: self.start(), forget_after_ms: FORGET_AFTER_MS, plugins }
+        let specs = self
+            .agent
+            .process
+            .iter()
+            .flat_map(|p| p.record.spec.iter().chain(&p.inbox));
+        let coming = specs
+            .flat_map(|spec| &spec.plugins)
+            .filter(|(_, plugin)| !plugin.staged.is_empty());
+        let plugins = self
+            .machine
+            .stored
+            .keys()
+            .chain(coming.map(|(name, _)| name))
+            .cloned()
+            .collect();
+        EphemeralAgent {
+            group: group(),
+            start: self.start(),
+            forget_after_ms: FORGET_AFTER_MS,
+            plugins,
+        }
     }
 }
 
@@ -153,7 +177,11 @@ impl World {
         let pods: Vec<_> = self.nodes.keys().filter(|id| is_pod(id)).cloned().collect();
         // The first pod is most often the canary or the applier.
         let any = pods.iter().choose(&mut self.rng);
-        let pod = if self.rng.random_bool(0.3) { pods.first() } else { any };
+        let pod = if self.rng.random_bool(0.3) {
+            pods.first()
+        } else {
+            any
+        };
 
         match (self.rng.random_range(0..20), pod) {
             (0..5, _) if has_room => self.join(),
@@ -167,7 +195,8 @@ impl World {
             (13..17, Some(id)) => self.send_away(id),
             (17 | 18, Some(id)) => self.replace_pod(id),
             (19, Some(_)) => {
-                pods.iter().for_each(|id| self.end_pod(id, "pod stopped", Some(Departure::Stopped)));
+                pods.iter()
+                    .for_each(|id| self.end_pod(id, "pod stopped", Some(Departure::Stopped)));
                 if self.nodes.is_empty() {
                     self.count("scaled to zero");
                 }
@@ -177,8 +206,17 @@ impl World {
     }
 
     fn name_for_pod(&mut self) -> NodeId {
-        let free = self.pods.ended.iter().map(|(id, _)| id).filter(|id| !self.nodes.contains_key(*id));
-        match free.choose(&mut self.rng).cloned().filter(|_| self.rng.random_bool(0.5)) {
+        let free = self
+            .pods
+            .ended
+            .iter()
+            .map(|(id, _)| id)
+            .filter(|id| !self.nodes.contains_key(*id));
+        match free
+            .choose(&mut self.rng)
+            .cloned()
+            .filter(|_| self.rng.random_bool(0.5))
+        {
             Some(id) => {
                 self.count("pod under a former name");
                 id
@@ -191,11 +229,31 @@ impl World {
         let nonce = nonce::ephemeral(&group(), self.serial());
         let (mut record, mut machine) = (LedgerState::default(), Machine::new(admin));
 
-        let others = self.nodes.values().chain(self.pods.ended.iter().map(|(_, node)| node));
-        if let Some(other) = others.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.3)) {
-            let Machine { conf, armed, stored, generations, .. } = other.machine.clone();
-            (record, machine) =
-                (other.agent.record.clone(), Machine { conf, armed, stored, generations, ..machine });
+        let others = self
+            .nodes
+            .values()
+            .chain(self.pods.ended.iter().map(|(_, node)| node));
+        if let Some(other) = others
+            .choose(&mut self.rng)
+            .filter(|_| self.rng.random_bool(0.3))
+        {
+            let Machine {
+                conf,
+                armed,
+                stored,
+                generations,
+                ..
+            } = other.machine.clone();
+            (record, machine) = (
+                other.agent.record.clone(),
+                Machine {
+                    conf,
+                    armed,
+                    stored,
+                    generations,
+                    ..machine
+                },
+            );
             self.count("pod with a copied disk");
         }
         record.start_over(nonce);
@@ -204,13 +262,31 @@ impl World {
 
         self.count("pod started");
         self.say(|| format!("{id} starts, Admin API: {admin}"));
-        let agent = Agent { record, process: None };
-        self.run_container(id, Node { machine, agent, session: None, memory: None, beat_at: Timestamp(0) });
+        let agent = Agent {
+            record,
+            process: None,
+        };
+        self.run_container(
+            id,
+            Node {
+                machine,
+                agent,
+                session: None,
+                memory: None,
+                beat_at: Timestamp(0),
+            },
+        );
     }
 
     /// Starts the container that ended last again, with its disk.
     fn restart_container(&mut self) {
-        let Some((id, node)) = self.pods.ended.pop_if(|(id, _)| !self.nodes.contains_key(id)) else { return };
+        let Some((id, node)) = self
+            .pods
+            .ended
+            .pop_if(|(id, _)| !self.nodes.contains_key(id))
+        else {
+            return;
+        };
         self.count("container restarted");
         self.say(|| format!("{id} starts again"));
         self.run_container(id, node);
@@ -221,7 +297,11 @@ impl World {
         node.agent.start();
         let any = self.rng.random_range(0..self.members.len());
         let knows_group = self.members[any].state.groups.contains_key(&group());
-        let member = if knows_group && self.chaos { any } else { self.leader };
+        let member = if knows_group && self.chaos {
+            any
+        } else {
+            self.leader
+        };
         if self.members[member].applied < self.log.len() {
             self.count("pod started from a lagging member");
         }
@@ -240,13 +320,19 @@ impl World {
         }
 
         node.machine.start(&in_use(&self.entities));
-        node.machine.is_strange = self.truth.nodes.get(&id).is_some_and(|known| known.nonce != nonce);
+        node.machine.is_strange = self
+            .truth
+            .nodes
+            .get(&id)
+            .is_some_and(|known| known.nonce != nonce);
         self.nodes.insert(id, node);
     }
 
     /// Ends the pod's Kong and agent. Messages that it has sent may still arrive.
     fn end_pod(&mut self, id: &NodeId, how: &'static str, goodbye: Option<Departure>) {
-        let Some(mut node) = self.nodes.remove(id) else { return };
+        let Some(mut node) = self.nodes.remove(id) else {
+            return;
+        };
         self.count(how);
         self.say(|| format!("{id} ends"));
         if let Some((session, _)) = node.session.take().filter(|_| self.rng.random_bool(0.7)) {
@@ -256,8 +342,14 @@ impl World {
         node.agent.process = None;
 
         if let Some(cause) = goodbye.filter(|_| !self.pods.is_away(id)) {
-            let change = EphemeralChange::Forget { start: node.start(), cause };
-            self.pods.goodbyes.push(Command::ChangeEphemeral { node: id.clone(), change });
+            let change = EphemeralChange::Forget {
+                start: node.start(),
+                cause,
+            };
+            self.pods.goodbyes.push(Command::ChangeEphemeral {
+                node: id.clone(),
+                change,
+            });
             if self.rng.random_bool(0.6) {
                 self.deliver_goodbye();
             }
@@ -276,7 +368,9 @@ impl World {
     }
 
     fn deliver_goodbye(&mut self) {
-        let Some(goodbye) = self.pods.goodbyes.pop() else { return };
+        let Some(goodbye) = self.pods.goodbyes.pop() else {
+            return;
+        };
         match self.rng.random_range(0..10) {
             0 => return self.count("goodbye lost"),
             1..4 => {
@@ -306,12 +400,21 @@ impl World {
     fn time_out(&mut self) {
         let is_dead = |id: &NodeId, session: u64| {
             is_pod(id)
-                && self.nodes.get(id).and_then(|node| node.session).is_none_or(|(own, _)| own != session)
+                && self
+                    .nodes
+                    .get(id)
+                    .and_then(|node| node.session)
+                    .is_none_or(|(own, _)| own != session)
         };
         let served = self.members.iter().enumerate().flat_map(|(n, member)| {
-            member.sessions.iter().map(move |(id, served)| (n, id.clone(), served.session))
+            member
+                .sessions
+                .iter()
+                .map(move |(id, served)| (n, id.clone(), served.session))
         });
-        let dead: Vec<_> = served.filter(|(_, id, session)| is_dead(id, *session)).collect();
+        let dead: Vec<_> = served
+            .filter(|(_, id, session)| is_dead(id, *session))
+            .collect();
         for (member, id, session) in dead {
             self.hang_up(session);
             self.ended(session, member, &id);
@@ -327,12 +430,16 @@ impl World {
                 }
             }
             EphemeralChange::Excuse { .. } => self.count("silent pod excused"),
-            EphemeralChange::Forget { cause: Departure::Silent, .. } => self.count("silent pod forgotten"),
+            EphemeralChange::Forget {
+                cause: Departure::Silent,
+                ..
+            } => self.count("silent pod forgotten"),
             EphemeralChange::Forget { .. } => self.members[self.leader].inventory.end_lease(id),
         }
         if let Some(node) = self.nodes.get_mut(id) {
             let known = self.truth.nodes.get(id);
-            node.machine.is_strange = known.is_some_and(|known| known.nonce != node.agent.record.nonce);
+            node.machine.is_strange =
+                known.is_some_and(|known| known.nonce != node.agent.record.nonce);
         }
     }
 }
@@ -348,9 +455,33 @@ fn check_boot_spec(state: &ClusterState, id: &NodeId, agent: EphemeralAgent, off
     }
 
     let mut arrived = state.clone();
-    let at = LogStamp { index: state.generation, offset: 0, proposed_at: state.clock };
-    let change = EphemeralChange::Arrive { agent, facts: <_>::default(), replaces: known_since(state, id) };
-    if apply(&mut arrived, at, Command::ChangeEphemeral { node: id.clone(), change }).is_ok() {
-        assert_eq!(*offered, NodeSpec { task: None, configs: None, ..node_spec(&arrived, id) });
+    let at = LogStamp {
+        index: state.generation,
+        offset: 0,
+        proposed_at: state.clock,
+    };
+    let change = EphemeralChange::Arrive {
+        agent,
+        facts: <_>::default(),
+        replaces: known_since(state, id),
+    };
+    if apply(
+        &mut arrived,
+        at,
+        Command::ChangeEphemeral {
+            node: id.clone(),
+            change,
+        },
+    )
+    .is_ok()
+    {
+        assert_eq!(
+            *offered,
+            NodeSpec {
+                task: None,
+                configs: None,
+                ..node_spec(&arrived, id)
+            }
+        );
     }
 }

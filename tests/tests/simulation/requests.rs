@@ -6,7 +6,8 @@ use kctl_control_plane::rollout::runbook;
 use kctl_control_plane::state::history::taken_away;
 use kctl_control_plane::state::model::{Release, Target};
 use kctl_control_plane::state::operation::{
-    Intervention, Interventions, Operation, OperationKind, Phase, Policy, RequestKey, Step, StepKind,
+    Intervention, Interventions, Operation, OperationKind, Phase, Policy, RequestKey, Step,
+    StepKind,
 };
 use kctl_control_plane::state::{ClusterState, Command};
 use kctl_shared::digest::Digest;
@@ -28,7 +29,12 @@ pub fn digest(plugin: &PluginName, version: u32) -> Digest {
 }
 
 /// Registers a release and installs it on all nodes. Returns `None` if they have it or another operation runs.
-pub fn install(state: &ClusterState, plugin: &PluginName, version: u32, ask: &Ask) -> Option<Vec<Command>> {
+pub fn install(
+    state: &ClusterState,
+    plugin: &PluginName,
+    version: u32,
+    ask: &Ask,
+) -> Option<Vec<Command>> {
     let release = digest(plugin, version);
     let operation = bring(state, plugin, release, ask)?;
     let register = Command::RegisterRelease {
@@ -46,20 +52,43 @@ pub fn install(state: &ClusterState, plugin: &PluginName, version: u32, ask: &As
             nginx: Vec::new(),
         },
     };
-    Some(vec![register, Command::StartOperation { operation: Box::new(operation) }])
+    Some(vec![
+        register,
+        Command::StartOperation {
+            operation: Box::new(operation),
+        },
+    ])
 }
 
 /// An operation that installs a registered release on all nodes.
-fn bring(state: &ClusterState, plugin: &PluginName, release: Digest, ask: &Ask) -> Option<Operation> {
+fn bring(
+    state: &ClusterState,
+    plugin: &PluginName,
+    release: Digest,
+    ask: &Ask,
+) -> Option<Operation> {
     let present = state.plugin(&group(), plugin);
     let previous = present.and_then(|p| p.release);
     if previous == Some(release) || present.is_some_and(|p| p.operation.is_some()) {
         return None;
     }
-    let nodes: Vec<NodeId> = state.staying_in(&group()).map(|(id, _)| id.clone()).collect();
+    let nodes: Vec<NodeId> = state
+        .staying_in(&group())
+        .map(|(id, _)| id.clone())
+        .collect();
     let steps = runbook::install(state, &nodes, &ask.waves).ok()?;
-    let kind = if previous.is_some() { OperationKind::Upgrade } else { OperationKind::Install };
-    (!nodes.is_empty()).then(|| Operation { kind, release, previous, steps, ..blank(plugin, ask) })
+    let kind = if previous.is_some() {
+        OperationKind::Upgrade
+    } else {
+        OperationKind::Install
+    };
+    (!nodes.is_empty()).then(|| Operation {
+        kind,
+        release,
+        previous,
+        steps,
+        ..blank(plugin, ask)
+    })
 }
 
 /// Undoes the plugin's newest operation. If that was a removal, its entities are restored too.
@@ -67,7 +96,11 @@ pub fn undo(state: &ClusterState, plugin: &PluginName, ask: &Ask) -> Option<Vec<
     let record = state.groups.get(&group())?;
     let history = record.history.get(plugin)?;
     let newest = history.last()?;
-    let wanted = if newest.is_removal() { newest } else { history.iter().rev().nth(1)? };
+    let wanted = if newest.is_removal() {
+        newest
+    } else {
+        history.iter().rev().nth(1)?
+    };
     if (wanted.is_removal() && wanted.number != newest.number)
         || !state.releases.contains_key(&wanted.release)
     {
@@ -80,19 +113,36 @@ pub fn undo(state: &ClusterState, plugin: &PluginName, ask: &Ask) -> Option<Vec<
         operation.saved.clone_from(&removal.saved);
         operation.steps.push(Step::new(StepKind::Attach, 0, []));
     }
-    Some(vec![Command::StartOperation { operation: Box::new(operation) }])
+    Some(vec![Command::StartOperation {
+        operation: Box::new(operation),
+    }])
 }
 
 pub fn remove(state: &ClusterState, plugin: &PluginName, ask: &Ask) -> Option<Vec<Command>> {
-    let present = state.plugin(&group(), plugin).filter(|p| p.operation.is_none())?;
+    let present = state
+        .plugin(&group(), plugin)
+        .filter(|p| p.operation.is_none())?;
     let release = present.release?;
-    if !state.staying_in(&group()).any(|(_, n)| n.facts.has_admin_api) {
+    if !state
+        .staying_in(&group())
+        .any(|(_, n)| n.facts.has_admin_api)
+    {
         return None;
     }
-    let nodes: Vec<NodeId> = state.staying_in(&group()).map(|(id, _)| id.clone()).collect();
+    let nodes: Vec<NodeId> = state
+        .staying_in(&group())
+        .map(|(id, _)| id.clone())
+        .collect();
     let steps = runbook::remove(state, &nodes, &ask.waves).ok()?;
-    let operation = Operation { kind: OperationKind::Remove, release, steps, ..blank(plugin, ask) };
-    Some(vec![Command::StartOperation { operation: Box::new(operation) }])
+    let operation = Operation {
+        kind: OperationKind::Remove,
+        release,
+        steps,
+        ..blank(plugin, ask)
+    };
+    Some(vec![Command::StartOperation {
+        operation: Box::new(operation),
+    }])
 }
 
 /// Combines requests for several plugins into one batch.
@@ -101,7 +151,10 @@ pub fn together(requests: impl IntoIterator<Item = Vec<Command>>, id: &str) -> V
     for command in requests.into_iter().flatten() {
         match command {
             Command::StartOperation { operation } => {
-                operations.push(Operation { batch: Some(id.to_owned()), ..*operation });
+                operations.push(Operation {
+                    batch: Some(id.to_owned()),
+                    ..*operation
+                });
             }
             other => commands.push(other),
         }
@@ -112,11 +165,16 @@ pub fn together(requests: impl IntoIterator<Item = Vec<Command>>, id: &str) -> V
 
 /// Aborts a running removal, or an operation of a batch, however far it is.
 pub fn abort(state: &ClusterState, serial: u64) -> Option<Command> {
-    let operation = state.live_operations().find(|o| o.kind == OperationKind::Remove || o.batch.is_some())?;
+    let operation = state
+        .live_operations()
+        .find(|o| o.kind == OperationKind::Remove || o.batch.is_some())?;
     let (from, steps) = (operation.cursor, runbook::abort(state, operation));
     Some(Command::Intervene {
         operation: operation.id.clone(),
-        request: RequestKey { id: format!("request-{serial}"), body: "b".into() },
+        request: RequestKey {
+            id: format!("request-{serial}"),
+            body: "b".into(),
+        },
         reason: String::new(),
         what: Intervention::Abort { from, steps },
     })

@@ -38,8 +38,15 @@ impl Standing {
             Command::RegisterNode { node, nonce, .. } => {
                 (self.known.get(node) != Some(nonce)).then_some(node)
             }
-            Command::ChangeNode { node, change: NodeChange::Readmit { .. }, .. }
-            | Command::ChangeEphemeral { node, change: EphemeralChange::Arrive { .. } } => Some(node),
+            Command::ChangeNode {
+                node,
+                change: NodeChange::Readmit { .. },
+                ..
+            }
+            | Command::ChangeEphemeral {
+                node,
+                change: EphemeralChange::Arrive { .. },
+            } => Some(node),
             _ => None,
         }
     }
@@ -48,9 +55,17 @@ impl Standing {
     pub fn accepted(&mut self, command: &Command, seen: &Seen<'_>) -> Judged {
         let truth = seen.truth;
         if let Command::ChangeNode { node, change, .. } = command {
-            match (truth.nodes.get(node).and_then(|record| record.leaves_under()), self.leaving.remove(node))
-            {
-                (Some(grant), since) => drop(self.leaving.insert(node.clone(), since.unwrap_or(grant.index))),
+            match (
+                truth
+                    .nodes
+                    .get(node)
+                    .and_then(|record| record.leaves_under()),
+                self.leaving.remove(node),
+            ) {
+                (Some(grant), since) => drop(
+                    self.leaving
+                        .insert(node.clone(), since.unwrap_or(grant.index)),
+                ),
                 (None, Some(since)) if *change == NodeChange::Stay => {
                     self.cancelled.push((node.clone(), since..truth.generation));
                 }
@@ -63,37 +78,52 @@ impl Standing {
                 self.out.remove(nonce);
                 self.known.insert(node.clone(), nonce.clone());
             }
-            Command::ChangeEphemeral { node, change: EphemeralChange::Arrive { agent, .. } } => {
+            Command::ChangeEphemeral {
+                node,
+                change: EphemeralChange::Arrive { agent, .. },
+            } => {
                 self.out.remove(&agent.start.nonce);
                 self.known.insert(node.clone(), agent.start.nonce.clone());
             }
-            Command::Dispatch { operation, nodes, .. } => {
+            Command::Dispatch {
+                operation, nodes, ..
+            } => {
                 let of_group = truth.groups.get(&group()).is_some_and(|g| g.hold.is_some());
-                hold("Held", !of_group, || format!("{operation} continues although its group is held"))?;
+                hold("Held", !of_group, || {
+                    format!("{operation} continues although its group is held")
+                })?;
                 for id in nodes {
                     let record = truth.nodes.get(id);
                     let held = record.is_some_and(|r| r.hold.is_some());
-                    hold("Held", !held, || format!("{operation} dispatches {id}, which is held"))?;
+                    hold("Held", !held, || {
+                        format!("{operation} dispatches {id}, which is held")
+                    })?;
                     hold("Left", truth.stays(id), || {
                         format!("{operation} dispatches {id}, which is leaving or has left")
                     })?;
                 }
             }
-            Command::ChangeNode { node, change: NodeChange::Readmit { nonce, .. }, .. } => {
+            Command::ChangeNode {
+                node,
+                change: NodeChange::Readmit { nonce, .. },
+                ..
+            } => {
                 self.out.remove(nonce);
                 if truth.nodes.contains_key(node) {
                     self.known.insert(node.clone(), nonce.clone());
                 }
             }
             Command::ChangeNode { node, change, .. } if !truth.nodes.contains_key(node) => {
-                let proven =
-                    matches!(change, NodeChange::Forget { proof, .. } if proof.starts_with("nothing"));
+                let proven = matches!(change, NodeChange::Forget { proof, .. } if proof.starts_with("nothing"));
                 let machine = seen.machines.get(node);
                 // Plugins that were removed while the machine was away are in no spec, so their files are not found
                 // there.
                 let empty = machine.is_none_or(|m| m.is_strange || is_empty(m, !m.may_have_more));
                 hold("Left", !proven || empty, || {
-                    format!("{node} was forgotten as empty, but has {:?}", machine.map(|m| &m.stored))
+                    format!(
+                        "{node} was forgotten as empty, but has {:?}",
+                        machine.map(|m| &m.stored)
+                    )
                 })?;
                 if let Some(nonce) = self.known.remove(node) {
                     self.out.insert(nonce, (truth.generation, proven));
@@ -106,28 +136,35 @@ impl Standing {
 
     /// Whether the spec of this generation told the node to leave. An agent follows it until the cancellation reaches it.
     pub fn was_leaving(&self, node: &NodeId, generation: u64) -> bool {
-        self.cancelled.iter().any(|(id, generations)| id == node && generations.contains(&generation))
+        self.cancelled
+            .iter()
+            .any(|(id, generations)| id == node && generations.contains(&generation))
     }
 
     /// Checks that an agent may follow a spec of this generation.
     pub fn follows(&self, node: &NodeId, nonce: &str, generation: u64) -> Judged {
-        let heard = self.out.get(nonce).is_some_and(|(since, _)| generation > *since);
-        hold("Left", !heard, || format!("{node} received generation {generation} after it had left"))
+        let heard = self
+            .out
+            .get(nonce)
+            .is_some_and(|(since, _)| generation > *since);
+        hold("Left", !heard, || {
+            format!("{node} received generation {generation} after it had left")
+        })
     }
 
     /// Checks what an agent did to its node.
     pub fn did(&self, node: &NodeId, nonce: &str, fact: &Fact) -> Judged {
         let empty = self.out.get(nonce).is_some_and(|(_, proven)| *proven);
         match fact {
-            Fact::Fetched(plugin) => {
-                hold("Left", !empty, || format!("{node} fetched {plugin} after it had left"))
-            }
-            Fact::Deleted { plugin, .. } => {
-                hold("Left", !empty, || format!("{node} deleted files of {plugin} after it had left"))
-            }
-            Fact::BegunWhileHeld(action) => {
-                hold("Held", false, || format!("{node} began {action:?} although it is held"))
-            }
+            Fact::Fetched(plugin) => hold("Left", !empty, || {
+                format!("{node} fetched {plugin} after it had left")
+            }),
+            Fact::Deleted { plugin, .. } => hold("Left", !empty, || {
+                format!("{node} deleted files of {plugin} after it had left")
+            }),
+            Fact::BegunWhileHeld(action) => hold("Held", false, || {
+                format!("{node} began {action:?} although it is held")
+            }),
             _ => Ok(()),
         }
     }

@@ -39,13 +39,24 @@ pub struct Clients {
 
 impl Clients {
     /// Serves the requests up to `now`. From then on `workers` serve them.
-    pub fn measure(&mut self, now: Timestamp, workers: &Workers, spec: Option<&NodeSpec>) -> TrafficReport {
-        let requests =
-            if self.timeline.slices.is_empty() { 0 } else { now.since(self.timeline.until) / PAUSE_MS };
+    pub fn measure(
+        &mut self,
+        now: Timestamp,
+        workers: &Workers,
+        spec: Option<&NodeSpec>,
+    ) -> TrafficReport {
+        let requests = if self.timeline.slices.is_empty() {
+            0
+        } else {
+            now.since(self.timeline.until) / PAUSE_MS
+        };
         let harmful: Digest = digest(&plugin(0), HARMFUL);
         let fails = self.outage.is_some_and(|from| now > from)
             || self.workers.values().flatten().any(|p| p.digest == harmful);
-        let crashes = self.needs.as_ref().is_some_and(|needed| !self.workers.contains_key(needed));
+        let crashes = self
+            .needs
+            .as_ref()
+            .is_some_and(|needed| !self.workers.contains_key(needed));
         let (successes, server_errors) = if fails { (0, requests) } else { (requests, 0) };
         let counts = Counts {
             requests,
@@ -54,17 +65,31 @@ impl Clients {
             crashes: requests.min(crashes.into()),
             ..Counts::default()
         };
-        self.timeline.push(Slice { counts, ..Slice::default() }, now);
+        self.timeline.push(
+            Slice {
+                counts,
+                ..Slice::default()
+            },
+            now,
+        );
         if self.workers != *workers {
             self.workers.clone_from(workers);
-            self.timeline.push(Slice { is_reload: true, ..Slice::default() }, now);
+            self.timeline.push(
+                Slice {
+                    is_reload: true,
+                    ..Slice::default()
+                },
+                now,
+            );
         }
 
         let history = self.timeline.ending_at(now);
         let reloaded = history.reloads().next().unwrap_or(now);
         let watch = |(plugin, grant): (&PluginName, _)| {
-            let (watched_ms, requests) =
-                (now.since(reloaded).min(WATCH_MS), history.since(reloaded).requests);
+            let (watched_ms, requests) = (
+                now.since(reloaded).min(WATCH_MS),
+                history.since(reloaded).requests,
+            );
             (
                 plugin.clone(),
                 Watch {
@@ -76,10 +101,18 @@ impl Clients {
                 },
             )
         };
-        let watched =
-            spec.iter().flat_map(|spec| spec.watch.keys().map(|plugin| (plugin, spec.plugins[plugin].grant)));
+        let watched = spec.iter().flat_map(|spec| {
+            spec.watch
+                .keys()
+                .map(|plugin| (plugin, spec.plugins[plugin].grant))
+        });
         let watches: BTreeMap<_, _> = watched.map(watch).collect();
-        TrafficReport { busy: true, watches, timeline: self.timeline.clone(), ..TrafficReport::default() }
+        TrafficReport {
+            busy: true,
+            watches,
+            timeline: self.timeline.clone(),
+            ..TrafficReport::default()
+        }
     }
 }
 
@@ -95,7 +128,10 @@ impl World {
         };
         let outage = Some(self.now.plus_ms((PAST as u64 + 4) * 500));
         self.expect(
-            Clients { outage, ..Clients::default() },
+            Clients {
+                outage,
+                ..Clients::default()
+            },
             upgrade(GOOD),
             Phase::Succeeded,
             "an upstream's outage",
@@ -107,7 +143,11 @@ impl World {
             Phase::Failed,
             "a release that fails requests",
         )?;
-        if self.truth.operations[&id].touched(&[StepKind::Enable]).len() != 1 {
+        if self.truth.operations[&id]
+            .touched(&[StepKind::Enable])
+            .len()
+            != 1
+        {
             return Err(Law::new(
                 "I22",
                 format!("{id} brought a harmful release to more than its first wave"),
@@ -117,12 +157,16 @@ impl World {
         let removal = |world: &Self, ask: &Ask| requests::remove(&world.truth, &plugin(0), ask);
         let needs = Some(plugin(0));
         self.expect(
-            Clients { needs, ..Clients::default() },
+            Clients {
+                needs,
+                ..Clients::default()
+            },
             removal,
             Phase::Compensated,
             "workers that need the plugin",
         )?;
-        self.roll_back_beside_websockets().map_err(|law| Law::new("I24", law.detail))?;
+        self.roll_back_beside_websockets()
+            .map_err(|law| Law::new("I24", law.detail))?;
         self.count("changes under traffic");
         Ok(())
     }
@@ -134,8 +178,14 @@ impl World {
             machine.long_lived_sets = AgentPolicy::default().max_old_sets - 1;
             machine.old = vec![machine.loaded.clone(); machine.long_lived_sets];
         }
-        let harmful = |world: &Self, ask: &Ask| requests::install(&world.truth, &plugin(0), HARMFUL, ask);
-        self.expect(Clients::default(), harmful, Phase::Failed, "open websockets")?;
+        let harmful =
+            |world: &Self, ask: &Ask| requests::install(&world.truth, &plugin(0), HARMFUL, ask);
+        self.expect(
+            Clients::default(),
+            harmful,
+            Phase::Failed,
+            "open websockets",
+        )?;
 
         // The files go once the clients have left.
         for machine in self.nodes.values_mut().map(|node| &mut node.machine) {
@@ -154,7 +204,10 @@ impl World {
         what: &str,
     ) -> Result<OperationId, Law> {
         for node in self.nodes.values_mut() {
-            node.machine.clients = Some(Clients { workers: node.machine.loaded.clone(), ..clients.clone() });
+            node.machine.clients = Some(Clients {
+                workers: node.machine.loaded.clone(),
+                ..clients.clone()
+            });
         }
         for _ in 0..PAST {
             self.calm_round()?;
@@ -168,19 +221,25 @@ impl World {
             max_parallel: 1,
             node_deadline_ms: 60_000,
         };
-        let mut commands =
-            request(self, &ask).ok_or_else(|| Law::new("serves", format!("no request with {what}")))?;
+        let mut commands = request(self, &ask)
+            .ok_or_else(|| Law::new("serves", format!("no request with {what}")))?;
         if let Some(Command::StartOperation { operation }) = commands.last_mut() {
             operation.policy.traffic = TrafficCheck::Enforce;
         }
         self.propose(self.leader, commands, None);
         self.converge()?;
 
-        let ended =
-            self.truth.operations.get(&id).map(|operation| (operation.phase, operation.error.clone()));
+        let ended = self
+            .truth
+            .operations
+            .get(&id)
+            .map(|operation| (operation.phase, operation.error.clone()));
         if ended.as_ref().is_some_and(|(ended, _)| *ended == phase) {
             return Ok(id);
         }
-        Err(Law::new("I22", format!("with {what}, {id} ended as {ended:?}")))
+        Err(Law::new(
+            "I22",
+            format!("with {what}, {id} ended as {ended:?}"),
+        ))
     }
 }

@@ -35,10 +35,16 @@ pub struct Node {
 impl Node {
     /// Prepares the node like `sync --once`, before Kong starts.
     pub fn boot_gate(&mut self, spec: &NodeSpec) {
-        let Some(process) = self.agent.process.as_mut().filter(|p| p.is_at_rest()) else { return };
+        let Some(process) = self.agent.process.as_mut().filter(|p| p.is_at_rest()) else {
+            return;
+        };
         let mut wanted = plan(spec, &process.record, &self.machine.conf.names()).wanted;
         for (name, release) in &wanted.listed {
-            self.machine.stored.entry(name.clone()).or_default().insert(release.placement());
+            self.machine
+                .stored
+                .entry(name.clone())
+                .or_default()
+                .insert(release.placement());
             process.record.managed.insert(name.clone());
         }
         wanted.generation = self.machine.link(process.next_generation(), &wanted);
@@ -141,7 +147,12 @@ impl World {
             if trace.len() > 120 {
                 trace.pop_front();
             }
-            trace.push_back(format!("{:>6} {} {}", self.events, self.now.0 - 1_000_000, what()));
+            trace.push_back(format!(
+                "{:>6} {} {}",
+                self.events,
+                self.now.0 - 1_000_000,
+                what()
+            ));
         }
     }
 
@@ -172,7 +183,13 @@ impl World {
         let mut machine = Machine::new(admin);
         machine.drains = self.rng.random_bool(0.3);
         machine.is_strange = self.truth.nodes.contains_key(&id);
-        let node = Node { machine, agent, session: None, memory: None, beat_at: Timestamp(0) };
+        let node = Node {
+            machine,
+            agent,
+            session: None,
+            memory: None,
+            beat_at: Timestamp(0),
+        };
         self.say(|| format!("{id} joins, Admin API: {admin}"));
         self.nodes.insert(id, node);
     }
@@ -182,13 +199,25 @@ impl World {
         nodes: &'a BTreeMap<NodeId, Node>,
         entities: &'a BTreeMap<String, PluginName>,
     ) -> Seen<'a> {
-        Seen { truth, machines: nodes.iter().map(|(id, n)| (id, &n.machine)).collect(), entities }
+        Seen {
+            truth,
+            machines: nodes.iter().map(|(id, n)| (id, &n.machine)).collect(),
+            entities,
+        }
     }
 
     pub fn step_agent(&mut self, id: &NodeId) -> Result<bool, Law> {
-        let applier = self.truth.groups.get(&group()).and_then(|g| g.configs.applier.clone());
-        let Some(node) = self.nodes.get_mut(id) else { return Ok(false) };
-        let asks = node.session.is_some_and(|(_, member)| member == self.leader)
+        let applier = self
+            .truth
+            .groups
+            .get(&group())
+            .and_then(|g| g.configs.applier.clone());
+        let Some(node) = self.nodes.get_mut(id) else {
+            return Ok(false);
+        };
+        let asks = node
+            .session
+            .is_some_and(|(_, member)| member == self.leader)
             && !self.cut.contains(&(id.clone(), self.leader));
         let mut around = Surroundings {
             now: self.now,
@@ -198,7 +227,9 @@ impl World {
             chaos: self.chaos,
             facts: Vec::new(),
             shop: &mut self.shop,
-            config_grant: applier.filter(|(node, _)| asks && node == id).map(|(_, grant)| grant),
+            config_grant: applier
+                .filter(|(node, _)| asks && node == id)
+                .map(|(_, grant)| grant),
             writes: Vec::new(),
         };
         let busy = node.agent.step(&mut node.machine, &mut around);
@@ -207,8 +238,16 @@ impl World {
             self.say(|| format!("{id} writes {write:?}"));
             self.shop.wrote(id, &write)?;
         }
-        let Some(node) = self.nodes.get(id) else { return Ok(busy) };
-        let fence = node.agent.record.spec.as_ref().map(|s| (s.epoch, s.generation)).unwrap_or_default();
+        let Some(node) = self.nodes.get(id) else {
+            return Ok(busy);
+        };
+        let fence = node
+            .agent
+            .record
+            .spec
+            .as_ref()
+            .map(|s| (s.epoch, s.generation))
+            .unwrap_or_default();
         let nonce = node.agent.record.nonce.clone();
         self.ghost.fence(id, &nonce, fence)?;
         self.ghost.churn.works(id, node, self.now)?;
@@ -221,8 +260,12 @@ impl World {
                 Fact::Refused => self.count("stale spec refused"),
                 _ => self.say(|| match &fact {
                     Fact::Reloaded { before, after, .. } => {
-                        let names =
-                            |w: &Workers| w.keys().map(ToString::to_string).collect::<Vec<_>>().join(",");
+                        let names = |w: &Workers| {
+                            w.keys()
+                                .map(ToString::to_string)
+                                .collect::<Vec<_>>()
+                                .join(",")
+                        };
                         format!("{id} reloads {} -> {}", names(before), names(after))
                     }
                     other => format!("{id} {other:?}"),
@@ -242,7 +285,13 @@ impl World {
         then: Option<(Who, bool, NodeStatus)>,
     ) -> u64 {
         let (id, at) = (self.serial(), self.members[from].clock(self.now));
-        self.proposals.push(Proposal { id, from, at, commands, then });
+        self.proposals.push(Proposal {
+            id,
+            from,
+            at,
+            commands,
+            then,
+        });
         id
     }
 
@@ -274,7 +323,10 @@ impl World {
             self.count("entry of a deposed leader");
             self.ghost.churn.doubt_leases(self.now);
         }
-        self.log.push(Entry { at: proposal.at, commands: proposal.commands });
+        self.log.push(Entry {
+            at: proposal.at,
+            commands: proposal.commands,
+        });
         let index = self.log.len() as u64;
         let mut accepted = true;
         let commands: Vec<_> = stamped(&self.log[self.log.len() - 1], index).collect();
@@ -293,7 +345,10 @@ impl World {
                     self.count("rejected by apply");
                     self.say(|| format!("rejected {index}: {} {rejection}", brief(&command)));
                     if before.is_some_and(|b| b != self.truth) {
-                        return Err(Law::new("I10", format!("a rejection changed the state: {rejection}")));
+                        return Err(Law::new(
+                            "I10",
+                            format!("a rejection changed the state: {rejection}"),
+                        ));
                     }
                 }
             }
@@ -308,8 +363,11 @@ impl World {
             let session = who.session;
             let (now, member) = (self.now, &mut self.members[proposal.from]);
             let taken = accepted && member.leads && member.take(&who, hello, status, now);
-            let strange =
-                is_pod(&who.node) || self.nodes.get(&who.node).is_some_and(|n| n.machine.is_strange);
+            let strange = is_pod(&who.node)
+                || self
+                    .nodes
+                    .get(&who.node)
+                    .is_some_and(|n| n.machine.is_strange);
             match self.streams.get_mut(&session) {
                 Some(stream) if taken && !(strange && proposal.from != self.leader) => {
                     stream.blocked = false;
@@ -352,8 +410,10 @@ impl World {
     /// Sends a random request to this member. Returns the operation's id, if the request was possible.
     pub fn request(&mut self, member: usize) -> Option<OperationId> {
         let ask = self.ask(member);
-        let (plugin, version) =
-            (plugin(self.rng.random_range(0..PLUGINS.len())), self.rng.random_range(1..=3));
+        let (plugin, version) = (
+            plugin(self.rng.random_range(0..PLUGINS.len())),
+            self.rng.random_range(1..=3),
+        );
         let (removes, undoes) = (self.rng.random_bool(0.45), self.rng.random_bool(0.15));
         let together = self.rng.random_bool(0.25);
         let state = &self.members[member].state;
@@ -368,16 +428,25 @@ impl World {
             }
         } else if undoes && let Some(undo) = requests::undo(state, &plugin, &ask) {
             commands = Some(undo);
-        } else if removes && state.groups.values().any(|g| g.plugins.contains_key(&plugin)) {
+        } else if removes
+            && state
+                .groups
+                .values()
+                .any(|g| g.plugins.contains_key(&plugin))
+        {
             commands = requests::remove(state, &plugin, &ask);
         } else {
             commands = requests::install(state, &plugin, version, &ask);
         }
         let commands = commands?;
         let nodes = self.members[member].state.nodes.iter();
-        let admins: BTreeSet<_> =
-            nodes.filter(|(_, n)| n.facts.has_admin_api).map(|(id, _)| id.clone()).collect();
-        self.ghost.admins.extend(ids.iter().map(|id| (id.clone(), admins.clone())));
+        let admins: BTreeSet<_> = nodes
+            .filter(|(_, n)| n.facts.has_admin_api)
+            .map(|(id, _)| id.clone())
+            .collect();
+        self.ghost
+            .admins
+            .extend(ids.iter().map(|id| (id.clone(), admins.clone())));
         self.propose(member, commands, None);
         ids.pop()
     }
@@ -392,7 +461,10 @@ impl World {
     ) -> Vec<(OperationId, Vec<Command>)> {
         let state = &self.members[member].state;
         let one = |plugin: PluginName| {
-            let ask = Ask { id: OperationId::new(format!("{}-{plugin}", ask.id)), ..ask.clone() };
+            let ask = Ask {
+                id: OperationId::new(format!("{}-{plugin}", ask.id)),
+                ..ask.clone()
+            };
             let commands = if removes {
                 requests::remove(state, &plugin, &ask)
             } else {
@@ -407,18 +479,25 @@ impl World {
     pub fn abort(&mut self, member: usize) -> bool {
         let serial = self.serial();
         let state = &self.members[member].state;
-        let Some(command) = requests::abort(state, serial) else { return false };
+        let Some(command) = requests::abort(state, serial) else {
+            return false;
+        };
         self.propose(member, vec![command], None);
         self.count("removal aborted by a person");
         true
     }
 
     pub fn remove_by_hand(&mut self, gone: impl Fn(&String, &PluginName) -> bool) {
-        let gone: Vec<_> =
-            self.entities.iter().filter(|(id, p)| gone(id, p)).map(|(id, _)| id.clone()).collect();
+        let gone: Vec<_> = self
+            .entities
+            .iter()
+            .filter(|(id, p)| gone(id, p))
+            .map(|(id, _)| id.clone())
+            .collect();
         for id in gone {
             self.entities.remove(&id);
-            self.shop.changed_by_others(&id, self.truth.groups.get(&group()).map(|g| &g.configs));
+            self.shop
+                .changed_by_others(&id, self.truth.groups.get(&group()).map(|g| &g.configs));
             self.ghost.by_hand.insert(id);
         }
     }
@@ -431,23 +510,35 @@ impl World {
             // Outside of operations a failure is final for its grant. The node reports it, and the next operation tries
             // again.
             let record = &self.nodes[id].agent.record;
-            if wanted
-                .is_some_and(|p| p.operation.is_empty() && record.attempts.failure(&name, p.grant).is_some())
-            {
+            if wanted.is_some_and(|p| {
+                p.operation.is_empty() && record.attempts.failure(&name, p.grant).is_some()
+            }) {
                 continue;
             }
-            let enabled = wanted.and_then(|p| p.enabled.as_ref()).map(ReleaseRef::placement);
+            let enabled = wanted
+                .and_then(|p| p.enabled.as_ref())
+                .map(ReleaseRef::placement);
             let loaded = machine.loaded.get(&name).cloned().flatten();
             if loaded != enabled || machine.conf.listed.contains(&name) != enabled.is_some() {
-                return Some(format!("{id} runs {loaded:?} of {name}, should {enabled:?}"));
+                return Some(format!(
+                    "{id} runs {loaded:?} of {name}, should {enabled:?}"
+                ));
             }
-            let staged: BTreeSet<Placement> =
-                wanted.iter().flat_map(|p| &p.staged).map(ReleaseRef::placement).collect();
+            let staged: BTreeSet<Placement> = wanted
+                .iter()
+                .flat_map(|p| &p.staged)
+                .map(ReleaseRef::placement)
+                .collect();
             let stored = machine.stored.get(&name).cloned().unwrap_or_default();
-            let has_right_files =
-                if machine.has_websockets { stored.is_superset(&staged) } else { stored == staged };
+            let has_right_files = if machine.has_websockets {
+                stored.is_superset(&staged)
+            } else {
+                stored == staged
+            };
             if !has_right_files {
-                return Some(format!("{id} stores {stored:?} of {name}, should {staged:?}"));
+                return Some(format!(
+                    "{id} stores {stored:?} of {name}, should {staged:?}"
+                ));
             }
         }
         None
@@ -457,10 +548,22 @@ impl World {
 fn brief(command: &Command) -> String {
     let text = match command {
         Command::StartOperation { operation } => {
-            format!("start {} {} {}", operation.id, operation.kind.as_str(), operation.plugin)
+            format!(
+                "start {} {} {}",
+                operation.id,
+                operation.kind.as_str(),
+                operation.plugin
+            )
         }
-        Command::RegisterRelease { release } => format!("release {} {}", release.plugin, release.version),
-        Command::Reroute { operation, from, phase, .. } => {
+        Command::RegisterRelease { release } => {
+            format!("release {} {}", release.plugin, release.version)
+        }
+        Command::Reroute {
+            operation,
+            from,
+            phase,
+            ..
+        } => {
             format!("reroute {operation} from {from} {phase:?}")
         }
         other => format!("{other:?}"),

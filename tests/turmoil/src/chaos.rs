@@ -59,7 +59,13 @@ fn hosts() -> impl Iterator<Item = &'static str> {
 
 impl Chaos {
     pub fn new(rng: SmallRng, world: Shared) -> Self {
-        Self { rng, next_ms: 0, undo: BTreeMap::new(), serial: 0, world }
+        Self {
+            rng,
+            next_ms: 0,
+            undo: BTreeMap::new(),
+            serial: 0,
+            world,
+        }
     }
 
     fn pick(&mut self, from: &[&'static str]) -> &'static str {
@@ -68,7 +74,8 @@ impl Chaos {
 
     fn later(&mut self, now: u64, after: Range<u64>, undo: Undo) {
         self.serial += 1;
-        self.undo.insert((now + self.rng.random_range(after), self.serial), undo);
+        self.undo
+            .insert((now + self.rng.random_range(after), self.serial), undo);
     }
 
     fn tell(&self, what: &'static str, whom: &str) {
@@ -122,7 +129,9 @@ impl Chaos {
                 self.later(now, 300..6_000, Undo::Repair(a, b));
             }
             32..42 => {
-                hosts().filter(|other| *other != a).for_each(|other| sim.partition(a, other));
+                hosts()
+                    .filter(|other| *other != a)
+                    .for_each(|other| sim.partition(a, other));
                 self.tell(WANTED[2], a);
                 self.later(now, 300..6_000, Undo::Rejoin(a));
             }
@@ -185,6 +194,9 @@ impl Chaos {
         let in_use = world.in_use();
         let runs = world.node(name).start(&in_use);
         world.judge_loaded(name);
-        world.say(format!("Kong of {name} {}", if runs { "starts" } else { "does not start" }));
+        world.say(format!(
+            "Kong of {name} {}",
+            if runs { "starts" } else { "does not start" }
+        ));
     }
 }

@@ -19,14 +19,22 @@ pub struct Memory {
 impl Memory {
     /// A write to the log takes `latency`.
     pub fn new(latency: Duration) -> Self {
-        Self { latency, disks: Mutex::default() }
+        Self {
+            latency,
+            disks: Mutex::default(),
+        }
     }
 }
 
 impl Disks for Memory {
     fn open(&self, path: &Path) -> Result<Arc<dyn Disk>, Fault> {
         let mut disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Arc::new(MemoryDisk { latency: self.latency, records: Mutex::default() });
+        let new = || {
+            Arc::new(MemoryDisk {
+                latency: self.latency,
+                records: Mutex::default(),
+            })
+        };
         Ok(disks.entry(path.to_owned()).or_insert_with(new).clone())
     }
 }
@@ -51,8 +59,12 @@ impl Disk for MemoryDisk {
 
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
         let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
-        let from = records.range(prefix.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
-        Ok(from.map(|(key, value)| (key.clone(), value.clone())).collect())
+        let from = records
+            .range(prefix.to_vec()..)
+            .take_while(|(key, _)| key.starts_with(prefix));
+        Ok(from
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect())
     }
 
     fn simulated(&self) -> Option<Duration> {

@@ -38,7 +38,8 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_
         return 0;
     }
     // SAFETY: the caller guarantees it.
-    let target = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<MaybeUninit<u8>>(), length) };
+    let target =
+        unsafe { std::slice::from_raw_parts_mut(buffer.cast::<MaybeUninit<u8>>(), length) };
     // A thread that is ending has no state any more.
     let Some(mut state) = STATE.try_with(Cell::get).ok().flatten() else {
         let filled = rustix::rand::getrandom(target, GetRandomFlags::from_bits_retain(flags));

@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
 use kctl_node_agent::gateway::{
-    Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace, Preflight,
-    Progress, Runtime, Traffic, TrafficSample, WantedPlugins,
+    Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace,
+    Preflight, Progress, Runtime, Traffic, TrafficSample, WantedPlugins,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -35,7 +35,10 @@ fn down() -> Failure {
 }
 
 fn no_configurations() -> Failure {
-    Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations")
+    Failure::new(
+        Code::CONFIG_UNSUPPORTED,
+        "this node cannot change plugin configurations",
+    )
 }
 
 fn settle(node: &mut Node) {
@@ -64,7 +67,10 @@ impl Kong {
         if !node.up {
             return Err(down());
         }
-        let lacking: Vec<_> = in_use.iter().filter(|name| !conf.listed.contains(*name)).collect();
+        let lacking: Vec<_> = in_use
+            .iter()
+            .filter(|name| !conf.listed.contains(*name))
+            .collect();
         if node.has_admin_api() && !lacking.is_empty() {
             let message = format!("{lacking:?} in use");
             world.broken("I2", format!("{} is to drop {message}", self.node));
@@ -76,7 +82,8 @@ impl Kong {
     fn write(&self, wanted: &WantedPlugins) {
         self.with(|node| {
             let conf = node.conf.edited(wanted);
-            node.unproven.extend(node.conf.listed.symmetric_difference(&conf.listed).cloned());
+            node.unproven
+                .extend(node.conf.listed.symmetric_difference(&conf.listed).cloned());
             node.conf = conf;
         });
     }
@@ -96,16 +103,27 @@ impl Kong {
         let taken = node.hup(&in_use, until);
         let loaded: Vec<String> = node.loaded.keys().map(ToString::to_string).collect();
         world.judge_loaded(&self.node);
-        world.count(if taken { "reloads" } else { "reloads thrown away by Kong" });
+        world.count(if taken {
+            "reloads"
+        } else {
+            "reloads thrown away by Kong"
+        });
         let loaded = loaded.join(",");
-        world.say(format!("{} reloads: {}", self.node, if taken { &loaded } else { "thrown away" }));
+        world.say(format!(
+            "{} reloads: {}",
+            self.node,
+            if taken { &loaded } else { "thrown away" }
+        ));
     }
 
     /// The last verified configuration, without the names of unfinished edits.
     fn rollback_target(&self, before: &WantedPlugins) -> WantedPlugins {
         let mut back = before.clone();
         let open: BTreeSet<PluginName> = self.with(|node| node.unproven.clone());
-        back.unlisted.extend(open.into_iter().filter(|name| !before.listed.contains_key(name)));
+        back.unlisted.extend(
+            open.into_iter()
+                .filter(|name| !before.listed.contains_key(name)),
+        );
         back
     }
 
@@ -133,17 +151,26 @@ impl Runtime for Kong {
 
     async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let proves = self.with(|node| node.proves(wanted));
-        proves.then_some(()).ok_or_else(|| Failure::new(Code::NOT_PROVEN, "something else runs"))
+        proves
+            .then_some(())
+            .ok_or_else(|| Failure::new(Code::NOT_PROVEN, "something else runs"))
     }
 }
 
 #[async_trait]
 impl Changes for Kong {
     /// Entities have no schema here, so an upgrade breaks none.
-    async fn preflight(&self, wanted: &WantedPlugins, _: Preflight, _: &ConfigChecks) -> Result<(), Failure> {
+    async fn preflight(
+        &self,
+        wanted: &WantedPlugins,
+        _: Preflight,
+        _: &ConfigChecks,
+    ) -> Result<(), Failure> {
         self.pause(20..150).await;
         let loads = self.with(|node| node.tries(wanted));
-        loads.then_some(()).ok_or_else(|| Failure::new(Code::PREFLIGHT_FAILED, "files are missing"))
+        loads
+            .then_some(())
+            .ok_or_else(|| Failure::new(Code::PREFLIGHT_FAILED, "files are missing"))
     }
 
     async fn preflight_start(
@@ -156,9 +183,13 @@ impl Changes for Kong {
     }
 
     async fn arrange_start(&self, wanted: &WantedPlugins, _: &PluginName) -> Result<(), Failure> {
-        self.preflight(wanted, Preflight::Parse, &ConfigChecks::new()).await?;
+        self.preflight(wanted, Preflight::Parse, &ConfigChecks::new())
+            .await?;
         if self.with(|node| node.up) {
-            return Err(Failure::new(Code::KONG_RUNNING, "Kong has started meanwhile"));
+            return Err(Failure::new(
+                Code::KONG_RUNNING,
+                "Kong has started meanwhile",
+            ));
         }
         self.write(wanted);
         // A real start prepares by itself.
@@ -176,7 +207,8 @@ impl Changes for Kong {
         if self.proves(wanted) {
             return Ok(());
         }
-        self.in_the_way(&self.with(|node| node.conf.edited(wanted))).map_err(EnactError::Waiting)?;
+        self.in_the_way(&self.with(|node| node.conf.edited(wanted)))
+            .map_err(EnactError::Waiting)?;
         progress(StepWord::Configuring);
         self.pause(5..60).await;
         self.write(wanted);
@@ -195,7 +227,10 @@ impl Changes for Kong {
         if self.proves(wanted) {
             return Ok(());
         }
-        let failure = Failure::new(Code::parse("RELOAD_UNPROVEN"), "what was wanted does not run");
+        let failure = Failure::new(
+            Code::parse("RELOAD_UNPROVEN"),
+            "what was wanted does not run",
+        );
         progress(StepWord::RollingBack);
         match self.roll_back(before, progress).await {
             Ok(()) => Err(EnactError::RolledBack(failure)),
@@ -262,9 +297,20 @@ impl Entities for Kong {
         self.pause(5..40).await;
         self.reachable()?;
         let mut world = lock(&self.world);
-        let Some((plugin, _)) = world.entities.remove(id) else { return Ok(()) };
-        if !matches!(world.expected(&plugin).asked, Some(PluginRequest::Remove(_))) {
-            world.broken("I9", format!("{} deleted {id} of {plugin}, which is not being removed", self.node));
+        let Some((plugin, _)) = world.entities.remove(id) else {
+            return Ok(());
+        };
+        if !matches!(
+            world.expected(&plugin).asked,
+            Some(PluginRequest::Remove(_))
+        ) {
+            world.broken(
+                "I9",
+                format!(
+                    "{} deleted {id} of {plugin}, which is not being removed",
+                    self.node
+                ),
+            );
         }
         world.count("entities deleted");
         world.say(format!("{} deletes {id} of {plugin}", self.node));
@@ -277,11 +323,19 @@ impl Entities for Kong {
         let mut world = lock(&self.world);
         let plugin = plugin_of(entity)?;
         if let Some(lacks) = lacking(&world, &plugin) {
-            world.broken("I2", format!("an entity of {plugin} was re-created, but {lacks} lacks the plugin"));
+            world.broken(
+                "I2",
+                format!("an entity of {plugin} was re-created, but {lacks} lacks the plugin"),
+            );
         }
         world.count("entities re-created");
-        world.say(format!("{} re-creates {} of {plugin}", self.node, entity.id));
-        world.entities.insert(entity.id.clone(), (plugin, entity.clone()));
+        world.say(format!(
+            "{} re-creates {} of {plugin}",
+            self.node, entity.id
+        ));
+        world
+            .entities
+            .insert(entity.id.clone(), (plugin, entity.clone()));
         Ok(())
     }
 
@@ -301,7 +355,10 @@ impl Configurations for Kong {
         Err(no_configurations())
     }
 
-    fn schema_of(&self, _: &kctl_shared::digest::Digest) -> Option<kctl_kong_config::schema::Schema> {
+    fn schema_of(
+        &self,
+        _: &kctl_shared::digest::Digest,
+    ) -> Option<kctl_kong_config::schema::Schema> {
         None
     }
 
@@ -345,7 +402,9 @@ impl Traffic for Kong {
 impl Kong {
     fn reachable(&self) -> Result<(), Failure> {
         let answers = self.with(|node| node.has_admin_api());
-        answers.then_some(()).ok_or_else(|| Failure::new(Code::ADMIN_API_UNREACHABLE, "nobody answers"))
+        answers
+            .then_some(())
+            .ok_or_else(|| Failure::new(Code::ADMIN_API_UNREACHABLE, "nobody answers"))
     }
 }
 

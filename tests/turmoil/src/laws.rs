@@ -27,71 +27,121 @@ impl Ghost {
         for node in world.nodes.values() {
             for (plugin, digest) in node.running() {
                 if !node.release(plugin, digest).join("handler.lua").exists() {
-                    broken.push(("I1", format!("{} runs {plugin} {digest} without its files", node.name)));
+                    broken.push((
+                        "I1",
+                        format!("{} runs {plugin} {digest} without its files", node.name),
+                    ));
                 }
             }
             for (plugin, expected) in &world.expectations {
                 let stored = node.stored(plugin);
                 let key = (node.name.clone(), plugin.clone());
                 let former = self.stored.insert(key, stored.clone()).unwrap_or_default();
-                let Some(PluginRequest::Remove(digest)) = expected.asked else { continue };
+                let Some(PluginRequest::Remove(digest)) = expected.asked else {
+                    continue;
+                };
                 if former.contains(&digest) && !stored.contains(&digest) {
                     let runs = |n: &&crate::node::Node| n.running().any(|r| r == (plugin, &digest));
                     if let Some(other) = world.nodes.values().find(runs) {
-                        let message =
-                            format!("{} deleted {plugin} {digest} while {} runs it", node.name, other.name);
+                        let message = format!(
+                            "{} deleted {plugin} {digest} while {} runs it",
+                            node.name, other.name
+                        );
                         broken.push(("I1", message));
                     }
                 }
             }
             if fences && let Ok(record) = Ledger::peek(&node.state_dir) {
-                let fence = record.spec.map(|s| (s.epoch, s.generation)).unwrap_or_default();
-                let former = self.fences.insert(node.name.clone(), fence).unwrap_or_default();
+                let fence = record
+                    .spec
+                    .map(|s| (s.epoch, s.generation))
+                    .unwrap_or_default();
+                let former = self
+                    .fences
+                    .insert(node.name.clone(), fence)
+                    .unwrap_or_default();
                 if fence < former {
-                    broken.push(("I8", format!("{} went from {former:?} back to {fence:?}", node.name)));
+                    broken.push((
+                        "I8",
+                        format!("{} went from {former:?} back to {fence:?}", node.name),
+                    ));
                 }
             }
         }
-        broken.into_iter().for_each(|(law, detail)| world.broken(law, detail));
+        broken
+            .into_iter()
+            .for_each(|(law, detail)| world.broken(law, detail));
     }
 }
 
 impl World {
     /// Checks the configuration that a Kong is about to load.
     pub fn judge_load(&mut self, name: &str) {
-        let Some(node) = self.nodes.get(name) else { return };
+        let Some(node) = self.nodes.get(name) else {
+            return;
+        };
         let (armed, loaded) = (node.armed.clone(), node.loaded.clone());
-        if let Some(lacking) = self.in_use().iter().find(|plugin| !armed.listed.contains(*plugin)) {
-            self.broken("I2", format!("{name} loads a list without {lacking}, which is in use"));
+        if let Some(lacking) = self
+            .in_use()
+            .iter()
+            .find(|plugin| !armed.listed.contains(*plugin))
+        {
+            self.broken(
+                "I2",
+                format!("{name} loads a list without {lacking}, which is in use"),
+            );
         }
         if !armed.listed.iter().any(|p| p.as_str() == FOREIGN) {
-            self.broken("I14", format!("{name} loads a list without the plugin that was listed by hand"));
+            self.broken(
+                "I14",
+                format!("{name} loads a list without the plugin that was listed by hand"),
+            );
         }
         for (plugin, digest) in loaded.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
-            let Some(expected) = self.expectations.get(plugin) else { continue };
+            let Some(expected) = self.expectations.get(plugin) else {
+                continue;
+            };
             let stays = expected.present == Some(*digest)
                 && !matches!(expected.asked, Some(PluginRequest::Remove(_)));
             if stays && !armed.listed.contains(plugin) {
-                self.broken("I2", format!("{name} drops {plugin}, which is not being removed"));
+                self.broken(
+                    "I2",
+                    format!("{name} drops {plugin}, which is not being removed"),
+                );
             }
         }
     }
 
     /// Checks what a Kong has just loaded.
     pub fn judge_loaded(&mut self, name: &str) {
-        let Some(node) = self.nodes.get(name) else { return };
+        let Some(node) = self.nodes.get(name) else {
+            return;
+        };
         let mut broken = Vec::new();
-        for (plugin, digest) in node.loaded.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
+        for (plugin, digest) in node
+            .loaded
+            .iter()
+            .filter_map(|(p, d)| Some((p, d.as_ref()?)))
+        {
             let file = std::fs::read(node.release(plugin, digest).join("handler.lua")).ok();
             if file.is_none() || file.as_ref() != self.releases.get(digest) {
-                broken.push(("I3", format!("{name} loads {plugin} from files that are not {digest}")));
+                broken.push((
+                    "I3",
+                    format!("{name} loads {plugin} from files that are not {digest}"),
+                ));
             }
             let expected = self.expectations.get(plugin);
-            let known = expected.is_some_and(|w| w.present == Some(*digest) || w.tried.contains(digest));
+            let known =
+                expected.is_some_and(|w| w.present == Some(*digest) || w.tried.contains(digest));
             if !known {
-                broken.push(("I16", format!("{name} loads {plugin} {digest}, which was not requested")));
+                broken.push((
+                    "I16",
+                    format!("{name} loads {plugin} {digest}, which was not requested"),
+                ));
             }
         }
-        broken.into_iter().for_each(|(law, detail)| self.broken(law, detail));
+        broken
+            .into_iter()
+            .for_each(|(law, detail)| self.broken(law, detail));
     }
 }

@@ -11,10 +11,16 @@ fn main() -> ExitCode {
         return ExitCode::from(64);
     };
     if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_env("KCTL_LOG") {
-        let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+        let log = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_writer(std::io::stderr);
         log.with_ansi(false).without_time().init();
     }
     let outcome = kctl_turmoil::run::run(seed);
     println!("{}", serde_json::json!(outcome));
-    if outcome.violated.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    if outcome.violated.is_some() {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    }
 }

@@ -27,9 +27,15 @@ impl Conf {
     /// The configuration after the agent removed and added names.
     #[must_use]
     pub fn edited(&self, wanted: &WantedPlugins) -> Self {
-        let kept = self.listed.iter().filter(|name| !wanted.unlisted.contains(*name));
+        let kept = self
+            .listed
+            .iter()
+            .filter(|name| !wanted.unlisted.contains(*name));
         let listed = kept.chain(wanted.listed.keys()).cloned().collect();
-        Self { listed, generation: wanted.generation.clone() }
+        Self {
+            listed,
+            generation: wanted.generation.clone(),
+        }
     }
 
     fn names(&self) -> Vec<String> {
@@ -59,7 +65,10 @@ pub struct Node {
 impl Node {
     pub fn new(name: &str, admin: bool, root: &Path) -> Self {
         let foreign: PluginName = FOREIGN.parse().expect("a valid name");
-        let conf = Conf { listed: BTreeSet::from([foreign.clone()]), generation: None };
+        let conf = Conf {
+            listed: BTreeSet::from([foreign.clone()]),
+            generation: None,
+        };
         Self {
             name: name.to_owned(),
             admin,
@@ -81,14 +90,23 @@ impl Node {
 
     /// Where the agent keeps a release.
     pub fn release(&self, plugin: &PluginName, digest: &Digest) -> PathBuf {
-        let slot = self.lua_dir.join("store").join(plugin.as_str()).join(digest.hex());
+        let slot = self
+            .lua_dir
+            .join("store")
+            .join(plugin.as_str())
+            .join(digest.hex());
         slot.join("kong/plugins").join(plugin.as_str())
     }
 
     /// Releases on the disk, by digest.
     pub fn stored(&self, plugin: &PluginName) -> BTreeSet<Digest> {
-        let entries = fs::read_dir(self.lua_dir.join("store").join(plugin.as_str())).into_iter().flatten();
-        entries.flatten().filter_map(|e| e.file_name().to_str()?.parse().ok()).collect()
+        let entries = fs::read_dir(self.lua_dir.join("store").join(plugin.as_str()))
+            .into_iter()
+            .flatten();
+        entries
+            .flatten()
+            .filter_map(|e| e.file_name().to_str()?.parse().ok())
+            .collect()
     }
 
     /// The plugins that workers would load with this configuration; `None` if Kong rejects it.
@@ -123,7 +141,9 @@ impl Node {
 
     /// Reloads Kong. Returns `false` if Kong rejects the new configuration. The old workers end at `until`.
     pub fn hup(&mut self, in_use: &BTreeSet<PluginName>, until: u64) -> bool {
-        let Some(new) = self.resolve(&self.armed, in_use, true).filter(|_| self.up) else { return false };
+        let Some(new) = self.resolve(&self.armed, in_use, true).filter(|_| self.up) else {
+            return false;
+        };
         let former = std::mem::replace(&mut self.loaded, new);
         self.old.push((former, until));
         true
@@ -153,13 +173,17 @@ impl Node {
             && self.conf == self.armed
             && self.conf.generation == wanted.generation
             && wanted.listed.iter().all(is_loaded)
-            && !wanted.unlisted.iter().any(|n| self.loaded.contains_key(n) || self.conf.listed.contains(n))
+            && !wanted
+                .unlisted
+                .iter()
+                .any(|n| self.loaded.contains_key(n) || self.conf.listed.contains(n))
     }
 
     /// All releases that workers of any age run.
     pub fn running(&self) -> impl Iterator<Item = (&PluginName, &Digest)> {
         let all = std::iter::once(&self.loaded).chain(self.old.iter().map(|(workers, _)| workers));
-        all.flatten().filter_map(|(name, digest)| Some((name, digest.as_ref()?)))
+        all.flatten()
+            .filter_map(|(name, digest)| Some((name, digest.as_ref()?)))
     }
 
     pub fn observe(&self, in_use: &BTreeSet<PluginName>) -> KongObservation {
@@ -167,7 +191,11 @@ impl Node {
         KongObservation {
             facts: KongFacts {
                 version: "3.9.1".into(),
-                state: if self.up { KongState::Running } else { KongState::Down },
+                state: if self.up {
+                    KongState::Running
+                } else {
+                    KongState::Down
+                },
                 ready: self.up,
                 has_admin_api: self.has_admin_api(),
                 database: "postgres".into(),
@@ -182,7 +210,9 @@ impl Node {
             conf_generation: self.conf.generation.clone(),
             armed_generation: self.armed.generation.clone(),
             conf_nginx: Some(BTreeSet::new()),
-            loaded: self.up.then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
+            loaded: self
+                .up
+                .then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
             enabled_in_cluster: self.has_admin_api().then(|| names(in_use)),
             unproven: names(&self.unproven),
             ..KongObservation::default()
@@ -193,5 +223,7 @@ impl Node {
 /// The release that a generation links under a name, if its files are there.
 fn linked(generation: &Path, plugin: &PluginName) -> Option<Digest> {
     let dir = fs::canonicalize(generation.join("kong/plugins").join(plugin.as_str())).ok()?;
-    dir.ancestors().filter_map(Path::file_name).find_map(|name| name.to_str()?.parse().ok())
+    dir.ancestors()
+        .filter_map(Path::file_name)
+        .find_map(|name| name.to_str()?.parse().ok())
 }

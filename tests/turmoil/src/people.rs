@@ -97,8 +97,11 @@ impl Person {
     async fn until_nodes_are_there(&mut self) -> Result<(), Broken> {
         let since = now_ms();
         loop {
-            let listed =
-                self.call(|c| async { NodeServiceClient::new(c).list(ListNodesRequest::default()).await });
+            let listed = self.call(|c| async {
+                NodeServiceClient::new(c)
+                    .list(ListNodesRequest::default())
+                    .await
+            });
             if listed.await.is_ok_and(|l| l.nodes.len() == NODES.len()) {
                 return Ok(());
             }
@@ -116,7 +119,10 @@ impl Person {
         let (asked, id) = match present.filter(|_| self.rng.random_bool(0.5)) {
             Some(digest) => {
                 self.ask(PluginRequest::Remove(digest));
-                (PluginRequest::Remove(digest), self.remove(request_id).await?)
+                (
+                    PluginRequest::Remove(digest),
+                    self.remove(request_id).await?,
+                )
             }
             None => {
                 let package = self.package(calm);
@@ -152,8 +158,15 @@ impl Person {
 
     fn learn(&self, asked: PluginRequest, view: &OperationView) {
         let mut world = self.world();
-        let why = view.error.as_ref().map(|e| e.code.clone()).unwrap_or_default();
-        world.say(format!("{}: {} {} {why}", self.plugin, view.kind, view.phase));
+        let why = view
+            .error
+            .as_ref()
+            .map(|e| e.code.clone())
+            .unwrap_or_default();
+        world.say(format!(
+            "{}: {} {} {why}",
+            self.plugin, view.kind, view.phase
+        ));
         let expected = world.expected(&self.plugin);
         expected.asked = None;
         let configured = expected.configured.clone();
@@ -161,7 +174,11 @@ impl Person {
             ("Succeeded", PluginRequest::Install(digest)) => {
                 let upgraded = expected.present.replace(digest).is_some();
                 expected.tried.clear();
-                if upgraded { "upgrades succeeded" } else { "installs succeeded" }
+                if upgraded {
+                    "upgrades succeeded"
+                } else {
+                    "installs succeeded"
+                }
             }
             ("Succeeded", PluginRequest::Remove(_)) => {
                 expected.present = None;
@@ -175,7 +192,9 @@ impl Person {
         world.count(what);
         // A successful removal deletes the entities. After any other result they must still exist.
         let gone = what == "removals succeeded";
-        let wrong = configured.into_iter().find(|id| world.entities.contains_key(id) == gone);
+        let wrong = configured
+            .into_iter()
+            .find(|id| world.entities.contains_key(id) == gone);
         if let Some(id) = wrong {
             let is = if gone { "is there" } else { "is not there" };
             world.broken("I9", format!("{id} of {} {is} after {what}", self.plugin));
@@ -187,13 +206,21 @@ impl Person {
         self.minor += 1;
         let version = format!("0.{}.0", self.minor);
         let poison = if !calm && self.rng.random_bool(0.12) {
-            format!("-- poison for {}\n", NODES[self.rng.random_range(0..NODES.len())])
+            format!(
+                "-- poison for {}\n",
+                NODES[self.rng.random_range(0..NODES.len())]
+            )
         } else {
             String::new()
         };
-        let handler = format!("{poison}return {{ PRIORITY = 801, VERSION = \"{version}\" }}\n").into_bytes();
-        let schema = format!("return {{ name = \"{}\", fields = {{}} }}\n", self.plugin).into_bytes();
-        let files = vec![("handler.lua".to_owned(), handler.clone()), ("schema.lua".to_owned(), schema)];
+        let handler =
+            format!("{poison}return {{ PRIORITY = 801, VERSION = \"{version}\" }}\n").into_bytes();
+        let schema =
+            format!("return {{ name = \"{}\", fields = {{}} }}\n", self.plugin).into_bytes();
+        let files = vec![
+            ("handler.lua".to_owned(), handler.clone()),
+            ("schema.lua".to_owned(), schema),
+        ];
         let mut package = Package::new(self.plugin.clone(), files).expect("a good package");
         package.version = version;
         self.world().releases.insert(package.digest(), handler);
@@ -203,7 +230,11 @@ impl Person {
     fn policy(&mut self, calm: bool) -> RolloutPolicy {
         let waves: &[&str] =
             [&["100%"] as &[_], &["1", "100%"], &["1", "25%", "100%"]][self.rng.random_range(0..3)];
-        let deadline = if calm { 300_000 } else { [8_000, 60_000, 300_000][self.rng.random_range(0..3)] };
+        let deadline = if calm {
+            300_000
+        } else {
+            [8_000, 60_000, 300_000][self.rng.random_range(0..3)]
+        };
         RolloutPolicy {
             waves: waves.iter().map(|w| (*w).to_owned()).collect(),
             max_parallel: self.rng.random_range(1..=2).to_string(),
@@ -219,14 +250,20 @@ impl Person {
         calm: bool,
     ) -> Result<OperationView, Broken> {
         let since = now_ms();
-        let mut aborts = !calm && matches!(asked, PluginRequest::Remove(_)) && self.rng.random_bool(0.2);
+        let mut aborts =
+            !calm && matches!(asked, PluginRequest::Remove(_)) && self.rng.random_bool(0.2);
         loop {
             self.rest(200..600).await;
             let get = GetOperationRequest { id: id.to_owned() };
-            let got = self.call(|c| async { OperationServiceClient::new(c).get(get).await }).await;
+            let got = self
+                .call(|c| async { OperationServiceClient::new(c).get(get).await })
+                .await;
             match got {
                 Ok(view)
-                    if matches!(view.phase.as_str(), "Succeeded" | "Failed" | "Aborted" | "Compensated") =>
+                    if matches!(
+                        view.phase.as_str(),
+                        "Succeeded" | "Failed" | "Aborted" | "Compensated"
+                    ) =>
                 {
                     return Ok(view);
                 }
@@ -243,7 +280,10 @@ impl Person {
                 }
                 Ok(_) => {}
                 Err(fault) if fault.code.as_str().contains("NOT_FOUND") => {
-                    return Err(format!("I4: {id} of {} was acknowledged: {fault}", self.plugin));
+                    return Err(format!(
+                        "I4: {id} of {} was acknowledged: {fault}",
+                        self.plugin
+                    ));
                 }
                 Err(fault) if self.late(since) => {
                     return Err(format!("liveness: no member knows {id}: {fault}"));
@@ -279,5 +319,12 @@ impl Person {
 fn uuid(bits: u128) -> String {
     let bits = (bits & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
     let hex = format!("{bits:032x}");
-    format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+    format!(
+        "{}-{}-{}-{}-{}",
+        &hex[..8],
+        &hex[8..12],
+        &hex[12..16],
+        &hex[16..20],
+        &hex[20..]
+    )
 }

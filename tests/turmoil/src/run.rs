@@ -68,7 +68,8 @@ pub fn url(host: &str) -> String {
 }
 
 fn clock() -> Timestamp {
-    let now = turmoil::since_epoch().map(|since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
+    let now =
+        turmoil::since_epoch().map(|since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
     Timestamp(now.unwrap_or_else(|| BETWEEN.get()))
 }
 
@@ -78,8 +79,13 @@ fn clock() -> Timestamp {
 /// When the thread cannot be started.
 pub fn run(seed: u64) -> Outcome {
     remember_panics();
-    let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK);
-    let played = thread.spawn(move || run_seed(seed)).expect("a thread").join();
+    let thread = std::thread::Builder::new()
+        .name(format!("seed {seed}"))
+        .stack_size(STACK);
+    let played = thread
+        .spawn(move || run_seed(seed))
+        .expect("a thread")
+        .join();
     played.unwrap_or_else(|_| Outcome {
         violated: Some("the simulation itself panicked".into()),
         trace: Vec::new(),
@@ -105,22 +111,36 @@ fn run_seed(seed: u64) -> Outcome {
     runtime::enter(clock);
     let mut rng = SmallRng::seed_from_u64(seed);
     let memory = Path::new("/dev/shm");
-    let root = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
+    let root = if memory.is_dir() {
+        memory.to_owned()
+    } else {
+        std::env::temp_dir()
+    };
     let root = tempfile::Builder::new()
         .prefix(&format!("kctl-turmoil-{}-", std::process::id()))
         .tempdir_in(root)
         .expect("a directory");
     let nodes = NODES.into_iter().enumerate();
-    let nodes = nodes.map(|(n, name)| (name.to_owned(), Node::new(name, n < 2, root.path()))).collect();
+    let nodes = nodes
+        .map(|(n, name)| (name.to_owned(), Node::new(name, n < 2, root.path())))
+        .collect();
     let mut fork = || SmallRng::seed_from_u64(rng.random());
     let world: Shared = Arc::new(Mutex::new(World::new(fork(), nodes)));
     let mut chaos = Chaos::new(fork(), world.clone());
     let people = PEOPLE.map(|name| (name, fork()));
     let mut sim = build(seed);
     for (n, name) in MEMBERS.into_iter().enumerate() {
-        member(&mut sim, n as u64 + 1, name, root.path(), Duration::from_millis(fork().random_range(1..30)));
+        member(
+            &mut sim,
+            n as u64 + 1,
+            name,
+            root.path(),
+            Duration::from_millis(fork().random_range(1..30)),
+        );
     }
-    NODES.into_iter().for_each(|name| agent(&mut sim, name, root.path(), &world));
+    NODES
+        .into_iter()
+        .for_each(|name| agent(&mut sim, name, root.path(), &world));
     for ((name, rng), plugin) in people.into_iter().zip(["rate-guard", "audit-trail"]) {
         let (person, world) = (Person::new(plugin, world.clone(), rng), world.clone());
         sim.client(name, async move {
@@ -137,7 +157,11 @@ fn run_seed(seed: u64) -> Outcome {
     Outcome {
         violated: world.violated.take().or(violated),
         trace: std::mem::take(&mut world.trace),
-        counts: world.counts.iter().map(|(what, n)| ((*what).to_owned(), *n)).collect(),
+        counts: world
+            .counts
+            .iter()
+            .map(|(what, n)| ((*what).to_owned(), *n))
+            .collect(),
         lasted_ms: now_ms(),
     }
 }
@@ -157,7 +181,12 @@ fn build<'a>(seed: u64) -> Sim<'a> {
 }
 
 /// Runs the simulation until all users are done.
-fn events(sim: &mut Sim<'_>, world: &Shared, chaos: &mut Chaos, chaos_ms: u64) -> Result<(), String> {
+fn events(
+    sim: &mut Sim<'_>,
+    world: &Shared,
+    chaos: &mut Chaos,
+    chaos_ms: u64,
+) -> Result<(), String> {
     let mut ghost = Ghost::default();
     for step in 0_u64.. {
         let done = sim.step().map_err(|e| format!("a host ended: {e}"))?;
@@ -188,7 +217,10 @@ fn member(sim: &mut Sim<'_>, id: u64, name: &str, root: &Path, latency: Duration
     let data_dir = root.join(name);
     sim.host(name, move || {
         let config = member_config(id, data_dir.clone());
-        let ports = MemberPorts { network: Arc::new(Simulated), disks: disks.clone() };
+        let ports = MemberPorts {
+            network: Arc::new(Simulated),
+            disks: disks.clone(),
+        };
         async move { Ok(server::run(config, ports, CancellationToken::new()).await?) }
     });
 }
@@ -207,8 +239,15 @@ fn member_config(id: u64, data_dir: PathBuf) -> MemberConfig {
         insecure: true,
         join_token: None,
         tls: Default::default(),
-        listen: Listen { grpc: any(GRPC), http: any(HTTP), raft: any(RAFT) },
-        members: (1..).zip(MEMBERS).map(|(id, name): (u64, _)| (id.to_string(), address(name))).collect(),
+        listen: Listen {
+            grpc: any(GRPC),
+            http: any(HTTP),
+            raft: any(RAFT),
+        },
+        members: (1..)
+            .zip(MEMBERS)
+            .map(|(id, name): (u64, _)| (id.to_string(), address(name)))
+            .collect(),
         sealing_key_file: None,
         join: None,
         node_tokens: Default::default(),
@@ -230,7 +269,10 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
             state_dir: root.join("state"),
             lua_dir: root.join("lua"),
             drift: Drift::Heal,
-            kong: KongSection { reload_interval_ms: Some(300), ..KongSection::default() },
+            kong: KongSection {
+                reload_interval_ms: Some(300),
+                ..KongSection::default()
+            },
             signed_by: Default::default(),
             hooks: None,
             ephemeral: false,
@@ -238,8 +280,15 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
             is_passive: false,
             forget_after: Duration::ZERO,
         };
-        let gateway = Arc::new(Kong { node: node.clone(), world: world.clone() });
-        let ports = AgentPorts { gateway, network: Arc::new(Simulated), rejection: Default::default() };
+        let gateway = Arc::new(Kong {
+            node: node.clone(),
+            world: world.clone(),
+        });
+        let ports = AgentPorts {
+            gateway,
+            network: Arc::new(Simulated),
+            rejection: Default::default(),
+        };
         async move { Ok(entry::run(config, ports, CancellationToken::new()).await?) }
     });
 }

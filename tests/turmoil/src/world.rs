@@ -94,7 +94,10 @@ impl World {
     }
 
     pub fn in_use(&self) -> BTreeSet<PluginName> {
-        self.entities.values().map(|(plugin, _)| plugin.clone()).collect()
+        self.entities
+            .values()
+            .map(|(plugin, _)| plugin.clone())
+            .collect()
     }
 
     pub fn expected(&mut self, plugin: &PluginName) -> &mut PluginExpectation {

@@ -18,12 +18,18 @@ const WITHIN: u64 = 20;
 
 /// Other bugs need orders of events that are too rare here, such as a missed entity or reports from before an agent's
 /// restart. The simulation covers them.
-const MUTANTS: [Mutant; 3] =
-    [Mutant::AppliedCountsAsVerified, Mutant::OldWorkersIgnored, Mutant::FenceForgotten];
+const MUTANTS: [Mutant; 3] = [
+    Mutant::AppliedCountsAsVerified,
+    Mutant::OldWorkersIgnored,
+    Mutant::FenceForgotten,
+];
 
 fn run(mutant: &str, seed: u64) -> Outcome {
     let mut command = Command::new(env!("CARGO_BIN_EXE_turmoil-run"));
-    let ended = command.env("KCTL_MUTANT", mutant).arg(seed.to_string()).stderr(Stdio::null());
+    let ended = command
+        .env("KCTL_MUTANT", mutant)
+        .arg(seed.to_string())
+        .stderr(Stdio::null());
     serde_json::from_slice(&ended.output().unwrap().stdout).unwrap()
 }
 
@@ -56,10 +62,17 @@ fn every_planted_bug_is_caught() {
     let within = std::env::var("KCTL_TURMOIL_SEEDS").map_or(WITHIN, |n| n.parse().unwrap());
     let mut missed = Vec::new();
     println!("{:<28} {:>6}  what was seen", "bug", "seed");
-    for name in MUTANTS.map(Mutant::name).into_iter().filter(|name| only.as_ref().is_none_or(|o| o == name)) {
+    for name in MUTANTS
+        .map(Mutant::name)
+        .into_iter()
+        .filter(|name| only.as_ref().is_none_or(|o| o == name))
+    {
         match caught(name, within) {
             Some((seed, law)) => {
-                println!("{name:<28} {seed:>6}  {}", law.chars().take(150).collect::<String>());
+                println!(
+                    "{name:<28} {seed:>6}  {}",
+                    law.chars().take(150).collect::<String>()
+                );
             }
             None => {
                 println!("{name:<28} {:>6}", "-");
@@ -67,5 +80,8 @@ fn every_planted_bug_is_caught() {
             }
         }
     }
-    assert!(missed.is_empty(), "not caught in {within} seeds: {missed:?}");
+    assert!(
+        missed.is_empty(),
+        "not caught in {within} seeds: {missed:?}"
+    );
 }

@@ -40,8 +40,13 @@ fn run(seed: u64, shown: bool) -> Outcome {
     if shown && std::env::var_os("KCTL_LOG").is_none() {
         command.env("KCTL_LOG", "turmoil_trace=info");
     }
-    let ended = command.arg(seed.to_string()).stderr(Stdio::inherit()).output().unwrap();
-    serde_json::from_slice(&ended.stdout).unwrap_or_else(|e| panic!("seed {seed}: {}: {e}", ended.status))
+    let ended = command
+        .arg(seed.to_string())
+        .stderr(Stdio::inherit())
+        .output()
+        .unwrap();
+    serde_json::from_slice(&ended.stdout)
+        .unwrap_or_else(|e| panic!("seed {seed}: {}: {e}", ended.status))
 }
 
 fn replay(seed: u64) -> String {
@@ -52,7 +57,11 @@ fn replay(seed: u64) -> String {
 fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
     let one = number("KCTL_TURMOIL_SEED");
     let from = one.or(number("KCTL_TURMOIL_FROM")).unwrap_or_default();
-    let count = if one.is_some() { 1 } else { number("KCTL_TURMOIL_SEEDS").unwrap_or(SEEDS) };
+    let count = if one.is_some() {
+        1
+    } else {
+        number("KCTL_TURMOIL_SEEDS").unwrap_or(SEEDS)
+    };
     let (begun, seeds) = (Instant::now(), from..from + count);
     let next = AtomicU64::new(seeds.start);
     let counts = Mutex::new(BTreeMap::<String, u64>::new());
@@ -64,13 +73,21 @@ fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
                 return;
             }
             if seed > seeds.start && (seed - seeds.start).is_multiple_of(REPORT) {
-                println!("{} seeds, {:.0} s", seed - seeds.start, begun.elapsed().as_secs_f64());
+                println!(
+                    "{} seeds, {:.0} s",
+                    seed - seeds.start,
+                    begun.elapsed().as_secs_f64()
+                );
             }
             let outcome = run(seed, one.is_some());
             {
                 let mut counts = counts.lock().unwrap();
-                outcome.counts.iter().for_each(|(what, n)| *counts.entry(what.clone()).or_default() += n);
-                *counts.entry("seconds of the runs".into()).or_default() += outcome.lasted_ms / 1_000;
+                outcome
+                    .counts
+                    .iter()
+                    .for_each(|(what, n)| *counts.entry(what.clone()).or_default() += n);
+                *counts.entry("seconds of the runs".into()).or_default() +=
+                    outcome.lasted_ms / 1_000;
             }
             if let Some(violated) = &outcome.violated {
                 // Print it at once, because a long run may be cut short.
@@ -83,7 +100,9 @@ fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
     std::thread::scope(|threads| (0..workers).for_each(|_| drop(threads.spawn(work))));
     let (counts, mut failed) = (counts.into_inner().unwrap(), failed.into_inner().unwrap());
     println!("{count} seeds in {:.1} s", begun.elapsed().as_secs_f64());
-    counts.iter().for_each(|(what, n)| println!("{n:>9} {what}"));
+    counts
+        .iter()
+        .for_each(|(what, n)| println!("{n:>9} {what}"));
     failed.sort_by_key(|(seed, _)| *seed);
     if let Some((seed, outcome)) = failed.first() {
         let all: Vec<u64> = failed.iter().map(|(seed, _)| *seed).collect();
@@ -96,8 +115,11 @@ fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
         );
     }
     if one.is_none() && count >= MANY {
-        let missing: Vec<_> =
-            WANTED.iter().chain(&DONE).filter(|what| !counts.contains_key(**what)).collect();
+        let missing: Vec<_> = WANTED
+            .iter()
+            .chain(&DONE)
+            .filter(|what| !counts.contains_key(**what))
+            .collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
 }
@@ -106,7 +128,11 @@ fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
 fn the_same_seed_gives_the_same_run() {
     for seed in [1_000_001, 1_000_002] {
         let (first, second) = (run(seed, false), run(seed, false));
-        let differs = first.trace.iter().zip(&second.trace).position(|(a, b)| a != b);
+        let differs = first
+            .trace
+            .iter()
+            .zip(&second.trace)
+            .position(|(a, b)| a != b);
         assert_eq!(
             differs.map(|n| (&first.trace[n], &second.trace[n])),
             None,

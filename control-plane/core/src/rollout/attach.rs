@@ -31,10 +31,19 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     // List rejected entities before any return below, so that users see them while the step waits.
     // They do not block it.
     for (id, why) in task.refused.iter().take(NAMED) {
-        let what = operation.entities.get(id).map(String::as_str).unwrap_or_default();
+        let what = operation
+            .entities
+            .get(id)
+            .map(String::as_str)
+            .unwrap_or_default();
         let message = format!("{what} {id} cannot be re-created: {}", why.message);
         let since = round.step_began();
-        round.waiting.push(WaitingOn { node: None, reason: why.code.clone(), message, since });
+        round.waiting.push(WaitingOn {
+            node: None,
+            reason: why.code.clone(),
+            message,
+            since,
+        });
     }
 
     // The applier must find the entities in consecutive scans.
@@ -48,9 +57,13 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     }
 
     // Kong has the entities. The step still waits for data planes to load them, and for former appliers to stop.
-    if let Some(late) =
-        data_planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Stopped)
-    {
+    if let Some(late) = data_planes::behind(
+        round.state,
+        round.fleet,
+        round.now,
+        &task.late,
+        WaitUntil::Stopped,
+    ) {
         return wait_for_plane(round, late);
     }
     if let Some(former) = lingering(round) {
@@ -62,7 +75,10 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     let (all, lost) = (operation.entities.len(), task.refused.len());
     let back = all - lost.min(all);
-    let (all, are) = (plural::count(all, "configuration"), plural::verb(back, "are"));
+    let (all, are) = (
+        plural::count(all, "configuration"),
+        plural::verb(back, "are"),
+    );
     let mut summary = format!("{back} of {all} {are} there again (checked twice)");
     if lost > 0 {
         summary.push_str(&format!("; {lost} refused by Kong"));
@@ -79,10 +95,16 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 fn lingering(round: &PlanningRound<'_>) -> Option<NodeId> {
     let applier = round.operation.applier.as_ref()?;
     let knows = |node: &NodeId, since: Grant| {
-        round.heard(node).is_some_and(|r| follows(round.state, node, &r.status, since))
+        round
+            .heard(node)
+            .is_some_and(|r| follows(round.state, node, &r.status, since))
             || round.now >= round.fleet.busy_until(node)
     };
-    applier.replaced.iter().find(|(node, since)| !knows(node, **since)).map(|(node, _)| node.clone())
+    applier
+        .replaced
+        .iter()
+        .find(|(node, since)| !knows(node, **since))
+        .map(|(node, _)| node.clone())
 }
 
 /// Whether the agent's report follows a spec that is at least as new as `grant`. A spec with the same content as the

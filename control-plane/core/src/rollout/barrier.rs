@@ -16,7 +16,9 @@ use super::node_lookup::JoinedNode;
 use super::{PlanningRound, WaitingOn, clones, database, limits, next_start, rescue};
 use crate::state::fence;
 use crate::state::model::Target;
-use crate::state::operation::{NodeStep, Operation, OperationKind, RETRY_MS, Step, StepKind, Verdict};
+use crate::state::operation::{
+    NodeStep, Operation, OperationKind, RETRY_MS, Step, StepKind, Verdict,
+};
 
 pub(crate) enum Judgement {
     Over(Verdict),
@@ -32,16 +34,25 @@ pub(crate) fn judge(
 ) -> Judgement {
     let dispatched = place.entry.dispatched_at.unwrap_or(round.now);
     let cloned = clones::waiting(round, place.node);
-    let answer = place.answer(&round.operation.plugin, grant).filter(|_| cloned.is_none());
+    let answer = place
+        .answer(&round.operation.plugin, grant)
+        .filter(|_| cloned.is_none());
     // A drained node is not verified, whatever it runs.
     let drained = step.kind.reloads() && place.report.is_some_and(|r| r.status.drained);
     // A container that is starting or ending is no failure of the release. If it has gone, another one takes its place.
-    let is_ephemeral = place.record.is_some_and(|record| record.ephemeral.is_some());
-    let is_down = place.report.is_none_or(|r| r.status.kong.state != KongState::Running);
+    let is_ephemeral = place
+        .record
+        .is_some_and(|record| record.ephemeral.is_some());
+    let is_down = place
+        .report
+        .is_none_or(|r| r.status.kong.state != KongState::Running);
     let may_be_going = is_ephemeral && is_down && step.kind.reloads();
 
     // Until the agent has rolled back an unproven reload, it reports the former release, but Kong may run the new one.
-    let mut conditions = place.report.iter().flat_map(|report| &report.status.conditions);
+    let mut conditions = place
+        .report
+        .iter()
+        .flat_map(|report| &report.status.conditions);
     let is_restoring = step.kind == StepKind::Restore
         && !is_down
         && conditions.any(|condition| condition.code == Code::PUT_BACK_DUE);
@@ -51,7 +62,9 @@ pub(crate) fn judge(
         if proof.is_given(place.node, answer) || Mutant::AppliedCountsAsVerified.is_planted() {
             return Judgement::Over(Verdict::Verified);
         }
-        if let (Some(failure), false) = (&answer.failure, step.kind.waits_for_ever() || may_be_going) {
+        if let (Some(failure), false) =
+            (&answer.failure, step.kind.waits_for_ever() || may_be_going)
+        {
             return Judgement::Over(Verdict::Failed(failure.clone()));
         }
     }
@@ -107,19 +120,34 @@ impl<'a> RequiredProof<'a> {
         let before = state
             .plugin(&operation.group, &operation.plugin)
             .and_then(|plugin| Some((state.release_ref(operation.before()?)?, &plugin.target)));
-        Self { kind: step.kind, release, before }
+        Self {
+            kind: step.kind,
+            release,
+            before,
+        }
     }
 
     pub fn is_given(&self, node: &NodeId, answer: &PluginStatus) -> bool {
         let loaded = |wanted: Option<&ReleaseRef>| match wanted {
             Some(wanted) => {
-                answer.stage == Stage::Enabled && answer.loaded.as_ref().is_some_and(|l| l.is(wanted))
+                answer.stage == Stage::Enabled
+                    && answer.loaded.as_ref().is_some_and(|l| l.is(wanted))
             }
             None => answer.stage < Stage::Enabled && answer.loaded.is_none(),
         };
         // Files that other people put there under this name do not come from the operation.
-        let theirs = || answer.failure.as_ref().is_some_and(|f| f.code == Code::PLUGIN_NOT_OURS);
-        let before = || self.before.as_ref().filter(|(_, target)| target.includes(node)).map(|(r, _)| r);
+        let theirs = || {
+            answer
+                .failure
+                .as_ref()
+                .is_some_and(|f| f.code == Code::PLUGIN_NOT_OURS)
+        };
+        let before = || {
+            self.before
+                .as_ref()
+                .filter(|(_, target)| target.includes(node))
+                .map(|(r, _)| r)
+        };
         let has = |wanted: &ReleaseRef| answer.staged.iter().any(|s| s.is(wanted));
         let release = self.release.as_ref();
 
@@ -131,7 +159,9 @@ impl<'a> RequiredProof<'a> {
             StepKind::Enable => release.is_some() && loaded(release),
             StepKind::Disable => loaded(None),
             // A node that joined with its own plugin of that name keeps it; the plugin is reported as found there.
-            StepKind::Purge => answer.staged.is_empty() && (answer.stage == Stage::Absent || theirs()),
+            StepKind::Purge => {
+                answer.staged.is_empty() && (answer.stage == Stage::Absent || theirs())
+            }
             StepKind::Restore => loaded(before()) || (before().is_none() && theirs()),
             StepKind::Unstage => match before() {
                 Some(before) => has(before) && answer.staged.len() == 1,
@@ -149,22 +179,30 @@ fn reason(
     since: Timestamp,
 ) -> WaitingOn {
     let node = place.node;
-    let waiting =
-        |reason: Code, message: String, since| WaitingOn { node: Some(node.clone()), reason, message, since };
+    let waiting = |reason: Code, message: String, since| WaitingOn {
+        node: Some(node.clone()),
+        reason,
+        message,
+        since,
+    };
 
     // Liveness comes first: the last report of an unreachable agent may be out of date.
     if round.fleet.liveness_of(place.report, round.now) != Liveness::Live {
         let seen = round.fleet.seen_of(place.report);
-        let message =
-            format!("the agent of {node} has not been heard for {} s", round.now.since(seen) / 1000);
+        let message = format!(
+            "the agent of {node} has not been heard for {} s",
+            round.now.since(seen) / 1000
+        );
         return waiting(Code::AGENT_UNREACHABLE, message, seen);
     }
 
     let status = place.report.map(|r| &r.status);
     let kong = status.map(|s| s.kong.state).unwrap_or_default();
     // Files need no database, but an agent is slow while its Kong hangs.
-    let needs_database =
-        round.operation.current().is_some_and(|step| step.kind.reloads() || step.kind == StepKind::Preflight);
+    let needs_database = round
+        .operation
+        .current()
+        .is_some_and(|step| step.kind.reloads() || step.kind == StepKind::Preflight);
     let is_late = round.now.since(since) > round.operation.policy.node_deadline_ms.min(GRACE_MS);
     if (needs_database || is_late)
         && let Some(outage) = status.and_then(|s| s.database_outage())
@@ -172,28 +210,47 @@ fn reason(
         return waiting(outage.code.clone(), outage.message.clone(), since);
     }
     let hook = status.and_then(|s| {
-        s.conditions.iter().find(|c| matches!(c.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
+        s.conditions
+            .iter()
+            .find(|c| matches!(c.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
     });
     if let Some(failure) = hook {
         return waiting(failure.code.clone(), failure.message.clone(), since);
     }
 
     // An install works without a running Kong, so that is the reason only if it takes long.
-    let needs_kong = round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
+    let needs_kong =
+        round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
     match answer {
-        Some(PluginStatus { waiting: Some(w), .. }) if w.code == Code::AWAITS_START => {
-            waiting(Code::KONG_DOWN, w.message.clone(), since)
-        }
-        Some(PluginStatus { waiting: Some(w), .. }) => waiting(w.code.clone(), w.message.clone(), since),
-        _ if kong == KongState::Down && needs_kong => {
-            waiting(Code::KONG_DOWN, format!("Kong is not running on {node}"), since)
-        }
-        _ if kong == KongState::Stopped => {
-            waiting(Code::KONG_STOPPED, format!("Kong's master process on {node} is stopped"), since)
-        }
-        Some(PluginStatus { failure: Some(f), .. }) => waiting(f.code.clone(), f.message.clone(), since),
-        Some(answer) => waiting(Code::IN_PROGRESS, format!("{node} {}", answer.word.predicate()), since),
-        None => waiting(Code::IN_PROGRESS, format!("{node} has not started on it yet"), since),
+        Some(PluginStatus {
+            waiting: Some(w), ..
+        }) if w.code == Code::AWAITS_START => waiting(Code::KONG_DOWN, w.message.clone(), since),
+        Some(PluginStatus {
+            waiting: Some(w), ..
+        }) => waiting(w.code.clone(), w.message.clone(), since),
+        _ if kong == KongState::Down && needs_kong => waiting(
+            Code::KONG_DOWN,
+            format!("Kong is not running on {node}"),
+            since,
+        ),
+        _ if kong == KongState::Stopped => waiting(
+            Code::KONG_STOPPED,
+            format!("Kong's master process on {node} is stopped"),
+            since,
+        ),
+        Some(PluginStatus {
+            failure: Some(f), ..
+        }) => waiting(f.code.clone(), f.message.clone(), since),
+        Some(answer) => waiting(
+            Code::IN_PROGRESS,
+            format!("{node} {}", answer.word.predicate()),
+            since,
+        ),
+        None => waiting(
+            Code::IN_PROGRESS,
+            format!("{node} has not started on it yet"),
+            since,
+        ),
     }
 }
 
@@ -203,11 +260,21 @@ pub(crate) fn dispatch_again(round: &PlanningRound<'_>, step: &Step) -> Vec<Node
         return Vec::new();
     }
     let gave_up = |node: &NodeId, entry: &NodeStep| {
-        let Some(grant) = entry.grant else { return false };
-        let rested = entry.dispatched_at.is_some_and(|at| round.now.since(at) > RETRY_MS);
-        rested && round.answer(node, grant).is_some_and(|a| a.failure.is_some())
+        let Some(grant) = entry.grant else {
+            return false;
+        };
+        let rested = entry
+            .dispatched_at
+            .is_some_and(|at| round.now.since(at) > RETRY_MS);
+        rested
+            && round
+                .answer(node, grant)
+                .is_some_and(|a| a.failure.is_some())
     };
-    step.open_nodes().filter(|(n, e)| gave_up(n, e)).map(|(n, _)| n.clone()).collect()
+    step.open_nodes()
+        .filter(|(n, e)| gave_up(n, e))
+        .map(|(n, _)| n.clone())
+        .collect()
 }
 
 /// What the barrier waits for besides the nodes' verdicts. Before files are deleted, all workers that may need them
@@ -219,7 +286,12 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
 
     let operation = round.operation;
     let next = operation.steps.get(operation.cursor + 1)?;
-    let settled = step.nodes.values().filter_map(|n| n.finished_at).max().unwrap_or_default();
+    let settled = step
+        .nodes
+        .values()
+        .filter_map(|n| n.finished_at)
+        .max()
+        .unwrap_or_default();
     fence::grant(round.state, operation, operation.cursor)?;
     if let Some(waiting) =
         super::detach::fence(round, settled).filter(|_| !Mutant::SkipFinalScan.is_planted())
@@ -231,7 +303,9 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
         return None;
     }
     let lingering = |node: &NodeId| {
-        let status = round.heard(node).and_then(|r| r.status.plugins.get(&operation.plugin));
+        let status = round
+            .heard(node)
+            .and_then(|r| r.status.plugins.get(&operation.plugin));
         match status.map(|p| p.old_workers) {
             Some(0) => None,
             Some(_) if Mutant::OldWorkersIgnored.is_planted() => None,
@@ -251,8 +325,17 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
         .filter_map(|node| {
             let message = lingering(node)?;
             let is_live = round.fleet.liveness(node, round.now) == Liveness::Live;
-            let reason = if is_live { Code::OLD_WORKERS } else { Code::AGENT_UNREACHABLE };
-            Some(WaitingOn { node: Some(node.clone()), reason, message, since: settled })
+            let reason = if is_live {
+                Code::OLD_WORKERS
+            } else {
+                Code::AGENT_UNREACHABLE
+            };
+            Some(WaitingOn {
+                node: Some(node.clone()),
+                reason,
+                message,
+                since: settled,
+            })
         })
         .collect();
     (!waiting.is_empty()).then_some(waiting)

@@ -19,16 +19,27 @@ pub(crate) fn follow(round: &PlanningRound<'_>) -> Option<Command> {
         return None;
     }
     let other = batch::rolled_back_sibling(round.state, operation)?;
-    let why = other.error.as_ref().map(|e| format!(": {} {}", e.code, e.message)).unwrap_or_default();
-    let message = format!("{} is changed by the same command and rolls back{why}", other.plugin);
+    let why = other
+        .error
+        .as_ref()
+        .map(|e| format!(": {} {}", e.code, e.message))
+        .unwrap_or_default();
+    let message = format!(
+        "{} is changed by the same command and rolls back{why}",
+        other.plugin
+    );
     let error = Failure::new(Code::BATCH_WENT_BACK, message);
-    Some(round.reroute(Phase::RollingBack, Some(error), runbook::abort(round.state, operation)))
+    Some(round.reroute(
+        Phase::RollingBack,
+        Some(error),
+        runbook::abort(round.state, operation),
+    ))
 }
 
 /// Why an install waits before its last step although all its nodes are done. After that step it cannot roll back.
 pub(crate) fn last_step(round: &PlanningRound<'_>) -> Option<WaitingOn> {
-    let other =
-        batch::behind(round.state, round.operation).filter(|_| !Mutant::BatchInHalves.is_planted())?;
+    let other = batch::behind(round.state, round.operation)
+        .filter(|_| !Mutant::BatchInHalves.is_planted())?;
     let message = format!(
         "this operation finishes together with the one for {}, which is not ready yet (operation {})",
         other.plugin, other.id
@@ -37,7 +48,12 @@ pub(crate) fn last_step(round: &PlanningRound<'_>) -> Option<WaitingOn> {
 }
 
 pub(super) fn waits(operation: &Operation, message: String) -> WaitingOn {
-    WaitingOn { node: None, reason: Code::BATCH_BEHIND, message, since: operation.progressed_at() }
+    WaitingOn {
+        node: None,
+        reason: Code::BATCH_BEHIND,
+        message,
+        since: operation.progressed_at(),
+    }
 }
 
 /// Why a preflight or a wave does not begin yet: another operation of the batch is behind. The one that is furthest behind never
@@ -48,7 +64,9 @@ pub(crate) fn behind(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn
     let begins = is_shared && step.nodes.values().all(|n| n.grant.is_none());
     let here = place(operation).filter(|_| begins && operation.phase == Phase::Progressing)?;
     let late = batch::others(round.state, operation)
-        .filter(|o| matches!(o.phase, Phase::Progressing | Phase::Paused) && !stands_in_line(round, o))
+        .filter(|o| {
+            matches!(o.phase, Phase::Progressing | Phase::Paused) && !stands_in_line(round, o)
+        })
         .find(|o| place(o).is_some_and(|there| there < here))?;
     let message = format!(
         "nodes reload once for this operation and the one for {}, which is still behind (operation {})",
@@ -62,7 +80,11 @@ fn place(operation: &Operation) -> Option<(u32, bool)> {
     let rest = operation.steps.get(operation.cursor..)?;
     let current = rest.first()?;
     let comes = rest.iter().any(|s| s.kind.in_waves());
-    let wave = if current.kind.in_waves() { current.wave } else { 0 };
+    let wave = if current.kind.in_waves() {
+        current.wave
+    } else {
+        0
+    };
     comes.then_some((wave, current.kind == StepKind::Preflight))
 }
 
@@ -70,9 +92,14 @@ fn place(operation: &Operation) -> Option<(u32, bool)> {
 /// one has a task of another operation too.
 fn stands_in_line(round: &PlanningRound<'_>, operation: &Operation) -> bool {
     let node = |o: &Operation| o.applier.as_ref().map(|a| a.node.clone());
-    let detaches = operation.current().is_some_and(|s| s.kind == StepKind::Detach);
+    let detaches = operation
+        .current()
+        .is_some_and(|s| s.kind == StepKind::Detach);
     detaches
         && node(operation).is_some_and(|here| {
-            round.state.live_operations().any(|o| o.id != operation.id && node(o).as_ref() == Some(&here))
+            round
+                .state
+                .live_operations()
+                .any(|o| o.id != operation.id && node(o).as_ref() == Some(&here))
         })
 }

@@ -35,8 +35,16 @@ pub(super) fn before_passing(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let operation = round.operation;
     let takes_part = |node: &&NodeId| {
         operation.phase != Phase::RollingBack
-            && operation.steps.iter().any(|step| step.nodes.contains_key(*node))
+            && operation
+                .steps
+                .iter()
+                .any(|step| step.nodes.contains_key(*node))
             && !operation.unserved().contains(*node)
     };
-    round.fleet.clones.keys().filter(takes_part).find_map(|node| waiting(round, node))
+    round
+        .fleet
+        .clones
+        .keys()
+        .filter(takes_part)
+        .find_map(|node| waiting(round, node))
 }

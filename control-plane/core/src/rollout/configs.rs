@@ -19,7 +19,10 @@ use crate::state::model::{ClusterState, Group, Node};
 
 /// The next command for each group whose configurations need one.
 pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
-    let groups = state.groups.iter().filter(|(_, record)| record.configs.current().is_some());
+    let groups = state
+        .groups
+        .iter()
+        .filter(|(_, record)| record.configs.current().is_some());
     let next = |(group, record): (&GroupName, &Group)| {
         healed(state, fleet, group, &record.configs)
             .chain(next(state, fleet, now, group, &record.configs))
@@ -27,8 +30,14 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
     };
     let watched = state.groups.iter().filter_map(|(group, record)| {
         let newest = record.configs.newest()?;
-        let Progress::Over(outcome) = revision::watch(state, fleet, now, group, newest)? else { return None };
-        Some(Command::ConcludeWatch { group: group.clone(), revision: newest.number, outcome })
+        let Progress::Over(outcome) = revision::watch(state, fleet, now, group, newest)? else {
+            return None;
+        };
+        Some(Command::ConcludeWatch {
+            group: group.clone(),
+            revision: newest.number,
+            outcome,
+        })
     });
     groups.flat_map(next).chain(watched).collect()
 }
@@ -42,9 +51,19 @@ fn healed<'a>(
 ) -> impl Iterator<Item = Command> {
     workers(state, group, configs).filter_map(move |node| {
         let report = report_of(state, fleet, configs, node)?;
-        let is_new = |healed: &&HealReport| configs.healed.get(node).is_none_or(|known| *known < healed.at);
+        let is_new = |healed: &&HealReport| {
+            configs
+                .healed
+                .get(node)
+                .is_none_or(|known| *known < healed.at)
+        };
         let healed = report.healed.as_ref().filter(is_new)?.clone();
-        Some(Command::RecordHealed { group: group.clone(), node: node.clone(), answer: report.grant, healed })
+        Some(Command::RecordHealed {
+            group: group.clone(),
+            node: node.clone(),
+            answer: report.grant,
+            healed,
+        })
     })
 }
 
@@ -60,28 +79,48 @@ fn next(
     let is_silent = |node: &NodeId| state.nodes.get(node).and_then(Node::silent_since).is_some();
     // The former applier may write until its lease has expired. One that reports that its Kong is down cannot write.
     let is_heard = |node: &NodeId| fleet.liveness(node, now) == Liveness::Live && !is_silent(node);
-    let current = configs.applier.as_ref().map(|(node, _)| (node, is_heard(node)));
-    let candidates = state.staying_in(group).filter(|(_, node)| node.hold.is_none());
+    let current = configs
+        .applier
+        .as_ref()
+        .map(|(node, _)| (node, is_heard(node)));
+    let candidates = state
+        .staying_in(group)
+        .filter(|(_, node)| node.hold.is_none());
 
     match applier::choose(fleet, now, current, candidates, able) {
         Choice::Keep => {
             configs.newest().filter(|r| r.applied.is_none())?;
-            let reports = workers(state, group, configs).map(|node| report_of(state, fleet, configs, node));
+            let reports =
+                workers(state, group, configs).map(|node| report_of(state, fleet, configs, node));
             let except = suspended(state, state.groups.get(group)?);
             let is_answer = |r: &&ConfigReport| {
                 r.is_done()
                     && r.except == except
                     && data_planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped).is_none()
             };
-            let reports: Vec<&ConfigReport> = reports.map(|r| r.filter(is_answer)).collect::<Option<_>>()?;
+            let reports: Vec<&ConfigReport> = reports
+                .map(|r| r.filter(is_answer))
+                .collect::<Option<_>>()?;
             let refused = reports.iter().flat_map(|r| r.refused.clone()).collect();
             let answer = reports.first()?.grant;
-            Some(Command::ConcludeConfigs { group: group.clone(), answer, refused, except })
+            Some(Command::ConcludeConfigs {
+                group: group.clone(),
+                answer,
+                refused,
+                except,
+            })
         }
         Choice::AwaitLease(_) => None,
         Choice::Among(able) => {
-            let (node, replaces) = (*able.first()?, configs.applier.as_ref().map(|(_, grant)| *grant));
-            Some(Command::AssignConfigApplier { group: group.clone(), node: node.clone(), replaces })
+            let (node, replaces) = (
+                *able.first()?,
+                configs.applier.as_ref().map(|(_, grant)| *grant),
+            );
+            Some(Command::AssignConfigApplier {
+                group: group.clone(),
+                node: node.clone(),
+                replaces,
+            })
         }
     }
 }
@@ -100,7 +139,11 @@ pub(super) fn workers<'a>(
 }
 
 /// The applier's report, if it answers the present grant.
-pub fn report<'a>(state: &ClusterState, fleet: &'a Fleet, configs: &Configs) -> Option<&'a ConfigReport> {
+pub fn report<'a>(
+    state: &ClusterState,
+    fleet: &'a Fleet,
+    configs: &Configs,
+) -> Option<&'a ConfigReport> {
     report_of(state, fleet, configs, &configs.applier.as_ref()?.0)
 }
 
@@ -123,12 +166,15 @@ pub fn is_comparing(
     group: &GroupName,
     configs: &Configs,
 ) -> bool {
-    let is_group_held = state.groups.get(group).is_some_and(|group| group.hold.is_some());
+    let is_group_held = state
+        .groups
+        .get(group)
+        .is_some_and(|group| group.hold.is_some());
     if configs.current().is_none() || is_group_held {
         return false;
     }
-    let mut able =
-        workers(state, group, configs).filter(|node| fleet.configures(node, now) && !state.is_held(node));
+    let mut able = workers(state, group, configs)
+        .filter(|node| fleet.configures(node, now) && !state.is_held(node));
     able.any(|node| {
         report_of(state, fleet, configs, node).is_none_or(|report| match &report.waiting {
             // An agent that has just started gets its lease with the first heartbeat.
@@ -146,7 +192,9 @@ pub fn waiting(
     group: &GroupName,
     configs: &Configs,
 ) -> Option<WaitingOn> {
-    if let Some(Progress::Open(waiting)) = revision::watch(state, fleet, now, group, configs.newest()?) {
+    if let Some(Progress::Open(waiting)) =
+        revision::watch(state, fleet, now, group, configs.newest()?)
+    {
         return Some(waiting);
     }
     let newest = configs.newest().filter(|r| r.applied.is_none())?;
@@ -168,8 +216,15 @@ pub fn waiting(
         return Some(waiting(Some(node), Code::NODE_HELD, message));
     }
 
-    let Some((node, _)) = configs.applier.as_ref().filter(|(node, _)| fleet.configures(node, now)) else {
-        if state.staying_in(group).any(|(node, _)| fleet.configures(node, now)) {
+    let Some((node, _)) = configs
+        .applier
+        .as_ref()
+        .filter(|(node, _)| fleet.configures(node, now))
+    else {
+        if state
+            .staying_in(group)
+            .any(|(node, _)| fleet.configures(node, now))
+        {
             let message = "a node is about to write the configurations".to_owned();
             return Some(waiting(None, Code::IN_PROGRESS, message));
         }
@@ -178,10 +233,12 @@ pub fn waiting(
     };
 
     // Report on a node that has not finished, or on the applier if all have.
-    let open = |node: &&NodeId| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done);
+    let open =
+        |node: &&NodeId| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done);
     let node = workers(state, group, configs).find(open).unwrap_or(node);
     let report = report_of(state, fleet, configs, node);
-    let late = report.and_then(|r| data_planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped));
+    let late =
+        report.and_then(|r| data_planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped));
     if let Some(late) = late.filter(|_| report.is_some_and(ConfigReport::is_done)) {
         return Some(waiting(late.node, data_planes::BEHIND, late.message));
     }

@@ -44,7 +44,11 @@ pub(super) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let operation = round.operation;
     let is_checked = operation.policy.watches() || operation.cursor + 1 < operation.steps.len();
     let is_promoted = operation.interventions.promoted == Some(operation.cursor);
-    if step.kind != StepKind::Enable || operation.phase != Phase::Progressing || !is_checked || is_promoted {
+    if step.kind != StepKind::Enable
+        || operation.phase != Phase::Progressing
+        || !is_checked
+        || is_promoted
+    {
         return WaveGate::Open;
     }
 
@@ -52,9 +56,15 @@ pub(super) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let mut failures = BTreeMap::new();
     let mut gate = WaveGate::Open;
     for (node, entry) in step.verified_nodes() {
-        let Some(outage) = outage(round.fleet, node, round.now) else { continue };
+        let Some(outage) = outage(round.fleet, node, round.now) else {
+            continue;
+        };
         // A retry gets a whole deadline.
-        if round.now.since(outage.since.max(entry.dispatched_at.unwrap_or_default())) > deadline_ms {
+        if round
+            .now
+            .since(outage.since.max(entry.dispatched_at.unwrap_or_default()))
+            > deadline_ms
+        {
             failures.insert(node.clone(), overdue(&outage, deadline_ms));
         }
         round.waiting.push(outage);
@@ -72,9 +82,17 @@ pub(super) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
 
 /// Replaces the waits for the database by one, which comes first.
 pub(super) fn merge_waits(waits: &mut Vec<WaitingOn>) {
-    let outages: Vec<_> = waits.extract_if(.., |wait| wait.reason == Code::DATABASE_UNREACHABLE).collect();
-    let Some(mut first) = outages.iter().min_by_key(|wait| wait.since).cloned() else { return };
-    let nodes: BTreeSet<_> = outages.iter().flat_map(|wait| &wait.node).map(NodeId::as_str).collect();
+    let outages: Vec<_> = waits
+        .extract_if(.., |wait| wait.reason == Code::DATABASE_UNREACHABLE)
+        .collect();
+    let Some(mut first) = outages.iter().min_by_key(|wait| wait.since).cloned() else {
+        return;
+    };
+    let nodes: BTreeSet<_> = outages
+        .iter()
+        .flat_map(|wait| &wait.node)
+        .map(NodeId::as_str)
+        .collect();
     if nodes.len() > 1 {
         first.node = None;
         first.message = format!("{}: {}", names(&Vec::from_iter(nodes)), first.message);

@@ -58,11 +58,19 @@ pub(crate) fn watch(
         return None;
     }
 
-    let attempts = operation.steps.iter().filter(|s| s.kind == StepKind::Detach).count();
+    let attempts = operation
+        .steps
+        .iter()
+        .filter(|s| s.kind == StepKind::Detach)
+        .count();
     if attempts > MAX_RERECORDED as usize {
         return round.wait(recreated(round, found));
     }
-    Some(round.reroute(Phase::Progressing, None, runbook::detach_again(round.state, operation)))
+    Some(round.reroute(
+        Phase::Progressing,
+        None,
+        runbook::detach_again(round.state, operation),
+    ))
 }
 
 /// The detach step: records the entities that a scan found, has them deleted, and ends once scans find none.
@@ -89,7 +97,8 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         let in_files = round.state.configures_files(&operation.group);
         // kctl deletes its own entries from the file, but not while the node is held.
         if w.code == Code::DECLARED_IN_FILE && in_files && round.state.is_held(&applier) {
-            let message = format!("node {applier} is held; to continue: kctl node unhold {applier}");
+            let message =
+                format!("node {applier} is held; to continue: kctl node unhold {applier}");
             return round.wait_for(&applier, Code::NODE_HELD, message);
         }
         return round.wait_for(&applier, w.code.clone(), w.message.clone());
@@ -97,8 +106,13 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // The scan covers only the applier's Kong.
     // Data planes and other nodes' declarative files may still have the plugin.
-    if let Some(late) = data_planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Gone)
-    {
+    if let Some(late) = data_planes::behind(
+        round.state,
+        round.fleet,
+        round.now,
+        &task.late,
+        WaitUntil::Gone,
+    ) {
         return wait_for_plane(round, late);
     }
     let in_file = |node: &NodeId| {
@@ -110,15 +124,20 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let others = round
         .state
         .staying_in(&operation.group)
-        .filter(|(node, record)| record.facts.datastore.is_empty() && **node != applier && in_file(node));
+        .filter(|(node, record)| {
+            record.facts.datastore.is_empty() && **node != applier && in_file(node)
+        });
     let others: Vec<_> = others.map(|(node, _)| node.clone()).collect();
     if !others.is_empty() {
         for node in &others {
             let plugin = operation.plugin.as_str();
-            let posted = round.heard(node).and_then(|report| report.status.kong.posted.as_ref());
+            let posted = round
+                .heard(node)
+                .and_then(|report| report.status.kong.posted.as_ref());
             let advice = posted.and_then(|posted| posted.advice.get(plugin));
             let advice = advice.map_or("remove it there; kctl then continues", String::as_str);
-            let message = format!("the declarative configuration of {node} still has {plugin}: {advice}");
+            let message =
+                format!("the declarative configuration of {node} still has {plugin}: {advice}");
             round.wait_for(node, Code::DECLARED_IN_FILE, message);
         }
         return None;
@@ -129,7 +148,12 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         .entities
         .iter()
         .filter(|e| !operation.entities.contains_key(&e.id))
-        .map(|e| (e.id.clone(), format!("{} {}", e.scope, e.target).trim().to_owned()))
+        .map(|e| {
+            (
+                e.id.clone(),
+                format!("{} {}", e.scope, e.target).trim().to_owned(),
+            )
+        })
         .collect();
     if !unknown.is_empty() {
         if operation.rerecorded >= MAX_RERECORDED * 3 {
@@ -149,9 +173,14 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     }
 
     // All entities found are recorded. Wait until consecutive scans find none.
-    let Some(empty_since) = scan.empty_since.filter(|_| task.empty_in_a_row >= EMPTY_SCANS) else {
-        let message =
-            format!("{applier} is deleting {}", plural::count(task.entities.len(), "plugin configuration"));
+    let Some(empty_since) = scan
+        .empty_since
+        .filter(|_| task.empty_in_a_row >= EMPTY_SCANS)
+    else {
+        let message = format!(
+            "{applier} is deleting {}",
+            plural::count(task.entities.len(), "plugin configuration")
+        );
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
 
@@ -159,14 +188,24 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let bound = if operation.entities.is_empty() {
         0
     } else {
-        round.state.nodes_of(&operation.group).map(|(_, n)| n.facts.propagation_ms).max().unwrap_or(0)
+        round
+            .state
+            .nodes_of(&operation.group)
+            .map(|(_, n)| n.facts.propagation_ms)
+            .max()
+            .unwrap_or(0)
     };
     if round.now.since(empty_since) < bound {
         let message = format!(
             "up to {} s until no worker uses the deleted configurations any more",
             bound.div_ceil(1000)
         );
-        return round.wait(WaitingOn { node: None, reason: Code::PROPAGATION, message, since: empty_since });
+        return round.wait(WaitingOn {
+            node: None,
+            reason: Code::PROPAGATION,
+            message,
+            since: empty_since,
+        });
     }
 
     if let Some(waiting) = traffic::removal::after_detach(round, empty_since) {
@@ -183,7 +222,10 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         }
         return Some(round.hold(cause));
     }
-    let summary = format!("{} deleted, 0 references left (checked twice)", operation.entities.len());
+    let summary = format!(
+        "{} deleted, 0 references left (checked twice)",
+        operation.entities.len()
+    );
     Some(round.advance(summary, None))
 }
 
@@ -193,14 +235,29 @@ pub(crate) fn fence(round: &PlanningRound<'_>, after: Timestamp) -> Option<Waiti
     match applier_report(round) {
         Some((task, _)) if task.entities.is_empty() && task.waiting.is_none() => None,
         _ if copies(round) => None,
-        Some((EntityReport { waiting: Some(why), .. }, _)) if why.code == Code::DATABASE_UNREACHABLE => {
+        Some((
+            EntityReport {
+                waiting: Some(why), ..
+            },
+            _,
+        )) if why.code == Code::DATABASE_UNREACHABLE => {
             let node = round.operation.applier.as_ref().map(|a| a.node.clone());
-            Some(WaitingOn { node, reason: why.code.clone(), message: why.message.clone(), since: after })
+            Some(WaitingOn {
+                node,
+                reason: why.code.clone(),
+                message: why.message.clone(),
+                since: after,
+            })
         }
         _ => {
             let node = round.operation.applier.as_ref().map(|a| a.node.clone());
             let message = "one more scan for plugin configurations is needed".to_owned();
-            Some(WaitingOn { node, reason: Code::SCANNING, message, since: after })
+            Some(WaitingOn {
+                node,
+                reason: Code::SCANNING,
+                message,
+                since: after,
+            })
         }
     }
 }
@@ -209,19 +266,24 @@ pub(crate) fn fence(round: &PlanningRound<'_>, after: Timestamp) -> Option<Waiti
 /// before this removal could begin, or that of a control plane for which a person has confirmed this.
 fn copies(round: &PlanningRound<'_>) -> bool {
     let nodes = round.state.nodes_of(&round.operation.group);
-    let mut nodes = nodes.filter(|(_, node)| node.silent_since().is_none()).peekable();
+    let mut nodes = nodes
+        .filter(|(_, node)| node.silent_since().is_none())
+        .peekable();
     nodes.peek().is_some()
         && nodes.all(|(id, node)| {
             let role = round.fleet.status(id).map(|status| &status.kong.role);
-            let is_data_plane =
-                role.map_or(round.operation.policy.configs_gone, |role| *role == KongRole::DataPlane);
+            let is_data_plane = role.map_or(round.operation.policy.configs_gone, |role| {
+                *role == KongRole::DataPlane
+            });
             !node.facts.has_admin_api && is_data_plane
         })
 }
 
 /// The applier's answer to its current grant, if it has finished a scan under it. The operation id is compared too: the
 /// node may work for two operations, and one decision may have given both the same grant for a new scan.
-pub(crate) fn applier_report<'a>(round: &PlanningRound<'a>) -> Option<(&'a EntityReport, &'a AgentReport)> {
+pub(crate) fn applier_report<'a>(
+    round: &PlanningRound<'a>,
+) -> Option<(&'a EntityReport, &'a AgentReport)> {
     let applier = round.operation.applier.as_ref()?;
     let report = round.heard(&applier.node)?;
     let task = report.status.task.as_ref()?;
@@ -238,7 +300,16 @@ fn is_at_hand(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 /// enabled.
 fn is_able(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     let attaches = round.operation.entity_work() == Some(EntityWork::Attach);
-    let stage = || Some(round.heard(node)?.status.plugins.get(&round.operation.plugin)?.stage);
+    let stage = || {
+        Some(
+            round
+                .heard(node)?
+                .status
+                .plugins
+                .get(&round.operation.plugin)?
+                .stage,
+        )
+    };
     is_at_hand(round, node) && (!attaches || stage() == Some(Stage::Enabled))
 }
 
@@ -247,40 +318,68 @@ fn keep_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) 
 
     // A reachable applier that lacks the plugin has re-created nothing, so its lease does not matter. Before the
     // step ends, `attach` waits until it knows that it was replaced.
-    let current = operation.applier.as_ref().map(|applier| (&applier.node, is_at_hand(round, &applier.node)));
+    let current = operation
+        .applier
+        .as_ref()
+        .map(|applier| (&applier.node, is_at_hand(round, &applier.node)));
     let candidates = round.state.nodes_of(&operation.group);
-    let able = match applier::choose(round.fleet, round.now, current, candidates, |node| is_able(round, node))
-    {
+    let able = match applier::choose(round.fleet, round.now, current, candidates, |node| {
+        is_able(round, node)
+    }) {
         Choice::Keep => return None,
         Choice::AwaitLease(node) => {
-            let message = format!("{node} may still work on plugin configurations until its lease expires");
+            let message =
+                format!("{node} may still work on plugin configurations until its lease expires");
             return round.wait_for(node, lost_because(round, node), message);
         }
-        Choice::Among(able) if able.is_empty() && matches!(current, Some((_, true))) => return None,
+        Choice::Among(able) if able.is_empty() && matches!(current, Some((_, true))) => {
+            return None;
+        }
         Choice::Among(able) => able,
     };
-    if let Some(closed) = limits::closed(round, StepKind::Detach).filter(|_| operation.is_untouched()) {
+    if let Some(closed) =
+        limits::closed(round, StepKind::Detach).filter(|_| operation.is_untouched())
+    {
         return round.wait(closed);
     }
 
     // A node works on one task at a time, so a node without a task is preferred.
-    match able.iter().find(|node| !appliers.contains(**node)).or(able.first()).copied() {
+    match able
+        .iter()
+        .find(|node| !appliers.contains(**node))
+        .or(able.first())
+        .copied()
+    {
         Some(node) => {
             appliers.insert(node.clone());
             let replaces = operation.applier.as_ref().map(|a| a.grant);
-            Some(Command::AssignApplier { operation: operation.id.clone(), node: node.clone(), replaces })
+            Some(Command::AssignApplier {
+                operation: operation.id.clone(),
+                node: node.clone(),
+                replaces,
+            })
         }
         None => {
-            let nodes: Vec<_> =
-                round.state.nodes_of(&operation.group).filter(|(_, n)| n.facts.has_admin_api).collect();
+            let nodes: Vec<_> = round
+                .state
+                .nodes_of(&operation.group)
+                .filter(|(_, n)| n.facts.has_admin_api)
+                .collect();
             if nodes.is_empty() {
                 let message = format!("no node of group {} has an Admin API", operation.group);
                 let since = operation.progressed_at();
-                round.waiting.push(WaitingOn { node: None, reason: Code::NO_ADMIN_API, message, since });
+                round.waiting.push(WaitingOn {
+                    node: None,
+                    reason: Code::NO_ADMIN_API,
+                    message,
+                    since,
+                });
             }
             for (node, _) in nodes {
-                let message =
-                    format!("no node of group {} with a running Admin API can be reached", operation.group);
+                let message = format!(
+                    "no node of group {} with a running Admin API can be reached",
+                    operation.group
+                );
                 round.wait_for(node, lost_because(round, node), message);
             }
             None
@@ -303,10 +402,23 @@ fn recreated(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
         round.operation.plugin,
         plural::verb(count, "were")
     );
-    WaitingOn { node: None, reason: Code::ENTITY_RECREATED, message, since: round.step_began() }
+    WaitingOn {
+        node: None,
+        reason: Code::ENTITY_RECREATED,
+        message,
+        since: round.step_began(),
+    }
 }
 
-pub(super) fn wait_for_plane(round: &mut PlanningRound<'_>, late: LaggingPlane<'_>) -> Option<Command> {
+pub(super) fn wait_for_plane(
+    round: &mut PlanningRound<'_>,
+    late: LaggingPlane<'_>,
+) -> Option<Command> {
     let (node, since) = (late.node.cloned(), round.step_began());
-    round.wait(WaitingOn { node, reason: data_planes::BEHIND, message: late.message, since })
+    round.wait(WaitingOn {
+        node,
+        reason: data_planes::BEHIND,
+        message: late.message,
+        since,
+    })
 }

@@ -48,18 +48,32 @@ pub struct Newcomer<'a> {
     pub connected: bool,
 }
 
-pub fn arrival(state: &ClusterState, fleet: &Fleet, now: Timestamp, newcomer: Newcomer<'_>) -> Arrival {
-    let Newcomer { node, agent, kong, stranger, connected } = newcomer;
+pub fn arrival(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    newcomer: Newcomer<'_>,
+) -> Arrival {
+    let Newcomer {
+        node,
+        agent,
+        kong,
+        stranger,
+        connected,
+    } = newcomer;
     let known = state.nodes.get(node);
     let ephemeral = known.and_then(|known| known.ephemeral.as_ref());
     // The leader before this one may have renewed the lease.
-    let leased_until = fleet.busy_until(node).max(fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS));
+    let leased_until = fleet
+        .busy_until(node)
+        .max(fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS));
 
     match (stranger, ephemeral) {
         (Some(why), None) => return Arrival::Rejected(why),
         (Some(_), Some(_)) if connected => return Arrival::Clone(clones::fault(node)),
         (Some(_), Some(_)) if is_applier(state, node) && now < leased_until => {
-            let message = format!("the former agent of node {node} may work until its lease expires");
+            let message =
+                format!("the former agent of node {node} may work until its lease expires");
             return Arrival::Early(Fault::new(Code::NODE_ID_IN_USE, message));
         }
         // A node whose Kong started with the spec of a lagging member may have plugins that it did not arrive with.
@@ -73,14 +87,26 @@ pub fn arrival(state: &ClusterState, fleet: &Fleet, now: Timestamp, newcomer: Ne
     }
 
     let facts = NodeFacts::reported(known, kong);
-    let change = EphemeralChange::Arrive { agent, facts, replaces: known_since(state, node) };
-    Arrival::New(Box::new(Command::ChangeEphemeral { node: node.clone(), change }))
+    let change = EphemeralChange::Arrive {
+        agent,
+        facts,
+        replaces: known_since(state, node),
+    };
+    Arrival::New(Box::new(Command::ChangeEphemeral {
+        node: node.clone(),
+        change,
+    }))
 }
 
 /// Whether the node has a task that only one agent may work on.
 fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
-    let of_entities = state.live_operations().filter_map(|o| Some(&o.applier.as_ref()?.node));
-    let of_configs = state.groups.values().filter_map(|group| Some(&group.configs.applier.as_ref()?.0));
+    let of_entities = state
+        .live_operations()
+        .filter_map(|o| Some(&o.applier.as_ref()?.node));
+    let of_configs = state
+        .groups
+        .values()
+        .filter_map(|group| Some(&group.configs.applier.as_ref()?.0));
     of_entities.chain(of_configs).any(|applier| applier == node)
 }
 
@@ -95,18 +121,25 @@ pub(super) fn expire(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec
             return None;
         }
 
-        let start = || AgentStart { nonce: record.nonce.clone(), boot: record.boot };
+        let start = || AgentStart {
+            nonce: record.nonce.clone(),
+            boot: record.boot,
+        };
         let change = match ephemeral.silent_since {
-            _ if silence >= ephemeral.forget_after_ms => {
-                EphemeralChange::Forget { start: start(), cause: Departure::Silent }
-            }
+            _ if silence >= ephemeral.forget_after_ms => EphemeralChange::Forget {
+                start: start(),
+                cause: Departure::Silent,
+            },
             None => EphemeralChange::Excuse {
                 start: start(),
                 is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
             },
             Some(_) => return None,
         };
-        Some(Command::ChangeEphemeral { node: node.clone(), change })
+        Some(Command::ChangeEphemeral {
+            node: node.clone(),
+            change,
+        })
     };
     state.nodes.iter().filter_map(expire).collect()
 }
@@ -115,10 +148,17 @@ pub(super) fn expire(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec
 pub(super) fn failure(round: &PlanningRound<'_>) -> Option<Failure> {
     let (state, operation) = (round.state, round.operation);
     let vanished = operation.vanished();
-    if vanished.len() > operation.policy.max_failures.saturating_add(VANISHED_BY_CHANCE) {
+    if vanished.len()
+        > operation
+            .policy
+            .max_failures
+            .saturating_add(VANISHED_BY_CHANCE)
+    {
         let (plugin, version) = (&operation.plugin, &operation.version);
-        let message =
-            format!("{} vanished after they were told to load {plugin} {version}", names(&vanished));
+        let message = format!(
+            "{} vanished after they were told to load {plugin} {version}",
+            names(&vanished)
+        );
         return Some(Failure::new(Code::KONG_DOWN, message));
     }
 
@@ -126,13 +166,18 @@ pub(super) fn failure(round: &PlanningRound<'_>) -> Option<Failure> {
         return None;
     }
     // The waves have no place for these nodes, and no new one need ever start beside them.
-    if state.staying_in(&operation.group).any(|(node, _)| operation.target.includes(node)) {
+    if state
+        .staying_in(&operation.group)
+        .any(|(node, _)| operation.target.includes(node))
+    {
         return Some(Failure::new(
             Code::NO_NODES,
             "the nodes that have not gone have failed or were excused",
         ));
     }
-    let Target::Nodes(named) = &operation.target else { return None };
+    let Target::Nodes(named) = &operation.target else {
+        return None;
+    };
     let have_gone = !named.iter().any(|node| state.nodes.contains_key(node));
     have_gone.then(|| Failure::new(Code::NO_NODES, "all nodes of the operation have gone"))
 }

@@ -41,11 +41,23 @@ struct Series {
 
 impl FailedStarts {
     pub fn record(&mut self, node: NodeId, latest: FailedStart, now: Timestamp) {
-        self.0.retain(|_, series| now.since(series.latest_at) < LONGEST_MS);
+        self.0
+            .retain(|_, series| now.since(series.latest_at) < LONGEST_MS);
         let first_at = self.0.get(&node).map_or(now, |series| series.first_at);
-        self.0.insert(node, Series { latest, first_at, latest_at: now });
+        self.0.insert(
+            node,
+            Series {
+                latest,
+                first_at,
+                latest_at: now,
+            },
+        );
 
-        let oldest = self.0.iter().min_by_key(|(_, series)| series.latest_at).filter(|_| self.0.len() > MOST);
+        let oldest = self
+            .0
+            .iter()
+            .min_by_key(|(_, series)| series.latest_at)
+            .filter(|_| self.0.len() > MOST);
         if let Some(node) = oldest.map(|(node, _)| node.clone()) {
             self.clear(&node);
         }
@@ -61,7 +73,10 @@ impl FailedStarts {
             let pause = SHORTEST_MS + series.latest_at.since(series.first_at);
             now.since(series.latest_at) < pause.min(LONGEST_MS)
         };
-        self.0.iter().filter(move |(_, series)| counts(series)).map(|(node, series)| (node, &series.latest))
+        self.0
+            .iter()
+            .filter(move |(_, series)| counts(series))
+            .map(|(node, series)| (node, &series.latest))
     }
 }
 
@@ -79,7 +94,11 @@ mod tests {
             release: None,
             failure: Failure::new(Code::MISSING_DEPENDENCY, "not found"),
         };
-        starts.record(NodeId::parse(node).unwrap(), start, Timestamp(second * 1000));
+        starts.record(
+            NodeId::parse(node).unwrap(),
+            start,
+            Timestamp(second * 1000),
+        );
     }
 
     #[test]
@@ -88,7 +107,11 @@ mod tests {
         for pause in [10, 20, 40, 80, 160, 300, 300] {
             record(&mut starts, "pod", second);
             second += pause + 20;
-            assert_eq!(starts.current(Timestamp(second * 1000)).count(), 1, "after a pause of {pause} s");
+            assert_eq!(
+                starts.current(Timestamp(second * 1000)).count(),
+                1,
+                "after a pause of {pause} s"
+            );
         }
         assert_eq!(starts.current(Timestamp((second + 40) * 1000)).count(), 0);
     }
@@ -98,7 +121,10 @@ mod tests {
         let mut starts = FailedStarts::default();
         (0..=MOST).for_each(|n| record(&mut starts, &format!("pod-{n}"), u64::from(n > 0)));
 
-        let nodes: Vec<_> = starts.current(Timestamp(1000)).map(|(node, _)| node.as_str()).collect();
+        let nodes: Vec<_> = starts
+            .current(Timestamp(1000))
+            .map(|(node, _)| node.as_str())
+            .collect();
         assert!(nodes.len() == MOST && !nodes.contains(&"pod-0"));
     }
 }

@@ -96,7 +96,9 @@ pub fn stranger(
     connected: bool,
 ) -> Option<RejectReason> {
     if let Some(gone) = state.gone.get(node).filter(|g| g.nonce == nonce) {
-        let Some(since) = gone.let_in else { return Some(RejectReason::Decommissioned) };
+        let Some(since) = gone.let_in else {
+            return Some(RejectReason::Decommissioned);
+        };
         return (since > boot).then_some(RejectReason::RolledBack);
     }
     let known = state.nodes.get(node)?;
@@ -108,7 +110,8 @@ pub fn stranger(
         return None;
     }
     let forgot = heard > generation && heard > known.since.index;
-    let behind = (forgot || is_behind(state, node, generation)) && !Mutant::OldStateAccepted.is_planted();
+    let behind =
+        (forgot || is_behind(state, node, generation)) && !Mutant::OldStateAccepted.is_planted();
     (known.boot > boot || behind).then_some(RejectReason::RolledBack)
 }
 
@@ -125,7 +128,11 @@ impl RejectedAgent {
         reason: String,
     ) -> Result<Command, Fault> {
         if self.why == RejectReason::Epoch {
-            return Ok(Command::ApproveNode { node, epoch: self.epoch, reason });
+            return Ok(Command::ApproveNode {
+                node,
+                epoch: self.epoch,
+                reason,
+            });
         }
         if self.why == RejectReason::Installation && connected {
             let message = format!("the agent that node {node} is registered with is connected");
@@ -133,8 +140,16 @@ impl RejectedAgent {
                 .hint("stop that agent first, or give one of the two another node id"));
         }
         let since = Some(known_since(state, &node));
-        let change = NodeChange::Readmit { nonce: self.nonce, boot: self.boot, since };
-        Ok(Command::ChangeNode { node, change, reason })
+        let change = NodeChange::Readmit {
+            nonce: self.nonce,
+            boot: self.boot,
+            since,
+        };
+        Ok(Command::ChangeNode {
+            node,
+            change,
+            reason,
+        })
     }
 }
 
@@ -188,7 +203,9 @@ impl AgentReport {
 
     /// The last known version of the node's Kong. A status has none while the Admin API does not answer, as during a restart.
     pub fn kong_version(&self) -> &str {
-        self.former_kong_version.as_deref().unwrap_or(&self.status.kong.version)
+        self.former_kong_version
+            .as_deref()
+            .unwrap_or(&self.status.kong.version)
     }
 
     /// Stores a new status, and since when the node's Kong has not been serving.
@@ -199,8 +216,17 @@ impl AgentReport {
         }
         self.troubled_since =
             (has_database && !status.kong.is_healthy()).then(|| self.troubled_since.unwrap_or(now));
-        self.former_kong_version = status.kong.version.is_empty().then(|| self.kong_version().into());
-        let end = |status: &NodeStatus| status.traffic.as_ref().map(|traffic| traffic.timeline.until);
+        self.former_kong_version = status
+            .kong
+            .version
+            .is_empty()
+            .then(|| self.kong_version().into());
+        let end = |status: &NodeStatus| {
+            status
+                .traffic
+                .as_ref()
+                .map(|traffic| traffic.timeline.until)
+        };
         if end(&status) != end(&self.status) {
             self.measured_at = now;
         }
@@ -221,7 +247,12 @@ impl<T: PartialEq> ReportInterner<T> {
     /// The shared copy of an equal recent report if there is one, else the given report.
     pub fn share(&mut self, said: Arc<T>) -> Arc<T> {
         let known = |one: &Weak<T>| one.upgrade().filter(|one| *one == said);
-        if let Some((at, one)) = self.0.iter().enumerate().find_map(|(at, one)| Some((at, known(one)?))) {
+        if let Some((at, one)) = self
+            .0
+            .iter()
+            .enumerate()
+            .find_map(|(at, one)| Some((at, known(one)?)))
+        {
             // The latest report is the most likely one to come again.
             self.0.swap(0, at);
             return one;
@@ -274,7 +305,9 @@ impl Fleet {
     /// to this leader may have stopped while no member answered.
     pub fn is_absent(&self, node: &NodeId) -> bool {
         self.reports.get(node).is_none_or(|report| {
-            let has_hung_up = report.closed_at.is_some_and(|at| at.since(report.last_seen) < HANG_UP_MS);
+            let has_hung_up = report
+                .closed_at
+                .is_some_and(|at| at.since(report.last_seen) < HANG_UP_MS);
             has_hung_up && report.build.is_supervised
         })
     }
@@ -286,7 +319,9 @@ impl Fleet {
 
     /// Whether two copies of the node's agent run.
     pub fn is_cloned(&self, node: &NodeId, now: Timestamp) -> bool {
-        self.clones.get(node).is_some_and(|tried| now.since(*tried) < LOST_MS)
+        self.clones
+            .get(node)
+            .is_some_and(|tried| now.since(*tried) < LOST_MS)
     }
 
     pub fn status(&self, node: &NodeId) -> Option<&NodeStatus> {
@@ -294,8 +329,16 @@ impl Fleet {
     }
 
     /// The node's status of `plugin`, if it answers `grant`. An answer to another grant proves nothing.
-    pub fn answer(&self, node: &NodeId, plugin: &PluginName, grant: Grant) -> Option<&PluginStatus> {
-        self.status(node)?.plugins.get(plugin).filter(|p| p.grant == grant)
+    pub fn answer(
+        &self,
+        node: &NodeId,
+        plugin: &PluginName,
+        grant: Grant,
+    ) -> Option<&PluginStatus> {
+        self.status(node)?
+            .plugins
+            .get(plugin)
+            .filter(|p| p.grant == grant)
     }
 
     /// Last sign of life, or the leader's start when there was none.
@@ -310,16 +353,21 @@ impl Fleet {
 
     /// Until when the node may still work on its former task.
     pub fn busy_until(&self, node: &NodeId) -> Timestamp {
-        let lease = self.reports.get(node).map_or(self.leader_since.plus_ms(LEASE_MS), |r| r.lease_until);
+        let lease = self
+            .reports
+            .get(node)
+            .map_or(self.leader_since.plus_ms(LEASE_MS), |r| r.lease_until);
         lease.plus_ms(LEASE_MARGIN_MS)
     }
 
     /// Drops what is known about nodes that have left the cluster, once no decision needs it.
     pub fn prune(&mut self, state: &ClusterState, now: Timestamp) {
-        self.reports
-            .retain(|node, report| state.nodes.contains_key(node) || now.since(report.last_seen) < LOST_MS);
-        self.refused
-            .retain(|node, agent| state.nodes.contains_key(node) || now.since(agent.since) < REFUSED_MS);
+        self.reports.retain(|node, report| {
+            state.nodes.contains_key(node) || now.since(report.last_seen) < LOST_MS
+        });
+        self.refused.retain(|node, agent| {
+            state.nodes.contains_key(node) || now.since(agent.since) < REFUSED_MS
+        });
         self.clones.retain(|_, tried| now.since(*tried) < LOST_MS);
     }
 
@@ -332,6 +380,8 @@ impl Fleet {
     pub fn can_apply(&self, node: &NodeId, now: Timestamp) -> bool {
         self.liveness(node, now) == Liveness::Live
             && !self.is_cloned(node, now)
-            && self.status(node).is_some_and(|s| s.kong.state == KongState::Running && s.kong.has_admin_api)
+            && self
+                .status(node)
+                .is_some_and(|s| s.kong.state == KongState::Running && s.kong.has_admin_api)
     }
 }

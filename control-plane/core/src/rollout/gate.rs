@@ -37,12 +37,18 @@ pub(crate) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         let (failures, troubles) = health(round, step);
         if !failures.is_empty() && step.kind == StepKind::Enable {
             let operation = operation.id.clone();
-            return WaveGate::Closed(Some(Command::Relapse { operation, step: cursor, failures }));
+            return WaveGate::Closed(Some(Command::Relapse {
+                operation,
+                step: cursor,
+                failures,
+            }));
         }
 
         let sick = !troubles.is_empty();
         round.waiting.extend(troubles);
-        let baking = operation.baking_until(cursor).filter(|until| round.now < *until);
+        let baking = operation
+            .baking_until(cursor)
+            .filter(|until| round.now < *until);
         if let Some(until) = baking {
             round.waiting.push(WaitingOn {
                 node: None,
@@ -70,12 +76,20 @@ pub(crate) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
 fn health(round: &PlanningRound<'_>, step: &Step) -> (BTreeMap<NodeId, Failure>, Vec<WaitingOn>) {
     let (mut failed, mut waiting) = (BTreeMap::new(), Vec::new());
     let proof = barrier::RequiredProof::of(round, step);
-    for (node, entry) in step.verified_nodes().filter(|(node, _)| round.state.stays(node)) {
+    for (node, entry) in step
+        .verified_nodes()
+        .filter(|(node, _)| round.state.stays(node))
+    {
         if let Some((over, code, message, since)) = trouble(round, &proof, node, entry) {
             if over {
                 failed.insert(node.clone(), Failure::new(code.clone(), message.clone()));
             }
-            waiting.push(WaitingOn { node: Some(node.clone()), reason: code, message, since });
+            waiting.push(WaitingOn {
+                node: Some(node.clone()),
+                reason: code,
+                message,
+                since,
+            });
         }
     }
     (failed, waiting)
@@ -96,23 +110,39 @@ fn trouble(
     // Check the agent, then Kong, then the plugin: each check relies on the one before.
     if fleet.liveness(node, now) != Liveness::Live {
         let seen = fleet.seen(node);
-        let message = format!("the agent of {node} has not reported for {} s", now.since(seen) / 1000);
-        return Some((informed && now.since(seen) > deadline, Code::AGENT_UNREACHABLE, message, seen));
+        let message = format!(
+            "the agent of {node} has not reported for {} s",
+            now.since(seen) / 1000
+        );
+        return Some((
+            informed && now.since(seen) > deadline,
+            Code::AGENT_UNREACHABLE,
+            message,
+            seen,
+        ));
     }
 
     let report = fleet.reports.get(node)?;
     if let Some(since) = report.troubled_since {
         let over = now.since(since) > if bakes { UNREADY_MS } else { deadline };
         let (code, message) = if report.status.kong.state == KongState::Running {
-            (Code::NOT_READY, format!("Kong on {node} was verified, but now reports that it is not ready"))
+            (
+                Code::NOT_READY,
+                format!("Kong on {node} was verified, but now reports that it is not ready"),
+            )
         } else {
-            (Code::KONG_DOWN, format!("Kong on {node} was verified, but no longer runs"))
+            (
+                Code::KONG_DOWN,
+                format!("Kong on {node} was verified, but no longer runs"),
+            )
         };
         return Some((over, code, message, since));
     }
 
     let settled = entry.finished_at.unwrap_or(now);
-    let answer = entry.grant.and_then(|g| fleet.answer(node, &round.operation.plugin, g));
+    let answer = entry
+        .grant
+        .and_then(|g| fleet.answer(node, &round.operation.plugin, g));
     let Some(answer) = answer else {
         let message = format!("{node} was verified, but has not reported its plugins since");
         let over = informed && now.since(settled.max(fleet.leader_since)) > deadline;
@@ -121,7 +151,11 @@ fn trouble(
     if proof.is_given(node, answer) {
         return None;
     }
-    let why = answer.failure.as_ref().map(|f| format!(": {}", f.message)).unwrap_or_default();
+    let why = answer
+        .failure
+        .as_ref()
+        .map(|f| format!(": {}", f.message))
+        .unwrap_or_default();
     let over = bakes || now.since(settled) > deadline;
     Some((
         over,
@@ -135,20 +169,36 @@ fn trouble(
 pub(crate) fn held(operation: &Operation, hold: &OperationPause) -> WaitingOn {
     let id = &operation.id;
     let has_gone = operation.churn.is_some()
-        && operation.current().is_some_and(|wave| wave.verified_nodes().next().is_none());
+        && operation
+            .current()
+            .is_some_and(|wave| wave.verified_nodes().next().is_none());
     let (reason, message) = match &hold.cause {
         PauseCause::Wave(wave) => {
             let next = match wave {
-                _ if has_gone => format!("the nodes of wave {wave} have gone; to start it again on others"),
+                _ if has_gone => {
+                    format!("the nodes of wave {wave} have gone; to start it again on others")
+                }
                 1 => "the first wave is done; to continue".to_owned(),
                 _ => format!("wave {wave} is done; to continue"),
             };
-            let code = if *wave == 1 { Code::CANARY_PAUSED } else { Code::WAVE_PAUSED };
-            (code, format!("{next}: kctl operation promote {id}; to undo it: kctl operation abort {id}"))
+            let code = if *wave == 1 {
+                Code::CANARY_PAUSED
+            } else {
+                Code::WAVE_PAUSED
+            };
+            (
+                code,
+                format!(
+                    "{next}: kctl operation promote {id}; to undo it: kctl operation abort {id}"
+                ),
+            )
         }
         PauseCause::Person { reason } => {
             let why = limits::because(reason);
-            (Code::PAUSED, format!("paused by a person{why}; to continue: kctl operation resume {id}"))
+            (
+                Code::PAUSED,
+                format!("paused by a person{why}; to continue: kctl operation resume {id}"),
+            )
         }
         PauseCause::Step(kind) => (
             Code::STEP_DONE,
@@ -164,5 +214,10 @@ pub(crate) fn held(operation: &Operation, hold: &OperationPause) -> WaitingOn {
             ),
         ),
     };
-    WaitingOn { node: None, reason, message, since: hold.since }
+    WaitingOn {
+        node: None,
+        reason,
+        message,
+        since: hold.since,
+    }
 }

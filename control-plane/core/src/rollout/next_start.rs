@@ -21,7 +21,11 @@ pub(crate) fn is_deferred(
     since: Timestamp,
 ) -> bool {
     let operation = round.operation;
-    let Some(waiting) = answer.waiting.as_ref().filter(|_| operation.kind != OperationKind::Remove) else {
+    let Some(waiting) = answer
+        .waiting
+        .as_ref()
+        .filter(|_| operation.kind != OperationKind::Remove)
+    else {
         return false;
     };
     let has_waited = || {

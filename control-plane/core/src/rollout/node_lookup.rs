@@ -32,12 +32,19 @@ pub(crate) struct JoinedNode<'a> {
 impl<'a> JoinedNode<'a> {
     /// The node's status of `plugin`, if it answers `grant`.
     pub fn answer(&self, plugin: &PluginName, grant: Grant) -> Option<&'a PluginStatus> {
-        present(self.record, self.report)?.status.plugins.get(plugin).filter(|p| p.grant == grant)
+        present(self.record, self.report)?
+            .status
+            .plugins
+            .get(plugin)
+            .filter(|p| p.grant == grant)
     }
 }
 
 /// `report`, if it came from the agent start that is currently registered. Earlier ones prove nothing.
-pub(crate) fn present<'a>(record: Option<&Node>, report: Option<&'a AgentReport>) -> Option<&'a AgentReport> {
+pub(crate) fn present<'a>(
+    record: Option<&Node>,
+    report: Option<&'a AgentReport>,
+) -> Option<&'a AgentReport> {
     let boot = record?.boot;
     report.filter(|r| r.boot == boot || Mutant::NoIncarnationCheck.is_planted())
 }
@@ -58,12 +65,20 @@ pub(crate) fn walk<'a, I: Iterator<Item = (&'a NodeId, &'a NodeStep)>>(
         } else {
             (seek(&mut records, node), seek(&mut reports, node))
         };
-        JoinedNode { node, entry, record, report }
+        JoinedNode {
+            node,
+            entry,
+            record,
+            report,
+        }
     })
 }
 
 /// Finds nodes in one forward pass, so ask for them in order.
-fn seek<'a, V>(rest: &mut Peekable<btree_map::Iter<'a, NodeId, V>>, node: &NodeId) -> Option<&'a V> {
+fn seek<'a, V>(
+    rest: &mut Peekable<btree_map::Iter<'a, NodeId, V>>,
+    node: &NodeId,
+) -> Option<&'a V> {
     loop {
         let (id, value) = *rest.peek()?;
         match id.cmp(node) {

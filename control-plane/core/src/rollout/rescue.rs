@@ -44,14 +44,21 @@ pub(super) fn excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Command> 
     if operation.purpose() != Purpose::Rescue {
         return None;
     }
-    let (node, reason) =
-        step.open_nodes().find_map(|(node, _)| Some((node, reason_to_excuse(round, step, node)?)))?;
+    let (node, reason) = step
+        .open_nodes()
+        .find_map(|(node, _)| Some((node, reason_to_excuse(round, step, node)?)))?;
     let excused = &operation.interventions.excused;
-    let is_last = operation.nodes().iter().all(|other| other == node || excused.contains_key(other));
+    let is_last = operation
+        .nodes()
+        .iter()
+        .all(|other| other == node || excused.contains_key(other));
     let what = Intervention::Excuse { node: node.clone() };
     (!is_last && has_room_for(round.state, operation, &what)).then(|| Command::Intervene {
         operation: operation.id.clone(),
-        request: RequestKey { id: format!("{}/{}/{node}", operation.id, step.kind), body: String::new() },
+        request: RequestKey {
+            id: format!("{}/{}/{node}", operation.id, step.kind),
+            body: String::new(),
+        },
         reason: reason.into(),
         what,
     })
@@ -67,7 +74,9 @@ fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Op
             if is_held {
                 Some("it is held, and the other nodes must not wait with a harmful release")
             } else if is_unreachable(round, node) && !round.state.is_ephemeral(node) {
-                Some("it cannot be reached, and the other nodes must not wait with a harmful release")
+                Some(
+                    "it cannot be reached, and the other nodes must not wait with a harmful release",
+                )
             } else {
                 None
             }
@@ -92,6 +101,8 @@ pub(super) fn takes_place(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 }
 
 fn is_unreachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {
-    matches!(round.fleet.liveness(node, round.now), Liveness::Suspect | Liveness::Lost)
-        || round.fleet.is_cloned(node, round.now)
+    matches!(
+        round.fleet.liveness(node, round.now),
+        Liveness::Suspect | Liveness::Lost
+    ) || round.fleet.is_cloned(node, round.now)
 }

@@ -16,7 +16,11 @@ use crate::state::operation::{Operation, OperationKind, Step, StepKind, Verdict}
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
-pub fn install(state: &ClusterState, nodes: &[NodeId], waves: &[String]) -> Result<Vec<Step>, Fault> {
+pub fn install(
+    state: &ClusterState,
+    nodes: &[NodeId],
+    waves: &[String],
+) -> Result<Vec<Step>, Fault> {
     install_after(state, &[], nodes, waves)
 }
 
@@ -32,17 +36,34 @@ pub fn install_after(
 ) -> Result<Vec<Step>, Fault> {
     let everywhere = |kind| Step::new(kind, 0, first.iter().chain(others).cloned());
     let first = (!first.is_empty()).then(|| Step::new(StepKind::Enable, 1, first.iter().cloned()));
-    let later = in_waves(state, StepKind::Enable, &by_admin(state, others, false), waves)?;
+    let later = in_waves(
+        state,
+        StepKind::Enable,
+        &by_admin(state, others, false),
+        waves,
+    )?;
 
-    let enable = first.into_iter().chain(later).zip(1..).map(|(step, wave)| Step { wave, ..step });
-    Ok([StepKind::Stage, StepKind::Preflight].map(everywhere).into_iter().chain(enable).collect())
+    let enable = first
+        .into_iter()
+        .chain(later)
+        .zip(1..)
+        .map(|(step, wave)| Step { wave, ..step });
+    Ok([StepKind::Stage, StepKind::Preflight]
+        .map(everywhere)
+        .into_iter()
+        .chain(enable)
+        .collect())
 }
 
 /// Steps of a removal: detach once per group, disable in waves (nodes with an Admin API first), purge everywhere.
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
-pub fn remove(state: &ClusterState, nodes: &[NodeId], waves: &[String]) -> Result<Vec<Step>, Fault> {
+pub fn remove(
+    state: &ClusterState,
+    nodes: &[NodeId],
+    waves: &[String],
+) -> Result<Vec<Step>, Fault> {
     let mut steps = vec![Step::new(StepKind::Detach, 0, [])];
     let order = by_admin(state, nodes, !Mutant::DisableOrderReversed.is_planted());
     steps.extend(in_waves(state, StepKind::Disable, &order, waves)?);
@@ -55,7 +76,10 @@ pub fn rollback(operation: &Operation) -> Vec<Step> {
     let enabled = operation.touched(&[StepKind::Enable]);
     let staged = operation.touched(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
     let restore = (!enabled.is_empty()).then(|| Step::new(StepKind::Restore, 0, enabled));
-    restore.into_iter().chain([Step::new(StepKind::Unstage, 0, staged)]).collect()
+    restore
+        .into_iter()
+        .chain([Step::new(StepKind::Unstage, 0, staged)])
+        .collect()
 }
 
 /// Steps that undo an unfinished removal, in reverse order. Nodes that may have dropped the plugin get it back, those
@@ -63,17 +87,30 @@ pub fn rollback(operation: &Operation) -> Vec<Step> {
 pub fn compensation(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     let mut named = BTreeSet::new();
     let mut again: Vec<Vec<NodeId>> = Vec::new();
-    for step in operation.steps.iter().rev().filter(|s| s.kind == StepKind::Disable) {
-        let dropped =
-            step.nodes.iter().filter(|(_, entry)| entry.grant.is_some()).map(|(node, _)| node.clone());
+    for step in operation
+        .steps
+        .iter()
+        .rev()
+        .filter(|s| s.kind == StepKind::Disable)
+    {
+        let dropped = step
+            .nodes
+            .iter()
+            .filter(|(_, entry)| entry.grant.is_some())
+            .map(|(node, _)| node.clone());
         let (admin, plain): (Vec<_>, Vec<_>) = dropped
             .filter(|node| named.insert(node.clone()))
             .partition(|node| has_admin_api(&state.nodes, node));
         again.extend([plain, admin].into_iter().filter(|nodes| !nodes.is_empty()));
     }
     again.sort_by_key(|nodes| nodes.iter().any(|node| has_admin_api(&state.nodes, node)));
-    let restore = again.into_iter().zip(1..).map(|(nodes, wave)| Step::new(StepKind::Restore, wave, nodes));
-    let attach = state.has_to_attach(operation).then(|| Step::new(StepKind::Attach, 0, []));
+    let restore = again
+        .into_iter()
+        .zip(1..)
+        .map(|(nodes, wave)| Step::new(StepKind::Restore, wave, nodes));
+    let attach = state
+        .has_to_attach(operation)
+        .then(|| Step::new(StepKind::Attach, 0, []));
     restore.chain(attach).collect()
 }
 
@@ -89,7 +126,9 @@ pub fn abort(state: &ClusterState, operation: &Operation) -> Vec<Step> {
 /// start over; otherwise all nodes without a verdict do too. Verified and excused nodes keep their verdict.
 pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
     let rest = operation.steps.get(operation.cursor..).unwrap_or_default();
-    let again = rest.iter().map(|step| Step::new(step.kind, step.wave, step.nodes.keys().cloned()));
+    let again = rest
+        .iter()
+        .map(|step| Step::new(step.kind, step.wave, step.nodes.keys().cloned()));
     let mut steps: Vec<_> = again.collect();
     if let (Some(first), Some(before)) = (steps.first_mut(), rest.first()) {
         for (node, entry) in &before.nodes {
@@ -140,9 +179,13 @@ fn in_waves(
     waves: &[String],
 ) -> Result<Vec<Step>, Fault> {
     let split = waves::split(nodes, waves)?;
-    let alike = |a: &NodeId, b: &NodeId| has_admin_api(&state.nodes, a) == has_admin_api(&state.nodes, b);
+    let alike =
+        |a: &NodeId, b: &NodeId| has_admin_api(&state.nodes, a) == has_admin_api(&state.nodes, b);
     let pure = split.iter().flat_map(|wave| wave.chunk_by(alike));
-    Ok(pure.zip(1..).map(|(nodes, wave)| Step::new(kind, wave, nodes.iter().cloned())).collect())
+    Ok(pure
+        .zip(1..)
+        .map(|(nodes, wave)| Step::new(kind, wave, nodes.iter().cloned()))
+        .collect())
 }
 
 #[cfg(test)]
@@ -153,20 +196,39 @@ mod tests {
     #[test]
     fn no_wave_mixes_nodes_with_and_without_an_admin_api() {
         let mut state = ClusterState::default();
-        let nodes: Vec<_> = (0..5).map(|n| NodeId::parse(&format!("n{n}")).unwrap()).collect();
+        let nodes: Vec<_> = (0..5)
+            .map(|n| NodeId::parse(&format!("n{n}")).unwrap())
+            .collect();
         for (n, id) in nodes.iter().enumerate() {
-            let facts = NodeFacts { has_admin_api: n % 2 == 0, ..NodeFacts::default() };
+            let facts = NodeFacts {
+                has_admin_api: n % 2 == 0,
+                ..NodeFacts::default()
+            };
             let group = kctl_shared::name::GroupName::parse("default").unwrap();
             let record = Node::new(group, String::new(), 1, Default::default(), facts);
             state.nodes.insert(id.clone(), record);
         }
         let waves = |steps: Vec<Step>, kind| -> Vec<String> {
             let of_kind = steps.into_iter().filter(|s| s.kind == kind);
-            of_kind.map(|s| s.nodes.keys().map(NodeId::as_str).collect::<Vec<_>>().join(" ")).collect()
+            of_kind
+                .map(|s| {
+                    s.nodes
+                        .keys()
+                        .map(NodeId::as_str)
+                        .collect::<Vec<_>>()
+                        .join(" ")
+                })
+                .collect()
         };
         let all = ["100%".to_owned()];
-        assert_eq!(waves(remove(&state, &nodes, &all).unwrap(), StepKind::Disable), ["n0 n2 n4", "n1 n3"]);
-        assert_eq!(waves(install(&state, &nodes, &all).unwrap(), StepKind::Enable), ["n1 n3", "n0 n2 n4"]);
+        assert_eq!(
+            waves(remove(&state, &nodes, &all).unwrap(), StepKind::Disable),
+            ["n0 n2 n4", "n1 n3"]
+        );
+        assert_eq!(
+            waves(install(&state, &nodes, &all).unwrap(), StepKind::Enable),
+            ["n1 n3", "n0 n2 n4"]
+        );
         let few = ["2".to_owned(), "4".to_owned()];
         assert_eq!(
             waves(remove(&state, &nodes, &few).unwrap(), StepKind::Disable),

@@ -33,11 +33,18 @@ pub(super) fn propagation(
 ) -> Option<WaitingOn> {
     let delays = state.nodes_of(group).filter_map(|(node, _)| {
         let kong = &fleet.status(node)?.kong;
-        let poll_ms = if writer == Some(node) { 0 } else { kong.poll_ms };
+        let poll_ms = if writer == Some(node) {
+            0
+        } else {
+            kong.poll_ms
+        };
         (kong.state == KongState::Running).then_some(poll_ms.saturating_add(kong.rebuild_ms))
     });
     let delay_ms = delays.max().unwrap_or_default();
-    let message = format!("up to {} s until every worker serves the configurations", delay_ms.div_ceil(1000));
+    let message = format!(
+        "up to {} s until every worker serves the configurations",
+        delay_ms.div_ceil(1000)
+    );
     (now.since(written) < delay_ms).then_some(WaitingOn {
         node: None,
         reason: Code::PROPAGATION,
@@ -52,20 +59,34 @@ pub(super) fn after_writing(round: &PlanningRound<'_>, written: Timestamp) -> Op
     // Appliers can change, so the writer is certain only in a group of one.
     let mut nodes = round.state.nodes_of(group).map(|(node, _)| node);
     let only_node = nodes.next().xor(nodes.next());
-    propagation(round.state, round.fleet, round.now, group, only_node, written)
+    propagation(
+        round.state,
+        round.fleet,
+        round.now,
+        group,
+        only_node,
+        written,
+    )
 }
 
 /// Ends an operation whose steps are over, once its configurations are served or cannot be.
 pub(super) fn finish(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
-    let attach = operation.steps.last().filter(|step| step.kind == StepKind::Attach);
+    let attach = operation
+        .steps
+        .last()
+        .filter(|step| step.kind == StepKind::Attach);
     if let Some(waiting) = attach.and_then(|step| after_writing(round, step.finished_at?)) {
         return round.wait(waiting);
     }
 
     let mut unserved = BTreeMap::new();
     let group = round.state.groups.get(&operation.group)?;
-    if group.configs.finishing.contains_key(operation.plugin.as_str()) {
+    if group
+        .configs
+        .finishing
+        .contains_key(operation.plugin.as_str())
+    {
         let workers = configs::workers(round.state, &operation.group, &group.configs);
         for node in workers.filter(|node| !operation.interventions.excused.contains_key(*node)) {
             let report = configs::report_of(round.state, round.fleet, &group.configs, node);
@@ -80,7 +101,9 @@ pub(super) fn finish(round: &mut PlanningRound<'_>) -> Option<Command> {
                     });
                 }
                 Some(why) => drop(unserved.insert(String::new(), why)),
-                None => unserved.extend(report.into_iter().flat_map(|report| lacking(round, report))),
+                None => {
+                    unserved.extend(report.into_iter().flat_map(|report| lacking(round, report)))
+                }
             }
         }
     }
@@ -98,18 +121,33 @@ fn find_obstacle(
     node: &NodeId,
     report: Option<&ConfigReport>,
 ) -> Option<Failure> {
-    let PlanningRound { state, fleet, now, operation, .. } = *round;
+    let PlanningRound {
+        state,
+        fleet,
+        now,
+        operation,
+        ..
+    } = *round;
     if !fleet.configures(node, now) && fleet.liveness(node, now) != Liveness::Unknown {
         // A database has the entities without this node, and an ephemeral node may have gone.
         let is_needed = group.configs.in_files && !state.is_ephemeral(node);
-        let message =
-            format!("{node} cannot write the configurations, because its agent or its Kong does not answer");
+        let message = format!(
+            "{node} cannot write the configurations, because its agent or its Kong does not answer"
+        );
         return is_needed.then(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
     }
     let Some(report) = report.filter(|report| report.is_done()) else {
-        let working =
-            || Failure::new(Code::IN_PROGRESS, format!("{node} has not finished with the configurations"));
-        return Some(report.and_then(|report| report.waiting.clone()).unwrap_or_else(working));
+        let working = || {
+            Failure::new(
+                Code::IN_PROGRESS,
+                format!("{node} has not finished with the configurations"),
+            )
+        };
+        return Some(
+            report
+                .and_then(|report| report.waiting.clone())
+                .unwrap_or_else(working),
+        );
     };
 
     // Data planes of other groups get the release from another operation, and may reject the configurations until then.
@@ -144,7 +182,10 @@ fn may_pass(round: &PlanningRound<'_>, why: &Failure) -> bool {
 fn lacking(round: &PlanningRound<'_>, report: &ConfigReport) -> BTreeMap<String, Failure> {
     let mut refused = report.refused.clone();
     refused.retain(|id, _| {
-        report.lacking.get(id).is_some_and(|plugin| plugin == round.operation.plugin.as_str())
+        report
+            .lacking
+            .get(id)
+            .is_some_and(|plugin| plugin == round.operation.plugin.as_str())
     });
     refused
 }

@@ -52,20 +52,34 @@ pub fn is_harmed(
             errors(status).any(|e| e.release == Some(loaded.digest) && e.ongoing.is_some())
         })
     });
-    throws || later::harm(state, fleet, node, now).iter().any(|harm| harm.code != Code::MEMORY_GROWS)
+    throws
+        || later::harm(state, fleet, node, now)
+            .iter()
+            .any(|harm| harm.code != Code::MEMORY_GROWS)
 }
 
 pub(crate) fn code_of(error: &LuaError) -> Code {
-    if error.is_exit { Code::PLUGIN_SERVER_DOWN } else { Code::PLUGIN_THROWS }
+    if error.is_exit {
+        Code::PLUGIN_SERVER_DOWN
+    } else {
+        Code::PLUGIN_THROWS
+    }
 }
 
 /// Whether requests arrive at the node.
 pub fn is_busy(fleet: &Fleet, node: &NodeId) -> bool {
-    fleet.status(node).and_then(|status| status.traffic.as_ref()).is_some_and(|traffic| traffic.busy)
+    fleet
+        .status(node)
+        .and_then(|status| status.traffic.as_ref())
+        .is_some_and(|traffic| traffic.busy)
 }
 
 pub(crate) fn errors(status: &NodeStatus) -> impl Iterator<Item = &LuaError> {
-    status.traffic.iter().flat_map(|traffic| &traffic.errors).filter(|error| names_plugin(error))
+    status
+        .traffic
+        .iter()
+        .flat_map(|traffic| &traffic.errors)
+        .filter(|error| names_plugin(error))
 }
 
 /// Kong 3 logs the error of a timer without a stack, so one that a library raises may belong to any plugin.
@@ -75,8 +89,9 @@ fn names_plugin(error: &LuaError) -> bool {
 
 /// Whether the error is of a release that an operation brings or removes, and so no side effect of another change.
 fn is_judged_elsewhere(state: &ClusterState, group: &GroupName, error: &LuaError) -> bool {
-    let operation =
-        PluginName::parse(&error.plugin).ok().and_then(|plugin| state.operation_on(group, &plugin));
+    let operation = PluginName::parse(&error.plugin)
+        .ok()
+        .and_then(|plugin| state.operation_on(group, &plugin));
     operation.is_some_and(|o| o.kind == OperationKind::Remove || error.release == Some(o.release))
 }
 
@@ -84,8 +99,13 @@ fn is_judged_elsewhere(state: &ClusterState, group: &GroupName, error: &LuaError
 /// change takes out of service keep to the limits, or the whole group would be out.
 pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> bool {
     let operation = round.operation;
-    let interrupts =
-        || round.fleet.status(node).and_then(|s| s.traffic.as_ref()).is_none_or(|t| t.interrupts);
+    let interrupts = || {
+        round
+            .fleet
+            .status(node)
+            .and_then(|s| s.traffic.as_ref())
+            .is_none_or(|t| t.interrupts)
+    };
     (step.kind == StepKind::Restore || operation.policy.urgent)
         && is_harmed(round.state, round.fleet, node, &operation.plugin, round.now)
         && !interrupts()
@@ -100,28 +120,41 @@ pub(super) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
 
     // A node whose workers crash or hang may never finish its proof.
     let rollout = Rollout::of(round.state, round.fleet, operation, round.now);
-    let unproven = step.acting_nodes().filter(|_| enforces(round)).filter_map(|node| {
-        let failure = rollout.failure(node, |harm| matches!(harm, Harm::Crashes | Harm::Slowness))?;
-        Some((node.clone(), Verdict::Failed(failure)))
-    });
+    let unproven = step
+        .acting_nodes()
+        .filter(|_| enforces(round))
+        .filter_map(|node| {
+            let failure =
+                rollout.failure(node, |harm| matches!(harm, Harm::Crashes | Harm::Slowness))?;
+            Some((node.clone(), Verdict::Failed(failure)))
+        });
     if let Some(command) = settled(round.state, operation, unproven.collect()) {
         return Some(command);
     }
 
     let failures = harmed(round, &rollout, step);
     if !failures.is_empty() {
-        return Some(Command::Relapse { operation: operation.id.clone(), step: operation.cursor, failures });
+        return Some(Command::Relapse {
+            operation: operation.id.clone(),
+            step: operation.cursor,
+            failures,
+        });
     }
 
     // Verdicts behind a barrier are final, so the operation as a whole fails. A person who resumes it accepts that.
     let policy = &operation.policy;
     let too_many = |wave: &Step| {
         let mut failures = harmed(round, &rollout, wave);
-        (failures.len() + wave.failed_nodes().count() > policy.max_failures).then(|| failures.pop_first())?
+        (failures.len() + wave.failed_nodes().count() > policy.max_failures)
+            .then(|| failures.pop_first())?
     };
     let (node, failure) = passed_waves(round).find_map(too_many)?;
     let said = format!("{} {node}: ", failure.code);
-    let is_accepted = operation.interventions.notes.iter().any(|note| note.reason.starts_with(&said));
+    let is_accepted = operation
+        .interventions
+        .notes
+        .iter()
+        .any(|note| note.reason.starts_with(&said));
     if is_accepted || policy.on_failure == OnFailure::Continue {
         return None;
     }
@@ -136,9 +169,16 @@ pub(super) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
 /// roll back once one has ended.
 pub(super) fn watching(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
     let of_other = |operation| {
-        let other = PlanningRound { operation, waiting: Vec::new(), ..*round };
+        let other = PlanningRound {
+            operation,
+            waiting: Vec::new(),
+            ..*round
+        };
         let step = other.operation.current().filter(|_| applies(round, step))?;
-        let message = format!("{} is changed by the same command and fails", other.operation.plugin);
+        let message = format!(
+            "{} is changed by the same command and fails",
+            other.operation.plugin
+        );
         let fails = || stop(&other, step).map(|_| super::batch::waits(round.operation, message));
         unwatched(&other, step).or_else(fails)
     };
@@ -157,29 +197,59 @@ fn enforces(round: &PlanningRound<'_>) -> bool {
 }
 
 fn passed_waves<'a>(round: &PlanningRound<'a>) -> impl Iterator<Item = &'a Step> + use<'a> {
-    round.operation.steps.iter().filter(|step| step.kind == StepKind::Enable && step.phase == StepPhase::Done)
+    round
+        .operation
+        .steps
+        .iter()
+        .filter(|step| step.kind == StepKind::Enable && step.phase == StepPhase::Done)
 }
 
 /// The node's watch, if it answers the grant of `entry`.
 fn watch<'a>(round: &PlanningRound<'a>, node: &NodeId, entry: &NodeStep) -> Option<&'a Watch> {
     let traffic = round.heard(node)?.status.traffic.as_ref()?;
-    traffic.watches.get(&round.operation.plugin).filter(|watch| Some(watch.grant) == entry.grant)
+    traffic
+        .watches
+        .get(&round.operation.plugin)
+        .filter(|watch| Some(watch.grant) == entry.grant)
 }
 
 /// The verified nodes of a wave where the release does harm, or a probe failed.
-fn harmed(round: &PlanningRound<'_>, rollout: &Rollout<'_>, wave: &Step) -> BTreeMap<NodeId, Failure> {
+fn harmed(
+    round: &PlanningRound<'_>,
+    rollout: &Rollout<'_>,
+    wave: &Step,
+) -> BTreeMap<NodeId, Failure> {
     let operation = round.operation;
     let harm = |(node, entry): (&NodeId, &NodeStep)| {
         let watch = watch(round, node, entry);
         let throws = || {
-            let new = watch?.errors.iter().filter(|error| names_plugin(error) && is_new(round, error));
+            let new = watch?
+                .errors
+                .iter()
+                .filter(|error| names_plugin(error) && is_new(round, error));
             let error = new.max_by_key(|error| error.count)?;
-            let does = if error.is_exit { "crashes" } else { "throws errors" };
-            let message = format!("{} {} {does}: {}", operation.plugin, operation.version, error.message());
+            let does = if error.is_exit {
+                "crashes"
+            } else {
+                "throws errors"
+            };
+            let message = format!(
+                "{} {} {does}: {}",
+                operation.plugin,
+                operation.version,
+                error.message()
+            );
             Some(Failure::new(code_of(error), message))
         };
-        let judged = enforces(round).then(|| throws().or_else(|| rollout.failure(node, |_| true))).flatten();
-        let probed = || Some(Failure::new(Code::PROBE_FAILED, watch?.probe_failure.clone()?));
+        let judged = enforces(round)
+            .then(|| throws().or_else(|| rollout.failure(node, |_| true)))
+            .flatten();
+        let probed = || {
+            Some(Failure::new(
+                Code::PROBE_FAILED,
+                watch?.probe_failure.clone()?,
+            ))
+        };
         Some((node.clone(), judged.or_else(probed)?))
     };
     wave.verified_nodes().filter_map(harm).collect()
@@ -196,25 +266,39 @@ fn is_new(round: &PlanningRound<'_>, error: &LuaError) -> bool {
 
 fn statuses<'a>(round: &PlanningRound<'a>) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
     let fleet = round.fleet;
-    round.state.nodes_of(&round.operation.group).filter_map(move |(node, _)| fleet.status(node))
+    round
+        .state
+        .nodes_of(&round.operation.group)
+        .filter_map(move |(node, _)| fleet.status(node))
 }
 
 /// Whether Kong may have configurations of the plugin. For data planes, their control plane knows, in whatever group.
 fn is_in_use(round: &PlanningRound<'_>) -> bool {
     let operation = round.operation;
-    let cluster = statuses(round).map(|status| &status.kong.cluster).find(|cluster| !cluster.is_empty());
-    let all = cluster.iter().flat_map(|_| round.fleet.reports.values()).map(|report| &report.status);
+    let cluster = statuses(round)
+        .map(|status| &status.kong.cluster)
+        .find(|cluster| !cluster.is_empty());
+    let all = cluster
+        .iter()
+        .flat_map(|_| round.fleet.reports.values())
+        .map(|report| &report.status);
     let hybrid = all.filter(|status| Some(&status.kong.cluster) == cluster);
 
     let mut is_known = operation.previous.is_none() && !operation.adopt;
     for status in statuses(round).chain(hybrid) {
-        let watch = status.traffic.as_ref().and_then(|traffic| traffic.watches.get(&operation.plugin));
-        if status.kong.in_use.contains(operation.plugin.as_str()) || watch.is_some_and(|w| w.configured) {
+        let watch = status
+            .traffic
+            .as_ref()
+            .and_then(|traffic| traffic.watches.get(&operation.plugin));
+        if status.kong.in_use.contains(operation.plugin.as_str())
+            || watch.is_some_and(|w| w.configured)
+        {
             return true;
         }
         // A running Kong has a version if its Admin API answered. A stopped Kong has the version on its disk.
         let kong = &status.kong;
-        is_known |= kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty();
+        is_known |=
+            kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty();
     }
     !is_known
 }
@@ -227,26 +311,41 @@ fn unwatched(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
         return None;
     }
 
-    let mut earlier =
-        passed_waves(round).flat_map(Step::verified_nodes).filter_map(|(n, e)| watch(round, n, e));
-    let is_brief =
-        operation.policy.traffic == TrafficCheck::Report || earlier.any(|watch| watch.requests != Some(0));
+    let mut earlier = passed_waves(round)
+        .flat_map(Step::verified_nodes)
+        .filter_map(|(n, e)| watch(round, n, e));
+    let is_brief = operation.policy.traffic == TrafficCheck::Report
+        || earlier.any(|watch| watch.requests != Some(0));
     let limit = if is_brief { LATER_WAVE_MS } else { WATCH_MS };
-    let (rollout, is_used) = (Rollout::of(round.state, round.fleet, operation, round.now), is_in_use(round));
+    let (rollout, is_used) = (
+        Rollout::of(round.state, round.fleet, operation, round.now),
+        is_in_use(round),
+    );
     let is_open = |(node, entry): &(&NodeId, &NodeStep)| {
         // A watch begins anew when the database is back.
-        let resumed = round.heard(node).map(|report| report.database_changed_at).unwrap_or_default();
+        let resumed = round
+            .heard(node)
+            .map(|report| report.database_changed_at)
+            .unwrap_or_default();
         let is_futile = round.fleet.liveness(node, round.now) == Liveness::Lost
             || entry.finished_at.is_some_and(|at| {
                 round.now.since(at.max(resumed)) > operation.policy.node_deadline_ms + limit
             });
-        let is_short = |watch: &Watch, ms| is_used && ms < limit && watch.requests < Some(WATCH_REQUESTS);
+        let is_short =
+            |watch: &Watch, ms| is_used && ms < limit && watch.requests < Some(WATCH_REQUESTS);
         let is_in_doubt = |ms| enforces(round) && rollout.is_in_doubt(node, ms);
         !is_futile
             && match watch(round, node, entry) {
-                Some(watch) => watch.watched_ms.is_some_and(|ms| is_short(watch, ms) || is_in_doubt(ms)),
+                Some(watch) => watch
+                    .watched_ms
+                    .is_some_and(|ms| is_short(watch, ms) || is_in_doubt(ms)),
                 // After a restart of the agent or an election, the report is still to come.
-                None => is_used && entry.grant.is_some_and(|grant| round.answer(node, grant).is_none()),
+                None => {
+                    is_used
+                        && entry
+                            .grant
+                            .is_some_and(|grant| round.answer(node, grant).is_none())
+                }
             }
     };
 
@@ -257,5 +356,10 @@ fn unwatched(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
         limit.div_ceil(1000)
     );
     let since = entry.finished_at.unwrap_or(round.now);
-    Some(WaitingOn { node: Some(node.clone()), reason: Code::WATCHING_TRAFFIC, message, since })
+    Some(WaitingOn {
+        node: Some(node.clone()),
+        reason: Code::WATCHING_TRAFFIC,
+        message,
+        since,
+    })
 }

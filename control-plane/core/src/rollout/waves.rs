@@ -8,8 +8,11 @@ pub const DEFAULT_WAVES: [&str; 3] = ["1", "25%", "100%"];
 pub const DEFAULT_MAX_PARALLEL: &str = "25%";
 
 fn invalid(what: &str) -> Fault {
-    Fault::new(Code::INVALID_ROLLOUT, format!("{what:?} is neither a count nor a percent"))
-        .hint("give counts and percents, e.g. --waves 1,25%,100% --max-parallel 2")
+    Fault::new(
+        Code::INVALID_ROLLOUT,
+        format!("{what:?} is neither a count nor a percent"),
+    )
+    .hint("give counts and percents, e.g. --waves 1,25%,100% --max-parallel 2")
 }
 
 /// The number of nodes that `text` means: a count is taken literally, a percent of `total` is rounded by `round`.
@@ -36,9 +39,8 @@ pub fn check(waves: &[String]) -> Result<(), Fault> {
         let number = share(wave, 100, |hundredths| hundredths / 100)?;
         if number == 0 {
             let message = format!("a wave of {wave} has no node");
-            return Err(
-                Fault::new(Code::INVALID_ROLLOUT, message).hint("begin with 1, e.g. --waves 1,25%,100%")
-            );
+            return Err(Fault::new(Code::INVALID_ROLLOUT, message)
+                .hint("begin with 1, e.g. --waves 1,25%,100%"));
         }
         if number < reached[percent] {
             let message = format!(
@@ -62,7 +64,8 @@ pub fn split<T: Clone>(nodes: &[T], waves: &[String]) -> Result<Vec<Vec<T>>, Fau
     let mut out = Vec::new();
     let all = [waves, &["100%".to_owned()]].concat();
     for wave in &all {
-        let upto = share(wave, nodes.len(), |hundredths| hundredths.div_ceil(100))?.min(nodes.len());
+        let upto =
+            share(wave, nodes.len(), |hundredths| hundredths.div_ceil(100))?.min(nodes.len());
         if upto > reached {
             out.push(nodes[reached..upto].to_vec());
             reached = upto;
@@ -75,7 +78,11 @@ pub fn split<T: Clone>(nodes: &[T], waves: &[String]) -> Result<Vec<Vec<T>>, Fau
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
-pub fn after_canary(canary: String, mut waves: Vec<String>, total: usize) -> Result<Vec<String>, Fault> {
+pub fn after_canary(
+    canary: String,
+    mut waves: Vec<String>,
+    total: usize,
+) -> Result<Vec<String>, Fault> {
     if share(&canary, total, |hundredths| hundredths.div_ceil(100))? == 0 {
         return Err(invalid(&canary));
     }
@@ -101,7 +108,11 @@ mod tests {
     fn sizes(total: usize, waves: &[&str]) -> Vec<usize> {
         let nodes: Vec<_> = (0..total).collect();
         let waves: Vec<_> = waves.iter().map(ToString::to_string).collect();
-        split(&nodes, &waves).unwrap().iter().map(Vec::len).collect()
+        split(&nodes, &waves)
+            .unwrap()
+            .iter()
+            .map(Vec::len)
+            .collect()
     }
 
     #[test]
@@ -117,17 +128,34 @@ mod tests {
     #[test]
     fn invalid_waves_are_rejected() {
         for bad in ["", "x", "-1", "101%", "1.5", "%"] {
-            assert_eq!(split(&[1], &[bad.to_owned()]).unwrap_err().code, Code::INVALID_ROLLOUT, "{bad}");
+            assert_eq!(
+                split(&[1], &[bad.to_owned()]).unwrap_err().code,
+                Code::INVALID_ROLLOUT,
+                "{bad}"
+            );
         }
-        for bad in [&["0"][..], &["0%"], &["50%", "20%"], &["5", "50%", "2"], &["x"]] {
+        for bad in [
+            &["0"][..],
+            &["0%"],
+            &["50%", "20%"],
+            &["5", "50%", "2"],
+            &["x"],
+        ] {
             let waves: Vec<_> = bad.iter().map(ToString::to_string).collect();
-            assert_eq!(check(&waves).unwrap_err().code, Code::INVALID_ROLLOUT, "{bad:?}");
+            assert_eq!(
+                check(&waves).unwrap_err().code,
+                Code::INVALID_ROLLOUT,
+                "{bad:?}"
+            );
         }
         for good in [&DEFAULT_WAVES[..], &["5", "10%", "6", "10%"]] {
             let waves: Vec<_> = good.iter().map(ToString::to_string).collect();
             assert_eq!(check(&waves), Ok(()), "{good:?}");
         }
-        assert_eq!(max_parallel("0", 3).unwrap_err().code, Code::INVALID_ROLLOUT);
+        assert_eq!(
+            max_parallel("0", 3).unwrap_err().code,
+            Code::INVALID_ROLLOUT
+        );
         assert_eq!(max_parallel("25%", 3).unwrap(), 1);
         assert_eq!(max_parallel("25%", 8).unwrap(), 2);
     }

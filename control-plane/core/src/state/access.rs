@@ -128,13 +128,28 @@ pub struct TokenRecord {
 impl fmt::Display for TokenPurpose {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Requests { role, group: None, .. } => write!(f, "{role}"),
-            Self::Requests { role, group: Some(group), .. } => write!(f, "{role} of group {group}"),
-            Self::Nodes { group, uses: UNLIMITED_USES } => write!(f, "join as a node of group {group}"),
+            Self::Requests {
+                role, group: None, ..
+            } => write!(f, "{role}"),
+            Self::Requests {
+                role,
+                group: Some(group),
+                ..
+            } => write!(f, "{role} of group {group}"),
+            Self::Nodes {
+                group,
+                uses: UNLIMITED_USES,
+            } => write!(f, "join as a node of group {group}"),
             Self::Nodes { group, uses } => {
-                write!(f, "join as a node of group {group}, {}", plural::count(uses, "time"))
+                write!(
+                    f,
+                    "join as a node of group {group}, {}",
+                    plural::count(uses, "time")
+                )
             }
-            Self::Members { uses } => write!(f, "join as a member, {}", plural::count(uses, "time")),
+            Self::Members { uses } => {
+                write!(f, "join as a member, {}", plural::count(uses, "time"))
+            }
         }
     }
 }
@@ -146,12 +161,17 @@ impl Access {
     /// `TOKEN_UNKNOWN`, `TOKEN_REVOKED`, `TOKEN_EXPIRED`.
     pub fn find(&self, id: &str, hash: &Digest, now: Timestamp) -> Result<&TokenRecord, Fault> {
         let Some(token) = self.tokens.get(id).filter(|token| token.hash == *hash) else {
-            return Err(Fault::new(Code::TOKEN_UNKNOWN, format!("this cluster has no token {id}"))
-                .hint("check the address, or ask an administrator for: kctl auth token create"));
+            return Err(Fault::new(
+                Code::TOKEN_UNKNOWN,
+                format!("this cluster has no token {id}"),
+            )
+            .hint("check the address, or ask an administrator for: kctl auth token create"));
         };
         if token.revoked {
-            return Err(Fault::new(Code::TOKEN_REVOKED, format!("the token {id} was revoked"))
-                .hint("ask an administrator for: kctl auth token create"));
+            return Err(
+                Fault::new(Code::TOKEN_REVOKED, format!("the token {id} was revoked"))
+                    .hint("ask an administrator for: kctl auth token create"),
+            );
         }
         if token.expires_at <= now {
             return Err(Fault::new(
@@ -170,12 +190,17 @@ impl Access {
 
     /// PEM: the authority that issues certificates now.
     pub fn issuer(&self) -> Option<&str> {
-        self.authorities.last().map(|authority| authority.certificate.as_str())
+        self.authorities
+            .last()
+            .map(|authority| authority.certificate.as_str())
     }
 
     /// PEM: the authorities whose certificates are accepted.
     pub fn trusted(&self) -> String {
-        self.authorities.iter().map(|authority| authority.certificate.as_str()).collect()
+        self.authorities
+            .iter()
+            .map(|authority| authority.certificate.as_str())
+            .collect()
     }
 }
 
@@ -206,12 +231,19 @@ impl TokenRecord {
     }
 
     fn is_unlimited(&self) -> bool {
-        matches!(self.purpose, TokenPurpose::Nodes { uses: UNLIMITED_USES, .. })
+        matches!(
+            self.purpose,
+            TokenPurpose::Nodes {
+                uses: UNLIMITED_USES,
+                ..
+            }
+        )
     }
 
     /// How many machines have joined with it.
     pub fn used(&self) -> u32 {
-        self.joins.unwrap_or_else(|| u32::try_from(self.keys.len()).unwrap_or(u32::MAX))
+        self.joins
+            .unwrap_or_else(|| u32::try_from(self.keys.len()).unwrap_or(u32::MAX))
     }
 
     fn count_use(&mut self, key: Digest) {
@@ -228,7 +260,11 @@ impl TokenRecord {
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
     pub fn admits_to(&self, group: &GroupName) -> Result<(), Fault> {
         let uses = self.uses_for(group)?;
-        if self.keys.len() < uses as usize { Ok(()) } else { Err(used_up(uses)) }
+        if self.keys.len() < uses as usize {
+            Ok(())
+        } else {
+            Err(used_up(uses))
+        }
     }
 
     fn uses_for(&self, wanted: &GroupName) -> Result<u32, Fault> {
@@ -239,13 +275,22 @@ impl TokenRecord {
                 let message = format!("the token is for group {group}, not for group {wanted}");
                 Err(Fault::new(Code::WRONG_GROUPING, message).hint(hint))
             }
-            _ => Err(Fault::new(Code::TOKEN_WRONG_PURPOSE, "the token does not let a node join").hint(hint)),
+            _ => Err(Fault::new(
+                Code::TOKEN_WRONG_PURPOSE,
+                "the token does not let a node join",
+            )
+            .hint(hint)),
         }
     }
 
     /// # Errors
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
-    fn may_certify(&self, state: &ClusterState, subject: &Subject, key: &Digest) -> Result<(), Rejection> {
+    fn may_certify(
+        &self,
+        state: &ClusterState,
+        subject: &Subject,
+        key: &Digest,
+    ) -> Result<(), Rejection> {
         let uses = match (&self.purpose, subject) {
             (TokenPurpose::Nodes { group, uses }, Subject::Node(node)) => {
                 if let Some(known) = state.nodes.get(node).filter(|known| known.group != *group) {
@@ -286,6 +331,9 @@ fn used_up(uses: u32) -> Fault {
 
 /// The answer of a plain cluster to a request about credentials.
 pub fn not_secured() -> Fault {
-    Fault::new(Code::NOT_SECURED, "this cluster has no encryption and needs no credentials")
-        .hint("turn it on first: kctl cluster encrypt")
+    Fault::new(
+        Code::NOT_SECURED,
+        "this cluster has no encryption and needs no credentials",
+    )
+    .hint("turn it on first: kctl cluster encrypt")
 }

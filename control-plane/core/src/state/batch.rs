@@ -34,7 +34,10 @@ pub(super) fn start(
     }
 
     // A retry repeats every request of the batch. If only some are known, the id was reused.
-    let known = operations.iter().filter(|o| state.requests.contains_key(&o.request_id)).count();
+    let known = operations
+        .iter()
+        .filter(|o| state.requests.contains_key(&o.request_id))
+        .count();
     if known > 0 && known < operations.len() {
         return Err(reused(&batch.unwrap_or_default()));
     }
@@ -42,7 +45,10 @@ pub(super) fn start(
     // Work on a copy, so that one rejected operation leaves no trace of the others.
     let mut next = state.clone();
     let (mut events, mut refused) = (Vec::new(), Vec::new());
-    let in_step: Vec<_> = operations.iter().map(|o| in_step(state, o, &operations)).collect();
+    let in_step: Vec<_> = operations
+        .iter()
+        .map(|o| in_step(state, o, &operations))
+        .collect();
     for (operation, in_step) in operations.into_iter().zip(in_step) {
         let plugin = operation.plugin.clone();
         match lifecycle::start(&mut next, at, operation, &in_step) {
@@ -60,7 +66,9 @@ pub(super) fn start(
 fn in_step(state: &ClusterState, operation: &Operation, batch: &[Operation]) -> Vec<PluginName> {
     let waves = |o: &Operation| -> Vec<Vec<_>> {
         let enables = o.steps.iter().filter(|step| step.kind == StepKind::Enable);
-        enables.map(|step| step.nodes.keys().cloned().collect()).collect()
+        enables
+            .map(|step| step.nodes.keys().cloned().collect())
+            .collect()
     };
     let own = waves(operation);
     let is_in_step = |o: &&Operation| o.group == operation.group && waves(o) == own;
@@ -70,19 +78,36 @@ fn in_step(state: &ClusterState, operation: &Operation, batch: &[Operation]) -> 
 
 /// The operations of a batch, running or ended; empty if there is no such batch.
 pub fn members<'a>(state: &'a ClusterState, batch: &str) -> impl Iterator<Item = &'a Operation> {
-    state.operations.values().filter(move |o| o.batch.as_deref() == Some(batch))
+    state
+        .operations
+        .values()
+        .filter(move |o| o.batch.as_deref() == Some(batch))
 }
 
 /// The other operations of the same batch, running or ended.
-pub fn others<'a>(state: &'a ClusterState, operation: &'a Operation) -> impl Iterator<Item = &'a Operation> {
+pub fn others<'a>(
+    state: &'a ClusterState,
+    operation: &'a Operation,
+) -> impl Iterator<Item = &'a Operation> {
     // Most operations have no batch; then nothing is searched.
-    let all = operation.batch.iter().flat_map(|batch| members(state, batch));
+    let all = operation
+        .batch
+        .iter()
+        .flat_map(|batch| members(state, batch));
     all.filter(|o| o.id != operation.id)
 }
 
 /// Another operation of the same batch that rolls back or has rolled back. This one has to roll back too.
-pub fn rolled_back_sibling<'a>(state: &'a ClusterState, operation: &'a Operation) -> Option<&'a Operation> {
-    let back = [Phase::RollingBack, Phase::Failed, Phase::Aborted, Phase::Compensated];
+pub fn rolled_back_sibling<'a>(
+    state: &'a ClusterState,
+    operation: &'a Operation,
+) -> Option<&'a Operation> {
+    let back = [
+        Phase::RollingBack,
+        Phase::Failed,
+        Phase::Aborted,
+        Phase::Compensated,
+    ];
     others(state, operation).find(|o| back.contains(&o.phase))
 }
 
@@ -103,7 +128,9 @@ pub fn behind<'a>(state: &'a ClusterState, operation: &'a Operation) -> Option<&
     let lasts = installs && operation.cursor + 1 == operation.steps.len();
     let ready = |o: &Operation| match o.current() {
         None => true,
-        Some(step) => o.phase == Phase::Progressing && o.cursor + 1 == o.steps.len() && is_settled(o, step),
+        Some(step) => {
+            o.phase == Phase::Progressing && o.cursor + 1 == o.steps.len() && is_settled(o, step)
+        }
     };
     others(state, operation).find(|o| lasts && !o.phase.has_ended() && !ready(o))
 }
@@ -120,33 +147,47 @@ pub(super) fn goes_on(state: &ClusterState, operation: &Operation) -> Result<(),
     if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
         return Ok(());
     }
-    let Some(other) = rolled_back_sibling(state, operation) else { return Ok(()) };
-    Err(outdated(format!("operation {} has to roll back with {} of the same batch", operation.id, other.id)))
+    let Some(other) = rolled_back_sibling(state, operation) else {
+        return Ok(());
+    };
+    Err(outdated(format!(
+        "operation {} has to roll back with {} of the same batch",
+        operation.id, other.id
+    )))
 }
 
 /// Checks that the batch allows the operation to roll back.
 ///
 /// # Errors
 /// `PAST_POINT_OF_NO_RETURN` when another operation of the batch can no longer roll back.
-pub(super) fn check_may_roll_back(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
-    let Some(other) = past_return(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted()) else {
+pub(super) fn check_may_roll_back(
+    state: &ClusterState,
+    operation: &Operation,
+) -> Result<(), Rejection> {
+    let Some(other) = past_return(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted())
+    else {
         return Ok(());
     };
     let message = format!(
         "operation {} ({}) can no longer roll back, and operation {} belongs to the same batch",
         other.id, other.plugin, operation.id
     );
-    Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(format!(
-        "let them end, then kctl plugin undo {} --all-nodes{}",
-        operation.plugin,
-        group_flag(operation.group.as_str())
-    )))
+    Err(
+        Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(format!(
+            "let them end, then kctl plugin undo {} --all-nodes{}",
+            operation.plugin,
+            group_flag(operation.group.as_str())
+        )),
+    )
 }
 
 /// The rejection of a request id whose first use began other operations.
 pub fn reused(batch: &str) -> Rejection {
-    Rejection::new(Code::REQUEST_ID_REUSED, format!("request id {batch} was used for other plugins"))
-        .hint("use a new --request-id for a new request")
+    Rejection::new(
+        Code::REQUEST_ID_REUSED,
+        format!("request id {batch} was used for other plugins"),
+    )
+    .hint("use a new --request-id for a new request")
 }
 
 /// Combines the rejections of a batch into one error, with the code and hint of the first. It names all rejected
@@ -155,8 +196,16 @@ pub fn reused(batch: &str) -> Rejection {
 /// # Errors
 /// When any operation was rejected.
 pub fn all_or_none(refused: &[(PluginName, Fault)]) -> Result<(), Fault> {
-    let Some((_, first)) = refused.first() else { return Ok(()) };
-    let each: Vec<_> = refused.iter().map(|(plugin, why)| format!("{plugin}: {}", why.message)).collect();
-    Err(Fault::new(first.code.clone(), format!("{}; no operation was started", each.join("; ")))
-        .hint(first.hint.clone()))
+    let Some((_, first)) = refused.first() else {
+        return Ok(());
+    };
+    let each: Vec<_> = refused
+        .iter()
+        .map(|(plugin, why)| format!("{plugin}: {}", why.message))
+        .collect();
+    Err(Fault::new(
+        first.code.clone(),
+        format!("{}; no operation was started", each.join("; ")),
+    )
+    .hint(first.hint.clone()))
 }

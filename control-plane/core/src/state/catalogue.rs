@@ -39,13 +39,20 @@ pub fn same_content(
 /// A module that keeps one Kong from loading both releases. Every plugin in a Kong sees modules outside of the plugins' own
 /// directories, so two plugins may bring the same module only with equal content.
 pub fn conflict<'a>(one: &'a Release, other: &'a Release) -> Option<&'a str> {
-    let differs = |e: &&FileEntry| other.extras.iter().any(|t| t.path == e.path && t.sha256 != e.sha256);
+    let differs = |e: &&FileEntry| {
+        other
+            .extras
+            .iter()
+            .any(|t| t.path == e.path && t.sha256 != e.sha256)
+    };
     let inside = |release: &'a Release, plugin: &PluginName| {
         let own = format!("kong/plugins/{plugin}/");
         release.extras.iter().find(|e| e.path.starts_with(&own))
     };
     let found = one.extras.iter().find(differs);
-    let found = found.or_else(|| inside(one, &other.plugin)).or_else(|| inside(other, &one.plugin));
+    let found = found
+        .or_else(|| inside(one, &other.plugin))
+        .or_else(|| inside(other, &one.plugin));
     found.map(|entry| entry.path.as_str())
 }
 
@@ -59,18 +66,34 @@ pub fn no_conflict(
     digest: &Digest,
     replaced: &[PluginName],
 ) -> Result<(), Rejection> {
-    let Some(release) = state.releases.get(digest) else { return Ok(()) };
+    let Some(release) = state.releases.get(digest) else {
+        return Ok(());
+    };
     let plugin = &release.plugin;
-    let others =
-        state.groups.get(group).into_iter().flat_map(|g| &g.plugins).filter(|(name, _)| *name != plugin);
+    let others = state
+        .groups
+        .get(group)
+        .into_iter()
+        .flat_map(|g| &g.plugins)
+        .filter(|(name, _)| *name != plugin);
     for (other, record) in others {
-        let coming = record.operation.as_ref().and_then(|id| state.operations.get(id)).map(|o| o.release);
+        let coming = record
+            .operation
+            .as_ref()
+            .and_then(|id| state.operations.get(id))
+            .map(|o| o.release);
         let installed = record.release.filter(|_| !replaced.contains(other));
 
-        for their in installed.into_iter().chain(coming).filter_map(|d| state.releases.get(&d)) {
+        for their in installed
+            .into_iter()
+            .chain(coming)
+            .filter_map(|d| state.releases.get(&d))
+        {
             if let Some(path) = conflict(release, their) {
-                let message =
-                    format!("the module {path} of {plugin} conflicts with {other} {}", their.version);
+                let message = format!(
+                    "the module {path} of {plugin} conflicts with {other} {}",
+                    their.version
+                );
                 return Err(Rejection::new(Code::MODULE_CONFLICT, message).hint(format!(
                     "plugins that share a module change it together: install releases of {plugin} and {other} with the same \
                      module in one command, on the same nodes. That needs feature level 4"
@@ -92,9 +115,17 @@ pub fn is_signed(
     digest: &Digest,
     new: &str,
 ) -> Result<(), Rejection> {
-    let Some(keys) = state.groups.get(group).map(|g| &g.signers) else { return Ok(()) };
-    let known = state.releases.get(digest).into_iter().flat_map(|release| &release.signatures);
-    let signatures = known.map(String::as_str).chain(Some(new).filter(|new| !new.is_empty()));
+    let Some(keys) = state.groups.get(group).map(|g| &g.signers) else {
+        return Ok(());
+    };
+    let known = state
+        .releases
+        .get(digest)
+        .into_iter()
+        .flat_map(|release| &release.signatures);
+    let signatures = known
+        .map(String::as_str)
+        .chain(Some(new).filter(|new| !new.is_empty()));
     signature::check(keys, signatures, plugin, digest)
 }
 
@@ -141,7 +172,13 @@ pub(super) fn register_release(
 /// Whether the release takes one more signature. Operators of every group can add some, so none replaces another, and there is
 /// always room for the first one of a key that a group accepts.
 fn has_room(state: &ClusterState, release: &Release, new: &str) -> bool {
-    let Some(known) = state.releases.get(&release.digest).map(|known| &known.signatures) else { return true };
+    let Some(known) = state
+        .releases
+        .get(&release.digest)
+        .map(|known| &known.signatures)
+    else {
+        return true;
+    };
     let is_first_of = |key: &String| {
         let keys = [key.clone()].into();
         let has_signed = |signatures: Vec<&str>| {
@@ -149,7 +186,12 @@ fn has_room(state: &ClusterState, release: &Release, new: &str) -> bool {
         };
         has_signed(vec![new]) && !has_signed(known.iter().map(String::as_str).collect())
     };
-    known.len() < signature::MOST || state.groups.values().flat_map(|group| &group.signers).any(is_first_of)
+    known.len() < signature::MOST
+        || state
+            .groups
+            .values()
+            .flat_map(|group| &group.signers)
+            .any(is_first_of)
 }
 
 /// Drops releases of `plugin` that no group has, no running operation needs and no operation ever installed
@@ -159,7 +201,14 @@ pub(super) fn collect(state: &mut ClusterState, plugin: &kctl_shared::name::Plug
         .groups
         .values()
         .flat_map(|g| g.plugins.values().filter_map(|p| p.release))
-        .chain(state.live_operations().flat_map(|o| [Some(o.release), o.previous]).flatten())
+        .chain(
+            state
+                .live_operations()
+                .flat_map(|o| [Some(o.release), o.previous])
+                .flatten(),
+        )
         .collect();
-    state.releases.retain(|digest, r| &r.plugin != plugin || r.retained || used.contains(digest));
+    state
+        .releases
+        .retain(|digest, r| &r.plugin != plugin || r.retained || used.contains(digest));
 }

@@ -32,14 +32,23 @@ pub struct LogStamp {
 
 impl LogStamp {
     pub fn grant(&self) -> Grant {
-        Grant { index: self.index, offset: self.offset }
+        Grant {
+            index: self.index,
+            offset: self.offset,
+        }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// An agent presented itself, restarted, or its Kong's facts changed.
-    RegisterNode { node: NodeId, group: GroupName, nonce: String, boot: u64, facts: NodeFacts },
+    RegisterNode {
+        node: NodeId,
+        group: GroupName,
+        nonce: String,
+        boot: u64,
+        facts: NodeFacts,
+    },
     /// A majority of members holds the artifact.
     RegisterRelease { release: Release },
     /// Already expanded into steps by the leader, so that members of different versions cannot expand differently.
@@ -47,7 +56,11 @@ pub enum Command {
     /// Starts all of these operations, or none.
     StartBatch { operations: Vec<Operation> },
     /// Lets nodes of the current step act.
-    Dispatch { operation: OperationId, step: usize, nodes: Vec<NodeId> },
+    Dispatch {
+        operation: OperationId,
+        step: usize,
+        nodes: Vec<NodeId>,
+    },
     /// Records the verdicts on nodes of the current step.
     Settle {
         operation: OperationId,
@@ -69,7 +82,13 @@ pub enum Command {
         scanned: Option<Grant>,
     },
     /// Interrupts the current step and continues with other steps: a rollback, or a removal that must detach again.
-    Reroute { operation: OperationId, from: usize, phase: Phase, error: Option<Failure>, steps: Vec<Step> },
+    Reroute {
+        operation: OperationId,
+        from: usize,
+        phase: Phase,
+        error: Option<Failure>,
+        steps: Vec<Step>,
+    },
     /// Chooses the node that works on plugin entities. It replaces the applier that has the grant `replaces`.
     AssignApplier {
         operation: OperationId,
@@ -94,7 +113,11 @@ pub enum Command {
         summary: String,
     },
     /// Pins the plugin to a version, so that it cannot change to another one. `None`: unpins it.
-    Pin { group: GroupName, plugin: PluginName, version: Option<String> },
+    Pin {
+        group: GroupName,
+        plugin: PluginName,
+        version: Option<String>,
+    },
     /// Stores the key that seals saved entities if members are not configured with one.
     MintSealingKey { key: SealingKey },
     /// Ends an operation whose steps are all over.
@@ -106,11 +129,24 @@ pub enum Command {
         unserved: BTreeMap<String, Failure>,
     },
     /// Marks verified nodes of the current wave as failed, because they became unhealthy before the barrier was passed.
-    Relapse { operation: OperationId, step: usize, failures: BTreeMap<NodeId, Failure> },
+    Relapse {
+        operation: OperationId,
+        step: usize,
+        failures: BTreeMap<NodeId, Failure>,
+    },
     /// The policy pauses the operation: after a wave, or because nodes failed.
-    Hold { operation: OperationId, from: usize, cause: PauseCause },
+    Hold {
+        operation: OperationId,
+        from: usize,
+        cause: PauseCause,
+    },
     /// A person intervenes in the operation.
-    Intervene { operation: OperationId, request: RequestKey, reason: String, what: Intervention },
+    Intervene {
+        operation: OperationId,
+        request: RequestKey,
+        reason: String,
+        what: Intervention,
+    },
     /// Forgets a leftover: the node has removed the plugin after the operation ended without it.
     ForgetLeftover {
         group: GroupName,
@@ -121,19 +157,41 @@ pub enum Command {
         answer: Option<Grant>,
     },
     /// A person adds a member.
-    AdmitMember { id: u64, address: MemberAddress, reason: String },
+    AdmitMember {
+        id: u64,
+        address: MemberAddress,
+        reason: String,
+    },
     /// A person removes a member permanently.
     DismissMember { id: u64, reason: String },
     /// A person allows a node to move here from a cluster of another epoch.
-    ApproveNode { node: NodeId, epoch: u64, reason: String },
+    ApproveNode {
+        node: NodeId,
+        epoch: u64,
+        reason: String,
+    },
     /// A person changes how a node is treated, or the leader forgets a node that has finished leaving.
-    ChangeNode { node: NodeId, change: NodeChange, reason: String },
+    ChangeNode {
+        node: NodeId,
+        change: NodeChange,
+        reason: String,
+    },
     /// An ephemeral node comes or goes.
-    ChangeEphemeral { node: NodeId, change: EphemeralChange },
+    ChangeEphemeral {
+        node: NodeId,
+        change: EphemeralChange,
+    },
     /// A person changes the plugin configurations that kctl manages in a group. `revision` is complete.
-    SetConfigs { group: GroupName, revision: Box<ConfigRevision> },
+    SetConfigs {
+        group: GroupName,
+        revision: Box<ConfigRevision>,
+    },
     /// Chooses the node that writes a group's configurations. It replaces the one that has the grant `replaces`.
-    AssignConfigApplier { group: GroupName, node: NodeId, replaces: Option<Grant> },
+    AssignConfigApplier {
+        group: GroupName,
+        node: NodeId,
+        replaces: Option<Grant>,
+    },
     /// Kong has the newest configurations, except those that it rejected. The node answered the grant `answer`.
     /// The comparison left out the plugins `except`.
     ConcludeConfigs {
@@ -143,52 +201,155 @@ pub enum Command {
         except: BTreeSet<String>,
     },
     /// Ends the watch of the newest revision on traffic, or records that it cannot be undone.
-    ConcludeWatch { group: GroupName, revision: u32, outcome: WatchOutcome },
+    ConcludeWatch {
+        group: GroupName,
+        revision: u32,
+        outcome: WatchOutcome,
+    },
     /// A node restored configurations that others had changed. It answered the grant `answer`.
-    RecordHealed { group: GroupName, node: NodeId, answer: Grant, healed: HealReport },
+    RecordHealed {
+        group: GroupName,
+        node: NodeId,
+        answer: Grant,
+        healed: HealReport,
+    },
     /// A person changes the settings of a group.
-    ChangeGroup { group: GroupName, change: GroupChange, reason: String },
+    ChangeGroup {
+        group: GroupName,
+        change: GroupChange,
+        reason: String,
+    },
     /// Changes who may use the control plane.
-    ChangeAccess { change: Box<AccessChange>, reason: String },
+    ChangeAccess {
+        change: Box<AccessChange>,
+        reason: String,
+    },
     /// All members support this level. It never falls again.
     RaiseFeatureLevel { level: Level },
     /// All members have a new key in their `sealing_key_file`. It replaces the recorded key `replaces`, and with `minted` the
     /// one of [`Self::MintSealingKey`].
-    ChangeSealingKey { sealing: Sealing, replaces: Option<String>, minted: bool },
+    ChangeSealingKey {
+        sealing: Sealing,
+        replaces: Option<String>,
+        minted: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    NodeRegistered { node: NodeId, joined: bool },
-    ReleaseRegistered { plugin: String, version: String, digest: String },
-    OperationStarted { operation: OperationId },
-    Dispatched { operation: OperationId, step: usize, nodes: Vec<NodeId> },
-    Settled { operation: OperationId, step: usize, nodes: Vec<NodeId> },
-    BarrierPassed { operation: OperationId, step: usize },
-    Rerouted { operation: OperationId, step: usize },
-    ApplierAssigned { operation: OperationId, node: NodeId },
-    EntitiesRecorded { operation: OperationId, count: usize },
-    EntitiesAttached { operation: OperationId, refused: usize },
+    NodeRegistered {
+        node: NodeId,
+        joined: bool,
+    },
+    ReleaseRegistered {
+        plugin: String,
+        version: String,
+        digest: String,
+    },
+    OperationStarted {
+        operation: OperationId,
+    },
+    Dispatched {
+        operation: OperationId,
+        step: usize,
+        nodes: Vec<NodeId>,
+    },
+    Settled {
+        operation: OperationId,
+        step: usize,
+        nodes: Vec<NodeId>,
+    },
+    BarrierPassed {
+        operation: OperationId,
+        step: usize,
+    },
+    Rerouted {
+        operation: OperationId,
+        step: usize,
+    },
+    ApplierAssigned {
+        operation: OperationId,
+        node: NodeId,
+    },
+    EntitiesRecorded {
+        operation: OperationId,
+        count: usize,
+    },
+    EntitiesAttached {
+        operation: OperationId,
+        refused: usize,
+    },
     SealingKeyMinted,
     SealingKeyChanged,
-    Pinned { plugin: String, version: Option<String> },
-    OperationFinished { operation: OperationId, phase: Phase },
-    Relapsed { operation: OperationId, step: usize, nodes: Vec<NodeId> },
-    Held { operation: OperationId, step: usize },
-    Intervened { operation: OperationId, verb: String },
-    LeftoverForgotten { node: NodeId, plugin: String },
-    MemberAdmitted { id: u64 },
-    MemberDismissed { id: u64 },
-    NodeApproved { node: NodeId },
-    NodeChanged { node: NodeId, verb: String },
-    ConfigsSet { group: GroupName, revision: u32 },
-    ConfigApplierAssigned { group: GroupName, node: NodeId },
-    ConfigsApplied { group: GroupName, revision: u32, refused: usize },
-    ConfigsWatched { group: GroupName, revision: u32 },
-    ConfigsHealed { group: GroupName, node: NodeId },
-    GroupChanged { group: GroupName, verb: String },
-    AccessChanged { verb: String },
-    FeatureLevelRaised { level: Level },
+    Pinned {
+        plugin: String,
+        version: Option<String>,
+    },
+    OperationFinished {
+        operation: OperationId,
+        phase: Phase,
+    },
+    Relapsed {
+        operation: OperationId,
+        step: usize,
+        nodes: Vec<NodeId>,
+    },
+    Held {
+        operation: OperationId,
+        step: usize,
+    },
+    Intervened {
+        operation: OperationId,
+        verb: String,
+    },
+    LeftoverForgotten {
+        node: NodeId,
+        plugin: String,
+    },
+    MemberAdmitted {
+        id: u64,
+    },
+    MemberDismissed {
+        id: u64,
+    },
+    NodeApproved {
+        node: NodeId,
+    },
+    NodeChanged {
+        node: NodeId,
+        verb: String,
+    },
+    ConfigsSet {
+        group: GroupName,
+        revision: u32,
+    },
+    ConfigApplierAssigned {
+        group: GroupName,
+        node: NodeId,
+    },
+    ConfigsApplied {
+        group: GroupName,
+        revision: u32,
+        refused: usize,
+    },
+    ConfigsWatched {
+        group: GroupName,
+        revision: u32,
+    },
+    ConfigsHealed {
+        group: GroupName,
+        node: NodeId,
+    },
+    GroupChanged {
+        group: GroupName,
+        verb: String,
+    },
+    AccessChanged {
+        verb: String,
+    },
+    FeatureLevelRaised {
+        level: Level,
+    },
 }
 
 /// Why a command was rejected; clients see the same type.

@@ -109,7 +109,10 @@ impl ConfigRevision {
 
     /// The harm for which the leader has to undo this revision, if it is the newest.
     pub fn undo_due(&self) -> Option<&Failure> {
-        self.outcome().filter(|outcome| outcome.undo_failure.is_none())?.harm.as_ref()
+        self.outcome()
+            .filter(|outcome| outcome.undo_failure.is_none())?
+            .harm
+            .as_ref()
     }
 }
 
@@ -125,42 +128,73 @@ impl Configs {
 
     /// Whether an answer to `grant` is about the present task.
     fn answers(&self, grant: Grant) -> bool {
-        self.applier.as_ref().is_some_and(|(_, present)| *present == grant)
+        self.applier
+            .as_ref()
+            .is_some_and(|(_, present)| *present == grant)
     }
 }
 
 /// The plugins of the newest revision whose configurations must be left alone.
 pub fn suspended(state: &ClusterState, group: &Group) -> BTreeSet<String> {
-    let plugins = group.configs.newest().into_iter().flat_map(|revision| &revision.plugins);
-    let at = group.configs.newest().map(|revision| revision.at).unwrap_or_default();
-    let is_left = |plugin: &&String| is_suspended(state, group, plugin) || is_outdated(group, plugin, at);
+    let plugins = group
+        .configs
+        .newest()
+        .into_iter()
+        .flat_map(|revision| &revision.plugins);
+    let at = group
+        .configs
+        .newest()
+        .map(|revision| revision.at)
+        .unwrap_or_default();
+    let is_left =
+        |plugin: &&String| is_suspended(state, group, plugin) || is_outdated(group, plugin, at);
     plugins.filter(is_left).cloned().collect()
 }
 
 /// Whether a revision from `at` has the configurations of `plugin` from before its last removal, and the plugin was installed
 /// again without them. An undo of the removal brings them back.
 pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
-    let reinstalled = reinstalled_at(group, plugin).or(group.configs.reinstalled.get(plugin).copied());
+    let reinstalled =
+        reinstalled_at(group, plugin).or(group.configs.reinstalled.get(plugin).copied());
     reinstalled.is_some_and(|reinstalled| at < reinstalled)
 }
 
 /// When the plugin was installed again after its last removal, unless an undo did that.
 fn reinstalled_at(group: &Group, plugin: &str) -> Option<Timestamp> {
-    let history = group.history.iter().find(|(name, _)| name.as_str() == plugin);
-    let revisions = history.map(|(_, revisions)| revisions.as_slice()).unwrap_or_default();
+    let history = group
+        .history
+        .iter()
+        .find(|(name, _)| name.as_str() == plugin);
+    let revisions = history
+        .map(|(_, revisions)| revisions.as_slice())
+        .unwrap_or_default();
     let removal = revisions.iter().rposition(|revision| revision.is_removal());
     let after = removal.and_then(|removal| revisions.get(removal + 1));
-    after.filter(|install| install.undo_to.is_none()).map(|install| install.at)
+    after
+        .filter(|install| install.undo_to.is_none())
+        .map(|install| install.at)
 }
 
 /// Whether the configurations of `plugin` must be left alone: the plugin is being removed, installed for the first time,
 /// or was removed.
 pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
-    let Some((_, present)) = group.plugins.iter().find(|(name, _)| name.as_str() == plugin) else {
-        let history = group.history.iter().find(|(name, _)| name.as_str() == plugin);
-        return history.and_then(|(_, revisions)| revisions.last()).is_some_and(|last| last.is_removal());
+    let Some((_, present)) = group
+        .plugins
+        .iter()
+        .find(|(name, _)| name.as_str() == plugin)
+    else {
+        let history = group
+            .history
+            .iter()
+            .find(|(name, _)| name.as_str() == plugin);
+        return history
+            .and_then(|(_, revisions)| revisions.last())
+            .is_some_and(|last| last.is_removal());
     };
-    let operation = present.operation.as_ref().and_then(|id| state.operations.get(id));
+    let operation = present
+        .operation
+        .as_ref()
+        .and_then(|id| state.operations.get(id));
     let may_be_missing =
         present.release.is_none() || operation.is_some_and(|o| o.kind == OperationKind::Remove);
     may_be_missing && !group.configs.finishing.contains_key(plugin)
@@ -168,22 +202,34 @@ pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
 
 /// Whether the operation waits at its end for configurations of its plugin that kctl manages.
 pub(super) fn has_managed(state: &ClusterState, operation: &Operation) -> bool {
-    let Some(group) = state.groups.get(&operation.group) else { return false };
+    let Some(group) = state.groups.get(&operation.group) else {
+        return false;
+    };
     let plugin = operation.plugin.as_str();
-    let has_plugin =
-        |newest: &ConfigRevision| newest.plugins.contains(plugin) && !is_outdated(group, plugin, newest.at);
+    let has_plugin = |newest: &ConfigRevision| {
+        newest.plugins.contains(plugin) && !is_outdated(group, plugin, newest.at)
+    };
     state.feature_level >= Level::FIVE && group.configs.newest().is_some_and(has_plugin)
 }
 
 /// After an operation's last step, asks for a new comparison of the plugin's configurations if they may have to change.
 pub(super) fn begin_finishing(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
-    let Some(operation) = state.operations.get(id) else { return };
+    let Some(operation) = state.operations.get(id) else {
+        return;
+    };
     if operation.current().is_some() || !has_managed(state, operation) {
         return;
     }
-    let Some(group) = state.groups.get_mut(&operation.group) else { return };
-    let Some(former) = former_release(group, operation) else { return };
-    group.configs.finishing.insert(operation.plugin.to_string(), former);
+    let Some(group) = state.groups.get_mut(&operation.group) else {
+        return;
+    };
+    let Some(former) = former_release(group, operation) else {
+        return;
+    };
+    group
+        .configs
+        .finishing
+        .insert(operation.plugin.to_string(), former);
     if let Some((_, grant)) = &mut group.configs.applier {
         *grant = at.grant();
     }
@@ -199,8 +245,8 @@ fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
         // A node fits its declarative file in the same reload.
         OperationKind::Upgrade if group.configs.in_files => None,
         OperationKind::Upgrade if rolls_back => {
-            let may_have_dropped =
-                operation.policy.purpose.goes_back() && !operation.touched(&[StepKind::Restore]).is_empty();
+            let may_have_dropped = operation.policy.purpose.goes_back()
+                && !operation.touched(&[StepKind::Restore]).is_empty();
             may_have_dropped.then_some(operation.release)
         }
         OperationKind::Upgrade => operation.previous,
@@ -209,15 +255,25 @@ fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
 
 /// Call it after the plugin's history has the result of the operation.
 pub(super) fn end_operation(state: &mut ClusterState, operation: &Operation) {
-    let Some(group) = state.groups.get_mut(&operation.group) else { return };
+    let Some(group) = state.groups.get_mut(&operation.group) else {
+        return;
+    };
     let plugin = operation.plugin.to_string();
     group.configs.finishing.remove(&plugin);
     if state.feature_level >= Level::FIVE
         && let Some(at) = reinstalled_at(group, &plugin)
     {
-        let Configs { reinstalled, revisions, .. } = &mut group.configs;
+        let Configs {
+            reinstalled,
+            revisions,
+            ..
+        } = &mut group.configs;
         reinstalled.insert(plugin, at);
-        reinstalled.retain(|plugin, _| revisions.iter().any(|revision| revision.plugins.contains(plugin)));
+        reinstalled.retain(|plugin, _| {
+            revisions
+                .iter()
+                .any(|revision| revision.plugins.contains(plugin))
+        });
     }
 }
 
@@ -229,15 +285,28 @@ pub(super) fn set(
     group: &GroupName,
     revision: ConfigRevision,
 ) -> Result<Vec<Event>, Rejection> {
-    let record = state.groups.get_mut(group).ok_or_else(|| unknown_group(group))?;
+    let record = state
+        .groups
+        .get_mut(group)
+        .ok_or_else(|| unknown_group(group))?;
 
     // Recognize a retry before checking the number: its own first try has already taken that number.
     let configs = &mut record.configs;
-    if let Some(known) = configs.revisions.iter().find(|r| r.request.id == revision.request.id) {
+    if let Some(known) = configs
+        .revisions
+        .iter()
+        .find(|r| r.request.id == revision.request.id)
+    {
         return if known.request == revision.request {
-            Ok(vec![Event::ConfigsSet { group: group.clone(), revision: known.number }])
+            Ok(vec![Event::ConfigsSet {
+                group: group.clone(),
+                revision: known.number,
+            }])
         } else {
-            let message = format!("request id {} belongs to another request", revision.request.id);
+            let message = format!(
+                "request id {} belongs to another request",
+                revision.request.id
+            );
             Err(Rejection::new(Code::REQUEST_ID_REUSED, message)
                 .hint("use a new --request-id for a new request"))
         };
@@ -250,7 +319,11 @@ pub(super) fn set(
     }
 
     let number = revision.number;
-    configs.revisions.push(ConfigRevision { at: at.proposed_at, applied: None, ..revision });
+    configs.revisions.push(ConfigRevision {
+        at: at.proposed_at,
+        applied: None,
+        ..revision
+    });
     let excess = configs.revisions.len().saturating_sub(KEPT);
     configs.revisions.drain(..excess);
 
@@ -259,7 +332,10 @@ pub(super) fn set(
         *grant = at.grant();
     }
     state.generation = at.index;
-    Ok(vec![Event::ConfigsSet { group: group.clone(), revision: number }])
+    Ok(vec![Event::ConfigsSet {
+        group: group.clone(),
+        revision: number,
+    }])
 }
 
 /// # Errors
@@ -271,16 +347,23 @@ pub(super) fn assign(
     node: NodeId,
     replaces: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let member = state.nodes.get(&node).is_some_and(|n| n.group == *group && n.facts.has_admin_api);
+    let member = state
+        .nodes
+        .get(&node)
+        .is_some_and(|n| n.group == *group && n.facts.has_admin_api);
     let record = state.groups.get_mut(group).filter(|_| member);
-    let Some(record) = record.filter(|r| r.configs.applier.as_ref().map(|(_, grant)| *grant) == replaces)
+    let Some(record) =
+        record.filter(|r| r.configs.applier.as_ref().map(|(_, grant)| *grant) == replaces)
     else {
         let message = format!("node {node} cannot write the configurations of group {group}");
         return Err(outdated(message));
     };
     record.configs.applier = Some((node.clone(), at.grant()));
     state.generation = at.index;
-    Ok(vec![Event::ConfigApplierAssigned { group: group.clone(), node }])
+    Ok(vec![Event::ConfigApplierAssigned {
+        group: group.clone(),
+        node,
+    }])
 }
 
 /// # Errors
@@ -294,21 +377,38 @@ pub(super) fn conclude(
     refused: BTreeMap<String, Failure>,
     except: &BTreeSet<String>,
 ) -> Result<Vec<Event>, Rejection> {
-    let same = state.groups.get(group).is_some_and(|g| suspended(state, g) == *except);
+    let same = state
+        .groups
+        .get(group)
+        .is_some_and(|g| suspended(state, g) == *except);
     let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
     let fits = |c: &&mut Configs| c.answers(answer) || Mutant::ConfigAnswerUnchecked.is_planted();
     let superseded = || outdated(format!("group {group} waits for another answer"));
-    let configs = configs.filter(fits).filter(|_| same).ok_or_else(superseded)?;
-    let newest = configs.revisions.last_mut().filter(|r| r.applied.is_none()).ok_or_else(superseded)?;
+    let configs = configs
+        .filter(fits)
+        .filter(|_| same)
+        .ok_or_else(superseded)?;
+    let newest = configs
+        .revisions
+        .last_mut()
+        .filter(|r| r.applied.is_none())
+        .ok_or_else(superseded)?;
     let (revision, count) = (newest.number, refused.len());
     newest.applied = Some(refused);
-    newest.watch.iter_mut().for_each(|watch| watch.written_at = Some(at.proposed_at));
+    newest
+        .watch
+        .iter_mut()
+        .for_each(|watch| watch.written_at = Some(at.proposed_at));
     if let Some((_, grant)) = &mut configs.applier {
         // The leader no longer confirms the task that writes, so what others change from now on stays.
         *grant = at.grant();
     }
     state.generation = at.index;
-    Ok(vec![Event::ConfigsApplied { group: group.clone(), revision, refused: count }])
+    Ok(vec![Event::ConfigsApplied {
+        group: group.clone(),
+        revision,
+        refused: count,
+    }])
 }
 
 /// # Errors
@@ -321,14 +421,25 @@ pub(super) fn conclude_watch(
 ) -> Result<Vec<Event>, Rejection> {
     let is_open = |newest: &&mut ConfigRevision| {
         let gives_up = newest.undo_due().is_some() && outcome.undo_failure.is_some();
-        newest.number == revision && newest.applied.is_some() && (newest.outcome().is_none() || gives_up)
+        newest.number == revision
+            && newest.applied.is_some()
+            && (newest.outcome().is_none() || gives_up)
     };
-    let newest = state.groups.get_mut(group).and_then(|g| g.configs.revisions.last_mut()).filter(is_open);
+    let newest = state
+        .groups
+        .get_mut(group)
+        .and_then(|g| g.configs.revisions.last_mut())
+        .filter(is_open);
     let Some(watch) = newest.and_then(|newest| newest.watch.as_mut()) else {
-        return Err(outdated(format!("revision {revision} of group {group} is not being watched")));
+        return Err(outdated(format!(
+            "revision {revision} of group {group} is not being watched"
+        )));
     };
     watch.outcome = Some(outcome);
-    Ok(vec![Event::ConfigsWatched { group: group.clone(), revision }])
+    Ok(vec![Event::ConfigsWatched {
+        group: group.clone(),
+        revision,
+    }])
 }
 
 /// # Errors
@@ -341,10 +452,14 @@ pub(super) fn record_healed(
     at: Timestamp,
 ) -> Result<Vec<Event>, Rejection> {
     let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
-    let fits = |c: &&mut Configs| c.answers(answer) && c.healed.get(&node).is_none_or(|known| *known < at);
+    let fits =
+        |c: &&mut Configs| c.answers(answer) && c.healed.get(&node).is_none_or(|known| *known < at);
     let Some(configs) = configs.filter(fits) else {
         return Err(outdated(format!("group {group} waits for another answer")));
     };
     configs.healed.insert(node.clone(), at);
-    Ok(vec![Event::ConfigsHealed { group: group.clone(), node }])
+    Ok(vec![Event::ConfigsHealed {
+        group: group.clone(),
+        node,
+    }])
 }

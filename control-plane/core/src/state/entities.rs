@@ -32,9 +32,14 @@ pub(super) fn assign_applier(
     let fits = operation.entity_work().is_some()
         && operation.applier.as_ref().map(|a| a.grant) == replaces
         && !operation.phase.has_ended()
-        && state.nodes.get(&node).is_some_and(|n| n.group == operation.group && n.facts.has_admin_api);
+        && state
+            .nodes
+            .get(&node)
+            .is_some_and(|n| n.group == operation.group && n.facts.has_admin_api);
     if !fits {
-        return Err(outdated(format!("node {node} cannot work on entities for operation {id}")));
+        return Err(outdated(format!(
+            "node {node} cannot work on entities for operation {id}"
+        )));
     }
 
     if let Some(operation) = state.operations.get_mut(id) {
@@ -46,17 +51,26 @@ pub(super) fn assign_applier(
         replaced.remove(&node);
         // An ephemeral node that is forgotten has no lease any more.
         replaced.retain(|former, _| operation.churn.is_none() || state.nodes.contains_key(former));
-        operation.applier = Some(Applier { node: node.clone(), grant: at.grant(), replaced });
+        operation.applier = Some(Applier {
+            node: node.clone(),
+            grant: at.grant(),
+            replaced,
+        });
         hand_on(operation, at);
     }
 
     state.generation = at.index;
-    Ok(vec![Event::ApplierAssigned { operation: id.to_owned(), node }])
+    Ok(vec![Event::ApplierAssigned {
+        operation: id.to_owned(),
+        node,
+    }])
 }
 
 /// Gives the applier a new grant, because its task has changed. Reports about the former task prove nothing any more.
 pub(super) fn hand_on(operation: &mut Operation, at: LogStamp) {
-    let Some(applier) = &mut operation.applier else { return };
+    let Some(applier) = &mut operation.applier else {
+        return;
+    };
     applier.grant = at.grant();
     let own = |step: &&mut Step| matches!(step.kind, StepKind::Detach | StepKind::Attach);
     if let Some(step) = operation.steps.get_mut(operation.cursor).filter(own) {
@@ -92,8 +106,9 @@ pub(super) fn record(
         return Err(outdated(format!("operation {id} is not at a detach step")));
     }
     let Some(saved) = saved else {
-        let message =
-            format!("the entities of operation {id} were not saved, so they could not be re-created later");
+        let message = format!(
+            "the entities of operation {id} were not saved, so they could not be re-created later"
+        );
         return Err(outdated(message).hint("update the agents"));
     };
     if operation.entities.len() + entities.len() > MAX_ENTITIES {
@@ -113,7 +128,10 @@ pub(super) fn record(
     operation.saved.push(saved);
     hand_on(operation, at);
     state.generation = at.index;
-    Ok(vec![Event::EntitiesRecorded { operation: id.to_owned(), count }])
+    Ok(vec![Event::EntitiesRecorded {
+        operation: id.to_owned(),
+        count,
+    }])
 }
 
 pub(super) fn conclude_attach(
@@ -138,7 +156,10 @@ pub(super) fn conclude_attach(
     pass(operation, at, from, summary);
     super::configs::begin_finishing(state, at, id);
     state.generation = at.index;
-    Ok(vec![Event::EntitiesAttached { operation: id.to_owned(), refused: count }])
+    Ok(vec![Event::EntitiesAttached {
+        operation: id.to_owned(),
+        refused: count,
+    }])
 }
 
 pub(super) fn mint_key(state: &mut ClusterState, key: SealingKey) -> Result<Vec<Event>, Rejection> {

@@ -29,7 +29,11 @@ use crate::desired::node_spec;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EphemeralChange {
     /// Creates a new record for the node. `replaces` is `Node.since` of its present record, or zero if it has none.
-    Arrive { agent: EphemeralAgent, facts: NodeFacts, replaces: Grant },
+    Arrive {
+        agent: EphemeralAgent,
+        facts: NodeFacts,
+        replaces: Grant,
+    },
     /// Operations go on without the silent node.
     Excuse {
         start: AgentStart,
@@ -73,16 +77,27 @@ pub(super) fn change(
     node: NodeId,
     change: EphemeralChange,
 ) -> Result<Vec<Event>, Rejection> {
-    let done = Event::NodeChanged { node: node.clone(), verb: change.verb().into() };
+    let done = Event::NodeChanged {
+        node: node.clone(),
+        verb: change.verb().into(),
+    };
     match change {
-        EphemeralChange::Arrive { agent, facts, replaces } => {
+        EphemeralChange::Arrive {
+            agent,
+            facts,
+            replaces,
+        } => {
             check_arrival(state, &node, &agent, replaces)?;
             arrive(state, at, &node, agent, facts);
         }
         EphemeralChange::Excuse { start, is_absent } => {
             check_start(state, &node, &start)?;
             churn::depart(state, at, &node, Departure::Silent);
-            if let Some(ephemeral) = state.nodes.get_mut(&node).and_then(|record| record.ephemeral.as_mut()) {
+            if let Some(ephemeral) = state
+                .nodes
+                .get_mut(&node)
+                .and_then(|record| record.ephemeral.as_mut())
+            {
                 ephemeral.silent_since.get_or_insert(at.proposed_at);
                 ephemeral.is_absent = is_absent;
             }
@@ -91,7 +106,11 @@ pub(super) fn change(
             check_start(state, &node, &start)?;
             churn::depart(state, at, &node, cause);
             // The decision of a person holds also if the node returns.
-            if state.nodes.get(&node).is_some_and(|record| record.leaving.is_some()) {
+            if state
+                .nodes
+                .get(&node)
+                .is_some_and(|record| record.leaving.is_some())
+            {
                 maintenance::remove(state, at, &node);
             } else {
                 maintenance::erase(state, &node);
@@ -109,12 +128,17 @@ pub(super) fn change(
 
 /// Rejects a decision about a node whose agent has started again since, or was replaced.
 fn check_start(state: &ClusterState, node: &NodeId, start: &AgentStart) -> Result<(), Rejection> {
-    let known = state.nodes.get(node).filter(|known| known.ephemeral.is_some());
+    let known = state
+        .nodes
+        .get(node)
+        .filter(|known| known.ephemeral.is_some());
     let is_same = known.map(|known| known.nonce == start.nonce && known.boot <= start.boot);
     if is_same.is_some_and(|is_same| is_same || Mutant::StaleGoodbyeCounts.is_planted()) {
         return Ok(());
     }
-    Err(outdated(format!("this start of the agent of {node} is no longer registered")))
+    Err(outdated(format!(
+        "this start of the agent of {node} is no longer registered"
+    )))
 }
 
 fn check_arrival(
@@ -129,20 +153,38 @@ fn check_arrival(
     }
     registration::check_not_gone(state, node, &agent.start.nonce)?;
 
-    let Some(known) = state.nodes.get(node) else { return Ok(()) };
+    let Some(known) = state.nodes.get(node) else {
+        return Ok(());
+    };
     if known.ephemeral.is_none() && known.nonce != agent.start.nonce {
         return Err(registration::in_use(node));
     }
     registration::check_group(node, known, &agent.group)
 }
 
-fn arrive(state: &mut ClusterState, at: LogStamp, node: &NodeId, agent: EphemeralAgent, facts: NodeFacts) {
-    let EphemeralAgent { group, start, forget_after_ms, plugins } = agent;
+fn arrive(
+    state: &mut ClusterState,
+    at: LogStamp,
+    node: &NodeId,
+    agent: EphemeralAgent,
+    facts: NodeFacts,
+) {
+    let EphemeralAgent {
+        group,
+        start,
+        forget_after_ms,
+        plugins,
+    } = agent;
     churn::depart(state, at, node, Departure::Replaced);
     let former = maintenance::erase(state, node).filter(|former| former.nonce == start.nonce);
 
-    let mut record = registration::new_node(state, at, group.clone(), start.nonce, start.boot, facts);
-    record.ephemeral = Some(Ephemeral { forget_after_ms, silent_since: None, is_absent: false });
+    let mut record =
+        registration::new_node(state, at, group.clone(), start.nonce, start.boot, facts);
+    record.ephemeral = Some(Ephemeral {
+        forget_after_ms,
+        silent_since: None,
+        is_absent: false,
+    });
     if let Some(former) = former {
         (record.hold, record.leaving) = (former.hold, former.leaving);
     }
@@ -153,7 +195,10 @@ fn arrive(state: &mut ClusterState, at: LogStamp, node: &NodeId, agent: Ephemera
     if !Mutant::ReturnerKeepsRemoved.is_planted() {
         for plugin in strays(state, node, &group, &plugins) {
             let leftovers = &mut state.groups.entry(group.clone()).or_default().leftovers;
-            leftovers.entry(plugin).or_default().insert(node.clone(), at.grant());
+            leftovers
+                .entry(plugin)
+                .or_default()
+                .insert(node.clone(), at.grant());
         }
     }
 }
@@ -168,8 +213,14 @@ pub(crate) fn strays(
     let spec = node_spec(state, node);
     // A removal that names the node takes the plugin away in the right order.
     let is_being_removed = |plugin: &PluginName| {
-        let removal = state.operation_on(group, plugin).filter(|o| o.kind == OperationKind::Remove);
-        removal.is_some_and(|o| o.steps.iter().any(|step| !step.is_over() && step.nodes.contains_key(node)))
+        let removal = state
+            .operation_on(group, plugin)
+            .filter(|o| o.kind == OperationKind::Remove);
+        removal.is_some_and(|o| {
+            o.steps
+                .iter()
+                .any(|step| !step.is_over() && step.nodes.contains_key(node))
+        })
     };
     plugins
         .iter()
@@ -180,9 +231,17 @@ pub(crate) fn strays(
 
 /// An excerpt of the state in which the agent is registered, to compute the plugins of a node that cannot register or does not
 /// want to.
-pub(crate) fn as_if_arrived(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> ClusterState {
+pub(crate) fn as_if_arrived(
+    state: &ClusterState,
+    node: &NodeId,
+    agent: EphemeralAgent,
+) -> ClusterState {
     let mut copy = excerpt(state, node, &agent.group);
-    let at = LogStamp { index: state.generation, offset: 0, proposed_at: state.clock };
+    let at = LogStamp {
+        index: state.generation,
+        offset: 0,
+        proposed_at: state.clock,
+    };
     arrive(&mut copy, at, node, agent, NodeFacts::default());
     copy
 }
@@ -193,20 +252,33 @@ fn excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterSta
         from: &BTreeMap<K, V>,
         keys: impl IntoIterator<Item = &'a K>,
     ) -> BTreeMap<K, V> {
-        keys.into_iter().filter_map(|key| Some((key.clone(), from.get(key)?.clone()))).collect()
+        keys.into_iter()
+            .filter_map(|key| Some((key.clone(), from.get(key)?.clone())))
+            .collect()
     }
 
     let groups = pick(&state.groups, [group]);
     let plugins = || groups.values().flat_map(|group| group.plugins.values());
-    let operations = pick(&state.operations, plugins().filter_map(|plugin| plugin.operation.as_ref()));
+    let operations = pick(
+        &state.operations,
+        plugins().filter_map(|plugin| plugin.operation.as_ref()),
+    );
 
     let installed = plugins().filter_map(|plugin| plugin.release.as_ref());
-    let changing = operations.values().flat_map(|o| o.previous.iter().chain([&o.release]));
+    let changing = operations
+        .values()
+        .flat_map(|o| o.previous.iter().chain([&o.release]));
     let releases = pick(&state.releases, installed.chain(changing));
 
     // The node's place in a removal depends on which other nodes have an Admin API.
-    let steps = operations.values().flat_map(|o| &o.steps).filter(|step| step.kind == StepKind::Disable);
-    let nodes = pick(&state.nodes, steps.flat_map(|step| step.nodes.keys()).chain([node]));
+    let steps = operations
+        .values()
+        .flat_map(|o| &o.steps)
+        .filter(|step| step.kind == StepKind::Disable);
+    let nodes = pick(
+        &state.nodes,
+        steps.flat_map(|step| step.nodes.keys()).chain([node]),
+    );
 
     ClusterState {
         epoch: state.epoch,

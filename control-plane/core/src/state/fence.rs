@@ -20,7 +20,13 @@ pub fn grant(state: &ClusterState, operation: &Operation, from: usize) -> Option
     let admin = |node| has_admin_api(&state.nodes, node);
     let asks = operation.steps[from].kind == StepKind::Disable
         && (next.kind == StepKind::Purge || !next.nodes.keys().any(admin));
-    let applier = || operation.applier.as_ref().map(|a| a.grant).unwrap_or_default();
+    let applier = || {
+        operation
+            .applier
+            .as_ref()
+            .map(|a| a.grant)
+            .unwrap_or_default()
+    };
     asks.then(applier)
 }
 
@@ -32,10 +38,15 @@ pub(super) fn check(
     from: usize,
     scanned: Option<Grant>,
 ) -> Result<(), Rejection> {
-    let Some((asked, scanned)) = grant(state, operation, from).zip(scanned) else { return Ok(()) };
+    let Some((asked, scanned)) = grant(state, operation, from).zip(scanned) else {
+        return Ok(());
+    };
     if asked == scanned {
         return Ok(());
     }
-    let message = format!("operation {}: one more scan for plugin configurations is needed", operation.id);
+    let message = format!(
+        "operation {}: one more scan for plugin configurations is needed",
+        operation.id
+    );
     Err(outdated(message))
 }

@@ -24,11 +24,15 @@ pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
     if let Some((first, node)) = stores.next() {
         let same = |n: &Node| n.facts.datastore == node.facts.datastore;
         if let Some((other, _)) = stores.find(|(_, n)| !same(n)) {
-            let message = format!("nodes {first} and {other} of group {group} use different databases");
+            let message =
+                format!("nodes {first} and {other} of group {group} use different databases");
             return Err(wrong(message).hint("put nodes that share a database in one group"));
         }
         let shares = record.is_some_and(|g| g.shares_database);
-        let mut others = state.nodes.iter().filter(|(_, n)| !shares && &n.group != group);
+        let mut others = state
+            .nodes
+            .iter()
+            .filter(|(_, n)| !shares && &n.group != group);
         if let Some((other, there)) = others.find(|(_, n)| same(n)) {
             let message = format!(
                 "node {first} of group {group} and node {other} of group {} use the same database, so both get the same \
@@ -44,7 +48,10 @@ pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
     let present = state.staying_in(group).count();
     match record.and_then(|g| g.expected_nodes) {
         Some(expected) if present != expected as usize => {
-            let (nodes, are) = (plural::count(present, "node"), plural::verb(expected, "are"));
+            let (nodes, are) = (
+                plural::count(present, "node"),
+                plural::verb(expected, "are"),
+            );
             let message = format!("group {group} has {nodes}, but {expected} {are} expected");
             Err(Fault::new(Code::UNEXPECTED_NODES, message).hint(format!(
                 "find the difference: kctl node list; or change the number: kctl group set {group} --expect-nodes {present}"

@@ -62,8 +62,11 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
     }
 
     let removes = operation.kind == OperationKind::Remove;
-    let (entities, saved) =
-        if removes { (operation.entities.clone(), operation.saved.clone()) } else { Default::default() };
+    let (entities, saved) = if removes {
+        (operation.entities.clone(), operation.saved.clone())
+    } else {
+        Default::default()
+    };
     revisions.push(Revision {
         number,
         kind: operation.kind,
@@ -85,14 +88,24 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
         revisions.remove(0);
     }
     while group.history.len() > KEPT_HISTORIES {
-        let gone = group.history.iter().filter(|(name, _)| !group.plugins.contains_key(*name));
-        let oldest = gone.min_by_key(|(name, revisions)| (revisions.last().map(|r| r.at), (*name).clone()));
-        let Some(oldest) = oldest.map(|(name, _)| name.clone()) else { break };
+        let gone = group
+            .history
+            .iter()
+            .filter(|(name, _)| !group.plugins.contains_key(*name));
+        let oldest =
+            gone.min_by_key(|(name, revisions)| (revisions.last().map(|r| r.at), (*name).clone()));
+        let Some(oldest) = oldest.map(|(name, _)| name.clone()) else {
+            break;
+        };
         group.history.remove(&oldest);
     }
 }
 
 /// The newest revision, if it is a removal that deleted entities.
 pub fn taken_away<'a>(group: &'a Group, plugin: &PluginName) -> Option<&'a Revision> {
-    group.history.get(plugin)?.last().filter(|r| r.is_removal() && !r.entities.is_empty())
+    group
+        .history
+        .get(plugin)?
+        .last()
+        .filter(|r| r.is_removal() && !r.entities.is_empty())
 }

@@ -30,14 +30,22 @@ impl Plugin {
 
 impl Revision {
     pub fn installed(&self) -> InstalledRelease<'_> {
-        InstalledRelease { release: self.release, method: &self.method, set_nginx: self.set_nginx }
+        InstalledRelease {
+            release: self.release,
+            method: &self.method,
+            set_nginx: self.set_nginx,
+        }
     }
 }
 
 impl Operation {
     /// What the operation installs or removes.
     pub fn subject(&self) -> InstalledRelease<'_> {
-        InstalledRelease { release: self.release, method: &self.method, set_nginx: self.set_nginx }
+        InstalledRelease {
+            release: self.release,
+            method: &self.method,
+            set_nginx: self.set_nginx,
+        }
     }
 
     /// What nodes had before the operation.
@@ -58,7 +66,11 @@ impl Operation {
 impl ClusterState {
     /// The reference that agents get. `None` if the release is not registered.
     pub fn release_ref(&self, installed: InstalledRelease<'_>) -> Option<ReleaseRef> {
-        let InstalledRelease { release, method, set_nginx } = installed;
+        let InstalledRelease {
+            release,
+            method,
+            set_nginx,
+        } = installed;
         self.releases.get(&release).map(|found| ReleaseRef {
             version: found.version.clone(),
             digest: release,

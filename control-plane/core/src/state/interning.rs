@@ -20,8 +20,15 @@ pub(super) fn steps(nodes: &BTreeMap<NodeId, Node>, steps: &mut [Step]) {
 
 pub(super) fn target(nodes: &BTreeMap<NodeId, Node>, target: &mut Target) {
     if let Target::Nodes(named) = target {
-        let known = |node: NodeId| nodes.get_key_value(&node).map_or(node, |(known, _)| known.clone());
-        *named = std::mem::take(named).into_iter().map(known).collect::<BTreeSet<_>>();
+        let known = |node: NodeId| {
+            nodes
+                .get_key_value(&node)
+                .map_or(node, |(known, _)| known.clone())
+        };
+        *named = std::mem::take(named)
+            .into_iter()
+            .map(known)
+            .collect::<BTreeSet<_>>();
     }
 }
 
@@ -42,7 +49,8 @@ impl ClusterState {
     /// # Errors
     /// `FEATURE_LEVEL`.
     pub fn check_level(bytes: &[u8]) -> Result<(), Fault> {
-        Level(bytes.first().copied().unwrap_or_default().into()).check_supported("the cluster's state")
+        Level(bytes.first().copied().unwrap_or_default().into())
+            .check_supported("the cluster's state")
     }
 
     /// Decodes a state that [`encoded`](Self::encoded) wrote.
@@ -60,7 +68,13 @@ impl ClusterState {
     /// Makes a decoded state as small as the one that was encoded. This also holds if the member that encoded it kept
     /// the details of more operations.
     fn settle_in(&mut self) {
-        let Self { nodes, groups, operations, audit, .. } = self;
+        let Self {
+            nodes,
+            groups,
+            operations,
+            audit,
+            ..
+        } = self;
         for node in nodes.values_mut() {
             if let Some((group, _)) = groups.get_key_value(&node.group) {
                 node.group = group.clone();
@@ -71,8 +85,15 @@ impl ClusterState {
             target(nodes, &mut operation.target);
         }
         for group in groups.values_mut() {
-            group.plugins.values_mut().for_each(|plugin| target(nodes, &mut plugin.target));
-            group.history.values_mut().flatten().for_each(|revision| target(nodes, &mut revision.target));
+            group
+                .plugins
+                .values_mut()
+                .for_each(|plugin| target(nodes, &mut plugin.target));
+            group
+                .history
+                .values_mut()
+                .flatten()
+                .for_each(|revision| target(nodes, &mut revision.target));
         }
         audit.share();
         lifecycle::forget_details(self);

@@ -19,7 +19,8 @@ pub(super) use abort::roll_back;
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, RequestRecord};
 use super::operation::{
-    Intervention, InterventionNote, MAX_NOTES, Operation, OperationPause, PauseCause, Phase, RequestKey,
+    Intervention, InterventionNote, MAX_NOTES, Operation, OperationPause, PauseCause, Phase,
+    RequestKey,
 };
 use super::progress::{at_step, edit};
 use super::rejections::{id_reused, outdated};
@@ -33,7 +34,10 @@ pub(super) fn intervene(
     what: Intervention,
 ) -> Result<Vec<Event>, Rejection> {
     let verb = what.as_str().to_owned();
-    let done = Event::Intervened { operation: id.to_owned(), verb: verb.clone() };
+    let done = Event::Intervened {
+        operation: id.to_owned(),
+        verb: verb.clone(),
+    };
 
     // Recognize a retry first: its own first try may have ended the operation.
     if let Some(record) = state.requests.get(&request.id) {
@@ -51,13 +55,16 @@ pub(super) fn intervene(
     }
     if !has_room_for(state, operation, &what) {
         let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
-        return Err(
-            Rejection::new(Code::RESOURCE_EXHAUSTED, message).hint(format!("kctl operation abort {id}"))
-        );
+        return Err(Rejection::new(Code::RESOURCE_EXHAUSTED, message)
+            .hint(format!("kctl operation abort {id}")));
     }
 
-    let note =
-        InterventionNote { at: at.proposed_at, verb, node: what.node().cloned(), reason: reason.clone() };
+    let note = InterventionNote {
+        at: at.proposed_at,
+        verb,
+        node: what.node().cloned(),
+        reason: reason.clone(),
+    };
     let mut events = vec![done];
     match what {
         Intervention::Pause => pace::pause(state, at, id, reason)?,
@@ -75,19 +82,30 @@ pub(super) fn intervene(
     if let Some(operation) = state.operations.get_mut(id) {
         operation.interventions.notes.push(note);
     }
-    state.requests.insert(request.id, RequestRecord { body: request.body, operation: id.to_owned() });
+    state.requests.insert(
+        request.id,
+        RequestRecord {
+            body: request.body,
+            operation: id.to_owned(),
+        },
+    );
     Ok(events)
 }
 
 /// Whether the operation may get one more note. The limit does not hold up a rescue, whose notes are limited anyway: one for
 /// the abort, and one for each node.
-pub(crate) fn has_room_for(state: &ClusterState, operation: &Operation, what: &Intervention) -> bool {
+pub(crate) fn has_room_for(
+    state: &ClusterState,
+    operation: &Operation,
+    what: &Intervention,
+) -> bool {
     let rescues = match what {
         Intervention::Abort { .. } => true,
         Intervention::Excuse { .. } => operation.purpose() == Purpose::Rescue,
         _ => false,
     };
-    operation.interventions.notes.len() < MAX_NOTES || (rescues && state.feature_level >= Level::FIVE)
+    operation.interventions.notes.len() < MAX_NOTES
+        || (rescues && state.feature_level >= Level::FIVE)
 }
 
 /// Pauses the operation because its policy says so.
@@ -101,7 +119,9 @@ pub(super) fn hold(
     let operation = at_step(state, id, from)?;
     let fits = operation.phase == Phase::Progressing
         && match &cause {
-            PauseCause::Wave(_) | PauseCause::Step(_) => operation.asks_after(from).as_ref() == Some(&cause),
+            PauseCause::Wave(_) | PauseCause::Step(_) => {
+                operation.asks_after(from).as_ref() == Some(&cause)
+            }
             PauseCause::Failure(_) => true,
             PauseCause::Person { .. } => false,
         };
@@ -114,13 +134,24 @@ pub(super) fn hold(
         PauseCause::Step(kind) => format!("after {}", kind.as_str()),
         PauseCause::Person { reason } => reason.clone(),
     };
-    let note = InterventionNote { at: at.proposed_at, verb: "hold".into(), node: None, reason };
+    let note = InterventionNote {
+        at: at.proposed_at,
+        verb: "hold".into(),
+        node: None,
+        reason,
+    };
     let operation = edit(state, id)?;
     put_on_hold(operation, at, cause);
     operation.interventions.notes.push(note);
     // A person who lets it continue accepts the nodes that have vanished so far.
-    operation.churn.iter_mut().for_each(|churn| churn.vanished.clear());
-    Ok(vec![Event::Held { operation: id.to_owned(), step: from }])
+    operation
+        .churn
+        .iter_mut()
+        .for_each(|churn| churn.vanished.clear());
+    Ok(vec![Event::Held {
+        operation: id.to_owned(),
+        step: from,
+    }])
 }
 
 /// A rejection that the operation's status explains.
@@ -130,7 +161,10 @@ fn see_status(id: &OperationId, code: Code, message: String) -> Rejection {
 
 fn put_on_hold(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
     operation.phase = Phase::Paused;
-    operation.interventions.hold = Some(OperationPause { cause, since: at.proposed_at });
+    operation.interventions.hold = Some(OperationPause {
+        cause,
+        since: at.proposed_at,
+    });
 }
 
 /// Lets a paused operation continue, whatever the cause was.
@@ -138,7 +172,10 @@ fn release(operation: &mut Operation) {
     operation.phase = Phase::Progressing;
     operation.interventions.hold = None;
     // The person has seen which nodes vanished. They must not stop the operation again.
-    operation.churn.iter_mut().for_each(|churn| churn.vanished.clear());
+    operation
+        .churn
+        .iter_mut()
+        .for_each(|churn| churn.vanished.clear());
 }
 
 fn rolling_back(operation: &Operation) -> Result<(), Rejection> {

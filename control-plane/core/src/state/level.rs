@@ -17,7 +17,10 @@ use super::rejections::outdated;
 impl ClusterState {
     /// The state of a new cluster whose members all run this build.
     pub fn current() -> Self {
-        Self { feature_level: Level::SUPPORTED, ..Self::default() }
+        Self {
+            feature_level: Level::SUPPORTED,
+            ..Self::default()
+        }
     }
 
     /// The level that all members are known to support. Level 2 was never recorded, but its data proves it.
@@ -25,10 +28,14 @@ impl ClusterState {
         if self.feature_level > Level::TWO {
             return self.feature_level;
         }
-        let is_used = |group: &Group| group.configs != Configs::default() || !group.signers.is_empty();
+        let is_used =
+            |group: &Group| group.configs != Configs::default() || !group.signers.is_empty();
         let has_second = self.access.is_secured()
             || self.groups.values().any(is_used)
-            || self.releases.values().any(|release| !release.signatures.is_empty());
+            || self
+                .releases
+                .values()
+                .any(|release| !release.signatures.is_empty());
         if has_second { Level::TWO } else { Level::ONE }
     }
 
@@ -50,17 +57,28 @@ impl Command {
             Self::RegisterRelease { release } if release.origin.is_some() => Level::THREE,
             Self::RegisterRelease { release } if !release.signatures.is_empty() => Level::TWO,
             Self::StartOperation { operation } => of_operation(operation),
-            Self::StartBatch { operations } => operations.iter().map(of_operation).max().unwrap_or_default(),
+            Self::StartBatch { operations } => operations
+                .iter()
+                .map(of_operation)
+                .max()
+                .unwrap_or_default(),
             Self::ChangeNode { change, .. } => of_node_change(change),
             Self::ChangeGroup { change, .. } => of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
-            Self::Intervene { what: Intervention::Undo, .. } => Level::FIVE,
+            Self::Intervene {
+                what: Intervention::Undo,
+                ..
+            } => Level::FIVE,
             Self::SetConfigs { revision, .. } if revision.watch.is_some() => Level::FOUR,
             Self::ConcludeWatch { .. }
-            | Self::ChangeEphemeral { change: EphemeralChange::Excuse { is_absent: true, .. }, .. } => {
-                Level::FOUR
-            }
+            | Self::ChangeEphemeral {
+                change:
+                    EphemeralChange::Excuse {
+                        is_absent: true, ..
+                    },
+                ..
+            } => Level::FOUR,
             Self::ChangeSealingKey { .. } | Self::ChangeEphemeral { .. } => Level::THREE,
             Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
             Self::SetConfigs { .. }
@@ -95,9 +113,15 @@ fn of_operation(operation: &Operation) -> Level {
     match operation {
         Operation { policy, .. } if !policy.purpose.is_change() => Level::FIVE,
         Operation { policy, .. } if !policy.accept.is_empty() || policy.configs_gone => Level::FOUR,
-        Operation { policy, kind: OperationKind::Remove, .. } if policy.watches() => Level::FOUR,
+        Operation {
+            policy,
+            kind: OperationKind::Remove,
+            ..
+        } if policy.watches() => Level::FOUR,
         Operation { policy, .. } if policy.watches() || policy.urgent => Level::THREE,
-        Operation { force_config: true, .. } => Level::TWO,
+        Operation {
+            force_config: true, ..
+        } => Level::TWO,
         _ => Level::ONE,
     }
 }
@@ -130,7 +154,10 @@ fn of_group_change(change: &GroupChange) -> Level {
 
 pub(super) fn raise(state: &mut ClusterState, level: Level) -> Result<Vec<Event>, Rejection> {
     if level <= state.feature_level {
-        let message = format!("the cluster has feature level {} already", state.feature_level);
+        let message = format!(
+            "the cluster has feature level {} already",
+            state.feature_level
+        );
         return Err(outdated(message));
     }
     state.feature_level = level;

@@ -109,9 +109,12 @@ impl NodeChange {
         match self {
             Self::Hold { .. } | Self::Unhold | Self::Reconcile | Self::Stay => String::new(),
             Self::LeaveWithPlugins => "keeps its plugins".into(),
-            Self::Decommission { attested } => {
-                if *attested { "attested to be gone" } else { "once it is empty" }.into()
+            Self::Decommission { attested } => if *attested {
+                "attested to be gone"
+            } else {
+                "once it is empty"
             }
+            .into(),
             Self::Forget { proof, .. } => proof.clone(),
             Self::Readmit { boot, .. } => format!("start {boot}"),
         }
@@ -139,9 +142,16 @@ impl GroupChange {
             Self::Windows(windows) => super::audit::list(windows),
             Self::Expect(nodes) => nodes.map_or_else(|| "any number".into(), |n| n.to_string()),
             Self::SharesDatabase(shares) => if *shares { "shared" } else { "its own" }.into(),
-            Self::ConfigsInFiles(own) => if *own { "written by kctl" } else { "left to its owner" }.into(),
+            Self::ConfigsInFiles(own) => if *own {
+                "written by kctl"
+            } else {
+                "left to its owner"
+            }
+            .into(),
             Self::HealConfigs(heal) => if *heal { "heal" } else { "report" }.into(),
-            Self::SecretFields { plugin, paths } => format!("{plugin}: {}", super::audit::list(paths)),
+            Self::SecretFields { plugin, paths } => {
+                format!("{plugin}: {}", super::audit::list(paths))
+            }
             Self::Signers(keys) => super::audit::list(keys),
         }
     }
@@ -154,7 +164,9 @@ pub fn unknown(node: &NodeId) -> Rejection {
 
 /// Whether the node already is as `change` wants it.
 pub(super) fn is_so(state: &ClusterState, node: &NodeId, change: &NodeChange) -> bool {
-    let Some(record) = state.nodes.get(node) else { return false };
+    let Some(record) = state.nodes.get(node) else {
+        return false;
+    };
     match change {
         NodeChange::Hold { drain } => record.hold.as_ref().is_some_and(|h| h.drain == *drain),
         NodeChange::Unhold => record.hold.is_none(),
@@ -178,9 +190,11 @@ pub(super) fn is_group_so(state: &ClusterState, group: &GroupName, change: &Grou
         GroupChange::SharesDatabase(shares) => g.shares_database == *shares,
         GroupChange::HealConfigs(heal) => g.configs.heal == *heal,
         GroupChange::ConfigsInFiles(own) => g.configs.in_files == *own,
-        GroupChange::SecretFields { plugin, paths } => {
-            g.configs.secrets.get(plugin).map_or(paths.is_empty(), |known| known == paths)
-        }
+        GroupChange::SecretFields { plugin, paths } => g
+            .configs
+            .secrets
+            .get(plugin)
+            .map_or(paths.is_empty(), |known| known == paths),
         GroupChange::Signers(keys) => g.signers == *keys,
     })
 }
@@ -192,7 +206,10 @@ pub(super) fn change_node(
     change: NodeChange,
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {
-    let done = Event::NodeChanged { node: node.clone(), verb: change.verb().into() };
+    let done = Event::NodeChanged {
+        node: node.clone(),
+        verb: change.verb().into(),
+    };
     if is_so(state, &node, &change) {
         return Ok(vec![done]);
     }
@@ -200,17 +217,32 @@ pub(super) fn change_node(
     match change {
         NodeChange::Hold { drain } => {
             let record = state.nodes.get_mut(&node).ok_or_else(|| unknown(&node))?;
-            record.hold = Some(Hold { reason, since: at.proposed_at, drain });
+            record.hold = Some(Hold {
+                reason,
+                since: at.proposed_at,
+                drain,
+            });
         }
-        NodeChange::Unhold => state.nodes.get_mut(&node).ok_or_else(|| unknown(&node))?.hold = None,
+        NodeChange::Unhold => {
+            state
+                .nodes
+                .get_mut(&node)
+                .ok_or_else(|| unknown(&node))?
+                .hold = None
+        }
         NodeChange::Reconcile => {
-            state.nodes.get_mut(&node).ok_or_else(|| unknown(&node))?.anew = Some(at.grant());
+            state
+                .nodes
+                .get_mut(&node)
+                .ok_or_else(|| unknown(&node))?
+                .anew = Some(at.grant());
         }
         NodeChange::Decommission { attested } => decommission(state, at, &node, attested, reason)?,
         NodeChange::LeaveWithPlugins => {
             // In the middle of an operation, the node might keep a release that is rolled back, or half a removal.
-            let involves =
-                |o: &Operation| o.nodes().contains(&node) && !o.interventions.excused.contains_key(&node);
+            let involves = |o: &Operation| {
+                o.nodes().contains(&node) && !o.interventions.excused.contains_key(&node)
+            };
             no_operation(state, &node, involves)?;
             leave(state, at, &node, reason, true);
         }
@@ -268,8 +300,12 @@ fn decommission(
             "{node} is the last node of operation {}; without it, the operation has nothing to do",
             operation.id
         );
-        return Err(Rejection::new(Code::EXCUSE_LAST_NODE, message)
-            .hint(format!("wait until it ends, or kctl operation abort {}", operation.id)));
+        return Err(
+            Rejection::new(Code::EXCUSE_LAST_NODE, message).hint(format!(
+                "wait until it ends, or kctl operation abort {}",
+                operation.id
+            )),
+        );
     }
 
     if attested {
@@ -280,12 +316,22 @@ fn decommission(
     Ok(())
 }
 
-fn leave(state: &mut ClusterState, at: LogStamp, node: &NodeId, reason: String, keeps_plugins: bool) {
+fn leave(
+    state: &mut ClusterState,
+    at: LogStamp,
+    node: &NodeId,
+    reason: String,
+    keeps_plugins: bool,
+) {
     if let Some(record) = state.nodes.get_mut(node) {
         // A held node could neither remove its plugins nor return to its load balancer.
         record.hold = None;
-        record.leaving =
-            Some(Decommissioning { grant: at.grant(), since: at.proposed_at, reason, keeps_plugins });
+        record.leaving = Some(Decommissioning {
+            grant: at.grant(),
+            since: at.proposed_at,
+            reason,
+            keeps_plugins,
+        });
     }
     release_from_operations(state, at, node);
 }
@@ -297,13 +343,20 @@ fn no_operation(
     matters: impl Fn(&Operation) -> bool,
 ) -> Result<(), Rejection> {
     let group = &state.nodes.get(node).ok_or_else(|| unknown(node))?.group;
-    let Some(operation) = state.live_operations().find(|o| o.group == *group && matters(o)) else {
+    let Some(operation) = state
+        .live_operations()
+        .find(|o| o.group == *group && matters(o))
+    else {
         return Ok(());
     };
-    let message =
-        format!("operation {} is changing {} in the group of node {node}", operation.id, operation.plugin);
-    Err(Rejection::new(Code::PLUGIN_BUSY, message)
-        .hint(format!("repeat this when it has ended: kctl operation status {} -w", operation.id)))
+    let message = format!(
+        "operation {} is changing {} in the group of node {node}",
+        operation.id, operation.plugin
+    );
+    Err(Rejection::new(Code::PLUGIN_BUSY, message).hint(format!(
+        "repeat this when it has ended: kctl operation status {} -w",
+        operation.id
+    )))
 }
 
 /// Removes a leaving or removed node from all steps that are not over, so that no barrier waits for it. Steps that are
@@ -311,8 +364,14 @@ fn no_operation(
 /// count as proofs of a new node with the same name.
 fn release_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
     let is_there = state.nodes.contains_key(node);
-    for operation in state.operations.values_mut().filter(|o| !o.phase.has_ended()) {
-        release(operation, at, node, |entry| !is_there || entry.verdict != Some(Verdict::Verified));
+    for operation in state
+        .operations
+        .values_mut()
+        .filter(|o| !o.phase.has_ended())
+    {
+        release(operation, at, node, |entry| {
+            !is_there || entry.verdict != Some(Verdict::Verified)
+        });
     }
 }
 
@@ -323,7 +382,9 @@ pub(super) fn release(
     node: &NodeId,
     goes: impl Fn(&NodeStep) -> bool,
 ) {
-    let waited_for = operation.current().is_some_and(|s| s.nodes.contains_key(node));
+    let waited_for = operation
+        .current()
+        .is_some_and(|s| s.nodes.contains_key(node));
     for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
         if step.nodes.get(node).is_some_and(|entry| goes(entry)) {
             step.nodes.remove(node);
@@ -347,10 +408,19 @@ pub(super) fn leave_out(state: &mut ClusterState, operation: &OperationId) {
 
 /// Removes the node for good: its installation needs approval to return.
 pub(super) fn remove(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
-    let Some(record) = erase(state, node) else { return };
+    let Some(record) = erase(state, node) else {
+        return;
+    };
     release_from_operations(state, at, node);
     state.approved.remove(node);
-    state.gone.insert(node.clone(), NodeTombstone { nonce: record.nonce, at: at.proposed_at, let_in: None });
+    state.gone.insert(
+        node.clone(),
+        NodeTombstone {
+            nonce: record.nonce,
+            at: at.proposed_at,
+            let_in: None,
+        },
+    );
 }
 
 /// Deletes the node's record and its leftovers.
@@ -367,7 +437,11 @@ pub(super) fn erase(state: &mut ClusterState, node: &NodeId) -> Option<Node> {
 
 /// The log entry since which the node has its current installation; zero for an unknown node.
 pub fn known_since(state: &ClusterState, node: &NodeId) -> Grant {
-    state.nodes.get(node).map(|record| record.since).unwrap_or_default()
+    state
+        .nodes
+        .get(node)
+        .map(|record| record.since)
+        .unwrap_or_default()
 }
 
 /// Accepts a rejected agent. It is assumed to know nothing, so it has to prove again what the former agent proved in
@@ -391,9 +465,17 @@ fn readmit(
         return Ok(());
     }
     let group = record.group.clone();
-    for operation in state.operations.values_mut().filter(|o| !o.phase.has_ended() && o.group == group) {
+    for operation in state
+        .operations
+        .values_mut()
+        .filter(|o| !o.phase.has_ended() && o.group == group)
+    {
         for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
-            if let Some(entry) = step.nodes.get_mut(node).filter(|n| n.verdict != Some(Verdict::Excused)) {
+            if let Some(entry) = step
+                .nodes
+                .get_mut(node)
+                .filter(|n| n.verdict != Some(Verdict::Excused))
+            {
                 *entry = Arc::default();
             }
         }
@@ -405,11 +487,15 @@ fn readmit(
 /// Whether the agent follows an older generation than the one with which its node was verified in a running operation.
 /// Then its state was restored from an old copy.
 pub fn is_behind(state: &ClusterState, node: &NodeId, generation: u64) -> bool {
-    let Some(since) = state.nodes.get(node).map(|n| n.since) else { return false };
+    let Some(since) = state.nodes.get(node).map(|n| n.since) else {
+        return false;
+    };
     let verified = |o: &Operation| {
         let entries = o.steps.iter().filter_map(|s| s.nodes.get(node));
         let verified = entries.filter(|n| n.verdict == Some(Verdict::Verified));
-        verified.filter_map(|n| n.grant).any(|g| g.index > generation && g > since)
+        verified
+            .filter_map(|n| n.grant)
+            .any(|g| g.index > generation && g > since)
     };
     state.live_operations().any(verified)
 }
@@ -422,18 +508,32 @@ pub(super) fn change_group(
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {
     let same = is_group_so(state, name, &change);
-    let group = state.groups.get_mut(name).ok_or_else(|| unknown_group(name))?;
-    let done = Event::GroupChanged { group: name.clone(), verb: change.verb().into() };
+    let group = state
+        .groups
+        .get_mut(name)
+        .ok_or_else(|| unknown_group(name))?;
+    let done = Event::GroupChanged {
+        group: name.clone(),
+        verb: change.verb().into(),
+    };
 
     let mut in_every_spec = false;
     match change {
         _ if same => {}
-        GroupChange::Hold => group.hold = Some(Hold { reason, since: at.proposed_at, drain: false }),
+        GroupChange::Hold => {
+            group.hold = Some(Hold {
+                reason,
+                since: at.proposed_at,
+                drain: false,
+            })
+        }
         GroupChange::Unhold => group.hold = None,
         GroupChange::Windows(windows) => {
             if windows.len() > MAX_WINDOWS {
                 let message = format!("a group has at most {MAX_WINDOWS} maintenance windows");
-                return Err(Rejection::new(Code::WINDOW_INVALID, message).hint("kctl group set --help"));
+                return Err(
+                    Rejection::new(Code::WINDOW_INVALID, message).hint("kctl group set --help")
+                );
             }
             group.windows = windows;
         }
@@ -448,9 +548,20 @@ pub(super) fn change_group(
         }
         GroupChange::Signers(keys) => {
             for (plugin, record) in &group.plugins {
-                let coming = record.operation.as_ref().and_then(|id| state.operations.get(id));
-                for digest in record.release.into_iter().chain(coming.map(|operation| operation.release)) {
-                    let signatures = state.releases.get(&digest).into_iter().flat_map(|r| &r.signatures);
+                let coming = record
+                    .operation
+                    .as_ref()
+                    .and_then(|id| state.operations.get(id));
+                for digest in record
+                    .release
+                    .into_iter()
+                    .chain(coming.map(|operation| operation.release))
+                {
+                    let signatures = state
+                        .releases
+                        .get(&digest)
+                        .into_iter()
+                        .flat_map(|r| &r.signatures);
                     let signatures = signatures.map(String::as_str);
                     signature::check(&keys, signatures, plugin, &digest)?;
                 }

@@ -36,8 +36,18 @@ impl MemberAddress {
             Some(rest) => format!("https://{rest}"),
             None => url,
         };
-        let Self { raft, grpc, http, founding } = self;
-        Self { raft: encrypt(raft), grpc: encrypt(grpc), http: encrypt(http), founding }
+        let Self {
+            raft,
+            grpc,
+            http,
+            founding,
+        } = self;
+        Self {
+            raft: encrypt(raft),
+            grpc: encrypt(grpc),
+            http: encrypt(http),
+            founding,
+        }
     }
 }
 
@@ -87,7 +97,12 @@ pub(super) fn admit(
         None => {}
     }
 
-    let others = || state.members.iter().filter(|(_, m)| m.standing != MemberState::Removed);
+    let others = || {
+        state
+            .members
+            .iter()
+            .filter(|(_, m)| m.standing != MemberState::Removed)
+    };
     let same = |m: &MemberAddress| m.raft == address.raft || m.grpc == address.grpc;
     if let Some((other, _)) = others().find(|(_, m)| same(&m.address)) {
         return Err(Rejection::new(
@@ -104,20 +119,32 @@ pub(super) fn admit(
         .hint("kctl cluster remove ID"));
     }
 
-    state.members.insert(id, Member { address, standing: MemberState::Joining });
+    state.members.insert(
+        id,
+        Member {
+            address,
+            standing: MemberState::Joining,
+        },
+    );
     Ok(vec![admitted])
 }
 
 pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, Rejection> {
-    let is_other_voter = |(other, m): (&u64, &Member)| *other != id && m.standing == MemberState::Voter;
+    let is_other_voter =
+        |(other, m): (&u64, &Member)| *other != id && m.standing == MemberState::Voter;
     let has_other_voter = state.members.iter().any(is_other_voter);
     let Some(member) = state.members.get_mut(&id) else {
-        return Err(Rejection::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
-            .hint("kctl cluster members"));
+        return Err(
+            Rejection::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
+                .hint("kctl cluster members"),
+        );
     };
     if member.is_wanted() && !has_other_voter {
-        return Err(Rejection::new(Code::LAST_MEMBER, format!("member {id} is the last voting member"))
-            .hint("add another member first: kctl cluster join URL"));
+        return Err(Rejection::new(
+            Code::LAST_MEMBER,
+            format!("member {id} is the last voting member"),
+        )
+        .hint("add another member first: kctl cluster join URL"));
     }
 
     member.standing = match member.standing {
@@ -137,14 +164,28 @@ pub fn configured(
 ) {
     for (id, address) in nodes {
         let votes = voters.contains(id);
-        let now = if votes { MemberState::Voter } else { MemberState::Joining };
-        let address = || MemberAddress { founding: false, ..address.clone() };
-        let member = state.members.entry(*id).or_insert_with(|| Member { address: address(), standing: now });
+        let now = if votes {
+            MemberState::Voter
+        } else {
+            MemberState::Joining
+        };
+        let address = || MemberAddress {
+            founding: false,
+            ..address.clone()
+        };
+        let member = state.members.entry(*id).or_insert_with(|| Member {
+            address: address(),
+            standing: now,
+        });
         if votes && member.standing == MemberState::Joining {
             member.standing = MemberState::Voter;
         }
     }
-    for (_, member) in state.members.iter_mut().filter(|(id, _)| !nodes.contains_key(id)) {
+    for (_, member) in state
+        .members
+        .iter_mut()
+        .filter(|(id, _)| !nodes.contains_key(id))
+    {
         // A joining member is not in the configuration yet.
         if member.standing != MemberState::Joining {
             member.standing = MemberState::Removed;
@@ -158,16 +199,28 @@ pub fn configured(
 
 fn record(state: &mut ClusterState, at: LogStamp, voters: String, learners: String) {
     let detail = format!("voters {voters}; learners {learners}");
-    let draft = AuditDraft { verb: "member.configure", detail, ..AuditDraft::default() };
+    let draft = AuditDraft {
+        verb: "member.configure",
+        detail,
+        ..AuditDraft::default()
+    };
     state.audit.append(at, CONTROL_PLANE, draft);
 }
 
 /// Records the first members in the audit log with the first command, because their own log entry has no time.
 pub(super) fn record_founding(state: &mut ClusterState, at: LogStamp) {
     if state.audit.count == 0 && !state.members.is_empty() {
-        let standing =
-            |wanted| state.members.iter().filter(move |(_, m)| m.standing == wanted).map(|(id, _)| id);
-        let (voters, learners) = (list(standing(MemberState::Voter)), list(standing(MemberState::Joining)));
+        let standing = |wanted| {
+            state
+                .members
+                .iter()
+                .filter(move |(_, m)| m.standing == wanted)
+                .map(|(id, _)| id)
+        };
+        let (voters, learners) = (
+            list(standing(MemberState::Voter)),
+            list(standing(MemberState::Joining)),
+        );
         record(state, at, voters, learners);
     }
 }

@@ -245,7 +245,13 @@ pub struct Ephemeral {
 }
 
 impl Node {
-    pub fn new(group: GroupName, nonce: String, boot: u64, joined_at: Timestamp, facts: NodeFacts) -> Self {
+    pub fn new(
+        group: GroupName,
+        nonce: String,
+        boot: u64,
+        joined_at: Timestamp,
+        facts: NodeFacts,
+    ) -> Self {
         Self {
             group,
             nonce,
@@ -278,7 +284,9 @@ impl Node {
 
     /// Whether the node is leaving with its plugins.
     pub fn keeps_plugins(&self) -> bool {
-        self.leaving.as_ref().is_some_and(|leaving| leaving.keeps_plugins)
+        self.leaving
+            .as_ref()
+            .is_some_and(|leaving| leaving.keeps_plugins)
     }
 
     /// The grant under which a leaving node removes everything. It is newer than [`Decommissioning::grant`] if a person made
@@ -296,12 +304,16 @@ impl Node {
 
 /// Whether Kong on the node has an Admin API, which accepts entities. False for an unknown node.
 pub fn has_admin_api(nodes: &BTreeMap<NodeId, Node>, node: &NodeId) -> bool {
-    nodes.get(node).is_some_and(|record| record.facts.has_admin_api)
+    nodes
+        .get(node)
+        .is_some_and(|record| record.facts.has_admin_api)
 }
 
 /// Whether any node of the step has an Admin API; with `admin` false, whether any node has none.
 pub fn any_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step, admin: bool) -> bool {
-    step.nodes.keys().any(|node| has_admin_api(nodes, node) == admin)
+    step.nodes
+        .keys()
+        .any(|node| has_admin_api(nodes, node) == admin)
 }
 
 /// The facts about a node's Kong that decisions need. They are replicated; data that changes often stays in memory only.
@@ -388,7 +400,10 @@ impl ClusterState {
     }
 
     /// Nodes of a group, in order of their ids.
-    pub fn nodes_of<'a>(&'a self, group: &'a GroupName) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
+    pub fn nodes_of<'a>(
+        &'a self,
+        group: &'a GroupName,
+    ) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
         self.nodes.iter().filter(move |(_, n)| &n.group == group)
     }
 
@@ -398,15 +413,22 @@ impl ClusterState {
     }
 
     pub fn is_ephemeral(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|record| record.ephemeral.is_some())
+        self.nodes
+            .get(node)
+            .is_some_and(|record| record.ephemeral.is_some())
     }
 
     pub fn is_held(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|record| record.hold.is_some())
+        self.nodes
+            .get(node)
+            .is_some_and(|record| record.hold.is_some())
     }
 
     /// Nodes of a group that [stay](Node::stays), in order of their ids.
-    pub fn staying_in<'a>(&'a self, group: &'a GroupName) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
+    pub fn staying_in<'a>(
+        &'a self,
+        group: &'a GroupName,
+    ) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
         self.nodes_of(group).filter(|(_, n)| n.stays())
     }
 
@@ -418,20 +440,33 @@ impl ClusterState {
     /// Artifacts with saved entities that may still be needed: those of operations in the list, and of removals that
     /// can be undone.
     pub fn saved_entities(&self) -> BTreeSet<Digest> {
-        let revisions = self.groups.values().flat_map(|g| g.history.values().flatten());
+        let revisions = self
+            .groups
+            .values()
+            .flat_map(|g| g.history.values().flatten());
         let operations = self.operations.values().flat_map(|o| &o.saved);
-        operations.chain(revisions.flat_map(|r| &r.saved)).copied().collect()
+        operations
+            .chain(revisions.flat_map(|r| &r.saved))
+            .copied()
+            .collect()
     }
 
     /// All artifacts that a member must store: releases in the catalogue, and saved entities and sets of
     /// configurations.
     pub fn artifacts(&self) -> BTreeSet<Digest> {
-        self.releases.keys().copied().chain(self.sealed_artifacts()).collect()
+        self.releases
+            .keys()
+            .copied()
+            .chain(self.sealed_artifacts())
+            .collect()
     }
 
     /// The artifacts with saved entities or sets of configurations.
     pub fn sealed_artifacts(&self) -> BTreeSet<Digest> {
-        let sets = self.groups.values().flat_map(|g| g.configs.revisions.iter().map(|r| r.set));
+        let sets = self
+            .groups
+            .values()
+            .flat_map(|g| g.configs.revisions.iter().map(|r| r.set));
         self.saved_entities().into_iter().chain(sets).collect()
     }
 
@@ -446,15 +481,19 @@ impl ClusterState {
 
     /// The running operation that holds `plugin` in `group`.
     pub fn operation_on(&self, group: &GroupName, plugin: &PluginName) -> Option<&Operation> {
-        self.operations.get(self.plugin(group, plugin)?.operation.as_ref()?)
+        self.operations
+            .get(self.plugin(group, plugin)?.operation.as_ref()?)
     }
 
     /// # Errors
     /// `OPERATION_NOT_FOUND`.
     pub fn operation(&self, id: &OperationId) -> Result<&Operation, Fault> {
         self.operations.get(id).ok_or_else(|| {
-            Fault::new(Code::OPERATION_NOT_FOUND, format!("there is no operation {id}"))
-                .hint("kctl operation list")
+            Fault::new(
+                Code::OPERATION_NOT_FOUND,
+                format!("there is no operation {id}"),
+            )
+            .hint("kctl operation list")
         })
     }
 }

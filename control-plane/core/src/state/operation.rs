@@ -20,7 +20,8 @@ use super::churn::Churn;
 use super::model::Target;
 
 pub use intervention::{
-    Excuse, Intervention, InterventionNote, Interventions, MAX_NOTES, OperationPause, PauseCause, RequestKey,
+    Excuse, Intervention, InterventionNote, Interventions, MAX_NOTES, OperationPause, PauseCause,
+    RequestKey,
 };
 pub use kctl_shared::operation::{OperationKind, Phase, StepKind, StepPhase};
 pub use policy::{Accepted, OnFailure, Policy, Preflight, TrafficCheck};
@@ -138,12 +139,19 @@ impl Step {
     }
 
     pub fn is_over(&self) -> bool {
-        matches!(self.phase, StepPhase::Done | StepPhase::Failed | StepPhase::Skipped)
+        matches!(
+            self.phase,
+            StepPhase::Done | StepPhase::Failed | StepPhase::Skipped
+        )
     }
 
     /// Excuses a node that is not verified, so that the barrier no longer waits for it.
     pub fn excuse(&mut self, node: &NodeId, at: Timestamp) {
-        if let Some(entry) = self.nodes.get_mut(node).filter(|n| n.verdict != Some(Verdict::Verified)) {
+        if let Some(entry) = self
+            .nodes
+            .get_mut(node)
+            .filter(|n| n.verdict != Some(Verdict::Verified))
+        {
             let entry = Arc::make_mut(entry);
             entry.verdict = Some(Verdict::Excused);
             entry.finished_at = Some(at);
@@ -162,11 +170,14 @@ impl Step {
 
     /// Nodes that were dispatched and have no verdict.
     pub fn acting_nodes(&self) -> impl Iterator<Item = &NodeId> {
-        self.open_nodes().filter(|(_, entry)| entry.grant.is_some()).map(|(node, _)| node)
+        self.open_nodes()
+            .filter(|(_, entry)| entry.grant.is_some())
+            .map(|(node, _)| node)
     }
 
     pub fn verified_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeStep)> {
-        self.entries().filter(|(_, s)| s.verdict == Some(Verdict::Verified))
+        self.entries()
+            .filter(|(_, s)| s.verdict == Some(Verdict::Verified))
     }
 
     pub fn failed_nodes(&self) -> impl Iterator<Item = (&NodeId, &Failure)> {
@@ -229,8 +240,10 @@ impl Operation {
 
     /// The phase in which the operation ends once its steps are over.
     pub fn final_phase(&self) -> Phase {
-        let compensates =
-            self.steps.iter().any(|step| matches!(step.kind, StepKind::Restore | StepKind::Attach));
+        let compensates = self
+            .steps
+            .iter()
+            .any(|step| matches!(step.kind, StepKind::Restore | StepKind::Attach));
         match (self.phase, self.interventions.aborted) {
             (Phase::RollingBack, true) if self.kind == OperationKind::Remove && compensates => {
                 Phase::Compensated
@@ -255,9 +268,14 @@ impl Operation {
     /// them before more nodes were dispatched.
     pub fn is_valid_rollback(&self, steps: &[Step]) -> bool {
         let named = |kind: StepKind| -> BTreeSet<_> {
-            steps.iter().filter(|s| s.kind == kind).flat_map(|s| s.nodes.keys().cloned()).collect()
+            steps
+                .iter()
+                .filter(|s| s.kind == kind)
+                .flat_map(|s| s.nodes.keys().cloned())
+                .collect()
         };
-        let fits = |s: &Step| matches!(s.kind, StepKind::Restore | StepKind::Unstage) && !s.is_over();
+        let fits =
+            |s: &Step| matches!(s.kind, StepKind::Restore | StepKind::Unstage) && !s.is_over();
         let enabled = self.touched(&[StepKind::Enable]);
         let staged = self.touched(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
         self.kind != OperationKind::Remove
@@ -270,7 +288,10 @@ impl Operation {
     /// Whether the leader has aborted the removal for the harm that it did.
     pub fn is_aborted_for_harm(&self) -> bool {
         let is_harm = |error: &Failure| {
-            matches!(error.code, Code::PLUGIN_THROWS | Code::PLUGIN_SERVER_DOWN | Code::WORKERS_CRASH)
+            matches!(
+                error.code,
+                Code::PLUGIN_THROWS | Code::PLUGIN_SERVER_DOWN | Code::WORKERS_CRASH
+            )
         };
         self.kind == OperationKind::Remove && self.error.as_ref().is_some_and(is_harm)
     }
@@ -282,7 +303,9 @@ impl Operation {
 
     /// Whether entities are being re-created. From then on, the plugin that they need must stay.
     pub fn has_begun_to_attach(&self) -> bool {
-        self.steps.iter().any(|s| s.kind == StepKind::Attach && s.started_at.is_some())
+        self.steps
+            .iter()
+            .any(|s| s.kind == StepKind::Attach && s.started_at.is_some())
     }
 
     /// The applier's current work. It scans from the detach step until files are deleted, so that a re-created entity
@@ -290,12 +313,16 @@ impl Operation {
     /// deleting before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
         let step = self.current()?;
-        let attaches = self.steps[self.cursor..].iter().any(|s| s.kind == StepKind::Attach);
+        let attaches = self.steps[self.cursor..]
+            .iter()
+            .any(|s| s.kind == StepKind::Attach);
         let removes = self.kind == OperationKind::Remove && !self.is_past_return();
         match step.kind {
             StepKind::Attach => Some(EntityWork::Attach),
             _ if attaches && self.phase == Phase::RollingBack => Some(EntityWork::Watch),
-            StepKind::Detach | StepKind::Disable | StepKind::Purge if removes => Some(EntityWork::Detach),
+            StepKind::Detach | StepKind::Disable | StepKind::Purge if removes => {
+                Some(EntityWork::Detach)
+            }
             _ => None,
         }
     }
@@ -312,6 +339,8 @@ impl Operation {
 
     /// Whether the operation has begun to delete files, so that it can no longer be undone.
     pub fn is_past_return(&self) -> bool {
-        self.steps.iter().any(|s| s.kind == StepKind::Purge && s.started_at.is_some())
+        self.steps
+            .iter()
+            .any(|s| s.kind == StepKind::Purge && s.started_at.is_some())
     }
 }

@@ -15,7 +15,10 @@ pub fn not_pinned(
     plugin: &PluginName,
     version: &str,
 ) -> Result<(), Rejection> {
-    match state.plugin(group, plugin).and_then(|p| p.pinned.as_deref()) {
+    match state
+        .plugin(group, plugin)
+        .and_then(|p| p.pinned.as_deref())
+    {
         Some(pinned) if pinned != version => {
             let message = format!(
                 "{plugin} is pinned to {pinned} in group {group}, so it cannot change to {version:?}"
@@ -33,11 +36,19 @@ pub(super) fn pin(
     plugin: &PluginName,
     version: Option<String>,
 ) -> Result<Vec<Event>, Rejection> {
-    let record = state.groups.get_mut(group).and_then(|g| g.plugins.get_mut(plugin));
-    let present = record.filter(|p| p.release.is_some()).ok_or_else(|| not_installed(plugin, group))?;
+    let record = state
+        .groups
+        .get_mut(group)
+        .and_then(|g| g.plugins.get_mut(plugin));
+    let present = record
+        .filter(|p| p.release.is_some())
+        .ok_or_else(|| not_installed(plugin, group))?;
     if let Some(live) = &present.operation {
         return Err(locked(live, plugin, group));
     }
     present.pinned.clone_from(&version);
-    Ok(vec![Event::Pinned { plugin: plugin.to_string(), version }])
+    Ok(vec![Event::Pinned {
+        plugin: plugin.to_string(),
+        version,
+    }])
 }

@@ -14,7 +14,9 @@ use super::batch;
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::intervene;
 use super::model::ClusterState;
-use super::operation::{Operation, OperationKind, Phase, RETRY_MS, Step, StepKind, StepPhase, Verdict};
+use super::operation::{
+    Operation, OperationKind, Phase, RETRY_MS, Step, StepKind, StepPhase, Verdict,
+};
 use super::rejections::outdated;
 use super::{churn, entities, fence};
 
@@ -43,7 +45,10 @@ pub(super) fn edit<'a>(
     state: &'a mut ClusterState,
     id: &OperationId,
 ) -> Result<&'a mut Operation, Rejection> {
-    state.operations.get_mut(id).ok_or_else(|| superseded(id, "it no longer exists"))
+    state
+        .operations
+        .get_mut(id)
+        .ok_or_else(|| superseded(id, "it no longer exists"))
 }
 
 pub(super) fn dispatch(
@@ -58,7 +63,11 @@ pub(super) fn dispatch(
 
     // Check every node before changing any, so that a rejected command leaves no trace.
     for node in &nodes {
-        let Some(entry) = current.nodes.get(node).filter(|entry| entry.verdict.is_none()) else {
+        let Some(entry) = current
+            .nodes
+            .get(node)
+            .filter(|entry| entry.verdict.is_none())
+        else {
             let why = format!("node {node} is not part of this step or already has a verdict");
             return Err(superseded(id, &why));
         };
@@ -66,7 +75,10 @@ pub(super) fn dispatch(
             let rested = at.proposed_at.since(before) >= RETRY_MS;
             // A proof under the former grant would count for the new one, which the agent does not know yet.
             if !(current.kind.waits_for_ever() && rested) {
-                return Err(superseded(id, &format!("node {node} was already dispatched")));
+                return Err(superseded(
+                    id,
+                    &format!("node {node} was already dispatched"),
+                ));
             }
         }
         if state.is_held(node) && !Mutant::HeldNodeDispatched.is_planted() {
@@ -74,8 +86,15 @@ pub(super) fn dispatch(
         }
     }
 
-    if state.groups.get(&operation.group).is_some_and(|g| g.hold.is_some()) {
-        return Err(superseded(id, &format!("group {} is held", operation.group)));
+    if state
+        .groups
+        .get(&operation.group)
+        .is_some_and(|g| g.hold.is_some())
+    {
+        return Err(superseded(
+            id,
+            &format!("group {} is held", operation.group),
+        ));
     }
     if operation.phase == Phase::Paused {
         return Err(superseded(id, "it is paused"));
@@ -93,7 +112,11 @@ pub(super) fn dispatch(
         entry.dispatched_at = Some(at.proposed_at);
     });
     state.generation = at.index;
-    Ok(vec![Event::Dispatched { operation: id.to_owned(), step, nodes }])
+    Ok(vec![Event::Dispatched {
+        operation: id.to_owned(),
+        step,
+        nodes,
+    }])
 }
 
 /// Checks that the barriers of all earlier steps of the same attempt were passed. In particular, a removal changes no
@@ -111,7 +134,10 @@ fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
         return Ok(());
     }
     let ended_well = |wanted: StepKind| {
-        operation.steps[..step].iter().rfind(|s| s.kind == wanted).is_some_and(|s| s.phase == StepPhase::Done)
+        operation.steps[..step]
+            .iter()
+            .rfind(|s| s.kind == wanted)
+            .is_some_and(|s| s.phase == StepPhase::Done)
     };
     let allowed = match kind {
         StepKind::Disable => ended_well(StepKind::Detach),
@@ -121,7 +147,10 @@ fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
     if allowed {
         Ok(())
     } else {
-        Err(superseded(&operation.id, "the barrier before this step was not passed"))
+        Err(superseded(
+            &operation.id,
+            "the barrier before this step was not passed",
+        ))
     }
 }
 
@@ -141,7 +170,12 @@ pub fn settled(
 ) -> Option<Command> {
     let starts = Some(starts(state, verdicts.keys()));
     let (id, step) = (operation.id.clone(), operation.cursor);
-    (!verdicts.is_empty()).then_some(Command::Settle { operation: id, step, verdicts, starts })
+    (!verdicts.is_empty()).then_some(Command::Settle {
+        operation: id,
+        step,
+        verdicts,
+        starts,
+    })
 }
 
 pub(super) fn settle(
@@ -156,12 +190,20 @@ pub(super) fn settle(
     for node in verdicts.keys() {
         match operation.steps[step].nodes.get(node) {
             Some(entry) if entry.grant.is_some() && entry.verdict.is_none() => {}
-            _ => return Err(superseded(id, &format!("node {node} has no open dispatch in this step"))),
+            _ => {
+                return Err(superseded(
+                    id,
+                    &format!("node {node} has no open dispatch in this step"),
+                ));
+            }
         }
     }
     // If an agent has started again, its machine may have been restored to a state from before the proof.
     if starts.is_some_and(|starts| starts != self::starts(state, verdicts.keys())) {
-        return Err(superseded(id, "an agent has started again since it reported"));
+        return Err(superseded(
+            id,
+            "an agent has started again since it reported",
+        ));
     }
     let operation = edit(state, id)?;
     let nodes: Vec<_> = verdicts.keys().cloned().collect();
@@ -172,7 +214,11 @@ pub(super) fn settle(
     if entities::scan_anew(operation, at, step) {
         state.generation = at.index;
     }
-    Ok(vec![Event::Settled { operation: id.to_owned(), step, nodes }])
+    Ok(vec![Event::Settled {
+        operation: id.to_owned(),
+        step,
+        nodes,
+    }])
 }
 
 pub(super) fn advance(
@@ -195,23 +241,37 @@ pub(super) fn advance(
     }
     let failed: Vec<_> = step.failed_nodes().map(|(node, _)| node.clone()).collect();
     if operation.stops_at(step).is_some() || (!failed.is_empty() && step.kind.waits_for_ever()) {
-        return Err(superseded(id, "too many nodes failed for the barrier to be passed"));
+        return Err(superseded(
+            id,
+            "too many nodes failed for the barrier to be passed",
+        ));
     }
     if operation.phase == Phase::Paused || operation.asks_after(from).is_some() {
         return Err(superseded(id, "it is paused"));
     }
-    if operation.baking_until(from).is_some_and(|until| at.proposed_at < until) {
+    if operation
+        .baking_until(from)
+        .is_some_and(|until| at.proposed_at < until)
+    {
         return Err(superseded(id, "the wave has not baked for long enough"));
     }
 
     batch::goes_on(state, operation)?;
-    if let Some(other) = batch::behind(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted()) {
-        return Err(superseded(id, &format!("operation {} of the same batch is not ready yet", other.id)));
+    if let Some(other) =
+        batch::behind(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted())
+    {
+        return Err(superseded(
+            id,
+            &format!("operation {} of the same batch is not ready yet", other.id),
+        ));
     }
     guard_order(operation, from)?;
     fence::check(state, operation, from, scanned)?;
     if step.kind == StepKind::Attach {
-        return Err(superseded(id, "this step ends only with a report of the re-created entities"));
+        return Err(superseded(
+            id,
+            "this step ends only with a report of the re-created entities",
+        ));
     }
 
     let operation = edit(state, id)?;
@@ -222,7 +282,10 @@ pub(super) fn advance(
     pass(operation, at, from, summary);
     super::configs::begin_finishing(state, at, id);
     state.generation = at.index;
-    Ok(vec![Event::BarrierPassed { operation: id.to_owned(), step: from }])
+    Ok(vec![Event::BarrierPassed {
+        operation: id.to_owned(),
+        step: from,
+    }])
 }
 
 /// Passes the barrier after step `from`; the caller has checked everything.
@@ -252,7 +315,8 @@ pub(super) fn reroute(
     let operation = at_step(state, id, from)?;
 
     // Following a batch's rollback takes the path of an abort, which also works for removals and paused operations.
-    let former = batch::rolled_back_sibling(state, operation).filter(|_| phase == Phase::RollingBack);
+    let former =
+        batch::rolled_back_sibling(state, operation).filter(|_| phase == Phase::RollingBack);
     if let (Some(former), Some(error)) = (former, &error) {
         let aborted = former.interventions.aborted;
         return intervene::roll_back(state, at, id, from, error.clone(), aborted, steps);
@@ -285,26 +349,42 @@ pub(super) fn reroute(
     }
 
     // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
-    let members: Vec<_> = state.staying_in(&operation.group).map(|(id, _)| id.clone()).collect();
+    let members: Vec<_> = state
+        .staying_in(&operation.group)
+        .map(|(id, _)| id.clone())
+        .collect();
     super::registration::admins_first(&mut steps, &state.nodes);
     super::interning::steps(&state.nodes, &mut steps);
-    let operation = state.operations.get_mut(id).ok_or_else(|| superseded(id, "it is gone"))?;
+    let operation = state
+        .operations
+        .get_mut(id)
+        .ok_or_else(|| superseded(id, "it is gone"))?;
     let next = turn(operation, at, from, steps);
     if operation.kind == OperationKind::Remove {
         // Include nodes that joined after the steps were expanded.
-        members.iter().for_each(|node| super::registration::include(operation, &state.nodes, node));
+        members
+            .iter()
+            .for_each(|node| super::registration::include(operation, &state.nodes, node));
     }
     operation.phase = phase;
     operation.error = error.or_else(|| operation.error.take());
 
     super::maintenance::leave_out(state, id);
     state.generation = at.index;
-    Ok(vec![Event::Rerouted { operation: id.to_owned(), step: next }])
+    Ok(vec![Event::Rerouted {
+        operation: id.to_owned(),
+        step: next,
+    }])
 }
 
 /// Interrupts the operation at step `from` and continues with `steps`; returns the index of the first one. Excused
 /// nodes stay excused.
-pub(super) fn turn(operation: &mut Operation, at: LogStamp, from: usize, mut steps: Vec<Step>) -> usize {
+pub(super) fn turn(
+    operation: &mut Operation,
+    at: LogStamp,
+    from: usize,
+    mut steps: Vec<Step>,
+) -> usize {
     let interrupted = &mut operation.steps[from];
     interrupted.phase = StepPhase::Failed;
     interrupted.finished_at = Some(at.proposed_at);
@@ -312,7 +392,9 @@ pub(super) fn turn(operation: &mut Operation, at: LogStamp, from: usize, mut ste
         step.phase = StepPhase::Skipped;
     }
     for node in operation.interventions.excused.keys() {
-        steps.iter_mut().for_each(|step| step.excuse(node, at.proposed_at));
+        steps
+            .iter_mut()
+            .for_each(|step| step.excuse(node, at.proposed_at));
     }
     operation.cursor = operation.steps.len();
     operation.steps.extend(steps);
@@ -330,10 +412,17 @@ pub(super) fn relapse(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, step)?;
     let current = &operation.steps[step];
-    let verified =
-        |node: &NodeId| current.nodes.get(node).is_some_and(|entry| entry.verdict == Some(Verdict::Verified));
+    let verified = |node: &NodeId| {
+        current
+            .nodes
+            .get(node)
+            .is_some_and(|entry| entry.verdict == Some(Verdict::Verified))
+    };
     if current.kind.waits_for_ever() || failures.is_empty() || !failures.keys().all(verified) {
-        return Err(superseded(id, "those nodes have not been verified in this step"));
+        return Err(superseded(
+            id,
+            "those nodes have not been verified in this step",
+        ));
     }
     let operation = edit(state, id)?;
     let nodes: Vec<_> = failures.keys().cloned().collect();
@@ -341,5 +430,9 @@ pub(super) fn relapse(
         entry.verdict = Some(Verdict::Failed(failure));
         entry.finished_at = Some(at.proposed_at);
     });
-    Ok(vec![Event::Relapsed { operation: id.to_owned(), step, nodes }])
+    Ok(vec![Event::Relapsed {
+        operation: id.to_owned(),
+        step,
+        nodes,
+    }])
 }

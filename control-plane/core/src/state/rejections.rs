@@ -12,7 +12,8 @@ pub(super) fn outdated(message: impl Into<String>) -> Rejection {
 }
 
 pub fn unknown_group(group: &GroupName) -> Rejection {
-    Rejection::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}")).hint("kctl group list")
+    Rejection::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}"))
+        .hint("kctl group list")
 }
 
 pub fn not_installed(plugin: &PluginName, group: &GroupName) -> Rejection {
@@ -26,6 +27,9 @@ pub(super) fn locked(live: &OperationId, plugin: &PluginName, group: &GroupName)
 }
 
 pub(super) fn id_reused(id: &str) -> Rejection {
-    Rejection::new(Code::REQUEST_ID_REUSED, format!("request id {id} was used for another request"))
-        .hint("use a new --request-id for a new request")
+    Rejection::new(
+        Code::REQUEST_ID_REUSED,
+        format!("request id {id} was used for another request"),
+    )
+    .hint("use a new --request-id for a new request")
 }

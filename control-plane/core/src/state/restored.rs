@@ -30,7 +30,10 @@ pub fn restored(
     for id in &live {
         if let Some(operation) = state.operations.get_mut(id) {
             operation.interventions.hold = None;
-            operation.error = Some(Failure::new(Code::RESTORED, "the cluster was restored from a backup"));
+            operation.error = Some(Failure::new(
+                Code::RESTORED,
+                "the cluster was restored from a backup",
+            ));
         }
         lifecycle::end(state, at, id, Phase::Aborted);
     }
@@ -39,9 +42,15 @@ pub fn restored(
     for member in state.members.values_mut() {
         member.standing = MemberState::Removed;
     }
-    let founders = members
-        .iter()
-        .map(|(id, address)| (*id, Member { address: address.clone(), standing: MemberState::Voter }));
+    let founders = members.iter().map(|(id, address)| {
+        (
+            *id,
+            Member {
+                address: address.clone(),
+                standing: MemberState::Voter,
+            },
+        )
+    });
     state.members.extend(founders);
 
     (state.epoch, state.generation) = (epoch, at.index);

@@ -25,7 +25,9 @@ pub(super) fn change(
 ) -> Result<Vec<Event>, Rejection> {
     let recorded = state.sealing.as_ref().map(|sealing| sealing.key.as_str());
     if (recorded, state.sealing_key.is_some()) != (replaces, minted) {
-        return Err(outdated("the cluster's sealing key has changed in the meantime"));
+        return Err(outdated(
+            "the cluster's sealing key has changed in the meantime",
+        ));
     }
 
     (state.sealing, state.sealing_key) = (Some(sealing), None);

@@ -37,17 +37,27 @@ pub struct Window {
 impl Window {
     /// Minutes of the week in UTC at which the window opens. The offset may move them below 0 or beyond a week.
     fn opens(&self) -> impl Iterator<Item = i64> {
-        let (days, from, offset) = (self.days, i64::from(self.from), i64::from(self.offset_minutes));
-        (0..7).filter(move |day| days & (1 << day) != 0).map(move |day| day * DAY + from - offset)
+        let (days, from, offset) = (
+            self.days,
+            i64::from(self.from),
+            i64::from(self.offset_minutes),
+        );
+        (0..7)
+            .filter(move |day| days & (1 << day) != 0)
+            .map(move |day| day * DAY + from - offset)
     }
 
     fn is_open(&self, minute: i64) -> bool {
-        self.opens().any(|open| (minute - open).rem_euclid(WEEK) < i64::from(self.minutes))
+        self.opens()
+            .any(|open| (minute - open).rem_euclid(WEEK) < i64::from(self.minutes))
     }
 
     /// Minutes until the window opens next.
     fn opens_in(&self, minute: i64) -> i64 {
-        self.opens().map(|open| (open - minute).rem_euclid(WEEK)).min().unwrap_or(WEEK)
+        self.opens()
+            .map(|open| (open - minute).rem_euclid(WEEK))
+            .min()
+            .unwrap_or(WEEK)
     }
 }
 
@@ -68,7 +78,9 @@ pub fn opens_at(windows: &[Window], now: Timestamp) -> Option<Timestamp> {
     }
     let minutes = windows.iter().map(|w| w.opens_in(minute_of(now))).min()?;
     let whole = now.0 - now.0 % MINUTE_MS.unsigned_abs();
-    Some(Timestamp(whole + u64::try_from(minutes * MINUTE_MS).unwrap_or_default()))
+    Some(Timestamp(
+        whole + u64::try_from(minutes * MINUTE_MS).unwrap_or_default(),
+    ))
 }
 
 fn invalid(text: &str) -> Fault {
@@ -89,7 +101,11 @@ impl FromStr for Window {
             if words.next().is_some() || from == DAY {
                 return None;
             }
-            let minutes = if to > from { to - from } else { to + DAY - from };
+            let minutes = if to > from {
+                to - from
+            } else {
+                to + DAY - from
+            };
             Some(Self {
                 days: parse_days(days)?,
                 from: u16::try_from(from).ok()?,
@@ -104,7 +120,12 @@ impl FromStr for Window {
 /// `HH:MM` in minutes, up to 24:00.
 fn clock(text: &str) -> Option<i64> {
     let (hours, minutes) = text.split_once(':')?;
-    let number = |t: &str| (t.len() == 2).then(|| t.parse::<u8>().ok()).flatten().map(i64::from);
+    let number = |t: &str| {
+        (t.len() == 2)
+            .then(|| t.parse::<u8>().ok())
+            .flatten()
+            .map(i64::from)
+    };
     let (hours, minutes) = (number(hours)?, number(minutes)?);
     (minutes < 60 && hours * 60 + minutes <= DAY).then_some(hours * 60 + minutes)
 }
@@ -135,11 +156,27 @@ fn parse_days(text: &str) -> Option<u8> {
 
 impl fmt::Display for Window {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = || DAYS.iter().enumerate().filter(|(n, _)| self.days & (1 << n) != 0).map(|(_, d)| *d);
-        let days = if self.days == 0x7f { "daily".to_owned() } else { named().collect::<Vec<_>>().join(",") };
+        let named = || {
+            DAYS.iter()
+                .enumerate()
+                .filter(|(n, _)| self.days & (1 << n) != 0)
+                .map(|(_, d)| *d)
+        };
+        let days = if self.days == 0x7f {
+            "daily".to_owned()
+        } else {
+            named().collect::<Vec<_>>().join(",")
+        };
         let to = self.from + self.minutes;
         let to = if i64::from(to) > DAY { to - 1440 } else { to };
-        write!(f, "{days} {:02}:{:02}-{:02}:{:02}", self.from / 60, self.from % 60, to / 60, to % 60)?;
+        write!(
+            f,
+            "{days} {:02}:{:02}-{:02}:{:02}",
+            self.from / 60,
+            self.from % 60,
+            to / 60,
+            to % 60
+        )?;
         match self.offset_minutes {
             0 => write!(f, " UTC"),
             m => {
@@ -158,7 +195,9 @@ mod tests {
     const SATURDAY: u64 = 1_795_219_200_000;
 
     fn at(hours: i64, minutes: i64) -> Timestamp {
-        Timestamp((i64::try_from(SATURDAY).unwrap() + (hours * 60 + minutes) * MINUTE_MS).unsigned_abs())
+        Timestamp(
+            (i64::try_from(SATURDAY).unwrap() + (hours * 60 + minutes) * MINUTE_MS).unsigned_abs(),
+        )
     }
 
     fn window(text: &str) -> Window {
@@ -172,8 +211,13 @@ mod tests {
         assert!(!open("Sat 00:00-24:00", 24, 0) && !open("Sat 00:00-24:00", -1, 0));
         // Begins on Friday and reaches into Saturday.
         assert!(open("Mon-Fri 22:00-04:00", 3, 59) && !open("Mon-Fri 22:00-04:00", 4, 0));
-        assert!(!open("Mon-Fri 22:00-04:00", 22, 0), "Saturday evening is not in it");
-        assert!(open("daily 02:00-03:00 +02:00", 0, 30) && !open("daily 02:00-03:00 +02:00", 2, 30));
+        assert!(
+            !open("Mon-Fri 22:00-04:00", 22, 0),
+            "Saturday evening is not in it"
+        );
+        assert!(
+            open("daily 02:00-03:00 +02:00", 0, 30) && !open("daily 02:00-03:00 +02:00", 2, 30)
+        );
         assert!(open("Sun 23:00-01:00 -03:00", 24 + 26, 30));
         assert!(is_open(&[], at(5, 0)), "without a window it is always open");
         let two = [window("Sun 10:00-11:00"), window("Sat 09:00-10:00")];
@@ -184,9 +228,11 @@ mod tests {
 
     #[test]
     fn a_printed_window_parses_to_the_same_window() {
-        for text in
-            ["Mon,Tue,Wed,Thu,Fri 22:00-04:00 UTC", "daily 01:30-05:00 +02:00", "Sat 00:00-24:00 -11:30"]
-        {
+        for text in [
+            "Mon,Tue,Wed,Thu,Fri 22:00-04:00 UTC",
+            "daily 01:30-05:00 +02:00",
+            "Sat 00:00-24:00 -11:30",
+        ] {
             assert_eq!(window(text).to_string(), text);
         }
         assert_eq!(window("fri-mon 01:00-02:00").days, 0b111_0001);
@@ -209,7 +255,11 @@ mod tests {
             "Mon- 10:00-11:00",
             "Mon,, 10:00-11:00",
         ] {
-            assert_eq!(bad.parse::<Window>().unwrap_err().code, Code::WINDOW_INVALID, "{bad:?}");
+            assert_eq!(
+                bad.parse::<Window>().unwrap_err().code,
+                Code::WINDOW_INVALID,
+                "{bad:?}"
+            );
         }
     }
 
@@ -217,7 +267,9 @@ mod tests {
     fn opens_at_is_the_first_moment_at_which_a_window_is_open() {
         let mut dice: u64 = 7;
         let mut roll = |below: u64| {
-            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            dice = dice
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (dice >> 33) % below
         };
         for _ in 0..20_000 {

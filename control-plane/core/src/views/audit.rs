@@ -11,7 +11,9 @@ impl ViewSources<'_> {
         let fits = |wanted: &str, is: &str| wanted.is_empty() || wanted == is;
         let records = audit.recent.iter().filter(|r| {
             let young = asked.since_ms == 0 || self.now.since(r.at) <= asked.since_ms;
-            young && fits(&asked.plugin, &r.subject.plugin) && fits(&asked.operation, &r.subject.operation)
+            young
+                && fits(&asked.plugin, &r.subject.plugin)
+                && fits(&asked.operation, &r.subject.operation)
         });
         AuditResponse {
             records: records.map(|r| AuditRecord::from(&**r)).collect(),

@@ -12,26 +12,44 @@ use crate::rollout::fleet::Liveness;
 
 /// The conditions by node. A data plane without an agent is shown at its control plane.
 pub(super) fn lost<'a>(sources: &ViewSources<'a>) -> BTreeMap<&'a NodeId, Vec<Condition>> {
-    let ViewSources { state, fleet, now, .. } = *sources;
-    let kongs = || state.nodes.keys().filter_map(|node| Some((node, &fleet.status(node)?.kong)));
+    let ViewSources {
+        state, fleet, now, ..
+    } = *sources;
+    let kongs = || {
+        state
+            .nodes
+            .keys()
+            .filter_map(|node| Some((node, &fleet.status(node)?.kong)))
+    };
     let runs = |(node, kong): &(&NodeId, &KongFacts)| {
         kong.state == KongState::Running && fleet.liveness(node, now) == Liveness::Live
     };
 
     // Control planes that share a database report the same data planes.
-    let controls = kongs().filter(|(_, kong)| !kong.lost_planes.is_empty()).filter(runs);
-    let lost = controls
-        .flat_map(|(node, kong)| kong.lost_planes.iter().map(move |plane| (&plane.id, (node, plane))));
+    let controls = kongs()
+        .filter(|(_, kong)| !kong.lost_planes.is_empty())
+        .filter(runs);
+    let lost = controls.flat_map(|(node, kong)| {
+        kong.lost_planes
+            .iter()
+            .map(move |plane| (&plane.id, (node, plane)))
+    });
     let mut lost: BTreeMap<_, _> = lost.collect();
 
     let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (node, kong) in kongs() {
         if let Some((control, plane)) = lost.remove(&kong.plane).filter(|_| runs(&(node, kong))) {
-            found.entry(node).or_default().push(condition(node.as_str(), control, plane));
+            found
+                .entry(node)
+                .or_default()
+                .push(condition(node.as_str(), control, plane));
         }
     }
     for (control, plane) in lost.into_values().filter(|(_, plane)| plane.recent) {
-        found.entry(control).or_default().push(condition(&plane.name, control, plane));
+        found
+            .entry(control)
+            .or_default()
+            .push(condition(&plane.name, control, plane));
     }
     found
 }

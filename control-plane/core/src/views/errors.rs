@@ -32,16 +32,28 @@ impl ViewSources<'_> {
         status: &NodeStatus,
         view: &mut v1::NodeView,
     ) {
-        let unreadable = status.traffic.as_ref().and_then(|traffic| traffic.unreadable.as_ref());
+        let unreadable = status
+            .traffic
+            .as_ref()
+            .and_then(|traffic| traffic.unreadable.as_ref());
         if let Some(why) = unreadable.filter(|_| !status.plugins.is_empty()) {
-            let message = format!("kctl cannot read the error log, so it sees no errors of plugins: {why}");
-            view.conditions.push(v1::Condition { code: Code::ERROR_LOG_UNREADABLE.into(), message });
+            let message =
+                format!("kctl cannot read the error log, so it sees no errors of plugins: {why}");
+            view.conditions.push(v1::Condition {
+                code: Code::ERROR_LOG_UNREADABLE.into(),
+                message,
+            });
         }
 
         for error in traffic::errors(status) {
-            let managed = status.plugins.iter().find(|(name, _)| name.as_str() == error.plugin);
+            let managed = status
+                .plugins
+                .iter()
+                .find(|(name, _)| name.as_str() == error.plugin);
             let loaded = managed.and_then(|(_, plugin)| plugin.loaded.as_ref());
-            let Some(record) = self.state.groups.get(group) else { return };
+            let Some(record) = self.state.groups.get(group) else {
+                return;
+            };
             if loaded.map(|release| release.digest) != error.release {
                 continue;
             }
@@ -50,12 +62,16 @@ impl ViewSources<'_> {
             let managed = managed.map(|(name, _)| name);
             view.errors.push(v1::PluginErrorView {
                 plugin: error.plugin.clone(),
-                version: loaded.map(|release| release.version.clone()).unwrap_or_default(),
+                version: loaded
+                    .map(|release| release.version.clone())
+                    .unwrap_or_default(),
                 message: error.message(),
                 count: error.count,
                 is_exit: error.is_exit,
                 ongoing: began.is_some(),
-                fix: began.and_then(|at| self.undo(group, record, managed, error, at)).unwrap_or_default(),
+                fix: began
+                    .and_then(|at| self.undo(group, record, managed, error, at))
+                    .unwrap_or_default(),
             });
             if began.is_some() {
                 mark(view, error);
@@ -66,8 +82,14 @@ impl ViewSources<'_> {
     /// Adds what else harms the node's clients.
     pub(super) fn add_harm(&self, node: &NodeId, group: &GroupName, view: &mut v1::NodeView) {
         for harm in later::harm(self.state, self.fleet, node, self.now) {
-            let undo = self.undo_last(group).map(|command| format!("{UNDO}{command}")).unwrap_or_default();
-            view.conditions.push(v1::Condition { code: harm.code.into(), message: harm.message + &undo });
+            let undo = self
+                .undo_last(group)
+                .map(|command| format!("{UNDO}{command}"))
+                .unwrap_or_default();
+            view.conditions.push(v1::Condition {
+                code: harm.code.into(),
+                message: harm.message + &undo,
+            });
         }
     }
 
@@ -81,30 +103,57 @@ impl ViewSources<'_> {
 
         let flag = group_flag(name.as_str());
         let failed = later::restored_at(self.state, name, 0).map(|at| (at, None, None));
-        let configured =
-            group.configs.newest().map(|r| (r.at, r.undo_to, Some(format!("kctl config undo{flag}"))));
+        let configured = group
+            .configs
+            .newest()
+            .map(|r| (r.at, r.undo_to, Some(format!("kctl config undo{flag}"))));
         let installed = group.history.iter().filter_map(|(plugin, history)| {
-            history.last().map(|last| (last.at, last.undo_to, undo_plugin(plugin.as_str(), history, &flag)))
+            history.last().map(|last| {
+                (
+                    last.at,
+                    last.undo_to,
+                    undo_plugin(plugin.as_str(), history, &flag),
+                )
+            })
         });
-        let (at, undo_to, command) = installed.chain(configured).chain(failed).max_by_key(|(at, ..)| *at)?;
+        let (at, undo_to, command) = installed
+            .chain(configured)
+            .chain(failed)
+            .max_by_key(|(at, ..)| *at)?;
         command.filter(|_| undo_to.is_none() && self.now.since(at) < later::AFTER_CHANGE_MS)
     }
 
     /// When the errors began, unless they have ended: by time, with a change of configurations, a rollback or a reload.
-    fn ongoing_since(&self, node: &NodeId, group: &GroupName, error: &LuaError) -> Option<Timestamp> {
+    fn ongoing_since(
+        &self,
+        node: &NodeId,
+        group: &GroupName,
+        error: &LuaError,
+    ) -> Option<Timestamp> {
         let (first, latest) = error.ongoing?;
-        let is_cured = self.state.groups.get(group)?.configs.newest().is_some_and(|change| {
-            first < change.at
-                && change.applied.is_some()
-                && self.now.since(latest.max(change.at)) > REPORTED_MS
-        });
+        let is_cured = self
+            .state
+            .groups
+            .get(group)?
+            .configs
+            .newest()
+            .is_some_and(|change| {
+                first < change.at
+                    && change.applied.is_some()
+                    && self.now.since(latest.max(change.at)) > REPORTED_MS
+            });
 
         let is_over = Witness::of(self.fleet, node).is_some_and(|witness| {
             let restored = later::restored_at(self.state, group, witness.traffic.config_delay_ms);
-            let has_ended =
-                |at: Timestamp, wait_ms| witness.time(latest) <= at && at.plus_ms(wait_ms) <= self.now;
+            let has_ended = |at: Timestamp, wait_ms| {
+                witness.time(latest) <= at && at.plus_ms(wait_ms) <= self.now
+            };
             restored.is_some_and(|at| has_ended(at, 0))
-                || witness.history.reloads().next().is_some_and(|at| has_ended(at, RELOADED_MS))
+                || witness
+                    .history
+                    .reloads()
+                    .next()
+                    .is_some_and(|at| has_ended(at, RELOADED_MS))
         });
         (!is_cured && !is_over).then_some(first)
     }
@@ -130,12 +179,20 @@ impl ViewSources<'_> {
         }
 
         let flag = group_flag(name.as_str());
-        let history = managed.and_then(|plugin| group.history.get(plugin)).map_or(&[][..], Vec::as_slice);
-        let configured =
-            group.configs.revisions.iter().rev().find(|revision| revision.at <= began.plus_ms(MARGIN_MS));
+        let history = managed
+            .and_then(|plugin| group.history.get(plugin))
+            .map_or(&[][..], Vec::as_slice);
+        let configured = group
+            .configs
+            .revisions
+            .iter()
+            .rev()
+            .find(|revision| revision.at <= began.plus_ms(MARGIN_MS));
         let configured = configured.filter(|revision| {
             revision.plugins.contains(&error.plugin)
-                && history.last().is_none_or(|install| install.at < revision.at)
+                && history
+                    .last()
+                    .is_none_or(|install| install.at < revision.at)
         });
         if let Some(revision) = configured {
             return Some(match revision.number {
@@ -157,22 +214,36 @@ fn undo_plugin(plugin: &str, history: &[Revision], flag: &str) -> Option<String>
     let can_undo = last.is_removal() || earlier.last().is_some_and(|former| !former.is_removal());
     let target = match &last.target {
         Target::AllNodes => " --all-nodes".into(),
-        Target::Nodes(nodes) => nodes.iter().map(|node| format!(" --node {node}")).collect::<String>(),
+        Target::Nodes(nodes) => nodes
+            .iter()
+            .map(|node| format!(" --node {node}"))
+            .collect::<String>(),
     };
-    Some(format!("kctl plugin {} {plugin}{target}{flag}", if can_undo { "undo" } else { "remove" }))
+    Some(format!(
+        "kctl plugin {} {plugin}{target}{flag}",
+        if can_undo { "undo" } else { "remove" }
+    ))
 }
 
 /// Shows an ongoing error as a condition of the node and as the state of its plugin.
 fn mark(view: &mut v1::NodeView, error: &LuaError) {
-    let what = if error.is_exit { "exit" } else { "uncaught error" };
-    let (code, message) =
-        (code_of(error), format!("{}: {}", plural::count(error.count, what), error.message()));
+    let what = if error.is_exit {
+        "exit"
+    } else {
+        "uncaught error"
+    };
+    let (code, message) = (
+        code_of(error),
+        format!("{}: {}", plural::count(error.count, what), error.message()),
+    );
     view.conditions.push(v1::Condition {
         code: code.clone().into(),
         message: format!("{} had {message}", error.plugin),
     });
-    if let Some(plugin) =
-        view.plugins.iter_mut().find(|p| p.name == error.plugin && p.state == StepWord::Healthy)
+    if let Some(plugin) = view
+        .plugins
+        .iter_mut()
+        .find(|p| p.name == error.plugin && p.state == StepWord::Healthy)
     {
         (plugin.state, plugin.code, plugin.message) = ("throwing".into(), code.into(), message);
     }

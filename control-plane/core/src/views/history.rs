@@ -10,13 +10,25 @@ use crate::state::history::Revision;
 impl ViewSources<'_> {
     /// Revisions of the plugin, oldest first.
     pub fn history(&self, group: &GroupName, plugin: &PluginName) -> Vec<v1::RevisionView> {
-        let revisions = self.state.groups.get(group).and_then(|g| g.history.get(plugin));
-        revisions.into_iter().flatten().map(|r| view(group, plugin, r)).collect()
+        let revisions = self
+            .state
+            .groups
+            .get(group)
+            .and_then(|g| g.history.get(plugin));
+        revisions
+            .into_iter()
+            .flatten()
+            .map(|r| view(group, plugin, r))
+            .collect()
     }
 }
 
 fn view(group: &GroupName, plugin: &PluginName, revision: &Revision) -> v1::RevisionView {
-    let what = if revision.undo_to.is_some() { "undo" } else { revision.kind.as_str() };
+    let what = if revision.undo_to.is_some() {
+        "undo"
+    } else {
+        revision.kind.as_str()
+    };
     v1::RevisionView {
         revision: revision.number,
         what: what.into(),

@@ -17,7 +17,9 @@ pub fn by_database<'a>(s: &ViewSources<'a>) -> PluginsInUse<'a> {
     for report in s.fleet.reports.values() {
         let kong = &report.status.kong;
         if !kong.in_use.is_empty() && !kong.datastore.is_empty() {
-            used.entry(&kong.datastore).or_default().extend(kong.in_use.iter().map(String::as_str));
+            used.entry(&kong.datastore)
+                .or_default()
+                .extend(kong.in_use.iter().map(String::as_str));
         }
     }
     used
@@ -28,14 +30,24 @@ pub fn missing(used: &PluginsInUse<'_>, status: &NodeStatus) -> Option<Condition
     let kong = &status.kong;
     let blind = kong.state == KongState::Running && !kong.has_admin_api;
     let used = used.get(kong.datastore.as_str()).filter(|_| blind)?;
-    let ours =
-        status.plugins.iter().filter(|(_, p)| p.stage == Stage::Enabled).map(|(name, _)| name.as_str());
-    let found = status.found.iter().filter(|f| f.loaded).map(|f| f.plugin.as_str());
+    let ours = status
+        .plugins
+        .iter()
+        .filter(|(_, p)| p.stage == Stage::Enabled)
+        .map(|(name, _)| name.as_str());
+    let found = status
+        .found
+        .iter()
+        .filter(|f| f.loaded)
+        .map(|f| f.plugin.as_str());
     let has: BTreeSet<&str> = ours.chain(found).collect();
     let lacks: Vec<&str> = used.difference(&has).copied().collect();
     let message = format!(
         "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
         lacks.join(", ")
     );
-    (!lacks.is_empty()).then(|| Condition { code: Code::IN_USE_NOT_ENABLED.into(), message })
+    (!lacks.is_empty()).then(|| Condition {
+        code: Code::IN_USE_NOT_ENABLED.into(),
+        message,
+    })
 }

@@ -18,9 +18,16 @@ pub(super) fn policy(policy: &Policy) -> v1::RolloutView {
         on_failure: policy.on_failure.into(),
         traffic_check: policy.traffic.into(),
         probes: policy.probes.iter().map(ToString::to_string).collect(),
-        accept: policy.accept.iter().map(|rise| rise.as_str().to_owned()).collect(),
+        accept: policy
+            .accept
+            .iter()
+            .map(|rise| rise.as_str().to_owned())
+            .collect(),
         configs_gone: policy.configs_gone,
-        stop_after: policy.stop_after.map(|step| step.as_str().to_owned()).unwrap_or_default(),
+        stop_after: policy
+            .stop_after
+            .map(|step| step.as_str().to_owned())
+            .unwrap_or_default(),
     }
 }
 
@@ -35,12 +42,20 @@ pub(super) fn excused(operation: &Operation) -> Vec<v1::ExcuseView> {
 }
 
 pub(super) fn notes(operation: &Operation) -> Vec<v1::NoteView> {
-    let notes = operation.interventions.notes.iter().map(|note| v1::NoteView {
-        created_at: Some(note.at.to_proto()),
-        verb: note.verb.clone(),
-        node: note.node.as_ref().map(ToString::to_string).unwrap_or_default(),
-        reason: note.reason.clone(),
-    });
+    let notes = operation
+        .interventions
+        .notes
+        .iter()
+        .map(|note| v1::NoteView {
+            created_at: Some(note.at.to_proto()),
+            verb: note.verb.clone(),
+            node: note
+                .node
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            reason: note.reason.clone(),
+        });
     notes.collect()
 }
 
@@ -56,13 +71,20 @@ pub(super) fn refused(operation: &Operation) -> Vec<v1::RefusedEntityView> {
 
 /// Code and message for a node that a step of this kind went on without, because its Kong was down.
 pub(super) fn deferred(operation: &Operation, kind: StepKind) -> (String, String) {
-    let Operation { plugin, version, previous_version, .. } = operation;
+    let Operation {
+        plugin,
+        version,
+        previous_version,
+        ..
+    } = operation;
     let message = if kind == StepKind::Enable {
         format!(
             "Kong is down; {plugin} {version} is in place for its next start, and the agent proves it then"
         )
     } else {
-        format!("Kong was down; the node returns to {plugin} {previous_version} only if that loads there")
+        format!(
+            "Kong was down; the node returns to {plugin} {previous_version} only if that loads there"
+        )
     };
     (Code::AWAITS_START.into(), message)
 }

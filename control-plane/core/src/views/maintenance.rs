@@ -14,12 +14,20 @@ use crate::state::model::{ClusterState, Hold, Node};
 use crate::state::{leftovers, window};
 
 fn hold(hold: &Hold) -> v1::HoldView {
-    v1::HoldView { reason: hold.reason.clone(), since: Some(hold.since.to_proto()), drain: hold.drain }
+    v1::HoldView {
+        reason: hold.reason.clone(),
+        since: Some(hold.since.to_proto()),
+        drain: hold.drain,
+    }
 }
 
 /// The state shown for a node whose agent is rejected.
 pub(super) fn refused(why: RejectReason) -> NodeState {
-    if why == RejectReason::RolledBack { NodeState::Quarantined } else { NodeState::Refused }
+    if why == RejectReason::RolledBack {
+        NodeState::Quarantined
+    } else {
+        NodeState::Refused
+    }
 }
 
 pub(super) fn why_refused(id: &NodeId, refused: &RejectedAgent) -> v1::Condition {
@@ -32,40 +40,71 @@ pub(super) fn why_refused(id: &NodeId, refused: &RejectedAgent) -> v1::Condition
         }
     };
     let message = format!("{what}; to accept this agent: kctl node approve {id}");
-    v1::Condition { code: refused.why.code().into(), message }
+    v1::Condition {
+        code: refused.why.code().into(),
+        message,
+    }
 }
 
 /// Adds holds and decommissioning to `view`. The state of an unreachable node stays as it is.
-pub(super) fn of(id: &NodeId, node: &Node, fleet: &Fleet, liveness: Liveness, view: &mut v1::NodeView) {
+pub(super) fn of(
+    id: &NodeId,
+    node: &Node,
+    fleet: &Fleet,
+    liveness: Liveness,
+    view: &mut v1::NodeView,
+) {
     view.hold = node.hold.as_ref().map(hold);
     let mut say = |state: NodeState, code: Code, message: String| {
         if liveness == Liveness::Live {
             view.state = state.into();
         }
-        view.conditions.push(v1::Condition { code: code.into(), message });
+        view.conditions.push(v1::Condition {
+            code: code.into(),
+            message,
+        });
     };
 
     if let Some(leaving) = &node.leaving {
-        let waits = fleet.status(id).and_then(|status| match leaving.keeps_plugins {
-            true => limits::needs_agent(status),
-            false => status.plugins.values().find_map(|p| p.failure.clone().or_else(|| p.waiting.clone())),
-        });
+        let waits = fleet
+            .status(id)
+            .and_then(|status| match leaving.keeps_plugins {
+                true => limits::needs_agent(status),
+                false => status
+                    .plugins
+                    .values()
+                    .find_map(|p| p.failure.clone().or_else(|| p.waiting.clone())),
+            });
         let command = format!("kctl node decommission {id}");
         let (when, instead) = match leaving.keeps_plugins {
-            true => ("its agent has left the plugins in working order", format!("{command} --cancel")),
+            true => (
+                "its agent has left the plugins in working order",
+                format!("{command} --cancel"),
+            ),
             false => (
                 "nothing of kctl's runs there, or once its Kong is stopped",
                 format!("{command} --keep-plugins, or --cancel"),
             ),
         };
-        let waits = waits.map(|w| format!("; {} {}; instead of waiting: {instead}", w.code, w.message));
-        let message =
-            format!("being decommissioned; kctl forgets the node once {when}{}", waits.unwrap_or_default());
+        let waits =
+            waits.map(|w| format!("; {} {}; instead of waiting: {instead}", w.code, w.message));
+        let message = format!(
+            "being decommissioned; kctl forgets the node once {when}{}",
+            waits.unwrap_or_default()
+        );
         say(NodeState::Leaving, Code::LEAVING, message);
         let (reason, since) = (leaving.reason.clone(), Some(leaving.since.to_proto()));
-        view.leaving = Some(v1::HoldView { reason, since, drain: false });
+        view.leaving = Some(v1::HoldView {
+            reason,
+            since,
+            drain: false,
+        });
     } else if let Some(hold) = &node.hold {
-        let state = if hold.drain { NodeState::Draining } else { NodeState::Held };
+        let state = if hold.drain {
+            NodeState::Draining
+        } else {
+            NodeState::Held
+        };
         say(
             state,
             Code::NODE_HELD,
@@ -76,12 +115,22 @@ pub(super) fn of(id: &NodeId, node: &Node, fleet: &Fleet, liveness: Liveness, vi
 
 /// Conditions for plugins that are left over on the node, and for configurations that refer to a leftover plugin.
 pub(super) fn left_over(state: &ClusterState, id: &NodeId, fleet: &Fleet) -> Vec<v1::Condition> {
-    let group = state.nodes.get(id).and_then(|node| state.groups.get(&node.group));
-    let Some(group) = group.filter(|group| !group.leftovers.is_empty()) else { return Vec::new() };
-    let left = group.leftovers.iter().filter(|(_, nodes)| nodes.contains_key(id));
+    let group = state
+        .nodes
+        .get(id)
+        .and_then(|node| state.groups.get(&node.group));
+    let Some(group) = group.filter(|group| !group.leftovers.is_empty()) else {
+        return Vec::new();
+    };
+    let left = group
+        .leftovers
+        .iter()
+        .filter(|(_, nodes)| nodes.contains_key(id));
     // Files that only wait for old workers are no problem of their own.
     let left = left.filter(|(plugin, _)| {
-        let status = fleet.status(id).and_then(|status| status.plugins.get(*plugin));
+        let status = fleet
+            .status(id)
+            .and_then(|status| status.plugins.get(*plugin));
         !status.is_some_and(|status| status.loaded.is_none() && status.old_workers > 0)
     });
     let left = left.map(|(plugin, _)| v1::Condition {
@@ -106,7 +155,11 @@ pub(super) fn left_over(state: &ClusterState, id: &NodeId, fleet: &Fleet) -> Vec
 
 impl ViewSources<'_> {
     pub fn groups(&self) -> Vec<v1::GroupView> {
-        self.state.groups.keys().filter_map(|name| self.group(name)).collect()
+        self.state
+            .groups
+            .keys()
+            .filter_map(|name| self.group(name))
+            .collect()
     }
 
     pub fn group(&self, name: &kctl_shared::name::GroupName) -> Option<v1::GroupView> {
@@ -127,9 +180,21 @@ impl ViewSources<'_> {
             own_config: group.configs.in_files,
             signers: group.signers.iter().cloned().collect(),
             failed_starts: self.failed_starts(name),
-            configs_comparing: configs::is_comparing(self.state, self.fleet, self.now, name, &group.configs),
-            configs_waiting: configs::waiting(self.state, self.fleet, self.now, name, &group.configs)
-                .map(|waiting| super::waiting_on(&waiting)),
+            configs_comparing: configs::is_comparing(
+                self.state,
+                self.fleet,
+                self.now,
+                name,
+                &group.configs,
+            ),
+            configs_waiting: configs::waiting(
+                self.state,
+                self.fleet,
+                self.now,
+                name,
+                &group.configs,
+            )
+            .map(|waiting| super::waiting_on(&waiting)),
             secret_fields: group
                 .configs
                 .secrets

@@ -12,17 +12,32 @@ use crate::state::model::Release;
 impl ViewSources<'_> {
     /// Releases of the plugin, oldest first.
     pub fn releases(&self, plugin: &PluginName) -> Vec<v1::ReleaseView> {
-        let keys = self.state.groups.values().flat_map(|group| group.signers.iter().cloned()).collect();
-        let mut releases: Vec<_> = self.state.releases.values().filter(|r| r.plugin == *plugin).collect();
+        let keys = self
+            .state
+            .groups
+            .values()
+            .flat_map(|group| group.signers.iter().cloned())
+            .collect();
+        let mut releases: Vec<_> = self
+            .state
+            .releases
+            .values()
+            .filter(|r| r.plugin == *plugin)
+            .collect();
         releases.sort_by_key(|release| release.registered_at);
-        releases.into_iter().map(|release| view(release, &keys)).collect()
+        releases
+            .into_iter()
+            .map(|release| view(release, &keys))
+            .collect()
     }
 }
 
 fn view(release: &Release, keys: &BTreeSet<String>) -> v1::ReleaseView {
     let Release { plugin, digest, .. } = release;
     let mut signatures: Vec<String> = release.signatures.iter().cloned().collect();
-    signatures.sort_by_cached_key(|text| signature::check(keys, [text.as_str()], plugin, digest).is_err());
+    signatures.sort_by_cached_key(|text| {
+        signature::check(keys, [text.as_str()], plugin, digest).is_err()
+    });
     v1::ReleaseView {
         plugin: plugin.to_string(),
         version: release.version.clone(),

@@ -22,7 +22,10 @@ impl ViewSources<'_> {
             !operation.phase.has_ended() && !operation.interventions.excused.contains_key(node)
         });
         let is_silent = |node: &&NodeId| {
-            matches!(self.fleet.liveness(node, self.now), Liveness::Suspect | Liveness::Lost)
+            matches!(
+                self.fleet.liveness(node, self.now),
+                Liveness::Suspect | Liveness::Lost
+            )
         };
         let silent: Vec<_> = nodes.iter().filter(is_silent).map(NodeId::as_str).collect();
 
@@ -33,7 +36,10 @@ impl ViewSources<'_> {
         };
         let then = match operation.kind {
             OperationKind::Remove => "without a time limit".into(),
-            _ => format!("for {} s, then counts that as a failure", operation.policy.node_deadline_ms / 1000),
+            _ => format!(
+                "for {} s, then counts that as a failure",
+                operation.policy.node_deadline_ms / 1000
+            ),
         };
         let lost = silent.first().map(|first| {
             format!(
@@ -44,18 +50,26 @@ impl ViewSources<'_> {
             )
         });
 
-        let cloned = nodes.iter().filter(|node| self.fleet.is_cloned(node, self.now));
+        let cloned = nodes
+            .iter()
+            .filter(|node| self.fleet.is_cloned(node, self.now));
         let cloned = cloned.map(|node| {
-            format!("{}. Stop one of them: kctl explain {}", clones::message(node), clones::CODE)
+            format!(
+                "{}. Stop one of them: kctl explain {}",
+                clones::message(node),
+                clones::CODE
+            )
         });
-        let is_unchecked = operation.kind != OperationKind::Remove && self.state.feature_level < Level::THREE;
+        let is_unchecked =
+            operation.kind != OperationKind::Remove && self.state.feature_level < Level::THREE;
         let unchecked = is_unchecked.then(|| {
             "a member runs an older kctl, so the release is not checked on traffic (FEATURE_LEVEL). Finish the upgrade: kctl status"
                 .to_owned()
         });
         let configs = self.unchecked_configs(operation, &nodes);
         let release = self.state.releases.get(&operation.release);
-        let skipping = release.and_then(|release| self.skipping_nodes(operation, release.runtime()));
+        let skipping =
+            release.and_then(|release| self.skipping_nodes(operation, release.runtime()));
         let takeover = self.replaced_servers(operation, &nodes);
         lost.into_iter()
             .chain(cloned)
@@ -70,8 +84,10 @@ impl ViewSources<'_> {
     /// Without a database, people take their own configurations out before a removal, so kctl has no copy of them.
     fn unrestored_configs(&self, operation: &Operation) -> Option<String> {
         let undoes_removal = operation.undo_to.is_some() && operation.previous.is_none();
-        let has_database =
-            self.state.nodes_of(&operation.group).any(|(_, node)| !node.facts.datastore.is_empty());
+        let has_database = self
+            .state
+            .nodes_of(&operation.group)
+            .any(|(_, node)| !node.facts.datastore.is_empty());
         (undoes_removal && !has_database && !self.state.configures_files(&operation.group)).then(|| {
 format!("kctl does not write the configuration of these nodes, so it restores only the code of {}; add the plugin's configurations again", operation.plugin)
 })
@@ -83,10 +99,17 @@ format!("kctl does not write the configuration of these nodes, so it restores on
         let has_server = |node: &&NodeId| {
             self.fleet.status(node).is_some_and(|status| {
                 status.kong.role != KongRole::ControlPlane
-                    && status.found.iter().any(|found| found.plugin == *plugin && found.external)
+                    && status
+                        .found
+                        .iter()
+                        .any(|found| found.plugin == *plugin && found.external)
             })
         };
-        let nodes: Vec<_> = nodes.iter().filter(has_server).map(NodeId::as_str).collect();
+        let nodes: Vec<_> = nodes
+            .iter()
+            .filter(has_server)
+            .map(NodeId::as_str)
+            .collect();
 
         (operation.kind != OperationKind::Remove && !nodes.is_empty()).then(|| {
             format!(
@@ -119,9 +142,17 @@ format!("kctl does not write the configuration of these nodes, so it restores on
 
     /// Agents read the configurations in a database through the Admin API of a running Kong.
     fn unchecked_configs(&self, operation: &Operation, nodes: &BTreeSet<NodeId>) -> Option<String> {
-        let facts = nodes.iter().filter_map(|id| Some((id, &self.state.nodes.get(id)?.facts)));
-        let mut on_database = facts.filter(|(_, facts)| !facts.datastore.is_empty()).peekable();
-        let is_down = |id| self.fleet.status(id).is_some_and(|status| status.kong.state == KongState::Down);
+        let facts = nodes
+            .iter()
+            .filter_map(|id| Some((id, &self.state.nodes.get(id)?.facts)));
+        let mut on_database = facts
+            .filter(|(_, facts)| !facts.datastore.is_empty())
+            .peekable();
+        let is_down = |id| {
+            self.fleet
+                .status(id)
+                .is_some_and(|status| status.kong.state == KongState::Down)
+        };
 
         let is_due = operation.kind == OperationKind::Upgrade
             && !operation.force_config

@@ -37,11 +37,18 @@ fn world_and_parts(plugins: &[&str]) -> (World, Vec<Operation>) {
 fn all_operations_of_a_batch_begin_and_each_has_an_audit_record() {
     let (world, parts) = world_and_parts(&["a", "b", "c"]);
     let mut state = world.state.clone();
-    let at = LogStamp { index: 1_000, offset: 0, proposed_at: world.now };
+    let at = LogStamp {
+        index: 1_000,
+        offset: 0,
+        proposed_at: world.now,
+    };
     let command = Command::StartBatch { operations: parts };
     assert_eq!(apply(&mut state, at, command.clone()).unwrap().len(), 3);
     assert_eq!(state.audit.count, world.state.audit.count + 3);
-    let begun = state.live_operations().filter(|o| o.batch.as_deref() == Some(BATCH)).count();
+    let begun = state
+        .live_operations()
+        .filter(|o| o.batch.as_deref() == Some(BATCH))
+        .count();
     assert_eq!(begun, 3);
     // A retry is recognised and changes nothing.
     let before = state.clone();
@@ -53,15 +60,38 @@ fn all_operations_of_a_batch_begin_and_each_has_an_audit_record() {
 fn one_rejected_operation_rejects_the_batch_and_is_named() {
     let (mut world, parts) = world_and_parts(&["a", "golden"]);
     let mut state = world.state.clone();
-    let at = LogStamp { index: 1_000, offset: 0, proposed_at: world.now };
-    let refused = apply(&mut state, at, Command::StartBatch { operations: parts.clone() }).unwrap_err();
+    let at = LogStamp {
+        index: 1_000,
+        offset: 0,
+        proposed_at: world.now,
+    };
+    let refused = apply(
+        &mut state,
+        at,
+        Command::StartBatch {
+            operations: parts.clone(),
+        },
+    )
+    .unwrap_err();
     assert_eq!(refused.code, Code::PLUGIN_BUSY);
-    assert!(refused.message.contains("golden: operation ") && !refused.message.contains("a: "), "{refused}");
+    assert!(
+        refused.message.contains("golden: operation ") && !refused.message.contains("a: "),
+        "{refused}"
+    );
     assert_eq!(state, world.state);
     for wrong in [
         Vec::new(),
-        vec![Operation { batch: None, ..parts[0].clone() }],
-        vec![parts[0].clone(), Operation { batch: Some("other".into()), ..parts[0].clone() }],
+        vec![Operation {
+            batch: None,
+            ..parts[0].clone()
+        }],
+        vec![
+            parts[0].clone(),
+            Operation {
+                batch: Some("other".into()),
+                ..parts[0].clone()
+            },
+        ],
         vec![parts[0].clone(); 33],
     ] {
         let command = Command::StartBatch { operations: wrong };
@@ -71,7 +101,11 @@ fn one_rejected_operation_rejects_the_batch_and_is_named() {
     let twice = Command::StartBatch {
         operations: vec![
             parts[0].clone(),
-            Operation { id: OperationId::new("x"), request_id: "x".into(), ..parts[0].clone() },
+            Operation {
+                id: OperationId::new("x"),
+                request_id: "x".into(),
+                ..parts[0].clone()
+            },
         ],
     };
     assert_eq!(world.try_propose(twice).unwrap_err(), "PLUGIN_BUSY");
@@ -81,10 +115,24 @@ fn one_rejected_operation_rejects_the_batch_and_is_named() {
 fn a_request_id_cannot_be_reused_for_other_plugins() {
     let (world, parts) = world_and_parts(&["a", "b"]);
     let mut state = world.state.clone();
-    let at = LogStamp { index: 1_000, offset: 0, proposed_at: world.now };
-    apply(&mut state, at, Command::StartBatch { operations: vec![parts[0].clone()] }).unwrap();
+    let at = LogStamp {
+        index: 1_000,
+        offset: 0,
+        proposed_at: world.now,
+    };
+    apply(
+        &mut state,
+        at,
+        Command::StartBatch {
+            operations: vec![parts[0].clone()],
+        },
+    )
+    .unwrap();
     let more = Command::StartBatch { operations: parts };
-    assert_eq!(apply(&mut state, at, more).unwrap_err().code, Code::REQUEST_ID_REUSED);
+    assert_eq!(
+        apply(&mut state, at, more).unwrap_err().code,
+        Code::REQUEST_ID_REUSED
+    );
 }
 
 /// A batch of two operations, and the replicated state.
@@ -97,16 +145,27 @@ struct Together {
 impl Together {
     fn begun(plugins: &[&str]) -> Self {
         let (world, parts) = world_and_parts(plugins);
-        let mut together = Self { state: world.state, now: world.now, index: 1_000 };
-        together.propose(Command::StartBatch { operations: parts }).unwrap();
+        let mut together = Self {
+            state: world.state,
+            now: world.now,
+            index: 1_000,
+        };
+        together
+            .propose(Command::StartBatch { operations: parts })
+            .unwrap();
         together
     }
 
     fn propose(&mut self, command: Command) -> Result<(), String> {
         self.index += 1;
-        let at = LogStamp { index: self.index, offset: 0, proposed_at: self.now };
-        let outcome =
-            apply(&mut self.state, at, command).map(drop).map_err(|rejection| rejection.code.to_string());
+        let at = LogStamp {
+            index: self.index,
+            offset: 0,
+            proposed_at: self.now,
+        };
+        let outcome = apply(&mut self.state, at, command)
+            .map(drop)
+            .map_err(|rejection| rejection.code.to_string());
         assert_eq!(invariants::check(&self.state), []);
         outcome
     }
@@ -119,16 +178,35 @@ impl Together {
     fn verify(&mut self, plugin: &str) {
         let (operation, step) = (self.of(plugin).id.clone(), self.of(plugin).cursor);
         let nodes: Vec<_> = self.of(plugin).steps[step].nodes.keys().cloned().collect();
-        let verdicts = nodes.iter().map(|node| (node.clone(), Verdict::Verified)).collect();
-        self.propose(Command::Dispatch { operation: operation.clone(), step, nodes }).unwrap();
-        self.propose(Command::Settle { operation, step, verdicts, starts: None }).unwrap();
+        let verdicts = nodes
+            .iter()
+            .map(|node| (node.clone(), Verdict::Verified))
+            .collect();
+        self.propose(Command::Dispatch {
+            operation: operation.clone(),
+            step,
+            nodes,
+        })
+        .unwrap();
+        self.propose(Command::Settle {
+            operation,
+            step,
+            verdicts,
+            starts: None,
+        })
+        .unwrap();
         // Long enough for any wave to bake.
         self.now = self.now.plus_ms(600_000);
     }
 
     fn advance(&mut self, plugin: &str) -> Result<(), String> {
         let (operation, from) = (self.of(plugin).id.clone(), self.of(plugin).cursor);
-        self.propose(Command::AdvanceCursor { operation, from, summary: String::new(), scanned: None })
+        self.propose(Command::AdvanceCursor {
+            operation,
+            from,
+            summary: String::new(),
+            scanned: None,
+        })
     }
 
     /// Moves the plugin's operation to its last step, and verifies the nodes of that.
@@ -143,16 +221,27 @@ impl Together {
     fn abort(&mut self, plugin: &str) -> Result<(), String> {
         let operation = self.of(plugin);
         let (from, steps) = (operation.cursor, runbook::abort(&self.state, operation));
-        let request = RequestKey { id: format!("abort-{}", self.index), body: String::new() };
+        let request = RequestKey {
+            id: format!("abort-{}", self.index),
+            body: String::new(),
+        };
         let (operation, what) = (operation.id.clone(), Intervention::Abort { from, steps });
-        self.propose(Command::Intervene { operation, request, reason: "enough".into(), what })
+        self.propose(Command::Intervene {
+            operation,
+            request,
+            reason: "enough".into(),
+            what,
+        })
     }
 
     /// What the leader would propose for the plugin's operation, and the reasons why it waits.
     fn plan(&self, plugin: &str) -> (Option<Command>, Vec<String>) {
         let plan = rollout::plan(&self.state, &Fleet::default(), self.now);
         let id = &self.of(plugin).id;
-        let reasons = plan.report[id].iter().map(|w| w.reason.to_string()).collect();
+        let reasons = plan.report[id]
+            .iter()
+            .map(|w| w.reason.to_string())
+            .collect();
         let about = |c: &Command| matches!(c, Command::Reroute { operation, .. } | Command::AdvanceCursor { operation, .. } if operation == id);
         (plan.commands.into_iter().find(about), reasons)
     }
@@ -186,10 +275,19 @@ fn if_one_operation_rolls_back_the_whole_batch_does() {
         let mut both = Together::begun(&["a", "b"]);
         both.reach_the_last_step("a");
         if paused {
-            let request = RequestKey { id: "pause".into(), body: String::new() };
+            let request = RequestKey {
+                id: "pause".into(),
+                body: String::new(),
+            };
             let (operation, reason) = (both.of("a").id.clone(), String::new());
             let what = Intervention::Pause;
-            both.propose(Command::Intervene { operation, request, reason, what }).unwrap();
+            both.propose(Command::Intervene {
+                operation,
+                request,
+                reason,
+                what,
+            })
+            .unwrap();
         }
         both.verify("b");
         both.abort("b").unwrap();
@@ -198,8 +296,18 @@ fn if_one_operation_rolls_back_the_whole_batch_does() {
         both.propose(command.unwrap()).unwrap();
         let operation = both.of("a");
         let error = operation.error.clone().unwrap();
-        assert_eq!((operation.phase, error.code.as_str()), (Phase::RollingBack, "BATCH_WENT_BACK"));
-        assert!(error.message.contains("ABORTED called off: enough"), "{}", error.message);
-        assert!(operation.interventions.aborted, "it counts as aborted like the other one");
+        assert_eq!(
+            (operation.phase, error.code.as_str()),
+            (Phase::RollingBack, "BATCH_WENT_BACK")
+        );
+        assert!(
+            error.message.contains("ABORTED called off: enough"),
+            "{}",
+            error.message
+        );
+        assert!(
+            operation.interventions.aborted,
+            "it counts as aborted like the other one"
+        );
     }
 }

@@ -14,7 +14,10 @@ const OUTAGE_MS: u64 = 30_000;
 
 fn installing(policy: Policy) -> World {
     let mut world = World::new(1, NODES);
-    world.policy = Policy { bake_ms: 5_000, ..policy };
+    world.policy = Policy {
+        bake_ms: 5_000,
+        ..policy
+    };
     world.install("1.0.0");
     world
 }
@@ -46,7 +49,11 @@ fn an_outage_at_any_moment_is_one_wait_and_the_rollout_goes_on() {
         }
         cut_for_a_while(&mut world);
         let reasons: Vec<_> = world.waiting().iter().map(|wait| &wait.reason).collect();
-        assert_eq!(reasons, [&Code::DATABASE_UNREACHABLE], "after {rounds} rounds");
+        assert_eq!(
+            reasons,
+            [&Code::DATABASE_UNREACHABLE],
+            "after {rounds} rounds"
+        );
 
         world.mend_database();
         world.heal();
@@ -56,11 +63,20 @@ fn an_outage_at_any_moment_is_one_wait_and_the_rollout_goes_on() {
 
 #[test]
 fn past_any_deadline_the_failure_names_the_database() {
-    let impatient = Policy { progress_deadline_ms: 10_000, ..Policy::default() };
-    for mut world in [installing(Policy::default()), installing(impatient), baking()] {
+    let impatient = Policy {
+        progress_deadline_ms: 10_000,
+        ..Policy::default()
+    };
+    for mut world in [
+        installing(Policy::default()),
+        installing(impatient),
+        baking(),
+    ] {
         world.cut_database();
         world.run(40);
-        world.now = world.now.plus_ms(world.operation().policy.node_deadline_ms / 2);
+        world.now = world
+            .now
+            .plus_ms(world.operation().policy.node_deadline_ms / 2);
         assert_eq!(failure(&mut world), Code::DATABASE_UNREACHABLE);
 
         world.mend_database();
@@ -83,12 +99,25 @@ fn a_kong_that_stays_unready_after_the_outage_fails_after_the_usual_time() {
 
 #[test]
 fn a_release_is_compared_with_the_time_before_a_long_outage() {
-    let served = Counts { requests: 10, successes: 10, ..Counts::default() };
-    let outage = Counts { outage_ms: 1_000, ..Counts::default() };
+    let served = Counts {
+        requests: 10,
+        successes: 10,
+        ..Counts::default()
+    };
+    let outage = Counts {
+        outage_ms: 1_000,
+        ..Counts::default()
+    };
     let mut timeline = Timeline::default();
     for second in 0..400 {
         let counts = if second < 200 { served } else { outage };
-        timeline.push(Slice { counts, ..Slice::default() }, Timestamp(second * 1_000));
+        timeline.push(
+            Slice {
+                counts,
+                ..Slice::default()
+            },
+            Timestamp(second * 1_000),
+        );
     }
 
     let before = past(timeline.ending_at(timeline.until), timeline.until);

@@ -45,11 +45,18 @@ fn the_latest_operations_keep_all_details_and_older_ones_only_failures() {
         }
         failed += usize::from(then.phase == Phase::Failed);
         assert_eq!((now.phase, &now.error), (then.phase, &then.error));
-        assert_eq!((now.is_partial(), now.unserved()), (then.is_partial(), then.unserved()));
+        assert_eq!(
+            (now.is_partial(), now.unserved()),
+            (then.is_partial(), then.unserved())
+        );
         for (now, then) in now.steps.iter().zip(&then.steps) {
             assert_eq!(now.nodes.len() + now.forgotten, then.nodes.len());
             assert!(now.failed_nodes().eq(then.failed_nodes()));
-            assert!(now.nodes.iter().all(|(node, entry)| then.nodes[node] == *entry));
+            assert!(
+                now.nodes
+                    .iter()
+                    .all(|(node, entry)| then.nodes[node] == *entry)
+            );
             assert_eq!((now.phase, &now.summary), (then.phase, &then.summary));
         }
         let named = now.steps.iter().flat_map(|s| s.nodes.keys());
@@ -76,7 +83,13 @@ fn a_step_written_by_an_older_member_can_be_read() {
     let (world, _) = lived();
     let step = world.operation().steps[0].clone();
     let mut written = serde_json::to_value(&step).unwrap();
-    assert!(written.as_object_mut().unwrap().remove("forgotten").is_some());
+    assert!(
+        written
+            .as_object_mut()
+            .unwrap()
+            .remove("forgotten")
+            .is_some()
+    );
     let read: kctl_core::state::operation::Step = serde_json::from_value(written).unwrap();
     assert_eq!(read, step);
 }

@@ -26,12 +26,24 @@ use crate::world::group;
 
 /// The verified nodes of each wave.
 fn waves(operation: &Operation) -> Vec<Vec<&str>> {
-    let waves = operation.steps.iter().filter(|step| step.kind == StepKind::Enable);
-    waves.map(|wave| wave.verified_nodes().map(|(node, _)| node.as_str()).collect()).collect()
+    let waves = operation
+        .steps
+        .iter()
+        .filter(|step| step.kind == StepKind::Enable);
+    waves
+        .map(|wave| {
+            wave.verified_nodes()
+                .map(|(node, _)| node.as_str())
+                .collect()
+        })
+        .collect()
 }
 
 fn error(operation: &Operation) -> (Phase, Option<Code>) {
-    (operation.phase, operation.error.as_ref().map(|error| error.code.clone()))
+    (
+        operation.phase,
+        operation.error.as_ref().map(|error| error.code.clone()),
+    )
 }
 
 fn installed(names: &[&str]) -> Pods {
@@ -118,13 +130,20 @@ fn an_install_whose_nodes_have_all_gone_continues_with_the_next_one() {
     for kind in [StepKind::Stage, StepKind::Preflight, StepKind::Enable] {
         let mut pods = Pods::new(&["a", "b"]);
         pods.install();
-        pods.run_until(|pods| pods.operation().current().is_some_and(|step| step.kind == kind));
+        pods.run_until(|pods| {
+            pods.operation()
+                .current()
+                .is_some_and(|step| step.kind == kind)
+        });
         pods.end("a", Departure::Stopped);
         pods.silence("b");
 
         pods.wait(2 * FORGET_AFTER_MS);
         assert!(pods.state.nodes.is_empty());
-        assert_eq!(pods.waiting.iter().map(|w| &w.reason).collect::<Vec<_>>(), [&Code::NO_NODES]);
+        assert_eq!(
+            pods.waiting.iter().map(|w| &w.reason).collect::<Vec<_>>(),
+            [&Code::NO_NODES]
+        );
 
         pods.start("c");
         assert_eq!(waves(pods.finish()).concat(), ["c"]);
@@ -138,7 +157,13 @@ fn a_node_that_arrives_after_the_last_wave_keeps_the_plugin() {
     pods.install();
     pods.run_until(|pods| pods.operation().current().is_none());
 
-    pods.arrive("b", EphemeralAgent { plugins: BTreeSet::from([pods.plugin()]), ..pods.agent() });
+    pods.arrive(
+        "b",
+        EphemeralAgent {
+            plugins: BTreeSet::from([pods.plugin()]),
+            ..pods.agent()
+        },
+    );
     assert!(pods.enables("b") && !pods.operation().phase.has_ended());
 }
 
@@ -158,7 +183,11 @@ fn an_install_fails_when_only_an_excused_node_is_left() {
         let mut pods = Pods::new(&["a", "b"]);
         pods.install();
         pods.intervene(Intervention::Excuse { node: node("b") });
-        pods.run_until(|pods| pods.operation().current().is_some_and(|step| step.wave == wave));
+        pods.run_until(|pods| {
+            pods.operation()
+                .current()
+                .is_some_and(|step| step.wave == wave)
+        });
         pods.end("a", Departure::Stopped);
 
         assert_eq!(error(pods.finish()), (Phase::Failed, Some(Code::NO_NODES)));
@@ -169,7 +198,10 @@ fn an_install_fails_when_only_an_excused_node_is_left() {
 fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
     for absence_ms in [0, FORGET_AFTER_MS] {
         let mut pods = installed(&["a", "b"]);
-        let agent = EphemeralAgent { plugins: BTreeSet::from([pods.plugin()]), ..pods.silence("b") };
+        let agent = EphemeralAgent {
+            plugins: BTreeSet::from([pods.plugin()]),
+            ..pods.silence("b")
+        };
         let leftovers = |pods: &Pods| pods.state.groups[&group()].leftovers.len();
         pods.remove();
 
@@ -179,7 +211,10 @@ fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
         assert_eq!(leftovers(&pods), usize::from(absence_ms == 0));
 
         pods.arrive("b", agent);
-        let spec = node_spec(&pods.state, &node("b")).plugins.remove(&pods.plugin()).unwrap();
+        let spec = node_spec(&pods.state, &node("b"))
+            .plugins
+            .remove(&pods.plugin())
+            .unwrap();
         assert!(spec.enabled.is_none() && spec.staged.is_empty());
         pods.round();
         assert_eq!(leftovers(&pods), 0);
@@ -192,8 +227,18 @@ fn a_registered_node_with_a_plugin_from_an_outdated_spec_arrives_anew() {
     let agent = pods.silence("a");
     assert_eq!(pods.decide("a", agent.clone(), false), Arrival::Known);
 
-    pods.arrive("a", EphemeralAgent { plugins: BTreeSet::from([pods.plugin()]), ..agent });
-    assert!(node_spec(&pods.state, &node("a")).plugins.contains_key(&pods.plugin()));
+    pods.arrive(
+        "a",
+        EphemeralAgent {
+            plugins: BTreeSet::from([pods.plugin()]),
+            ..agent
+        },
+    );
+    assert!(
+        node_spec(&pods.state, &node("a"))
+            .plugins
+            .contains_key(&pods.plugin())
+    );
 }
 
 #[test]
@@ -218,11 +263,17 @@ fn a_late_goodbye_removes_no_later_start() {
     let mut pods = Pods::new(&["a"]);
     let first = pods.running[&node("a")].clone();
     pods.restart("a");
-    assert_eq!(pods.goodbye("a", first.clone(), Departure::Crashed), Err(Code::SUPERSEDED));
+    assert_eq!(
+        pods.goodbye("a", first.clone(), Departure::Crashed),
+        Err(Code::SUPERSEDED)
+    );
 
     pods.end("a", Departure::Stopped);
     pods.start("a");
-    assert_eq!(pods.goodbye("a", first, Departure::Crashed), Err(Code::SUPERSEDED));
+    assert_eq!(
+        pods.goodbye("a", first, Departure::Crashed),
+        Err(Code::SUPERSEDED)
+    );
     assert!(pods.state.stays(&node("a")));
 }
 
@@ -230,18 +281,35 @@ fn a_late_goodbye_removes_no_later_start() {
 fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease() {
     let mut pods = Pods::new(&["a", "b"]);
     pods.add_machine("machine");
-    pods.ask(Command::SetConfigs { group: group(), revision: Box::new(revision(1)) });
+    pods.ask(Command::SetConfigs {
+        group: group(),
+        revision: Box::new(revision(1)),
+    });
     pods.run_until(|pods| node_spec(&pods.state, &node("a")).configs.is_some());
     let decide = |pods: &Pods, name, connected| pods.decide(name, pods.agent(), connected);
 
-    assert_eq!(decide(&pods, "machine", false), Arrival::Rejected(RejectReason::Installation));
+    assert_eq!(
+        decide(&pods, "machine", false),
+        Arrival::Rejected(RejectReason::Installation)
+    );
     assert!(matches!(decide(&pods, "b", true), Arrival::Clone(_)));
     assert!(matches!(decide(&pods, "b", false), Arrival::New(_)));
     assert!(matches!(decide(&pods, "a", false), Arrival::Early(_)));
 
     // A new leader has heard of the applier, but has not renewed its lease yet.
-    let reports = [(node("a"), AgentReport { last_seen: pods.now, ..AgentReport::default() })].into();
-    pods.fleet = Fleet { leader_since: pods.now, reports, ..Fleet::default() };
+    let reports = [(
+        node("a"),
+        AgentReport {
+            last_seen: pods.now,
+            ..AgentReport::default()
+        },
+    )]
+    .into();
+    pods.fleet = Fleet {
+        leader_since: pods.now,
+        reports,
+        ..Fleet::default()
+    };
     pods.now = pods.now.plus_ms(LEASE_MS);
     assert!(matches!(decide(&pods, "a", false), Arrival::Early(_)));
 
@@ -253,9 +321,23 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
 fn churn(pods: &mut Pods, numbers: std::ops::Range<usize>) {
     for n in numbers {
         let (name, former) = (format!("pod-{n:05}"), format!("pod-{:05}", n - 2));
-        let (id, hash, key) = ("pods".into(), Digest::of(b"token"), Digest::of(name.as_bytes()));
-        let change = AccessChange::RedeemEphemeral { id, hash, node: node(&name), group: group(), key };
-        pods.apply(Command::ChangeAccess { change: Box::new(change), reason: String::new() }).unwrap();
+        let (id, hash, key) = (
+            "pods".into(),
+            Digest::of(b"token"),
+            Digest::of(name.as_bytes()),
+        );
+        let change = AccessChange::RedeemEphemeral {
+            id,
+            hash,
+            node: node(&name),
+            group: group(),
+            key,
+        };
+        pods.apply(Command::ChangeAccess {
+            change: Box::new(change),
+            reason: String::new(),
+        })
+        .unwrap();
 
         pods.start(&name);
         pods.round();
@@ -273,11 +355,31 @@ fn churn(pods: &mut Pods, numbers: std::ops::Range<usize>) {
 /// A group that `count` pods have passed through: at rest, during a paused install, and during a removal that still waits.
 fn after_churn(count: usize) -> Pods {
     let mut pods = Pods::new(&["pod-00000", "pod-00001"]);
-    let purpose = TokenPurpose::Nodes { group: group(), uses: UNLIMITED_USES };
-    let token = TokenRecord::new(Digest::of(b"token"), purpose, String::new(), pods.now, 1 << 40);
-    let change = AccessChange::Secure { authority: None, id: "pods".into(), token, required: true };
-    pods.ask(Command::ChangeAccess { change: Box::new(change), reason: String::new() });
-    pods.ask(Command::SetConfigs { group: group(), revision: Box::new(revision(1)) });
+    let purpose = TokenPurpose::Nodes {
+        group: group(),
+        uses: UNLIMITED_USES,
+    };
+    let token = TokenRecord::new(
+        Digest::of(b"token"),
+        purpose,
+        String::new(),
+        pods.now,
+        1 << 40,
+    );
+    let change = AccessChange::Secure {
+        authority: None,
+        id: "pods".into(),
+        token,
+        required: true,
+    };
+    pods.ask(Command::ChangeAccess {
+        change: Box::new(change),
+        reason: String::new(),
+    });
+    pods.ask(Command::SetConfigs {
+        group: group(),
+        revision: Box::new(revision(1)),
+    });
     pods.add_machine("machine");
     churn(&mut pods, 2..count / 4);
 
@@ -285,14 +387,24 @@ fn after_churn(count: usize) -> Pods {
     pods.install();
     pods.run_until(is_paused);
     churn(&mut pods, count / 4..count / 2);
-    pods.intervene(Intervention::Promote { step: pods.operation().cursor });
+    pods.intervene(Intervention::Promote {
+        step: pods.operation().cursor,
+    });
     assert_eq!(pods.finish().phase, Phase::Succeeded);
 
     let change = NodeChange::Hold { drain: false };
-    pods.ask(Command::ChangeNode { node: node("machine"), change, reason: String::new() });
+    pods.ask(Command::ChangeNode {
+        node: node("machine"),
+        change,
+        reason: String::new(),
+    });
     pods.policy.pause_after.clear();
     pods.remove();
-    pods.run_until(|pods| pods.waiting.iter().any(|waiting| waiting.reason == Code::NODE_HELD));
+    pods.run_until(|pods| {
+        pods.waiting
+            .iter()
+            .any(|waiting| waiting.reason == Code::NODE_HELD)
+    });
     churn(&mut pods, count / 2..count);
     pods
 }
@@ -305,9 +417,21 @@ fn pods_that_came_and_went_leave_nothing_behind() {
     assert!(large <= 2 * small);
     assert!(many.fleet.reports.len() <= few.fleet.reports.len());
 
-    let records: Vec<_> = many.state.audit.recent.iter().map(|record| (**record).clone()).collect();
-    assert_eq!(records.iter().filter(|record| record.who == PERSON).count(), many.changes);
-    assert_eq!((records[0].seq, verify(&records).unwrap()), (1, Some(many.state.audit.head)));
+    let records: Vec<_> = many
+        .state
+        .audit
+        .recent
+        .iter()
+        .map(|record| (**record).clone())
+        .collect();
+    assert_eq!(
+        records.iter().filter(|record| record.who == PERSON).count(),
+        many.changes
+    );
+    assert_eq!(
+        (records[0].seq, verify(&records).unwrap()),
+        (1, Some(many.state.audit.head))
+    );
 
     many.ask(Command::ChangeNode {
         node: node("machine"),
@@ -318,7 +442,8 @@ fn pods_that_came_and_went_leave_nothing_behind() {
     many.wait(FORGET_AFTER_MS + LOST_MS);
     many.fleet.prune(&many.state, many.now);
     assert!(
-        many.state.nodes.keys().eq(many.running.keys()) && many.fleet.reports.keys().eq(many.running.keys())
+        many.state.nodes.keys().eq(many.running.keys())
+            && many.fleet.reports.keys().eq(many.running.keys())
     );
 }
 
@@ -335,7 +460,14 @@ fn only_a_pod_whose_stream_was_closed_makes_no_result_partial() {
         pods.remove();
 
         let operation = pods.finish();
-        let is_named = operation.churn.as_ref().is_some_and(|churn| churn.absent.contains(&node("b")));
-        assert_eq!((operation.is_partial(), is_named), (is_partial, !is_partial), "{closed_after_ms}");
+        let is_named = operation
+            .churn
+            .as_ref()
+            .is_some_and(|churn| churn.absent.contains(&node("b")));
+        assert_eq!(
+            (operation.is_partial(), is_named),
+            (is_partial, !is_partial),
+            "{closed_after_ms}"
+        );
     }
 }

@@ -28,10 +28,16 @@ fn installed(nodes: usize) -> World {
 #[test]
 fn an_operation_waits_for_a_held_node_and_does_not_change_it() {
     let mut world = World::new(1, 4);
-    world.change_node(&node(1), NodeChange::Hold { drain: false }).unwrap();
+    world
+        .change_node(&node(1), NodeChange::Hold { drain: false })
+        .unwrap();
     world.install("1.0.0");
     world.run(400);
-    assert!(world.waits_for("NODE_HELD") && !world.has(1), "{:?}", world.waiting());
+    assert!(
+        world.waits_for("NODE_HELD") && !world.has(1),
+        "{:?}",
+        world.waiting()
+    );
     world.change_node(&node(1), NodeChange::Unhold).unwrap();
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
@@ -45,7 +51,9 @@ fn the_deadline_of_a_held_node_does_not_run() {
     world.install("1.0.0");
     world.run(3);
     for n in 0..3 {
-        world.change_node(&node(n), NodeChange::Hold { drain: true }).unwrap();
+        world
+            .change_node(&node(n), NodeChange::Hold { drain: true })
+            .unwrap();
     }
     world.run(8_000);
     assert_eq!(world.phase(), Phase::Progressing);
@@ -65,7 +73,12 @@ fn an_operation_begins_nothing_while_its_group_is_held() {
     world.run(200);
     assert!(world.waits_for("GROUP_HELD"), "{:?}", world.waiting());
     assert!(
-        world.operation().steps.iter().all(|s| s.started_at.is_none()) && world.operation().applier.is_none()
+        world
+            .operation()
+            .steps
+            .iter()
+            .all(|s| s.started_at.is_none())
+            && world.operation().applier.is_none()
     );
     world.change_group(GroupChange::Unhold).unwrap();
     world.heal();
@@ -91,7 +104,9 @@ fn no_operation_begins_on_a_group_with_unexpected_nodes_or_a_shared_database() {
 
     world.join_another_group();
     assert_eq!(refused(&mut world).unwrap(), "WRONG_GROUPING");
-    world.change_group(GroupChange::SharesDatabase(true)).unwrap();
+    world
+        .change_group(GroupChange::SharesDatabase(true))
+        .unwrap();
     assert_eq!(refused(&mut world), None);
 }
 
@@ -104,8 +119,12 @@ fn running_plugins_change_only_during_maintenance_windows() {
     world.install("1.0.0");
     world.run(400);
     assert!(world.waits_for("WINDOW_CLOSED"), "{:?}", world.waiting());
-    let begun =
-        |w: &World| w.operation().steps.iter().any(|s| s.kind == StepKind::Enable && s.started_at.is_some());
+    let begun = |w: &World| {
+        w.operation()
+            .steps
+            .iter()
+            .any(|s| s.kind == StepKind::Enable && s.started_at.is_some())
+    };
     assert!(!begun(&world));
     world.now = Timestamp(2 * 3_600_000 - 1_000);
     world.run(3);
@@ -122,7 +141,11 @@ fn a_rollback_does_not_wait_for_a_window() {
     world.install("1.0.0");
     world.break_node(3);
     world.run_until("enabled on the first node", |w| w.has(0));
-    world.change_group(GroupChange::Windows(vec!["Mon 00:00-00:01".parse().unwrap()])).unwrap();
+    world
+        .change_group(GroupChange::Windows(vec![
+            "Mon 00:00-00:01".parse().unwrap(),
+        ]))
+        .unwrap();
     world.abort().unwrap();
     world.heal_but_broken();
     assert_eq!(world.phase(), Phase::Aborted);
@@ -132,11 +155,16 @@ fn a_rollback_does_not_wait_for_a_window() {
 #[test]
 fn a_decommissioned_node_is_emptied_and_cannot_return_without_approval() {
     let mut world = installed(4);
-    world.change_node(&node(3), NodeChange::Decommission { attested: false }).unwrap();
+    world
+        .change_node(&node(3), NodeChange::Decommission { attested: false })
+        .unwrap();
     world.run(100);
     assert_eq!(world.nodes(), [node(0), node(1), node(2)]);
     assert!(world.state.gone.contains_key(&node(3)));
-    let (back, facts) = (world.state.gone[&node(3)].nonce.clone(), world.state.nodes[&node(0)].facts.clone());
+    let (back, facts) = (
+        world.state.gone[&node(3)].nonce.clone(),
+        world.state.nodes[&node(0)].facts.clone(),
+    );
     let register = |boot| Command::RegisterNode {
         node: node(3),
         group: group(),
@@ -144,8 +172,20 @@ fn a_decommissioned_node_is_emptied_and_cannot_return_without_approval() {
         boot,
         facts: facts.clone(),
     };
-    assert_eq!(world.try_propose(register(9)).unwrap_err(), "NODE_DECOMMISSIONED");
-    world.change_node(&node(3), NodeChange::Readmit { nonce: back.clone(), boot: 9, since: None }).unwrap();
+    assert_eq!(
+        world.try_propose(register(9)).unwrap_err(),
+        "NODE_DECOMMISSIONED"
+    );
+    world
+        .change_node(
+            &node(3),
+            NodeChange::Readmit {
+                nonce: back.clone(),
+                boot: 9,
+                since: None,
+            },
+        )
+        .unwrap();
     assert_eq!(
         world.try_propose(register(8)).unwrap_err(),
         "SUPERSEDED",
@@ -158,17 +198,27 @@ fn a_decommissioned_node_is_emptied_and_cannot_return_without_approval() {
 #[test]
 fn an_outdated_proof_does_not_forget_a_leaving_node() {
     let mut world = installed(4);
-    world.change_node(&node(3), NodeChange::Decommission { attested: false }).unwrap();
+    world
+        .change_node(&node(3), NodeChange::Decommission { attested: false })
+        .unwrap();
     let answer = |w: &World| {
         let record = &w.state.nodes[&node(3)];
         (record.boot, record.leaves_under().unwrap())
     };
-    let shown =
-        |answer| NodeChange::Forget { proof: "nothing of kctl's is left there".into(), answer: Some(answer) };
+    let shown = |answer| NodeChange::Forget {
+        proof: "nothing of kctl's is left there".into(),
+        answer: Some(answer),
+    };
     let first = answer(&world);
     let record = world.state.nodes[&node(3)].clone();
     let (nonce, facts, boot) = (record.nonce, record.facts, record.boot + 1);
-    let register = Command::RegisterNode { node: node(3), group: group(), nonce, boot, facts };
+    let register = Command::RegisterNode {
+        node: node(3),
+        group: group(),
+        nonce,
+        boot,
+        facts,
+    };
     world.try_propose(register).unwrap();
     assert_eq!(
         world.change_node(&node(3), shown(first)).unwrap_err(),
@@ -195,9 +245,14 @@ fn an_outdated_proof_does_not_forget_a_leaving_node() {
 fn a_leaving_node_stays_while_its_plugin_is_in_use() {
     let mut world = installed(4);
     world.configure();
-    world.change_node(&node(3), NodeChange::Decommission { attested: false }).unwrap();
+    world
+        .change_node(&node(3), NodeChange::Decommission { attested: false })
+        .unwrap();
     world.run(100);
-    assert!(world.has(3), "without the plugin, its Kong could no longer load its routes");
+    assert!(
+        world.has(3),
+        "without the plugin, its Kong could no longer load its routes"
+    );
     world.remove();
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
@@ -208,7 +263,9 @@ fn a_leaving_node_stays_while_its_plugin_is_in_use() {
 fn a_leaving_node_is_not_forgotten_before_it_drops_a_plugin_that_is_being_removed() {
     let mut world = installed(4);
     world.configure();
-    world.change_node(&node(3), NodeChange::Decommission { attested: false }).unwrap();
+    world
+        .change_node(&node(3), NodeChange::Decommission { attested: false })
+        .unwrap();
     world.run(100);
     assert!(world.has(3));
     world.remove();
@@ -227,13 +284,25 @@ fn a_leaving_node_is_not_forgotten_before_it_drops_a_plugin_that_is_being_remove
 #[test]
 fn reconcile_makes_a_leaving_node_try_again() {
     let mut world = installed(4);
-    let grant = |w: &World| node_spec(&w.state, &node(3)).plugins.values().map(|p| p.grant).max();
-    world.change_node(&node(3), NodeChange::Decommission { attested: false }).unwrap();
+    let grant = |w: &World| {
+        node_spec(&w.state, &node(3))
+            .plugins
+            .values()
+            .map(|p| p.grant)
+            .max()
+    };
+    world
+        .change_node(&node(3), NodeChange::Decommission { attested: false })
+        .unwrap();
     let before = grant(&world);
     world.change_node(&node(3), NodeChange::Reconcile).unwrap();
     assert!(grant(&world) > before);
     world.run(100);
-    assert_eq!(world.nodes().len(), 3, "its answer to the new grant is the proof that it may be forgotten");
+    assert_eq!(
+        world.nodes().len(),
+        3,
+        "its answer to the new grant is the proof that it may be forgotten"
+    );
 }
 
 #[test]
@@ -242,8 +311,14 @@ fn a_node_without_plugins_leaves_at_once() {
     world.remove();
     world.heal();
     let before = node_spec(&world.state, &node(2)).hash();
-    world.change_node(&node(2), NodeChange::Decommission { attested: false }).unwrap();
-    assert_eq!(node_spec(&world.state, &node(2)).hash(), before, "the spec does not change");
+    world
+        .change_node(&node(2), NodeChange::Decommission { attested: false })
+        .unwrap();
+    assert_eq!(
+        node_spec(&world.state, &node(2)).hash(),
+        before,
+        "the spec does not change"
+    );
     world.run(20);
     assert_eq!(world.nodes().len(), 2);
 }
@@ -251,13 +326,18 @@ fn a_node_without_plugins_leaves_at_once() {
 #[test]
 fn the_spec_of_a_leaving_node_names_plugins_of_new_operations() {
     let mut world = World::new(1, 4);
-    world.change_node(&node(3), NodeChange::Decommission { attested: false }).unwrap();
+    world
+        .change_node(&node(3), NodeChange::Decommission { attested: false })
+        .unwrap();
     let spec = |w: &World| node_spec(&w.state, &node(3));
     let before = spec(&world);
     world.install("1.0.0");
     let after = spec(&world);
     assert_ne!(before.plugins, after.plugins);
-    assert!(before.generation < after.generation, "a changed spec needs a new generation");
+    assert!(
+        before.generation < after.generation,
+        "a changed spec needs a new generation"
+    );
 }
 
 #[test]
@@ -265,9 +345,16 @@ fn no_barrier_waits_for_a_leaving_node_that_is_reinstalled() {
     let mut world = World::new(1, 4);
     world.install("1.0.0");
     world.run_until("enabled on the first node", |w| w.has(0));
-    world.change_node(&node(0), NodeChange::Decommission { attested: false }).unwrap();
+    world
+        .change_node(&node(0), NodeChange::Decommission { attested: false })
+        .unwrap();
     world.reinstall(&node(0));
-    let waits = |w: &World| w.operation().steps.iter().any(|s| s.open_nodes().any(|(n, _)| *n == node(0)));
+    let waits = |w: &World| {
+        w.operation()
+            .steps
+            .iter()
+            .any(|s| s.open_nodes().any(|(n, _)| *n == node(0)))
+    };
     assert!(!waits(&world));
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
@@ -279,7 +366,11 @@ fn a_new_node_with_the_name_of_a_former_one_starts_over() {
     world.configure();
     world.remove();
     let dropped = |w: &World| {
-        let over = w.operation().steps.iter().filter(|s| s.kind == StepKind::Disable && s.is_over());
+        let over = w
+            .operation()
+            .steps
+            .iter()
+            .filter(|s| s.kind == StepKind::Disable && s.is_over());
         over.flat_map(|s| s.nodes.keys()).next().cloned()
     };
     world.run_until("dropped anywhere", |w| dropped(w).is_some());
@@ -288,20 +379,37 @@ fn a_new_node_with_the_name_of_a_former_one_starts_over() {
     world.burn(&id).unwrap();
     world.now = Timestamp(world.now.0 + 1);
     let (group, facts) = (record.group, record.facts);
-    let register = Command::RegisterNode { node: id.clone(), group, nonce: "new".into(), boot: 1, facts };
+    let register = Command::RegisterNode {
+        node: id.clone(),
+        group,
+        nonce: "new".into(),
+        boot: 1,
+        facts,
+    };
     world.try_propose(register).unwrap();
     let spec = node_spec(&world.state, &id);
-    assert!(spec.plugins.is_empty(), "dispatches of the former node do not count: {spec:?}");
+    assert!(
+        spec.plugins.is_empty(),
+        "dispatches of the former node do not count: {spec:?}"
+    );
 }
 
 #[test]
 fn an_outdated_dispatch_is_rejected_for_held_and_already_dispatched_nodes() {
     let mut world = World::new(1, 4);
     world.install("1.0.0");
-    let late =
-        |w: &World, n| Command::Dispatch { operation: w.current.clone(), step: 0, nodes: vec![node(n)] };
-    world.change_node(&node(1), NodeChange::Hold { drain: false }).unwrap();
-    assert_eq!(world.try_propose(late(&world, 1)).unwrap_err(), "SUPERSEDED");
+    let late = |w: &World, n| Command::Dispatch {
+        operation: w.current.clone(),
+        step: 0,
+        nodes: vec![node(n)],
+    };
+    world
+        .change_node(&node(1), NodeChange::Hold { drain: false })
+        .unwrap();
+    assert_eq!(
+        world.try_propose(late(&world, 1)).unwrap_err(),
+        "SUPERSEDED"
+    );
     world.try_propose(late(&world, 2)).unwrap();
     assert_eq!(
         world.try_propose(late(&world, 2)).unwrap_err(),
@@ -309,12 +417,19 @@ fn an_outdated_dispatch_is_rejected_for_held_and_already_dispatched_nodes() {
         "its proof belongs to the first dispatch"
     );
     world.change_group(GroupChange::Hold).unwrap();
-    assert_eq!(world.try_propose(late(&world, 3)).unwrap_err(), "SUPERSEDED");
+    assert_eq!(
+        world.try_propose(late(&world, 3)).unwrap_err(),
+        "SUPERSEDED"
+    );
 }
 
 /// The nodes of the operation's open steps of a kind, in order. Asserts that they name all nine nodes.
 fn order(world: &World, kind: StepKind) -> Vec<Vec<NodeId>> {
-    let steps = world.operation().steps.iter().filter(|s| s.kind == kind && !s.is_over());
+    let steps = world
+        .operation()
+        .steps
+        .iter()
+        .filter(|s| s.kind == kind && !s.is_over());
     let order: Vec<Vec<_>> = steps.map(|s| s.nodes.keys().cloned().collect()).collect();
     assert_eq!(order.iter().flatten().count(), 9, "{order:?}");
     order
@@ -329,9 +444,17 @@ fn a_node_that_gains_or_loses_its_admin_api_moves_to_the_right_step_of_a_removal
     world.turns_out(&node(5), true);
     world.turns_out(&node(0), false);
     let disabled = order(&world, StepKind::Disable);
-    let wave = |n: usize| disabled.iter().position(|nodes| nodes.contains(&node(n))).unwrap();
+    let wave = |n: usize| {
+        disabled
+            .iter()
+            .position(|nodes| nodes.contains(&node(n)))
+            .unwrap()
+    };
     let admins = [1, 3, 4, 5, 6, 7].map(wave).into_iter().max().unwrap();
-    assert!(admins < [0, 2, 8].map(wave).into_iter().min().unwrap(), "{disabled:?}");
+    assert!(
+        admins < [0, 2, 8].map(wave).into_iter().min().unwrap(),
+        "{disabled:?}"
+    );
 
     world.run_until("all have dropped it", |w| {
         w.operation()
@@ -343,9 +466,17 @@ fn a_node_that_gains_or_loses_its_admin_api_moves_to_the_right_step_of_a_removal
     world.turns_out(&node(0), true);
     world.turns_out(&node(5), false);
     let restored = order(&world, StepKind::Restore);
-    let wave = |n: usize| restored.iter().position(|nodes| nodes.contains(&node(n))).unwrap();
+    let wave = |n: usize| {
+        restored
+            .iter()
+            .position(|nodes| nodes.contains(&node(n)))
+            .unwrap()
+    };
     let admins = [0, 1, 3, 4, 6, 7].map(wave).into_iter().min().unwrap();
-    assert!(admins > [2, 5, 8].map(wave).into_iter().max().unwrap(), "{restored:?}");
+    assert!(
+        admins > [2, 5, 8].map(wave).into_iter().max().unwrap(),
+        "{restored:?}"
+    );
     world.heal();
     assert_eq!(world.phase(), Phase::Compensated);
     world.remove();
@@ -361,8 +492,16 @@ fn a_removal_sorts_steps_that_were_expanded_with_outdated_admin_api_facts() {
     world.remove_overtaken(&[(node(5), true), (node(0), false), (node(4), false)]);
     let disabled = order(&world, StepKind::Disable);
     let admin = |id: &NodeId| world.state.nodes[id].facts.has_admin_api;
-    assert!(disabled.iter().all(|ids| ids.iter().all(admin) || !ids.iter().any(admin)), "{disabled:?}");
-    assert!(disabled.is_sorted_by_key(|ids| !ids.iter().any(admin)), "{disabled:?}");
+    assert!(
+        disabled
+            .iter()
+            .all(|ids| ids.iter().all(admin) || !ids.iter().any(admin)),
+        "{disabled:?}"
+    );
+    assert!(
+        disabled.is_sorted_by_key(|ids| !ids.iter().any(admin)),
+        "{disabled:?}"
+    );
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
 }
@@ -374,15 +513,33 @@ fn a_barrier_that_needs_a_scan_only_since_the_decision_is_not_passed() {
     world.remove();
     let disabling = |w: &World| {
         let current = w.operation().current();
-        current.is_some_and(|s| s.kind == StepKind::Disable && s.nodes.values().all(|n| n.grant.is_some()))
+        current.is_some_and(|s| {
+            s.kind == StepKind::Disable && s.nodes.values().all(|n| n.grant.is_some())
+        })
     };
     world.run_until("the first are to drop it", disabling);
     let (operation, from) = (world.current.clone(), world.operation().cursor);
-    let next: Vec<_> = world.operation().steps[from + 1].nodes.keys().cloned().collect();
-    assert!(next.iter().all(|n| world.state.nodes[n].facts.has_admin_api), "{next:?}");
-    let verdicts =
-        world.operation().steps[from].nodes.keys().map(|n| (n.clone(), Verdict::Verified)).collect();
-    let settle = Command::Settle { operation: operation.clone(), step: from, verdicts, starts: None };
+    let next: Vec<_> = world.operation().steps[from + 1]
+        .nodes
+        .keys()
+        .cloned()
+        .collect();
+    assert!(
+        next.iter()
+            .all(|n| world.state.nodes[n].facts.has_admin_api),
+        "{next:?}"
+    );
+    let verdicts = world.operation().steps[from]
+        .nodes
+        .keys()
+        .map(|n| (n.clone(), Verdict::Verified))
+        .collect();
+    let settle = Command::Settle {
+        operation: operation.clone(),
+        step: from,
+        verdicts,
+        starts: None,
+    };
     world.try_propose(settle).unwrap();
     // The next nodes have an Admin API, so the barrier needs no scan. They disappear before the command is applied.
     let advance = |scanned| Command::AdvanceCursor {
@@ -392,7 +549,10 @@ fn a_barrier_that_needs_a_scan_only_since_the_decision_is_not_passed() {
         scanned: Some(scanned),
     };
     next.iter().for_each(|node| world.burn(node).unwrap());
-    assert_eq!(world.try_propose(advance(Grant::default())).unwrap_err(), "SUPERSEDED");
+    assert_eq!(
+        world.try_propose(advance(Grant::default())).unwrap_err(),
+        "SUPERSEDED"
+    );
     let applier = world.operation().applier.as_ref().unwrap().grant;
     world.try_propose(advance(applier)).unwrap();
     assert_eq!(world.operation().cursor, from + 1);
@@ -403,7 +563,9 @@ fn a_report_from_before_the_agents_restart_settles_nothing() {
     let mut world = World::new(1, 4);
     world.install("1.0.0");
     world.run_until("all are to act", |w| {
-        w.operation().current().is_some_and(|s| s.nodes.values().all(|n| n.grant.is_some()))
+        w.operation()
+            .current()
+            .is_some_and(|s| s.nodes.values().all(|n| n.grant.is_some()))
     });
     let settle = |w: &World, starts| Command::Settle {
         operation: w.current.clone(),
@@ -411,9 +573,21 @@ fn a_report_from_before_the_agents_restart_settles_nothing() {
         verdicts: [(node(0), Verdict::Verified), (node(1), Verdict::Verified)].into(),
         starts: Some(starts),
     };
-    let Node { group, nonce, boot, facts, .. } = world.state.nodes[&node(0)].clone();
+    let Node {
+        group,
+        nonce,
+        boot,
+        facts,
+        ..
+    } = world.state.nodes[&node(0)].clone();
     let other = world.state.nodes[&node(1)].boot;
-    let again = Command::RegisterNode { node: node(0), group, nonce, boot: boot + 1, facts };
+    let again = Command::RegisterNode {
+        node: node(0),
+        group,
+        nonce,
+        boot: boot + 1,
+        facts,
+    };
     world.try_propose(again).unwrap();
     let decided_before = settle(&world, boot + other);
     assert_eq!(world.try_propose(decided_before).unwrap_err(), "SUPERSEDED");
@@ -427,19 +601,39 @@ fn an_agent_with_an_older_generation_than_it_reported_needs_approval() {
     let record = world.state.nodes[&node(0)].clone();
     let heard = world.state.generation;
     let why = |w: &World, follows| {
-        stranger(&w.state, &node(0), &record.nonce, record.boot + 1, follows, heard, false)
+        stranger(
+            &w.state,
+            &node(0),
+            &record.nonce,
+            record.boot + 1,
+            follows,
+            heard,
+            false,
+        )
     };
     assert_eq!(why(&world, heard), None);
     assert_eq!(why(&world, heard - 1), Some(RejectReason::RolledBack));
-    let change = NodeChange::Readmit { nonce: record.nonce.clone(), boot: record.boot, since: None };
+    let change = NodeChange::Readmit {
+        nonce: record.nonce.clone(),
+        boot: record.boot,
+        since: None,
+    };
     world.change_node(&node(0), change).unwrap();
-    assert_eq!(why(&world, heard - 1), None, "earlier reports do not count after the approval");
+    assert_eq!(
+        why(&world, heard - 1),
+        None,
+        "earlier reports do not count after the approval"
+    );
 }
 
 #[test]
 fn operations_continue_without_a_node_that_is_attested_to_be_gone() {
     for kind in [OperationKind::Install, OperationKind::Remove] {
-        let mut world = if kind == OperationKind::Remove { installed(5) } else { World::new(3, 5) };
+        let mut world = if kind == OperationKind::Remove {
+            installed(5)
+        } else {
+            World::new(3, 5)
+        };
         if kind == OperationKind::Remove {
             world.configure();
             world.remove();
@@ -448,11 +642,18 @@ fn operations_continue_without_a_node_that_is_attested_to_be_gone() {
         }
         world.freeze(2);
         world.run(400);
-        assert!(world.waits_for("AGENT_UNREACHABLE"), "{:?}", world.waiting());
+        assert!(
+            world.waits_for("AGENT_UNREACHABLE"),
+            "{:?}",
+            world.waiting()
+        );
         world.burn(&node(2)).unwrap();
         world.heal();
         assert_eq!(world.phase(), Phase::Succeeded, "{kind:?}");
-        assert!(!world.operation().is_partial(), "a node that is gone does not make the result partial");
+        assert!(
+            !world.operation().is_partial(),
+            "a node that is gone does not make the result partial"
+        );
     }
 }
 
@@ -504,15 +705,30 @@ fn an_agent_with_a_restored_old_state_is_detected() {
     let mut world = World::new(1, 4);
     world.install("1.0.0");
     let verified = |w: &World| {
-        w.operation().steps[0].verified_nodes().next().map(|(id, n)| (id.clone(), n.grant.unwrap()))
+        w.operation().steps[0]
+            .verified_nodes()
+            .next()
+            .map(|(id, n)| (id.clone(), n.grant.unwrap()))
     };
     world.run_until("verified anywhere", |w| verified(w).is_some());
     let (id, grant) = verified(&world).unwrap();
     assert!(!is_behind(&world.state, &id, grant.index));
     assert!(is_behind(&world.state, &id, grant.index - 1));
     let nonce = world.state.nodes[&id].nonce.clone();
-    world.change_node(&id, NodeChange::Readmit { nonce, boot: 1, since: None }).unwrap();
-    assert!(!is_behind(&world.state, &id, 0), "after the approval it is accepted");
+    world
+        .change_node(
+            &id,
+            NodeChange::Readmit {
+                nonce,
+                boot: 1,
+                since: None,
+            },
+        )
+        .unwrap();
+    assert!(
+        !is_behind(&world.state, &id, 0),
+        "after the approval it is accepted"
+    );
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
 }
@@ -520,13 +736,31 @@ fn an_agent_with_a_restored_old_state_is_detected() {
 #[test]
 fn an_outdated_approval_is_rejected() {
     let mut world = installed(4);
-    let Node { group, boot, facts, since, .. } = world.state.nodes[&node(0)].clone();
-    let again = NodeChange::Readmit { nonce: "another".into(), boot, since: Some(since) };
+    let Node {
+        group,
+        boot,
+        facts,
+        since,
+        ..
+    } = world.state.nodes[&node(0)].clone();
+    let again = NodeChange::Readmit {
+        nonce: "another".into(),
+        boot,
+        since: Some(since),
+    };
     world.change_node(&node(0), again.clone()).unwrap();
-    let started =
-        Command::RegisterNode { node: node(0), group, nonce: "another".into(), boot: boot + 1, facts };
+    let started = Command::RegisterNode {
+        node: node(0),
+        group,
+        nonce: "another".into(),
+        boot: boot + 1,
+        facts,
+    };
     world.try_propose(started).unwrap();
-    assert_eq!(world.change_node(&node(0), again).unwrap_err(), "SUPERSEDED");
+    assert_eq!(
+        world.change_node(&node(0), again).unwrap_err(),
+        "SUPERSEDED"
+    );
     assert_eq!(world.state.nodes[&node(0)].boot, boot + 1);
 }
 
@@ -535,14 +769,33 @@ fn a_readmitted_node_must_prove_again_that_it_dropped_the_plugin() {
     let mut world = installed(5);
     world.remove();
     let of = |w: &World, over| {
-        let mut steps = w.operation().steps.iter().filter(|s| s.kind == StepKind::Disable);
-        steps.find(|s| s.is_over() == over && !s.nodes.is_empty()).map(|s| s.nodes.clone())
+        let mut steps = w
+            .operation()
+            .steps
+            .iter()
+            .filter(|s| s.kind == StepKind::Disable);
+        steps
+            .find(|s| s.is_over() == over && !s.nodes.is_empty())
+            .map(|s| s.nodes.clone())
     };
     world.run_until("past its first wave", |w| of(w, true).is_some());
     let id = of(&world, true).unwrap().into_keys().next().unwrap();
     let nonce = world.state.nodes[&id].nonce.clone();
-    world.change_node(&id, NodeChange::Readmit { nonce, boot: 1, since: None }).unwrap();
-    let asked = world.operation().steps.iter().filter(|s| s.kind == StepKind::Disable && !s.is_over());
+    world
+        .change_node(
+            &id,
+            NodeChange::Readmit {
+                nonce,
+                boot: 1,
+                since: None,
+            },
+        )
+        .unwrap();
+    let asked = world
+        .operation()
+        .steps
+        .iter()
+        .filter(|s| s.kind == StepKind::Disable && !s.is_over());
     assert!(asked.into_iter().any(|s| s.nodes.contains_key(&id)));
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
@@ -557,7 +810,10 @@ fn reconcile_retries_a_failure_outside_of_operations() {
     world.run(100);
     world.mend_node(3);
     world.run(100);
-    assert!(!world.has(3), "outside of operations, a failure is final for its grant");
+    assert!(
+        !world.has(3),
+        "outside of operations, a failure is final for its grant"
+    );
     world.change_node(&node(3), NodeChange::Reconcile).unwrap();
     world.run(100);
     assert!(world.has(3));
@@ -614,22 +870,38 @@ fn operations_end_after_random_changes_of_nodes() {
         // At least one node needs an Admin API; among any three that join, one or more have it.
         (0..3).for_each(|_| world.join());
         world.heal();
-        assert!(world.phase().has_ended(), "seed {seed}: {:?}", world.waiting());
+        assert!(
+            world.phase().has_ended(),
+            "seed {seed}: {:?}",
+            world.waiting()
+        );
     }
-    assert!(crate::seeds().len() < 100 || said.iter().all(|n| *n > 20), "{said:?}");
+    assert!(
+        crate::seeds().len() < 100 || said.iter().all(|n| *n > 20),
+        "{said:?}"
+    );
 }
 
 #[test]
 fn a_node_leaves_with_its_plugins_or_stays_only_between_operations() {
     let mut world = installed(3);
-    world.change_node(&node(2), NodeChange::Decommission { attested: false }).unwrap();
+    world
+        .change_node(&node(2), NodeChange::Decommission { attested: false })
+        .unwrap();
     world.install("2.0.0");
     for (n, change) in [(1, NodeChange::LeaveWithPlugins), (2, NodeChange::Stay)] {
-        assert!(world.change_node(&node(n), change).unwrap_err().contains("PLUGIN_BUSY"));
+        assert!(
+            world
+                .change_node(&node(n), change)
+                .unwrap_err()
+                .contains("PLUGIN_BUSY")
+        );
     }
     world.heal();
 
-    world.change_node(&node(1), NodeChange::LeaveWithPlugins).unwrap();
+    world
+        .change_node(&node(1), NodeChange::LeaveWithPlugins)
+        .unwrap();
     let spec = node_spec(&world.state, &node(1));
     assert!(spec.released && spec.plugins.is_empty());
     world.run(50);

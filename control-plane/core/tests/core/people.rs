@@ -14,10 +14,21 @@ impl World {
     /// Intervenes like the API: expands steps from the current state, then proposes the command.
     pub fn intervene(&mut self, what: Intervention) -> Result<(), String> {
         let accepted = self.operation().interventions.notes.len();
-        let id = format!("request-{accepted}-{}", self.now.0 * 1000 + self.rng.random_range(0..1000));
-        let request = RequestKey { id, body: format!("{what:?}") };
+        let id = format!(
+            "request-{accepted}-{}",
+            self.now.0 * 1000 + self.rng.random_range(0..1000)
+        );
+        let request = RequestKey {
+            id,
+            body: format!("{what:?}"),
+        };
         let operation = self.current.clone();
-        let command = Command::Intervene { operation, request, reason: "because".into(), what };
+        let command = Command::Intervene {
+            operation,
+            request,
+            reason: "because".into(),
+            what,
+        };
         let outcome = self.try_propose(command.clone());
         if outcome.is_ok() {
             // A retry of the request is recognised and changes nothing but the clock.
@@ -42,16 +53,24 @@ impl World {
     }
 
     pub fn retry(&mut self, failed_only: bool) -> Result<(), String> {
-        let (from, steps) = (self.operation().cursor, runbook::retry(self.operation(), failed_only));
+        let (from, steps) = (
+            self.operation().cursor,
+            runbook::retry(self.operation(), failed_only),
+        );
         self.intervene(Intervention::Retry { from, steps })
     }
 
     pub fn excuse(&mut self, n: usize) -> Result<(), String> {
-        self.intervene(Intervention::Excuse { node: NodeId::parse(&format!("n{n}")).unwrap() })
+        self.intervene(Intervention::Excuse {
+            node: NodeId::parse(&format!("n{n}")).unwrap(),
+        })
     }
 
     pub fn abort(&mut self) -> Result<(), String> {
-        let (from, steps) = (self.operation().cursor, runbook::abort(&self.state, self.operation()));
+        let (from, steps) = (
+            self.operation().cursor,
+            runbook::abort(&self.state, self.operation()),
+        );
         self.intervene(Intervention::Abort { from, steps })
     }
 
@@ -85,7 +104,9 @@ impl World {
                 3 => self.retry(failed_only),
                 4 if self.rng.random_bool(0.2) => self.excuse(n),
                 5 if self.rng.random_bool(0.1) => self.abort(),
-                6 if self.operation().kind != OperationKind::Remove && self.rng.random_bool(0.1) => {
+                6 if self.operation().kind != OperationKind::Remove
+                    && self.rng.random_bool(0.1) =>
+                {
                     self.lose(n);
                     continue;
                 }
@@ -107,7 +128,11 @@ impl World {
             && self.resume().is_err()
             && let Err(code) = self.retry(true)
         {
-            panic!("seed {}: nothing helps: {code}: {:#?}", self.seed, self.operation());
+            panic!(
+                "seed {}: nothing helps: {code}: {:#?}",
+                self.seed,
+                self.operation()
+            );
         }
     }
 }

@@ -11,8 +11,12 @@ use kctl_core::rollout::{WaitingOn, plan, runbook};
 use kctl_core::state::churn::Departure;
 use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use kctl_core::state::model::{NodeFacts, Target};
-use kctl_core::state::operation::{Intervention, Operation, OperationKind, Policy, RequestKey, Step};
-use kctl_core::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by, invariants, presented};
+use kctl_core::state::operation::{
+    Intervention, Operation, OperationKind, Policy, RequestKey, Step,
+};
+use kctl_core::state::{
+    CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by, invariants, presented,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::nonce;
@@ -49,7 +53,13 @@ pub fn node(name: &str) -> NodeId {
 
 fn kong(has_admin_api: bool) -> KongFacts {
     let datastore = "d".into();
-    KongFacts { state: KongState::Running, ready: true, has_admin_api, datastore, ..KongFacts::default() }
+    KongFacts {
+        state: KongState::Running,
+        ready: true,
+        has_admin_api,
+        datastore,
+        ..KongFacts::default()
+    }
 }
 
 impl Pods {
@@ -66,19 +76,28 @@ impl Pods {
             running: BTreeMap::new(),
             waiting: Vec::new(),
             changes: 0,
-            policy: Policy { waves, ..requested.policy.clone() },
+            policy: Policy {
+                waves,
+                ..requested.policy.clone()
+            },
             target: Target::AllNodes,
             index: 0,
             requested,
         };
-        pods.ask(Command::RegisterRelease { release: other.state.releases[&pods.requested.release].clone() });
+        pods.ask(Command::RegisterRelease {
+            release: other.state.releases[&pods.requested.release].clone(),
+        });
         names.iter().for_each(|name| pods.start(name));
         pods
     }
 
     fn apply_by(&mut self, who: &str, command: Command) -> Result<(), Code> {
         self.index += 1;
-        let at = LogStamp { index: self.index, offset: 0, proposed_at: self.now };
+        let at = LogStamp {
+            index: self.index,
+            offset: 0,
+            proposed_at: self.now,
+        };
         apply_by(&mut self.state, at, who, command).map_err(|rejection| rejection.code)?;
         assert_eq!(invariants::check(&self.state), []);
         Ok(())
@@ -98,22 +117,56 @@ impl Pods {
     /// Registers a permanent node without an Admin API.
     pub fn add_machine(&mut self, name: &str) {
         let (nonce, facts) = (name.to_owned(), NodeFacts::reported(None, &kong(false)));
-        self.running.insert(node(name), AgentStart { nonce: nonce.clone(), boot: 1 });
-        self.apply(Command::RegisterNode { node: node(name), group: group(), nonce, boot: 1, facts })
-            .unwrap();
+        self.running.insert(
+            node(name),
+            AgentStart {
+                nonce: nonce.clone(),
+                boot: 1,
+            },
+        );
+        self.apply(Command::RegisterNode {
+            node: node(name),
+            group: group(),
+            nonce,
+            boot: 1,
+            facts,
+        })
+        .unwrap();
     }
 
     /// The agent of a new pod without plugins.
     pub fn agent(&self) -> EphemeralAgent {
-        let start = AgentStart { nonce: nonce::ephemeral(&group(), self.index), boot: 1 };
-        EphemeralAgent { group: group(), start, forget_after_ms: FORGET_AFTER_MS, plugins: BTreeSet::new() }
+        let start = AgentStart {
+            nonce: nonce::ephemeral(&group(), self.index),
+            boot: 1,
+        };
+        EphemeralAgent {
+            group: group(),
+            start,
+            forget_after_ms: FORGET_AFTER_MS,
+            plugins: BTreeSet::new(),
+        }
     }
 
     /// What the leader decides when the agent connects. `connected`: the name has a stream.
     pub fn decide(&self, name: &str, agent: EphemeralAgent, connected: bool) -> Arrival {
         let (node, AgentStart { nonce, boot }) = (&node(name), &agent.start);
-        let stranger = stranger(&self.state, node, nonce, *boot, self.state.generation, 0, connected);
-        let newcomer = Newcomer { node, agent, kong: &kong(true), stranger, connected };
+        let stranger = stranger(
+            &self.state,
+            node,
+            nonce,
+            *boot,
+            self.state.generation,
+            0,
+            connected,
+        );
+        let newcomer = Newcomer {
+            node,
+            agent,
+            kong: &kong(true),
+            stranger,
+            connected,
+        };
         arrival(&self.state, &self.fleet, self.now, newcomer)
     }
 
@@ -135,13 +188,23 @@ impl Pods {
     pub fn restart(&mut self, name: &str) {
         let start = self.running.get_mut(&node(name)).unwrap();
         start.boot += 1;
-        let command = presented(&self.state, &node(name), &group(), &start.nonce, start.boot, &kong(true));
+        let command = presented(
+            &self.state,
+            &node(name),
+            &group(),
+            &start.nonce,
+            start.boot,
+            &kong(true),
+        );
         self.apply(command.unwrap()).unwrap();
     }
 
     /// Stops the reports of the pod, and returns its agent.
     pub fn silence(&mut self, name: &str) -> EphemeralAgent {
-        EphemeralAgent { start: self.running.remove(&node(name)).unwrap(), ..self.agent() }
+        EphemeralAgent {
+            start: self.running.remove(&node(name)).unwrap(),
+            ..self.agent()
+        }
     }
 
     pub fn goodbye(&mut self, name: &str, start: AgentStart, cause: Departure) -> Result<(), Code> {
@@ -149,7 +212,10 @@ impl Pods {
             node: node(name),
             change: EphemeralChange::Forget { start, cause },
         })?;
-        self.fleet.reports.entry(node(name)).and_modify(|report| report.lease_until = Timestamp::default());
+        self.fleet
+            .reports
+            .entry(node(name))
+            .and_modify(|report| report.lease_until = Timestamp::default());
         Ok(())
     }
 
@@ -173,20 +239,41 @@ impl Pods {
     }
 
     fn targets(&self) -> Vec<NodeId> {
-        let nodes = self.state.nodes.iter().filter(|(id, record)| record.stays() && self.target.includes(id));
+        let nodes = self
+            .state
+            .nodes
+            .iter()
+            .filter(|(id, record)| record.stays() && self.target.includes(id));
         nodes.map(|(id, _)| id.clone()).collect()
     }
 
     fn request(&mut self, kind: OperationKind, steps: Vec<Step>) {
         let request_id = format!("op-{}", self.changes);
-        let (id, policy, target) = (OperationId::new(&request_id), self.policy.clone(), self.target.clone());
-        self.requested = Operation { id, request_id, kind, steps, policy, target, ..self.requested.clone() };
-        self.ask(Command::StartOperation { operation: Box::new(self.requested.clone()) });
+        let (id, policy, target) = (
+            OperationId::new(&request_id),
+            self.policy.clone(),
+            self.target.clone(),
+        );
+        self.requested = Operation {
+            id,
+            request_id,
+            kind,
+            steps,
+            policy,
+            target,
+            ..self.requested.clone()
+        };
+        self.ask(Command::StartOperation {
+            operation: Box::new(self.requested.clone()),
+        });
     }
 
     #[track_caller]
     pub fn intervene(&mut self, what: Intervention) {
-        let request = RequestKey { id: format!("request-{}", self.changes), body: String::new() };
+        let request = RequestKey {
+            id: format!("request-{}", self.changes),
+            body: String::new(),
+        };
         self.ask(Command::Intervene {
             operation: self.requested.id.clone(),
             request,
@@ -201,7 +288,10 @@ impl Pods {
 
     /// Whether the node's spec enables the plugin.
     pub fn enables(&self, name: &str) -> bool {
-        node_spec(&self.state, &node(name)).plugins.get(&self.plugin()).is_some_and(|p| p.enabled.is_some())
+        node_spec(&self.state, &node(name))
+            .plugins
+            .get(&self.plugin())
+            .is_some_and(|p| p.enabled.is_some())
     }
 
     /// Lets every running agent report that it follows its spec.
@@ -214,9 +304,23 @@ impl Pods {
                     (None, false) => Stage::Installed,
                     (None, true) => Stage::Absent,
                 };
-                let (grant, loaded, staged, preflighted) =
-                    (wanted.grant, wanted.enabled, wanted.staged, wanted.preflight);
-                (name, PluginStatus { grant, stage, loaded, staged, preflighted, ..PluginStatus::default() })
+                let (grant, loaded, staged, preflighted) = (
+                    wanted.grant,
+                    wanted.enabled,
+                    wanted.staged,
+                    wanted.preflight,
+                );
+                (
+                    name,
+                    PluginStatus {
+                        grant,
+                        stage,
+                        loaded,
+                        staged,
+                        preflighted,
+                        ..PluginStatus::default()
+                    },
+                )
             });
             let status = NodeStatus {
                 kong: kong(self.state.is_ephemeral(id)),
@@ -232,8 +336,14 @@ impl Pods {
 
             let (last_seen, lease_until) = (self.now, self.now.plus_ms(LEASE_MS));
             let (boot, empty_since) = (start.boot, Some(self.now));
-            let report =
-                AgentReport { status, boot, last_seen, lease_until, empty_since, ..AgentReport::default() };
+            let report = AgentReport {
+                status,
+                boot,
+                last_seen,
+                lease_until,
+                empty_since,
+                ..AgentReport::default()
+            };
             self.fleet.reports.insert(id.clone(), report);
         }
     }
@@ -247,7 +357,10 @@ impl Pods {
         self.waiting = plan.report.into_values().flatten().collect();
         for command in plan.commands {
             // An excuse earlier in the same plan supersedes decisions about its node.
-            assert!(matches!(self.apply(command), Ok(()) | Err(Code::SUPERSEDED)));
+            assert!(matches!(
+                self.apply(command),
+                Ok(()) | Err(Code::SUPERSEDED)
+            ));
         }
     }
 
@@ -263,7 +376,11 @@ impl Pods {
             }
             self.round();
         }
-        panic!("never got there: {:?} {:#?}", self.waiting, self.operation());
+        panic!(
+            "never got there: {:?} {:#?}",
+            self.waiting,
+            self.operation()
+        );
     }
 
     /// Runs until the operation has ended, and returns it.

@@ -3,7 +3,8 @@
 use kctl_core::rollout::{self, runbook};
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{
-    Intervention, MAX_NOTES, OnFailure, Operation, OperationKind, Phase, Policy, Step, StepKind, Verdict,
+    Intervention, MAX_NOTES, OnFailure, Operation, OperationKind, Phase, Policy, Step, StepKind,
+    Verdict,
 };
 use kctl_shared::codes::Code;
 
@@ -35,7 +36,11 @@ fn operations_end_after_chaos_with_random_interventions() {
         world.install("1.0.0");
         world.chaos_and_people(400, nodes, &mut taken);
         world.heal();
-        assert!(world.phase().has_ended(), "seed {seed}: {:#?}", world.operation());
+        assert!(
+            world.phase().has_ended(),
+            "seed {seed}: {:#?}",
+            world.operation()
+        );
         *phases.entry(world.phase().as_str()).or_default() += 1;
         if world.phase() == Phase::Succeeded {
             world.assert_converged("1.0.0");
@@ -66,8 +71,14 @@ fn operations_end_after_chaos_with_random_interventions() {
         );
     }
     if seeds.len() > 1 {
-        assert!(taken.iter().all(|n| *n > 20), "some verbs were used too rarely: {taken:?}");
-        assert!(phases.len() == 4 && phases.values().all(|n| *n > 10), "{phases:?}");
+        assert!(
+            taken.iter().all(|n| *n > 20),
+            "some verbs were used too rarely: {taken:?}"
+        );
+        assert!(
+            phases.len() == 4 && phases.values().all(|n| *n > 10),
+            "{phases:?}"
+        );
     }
 }
 
@@ -79,8 +90,16 @@ fn a_paused_operation_dispatches_no_node_and_can_resume() {
     assert_eq!(world.pause().unwrap_err(), "OPERATION_PAUSED");
     world.run(200);
     let before = enabled(&world, 6);
-    assert!(before < 6 && world.waits_for("PAUSED"), "{before} {:?}", world.waiting());
-    assert!(rollout::plan(&world.state, &world.fleet, world.now).commands.is_empty());
+    assert!(
+        before < 6 && world.waits_for("PAUSED"),
+        "{before} {:?}",
+        world.waiting()
+    );
+    assert!(
+        rollout::plan(&world.state, &world.fleet, world.now)
+            .commands
+            .is_empty()
+    );
     assert_eq!(world.retry(true).unwrap_err(), "NOTHING_TO_RETRY");
     world.resume().unwrap();
     assert_eq!(world.resume().unwrap_err(), "OPERATION_NOT_PAUSED");
@@ -91,7 +110,14 @@ fn a_paused_operation_dispatches_no_node_and_can_resume() {
 
 #[test]
 fn a_failure_can_pause_the_operation_and_be_retried() {
-    let mut world = with(2, 6, Policy { on_failure: OnFailure::Pause, ..Policy::default() });
+    let mut world = with(
+        2,
+        6,
+        Policy {
+            on_failure: OnFailure::Pause,
+            ..Policy::default()
+        },
+    );
     world.break_node(4);
     world.run_until("paused", |w| w.phase() == Phase::Paused);
     world.run(100);
@@ -104,13 +130,25 @@ fn a_failure_can_pause_the_operation_and_be_retried() {
     assert_eq!(world.phase(), Phase::Succeeded);
     assert!(!world.operation().is_partial());
     world.assert_everywhere("1.0.0");
-    let failed = world.operation().steps.iter().flat_map(|s| s.nodes.values());
-    assert!(failed.into_iter().any(|n| matches!(n.verdict, Some(Verdict::Failed(_)))), "history is kept");
+    let failed = world
+        .operation()
+        .steps
+        .iter()
+        .flat_map(|s| s.nodes.values());
+    assert!(
+        failed
+            .into_iter()
+            .any(|n| matches!(n.verdict, Some(Verdict::Failed(_)))),
+        "history is kept"
+    );
 }
 
 #[test]
 fn on_failure_continue_ends_partially_but_fails_if_all_nodes_fail() {
-    let policy = Policy { on_failure: OnFailure::Continue, ..Policy::default() };
+    let policy = Policy {
+        on_failure: OnFailure::Continue,
+        ..Policy::default()
+    };
     let mut world = with(3, 6, policy.clone());
     world.break_node(4);
     world.heal_but_broken();
@@ -126,17 +164,27 @@ fn on_failure_continue_ends_partially_but_fails_if_all_nodes_fail() {
 
 #[test]
 fn a_node_that_loses_its_proof_during_the_bake_fails() {
-    let policy = Policy { bake_ms: 60_000, ..Policy::default() };
+    let policy = Policy {
+        bake_ms: 60_000,
+        ..Policy::default()
+    };
     let mut world = with(4, 6, policy.clone());
     world.run_until("baking", |w| w.waits_for("BAKING"));
     let canary = (0..6).find(|n| world.has(*n)).unwrap();
     world.run(100);
-    assert_eq!(enabled(&world, 6), 1, "a wave waits for the bake of the one before");
+    assert_eq!(
+        enabled(&world, 6),
+        1,
+        "a wave waits for the bake of the one before"
+    );
     world.lose(canary);
     world.run_until("rolling back", |w| w.phase() == Phase::RollingBack);
     world.heal();
     assert_eq!(world.phase(), Phase::Failed);
-    assert_eq!(world.operation().error.as_ref().unwrap().code, Code::PROOF_LOST);
+    assert_eq!(
+        world.operation().error.as_ref().unwrap().code,
+        Code::PROOF_LOST
+    );
     world.assert_gone();
     // A Kong that is unready for a moment does not fail; if it lasts longer, it does.
     let mut world = with(4, 6, policy);
@@ -149,14 +197,31 @@ fn a_node_that_loses_its_proof_during_the_bake_fails() {
     world.promote().unwrap();
     world.run_until("in the second wave", |w| enabled(w, 6) == 2);
     world.run_until("baking again", |w| w.waits_for("BAKING"));
-    world.unready((0..6).filter(|n| world.has(*n)).find(|n| *n != canary).unwrap(), true);
+    world.unready(
+        (0..6)
+            .filter(|n| world.has(*n))
+            .find(|n| *n != canary)
+            .unwrap(),
+        true,
+    );
     world.run_until("rolling back", |w| w.phase() == Phase::RollingBack);
-    assert_eq!(world.operation().error.as_ref().unwrap().code, Code::NOT_READY);
+    assert_eq!(
+        world.operation().error.as_ref().unwrap().code,
+        Code::NOT_READY
+    );
 }
 
 #[test]
 fn a_canary_waits_for_a_person() {
-    let mut world = with(5, 6, Policy { pause_after: [1].into(), bake_ms: 5_000, ..Policy::default() });
+    let mut world = with(
+        5,
+        6,
+        Policy {
+            pause_after: [1].into(),
+            bake_ms: 5_000,
+            ..Policy::default()
+        },
+    );
     world.run_until("paused", |w| w.phase() == Phase::Paused);
     world.run(200);
     assert!(world.waits_for("CANARY_PAUSED"), "{:?}", world.waiting());
@@ -174,8 +239,15 @@ fn a_canary_waits_for_a_person() {
 
 #[test]
 fn the_policy_decides_what_happens_without_progress() {
-    for (on_failure, phase) in [(OnFailure::Rollback, Phase::Failed), (OnFailure::Pause, Phase::Paused)] {
-        let policy = Policy { progress_deadline_ms: 20_000, on_failure, ..Policy::default() };
+    for (on_failure, phase) in [
+        (OnFailure::Rollback, Phase::Failed),
+        (OnFailure::Pause, Phase::Paused),
+    ] {
+        let policy = Policy {
+            progress_deadline_ms: 20_000,
+            on_failure,
+            ..Policy::default()
+        };
         let mut world = with(6, 4, policy);
         world.run(2);
         world.freeze(1);
@@ -215,12 +287,20 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
     // While the plugin is left over on a node, it can be configured through it. Conditions report such configurations.
     let said = |node: &str, code: &str| (node.to_owned(), code.to_owned());
     assert!(world.conditions().contains(&said("n2", "LEFT_OVER")));
-    let (first, second) = (said("n0", "REFERENCED_AFTER_REMOVAL"), said("n1", "REFERENCED_AFTER_REMOVAL"));
+    let (first, second) = (
+        said("n0", "REFERENCED_AFTER_REMOVAL"),
+        said("n1", "REFERENCED_AFTER_REMOVAL"),
+    );
     assert!(!world.conditions().contains(&first));
     world.configure();
-    world.run_until("told", |w| w.conditions().is_superset(&[first.clone(), second.clone()].into()));
+    world.run_until("told", |w| {
+        w.conditions()
+            .is_superset(&[first.clone(), second.clone()].into())
+    });
     world.unconfigure();
-    world.run_until("mended", |w| w.conditions() == [said("n2", "LEFT_OVER")].into());
+    world.run_until("mended", |w| {
+        w.conditions() == [said("n2", "LEFT_OVER")].into()
+    });
     world.thaw(2);
     world.run(100);
     world.assert_gone();
@@ -246,7 +326,10 @@ fn an_aborted_install_restores_the_former_state() {
     world.heal();
     world.install("2.0.0");
     world.run_until("in its first wave", |w| {
-        w.operation().steps.iter().any(|s| s.kind == StepKind::Enable && s.is_over())
+        w.operation()
+            .steps
+            .iter()
+            .any(|s| s.kind == StepKind::Enable && s.is_over())
     });
     world.abort().unwrap();
     assert_eq!(world.abort().unwrap_err(), "OPERATION_ROLLING_BACK");
@@ -264,7 +347,10 @@ fn an_undo_during_a_rollback_is_recorded_and_changes_no_step() {
     world.heal();
     world.install("2.0.0");
     world.run_until("in its first wave", |w| {
-        w.operation().steps.iter().any(|s| s.kind == StepKind::Enable && s.is_over())
+        w.operation()
+            .steps
+            .iter()
+            .any(|s| s.kind == StepKind::Enable && s.is_over())
     });
     world.abort().unwrap();
     let steps = world.operation().steps.clone();
@@ -292,7 +378,10 @@ fn aborting_a_removal_that_has_changed_nothing_ends_it_at_once() {
     world.remove();
     world.abort().unwrap();
     assert_eq!(world.phase(), Phase::Aborted);
-    assert_eq!(world.operation().error.as_ref().unwrap().code, Code::ABORTED);
+    assert_eq!(
+        world.operation().error.as_ref().unwrap().code,
+        Code::ABORTED
+    );
     world.run(50);
     world.assert_everywhere("1.0.0");
     assert_eq!(world.entity_count(), 2);
@@ -312,7 +401,11 @@ fn entities_are_restored_only_after_every_node_loads_the_plugin_again() {
 
     world.abort().unwrap();
     world.run(400);
-    assert!(world.waits_for("AGENT_UNREACHABLE"), "{:?}", world.waiting());
+    assert!(
+        world.waits_for("AGENT_UNREACHABLE"),
+        "{:?}",
+        world.waiting()
+    );
     assert_eq!(world.entity_count(), 0);
 
     world.thaw(dropped);
@@ -326,7 +419,13 @@ fn entities_are_restored_only_after_every_node_loads_the_plugin_again() {
 fn aborting_a_removal_restores_everything_in_reverse_order() {
     let kinds = |w: &World| -> Vec<_> {
         let open = w.operation().steps.iter().filter(|s| !s.is_over());
-        open.map(|s| (s.kind.as_str(), s.nodes.keys().map(|n| n.to_string()).collect::<Vec<_>>())).collect()
+        open.map(|s| {
+            (
+                s.kind.as_str(),
+                s.nodes.keys().map(|n| n.to_string()).collect::<Vec<_>>(),
+            )
+        })
+        .collect()
     };
     // Entities were recorded, no node was touched.
     let mut world = in_use(10);
@@ -341,15 +440,19 @@ fn aborting_a_removal_restores_everything_in_reverse_order() {
     // All nodes have dropped the plugin. n2 has no Admin API, so it gets the plugin back first.
     world.remove();
     world.run_until("at its last barrier", |w| {
-        w.operation()
-            .current()
-            .is_some_and(|s| s.nodes.contains_key(&"n2".parse().unwrap()) && s.verified_nodes().count() == 1)
+        w.operation().current().is_some_and(|s| {
+            s.nodes.contains_key(&"n2".parse().unwrap()) && s.verified_nodes().count() == 1
+        })
     });
     world.abort().unwrap();
     let steps = kinds(&world);
     assert_eq!(steps[0], ("restore", vec!["n2".to_owned()]));
     assert_eq!(steps.last().unwrap().0, "attach");
-    assert_eq!(steps.iter().map(|(_, nodes)| nodes.len()).sum::<usize>(), 5, "{steps:?}");
+    assert_eq!(
+        steps.iter().map(|(_, nodes)| nodes.len()).sum::<usize>(),
+        5,
+        "{steps:?}"
+    );
     world.heal();
     assert_eq!(world.phase(), Phase::Compensated);
     world.assert_everywhere("1.0.0");
@@ -374,8 +477,17 @@ fn without_a_datastore_an_abort_restores_directives_but_attaches_nothing() {
     world.remove();
     world.run_until_disabling();
     world.abort().unwrap();
-    let open: Vec<_> = world.operation().steps.iter().filter(|s| !s.is_over()).map(|s| s.kind).collect();
-    assert!(!open.is_empty() && open.iter().all(|kind| *kind == StepKind::Restore), "{open:?}");
+    let open: Vec<_> = world
+        .operation()
+        .steps
+        .iter()
+        .filter(|s| !s.is_over())
+        .map(|s| s.kind)
+        .collect();
+    assert!(
+        !open.is_empty() && open.iter().all(|kind| *kind == StepKind::Restore),
+        "{open:?}"
+    );
     world.heal();
     assert_eq!(world.phase(), Phase::Compensated);
     world.assert_everywhere("1.0.0");
@@ -411,10 +523,14 @@ fn an_abort_with_wrong_steps_is_rejected() {
         [&good[..1], &good[..]].concat(),
         vec![Step::new(StepKind::Unstage, 0, [])],
     ] {
-        let refused = world.intervene(Intervention::Abort { from, steps }).unwrap_err();
+        let refused = world
+            .intervene(Intervention::Abort { from, steps })
+            .unwrap_err();
         assert_eq!(refused, "SUPERSEDED");
     }
-    world.intervene(Intervention::Abort { from, steps: good }).unwrap();
+    world
+        .intervene(Intervention::Abort { from, steps: good })
+        .unwrap();
 }
 
 #[test]
@@ -437,7 +553,12 @@ fn operations_from_before_policies_and_interventions_can_be_read() {
         operation.remove(field).unwrap();
     }
     let policy = operation["policy"].as_object_mut().unwrap();
-    for field in ["bake_ms", "progress_deadline_ms", "pause_after", "on_failure"] {
+    for field in [
+        "bake_ms",
+        "progress_deadline_ms",
+        "pause_after",
+        "on_failure",
+    ] {
         policy.remove(field).unwrap();
     }
     let read: Operation = serde_json::from_value(old).unwrap();
@@ -462,12 +583,21 @@ fn an_operation_can_be_aborted_after_the_most_interventions() {
 
 #[test]
 fn a_lost_node_does_not_keep_the_others_from_rolling_back() {
-    let mut world = with(9, 3, Policy { pause_after: [2].into(), ..Policy::default() });
+    let mut world = with(
+        9,
+        3,
+        Policy {
+            pause_after: [2].into(),
+            ..Policy::default()
+        },
+    );
     world.run_until("paused", |w| w.phase() == Phase::Paused);
     let changed: Vec<usize> = (0..3).filter(|n| world.has(*n)).collect();
     assert!(changed.len() > 1, "{changed:?}");
 
     world.freeze(changed[0]);
     world.abort().unwrap();
-    world.run_until("the others are restored", |w| changed[1..].iter().all(|n| !w.has(*n)));
+    world.run_until("the others are restored", |w| {
+        changed[1..].iter().all(|n| !w.has(*n))
+    });
 }

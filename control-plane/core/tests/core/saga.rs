@@ -17,10 +17,15 @@ impl World {
         let operation = self.state.operations.get(&self.current)?;
         let grant = spec.as_ref()?.plugins.get(&operation.plugin)?.grant;
         let of = |step: &&kctl_core::state::operation::Step| {
-            step.nodes.get(node).is_some_and(|entry| entry.grant == Some(grant) && entry.verdict.is_none())
+            step.nodes
+                .get(node)
+                .is_some_and(|entry| entry.grant == Some(grant) && entry.verdict.is_none())
         };
         let kind = operation.steps.iter().find(of)?.kind;
-        let left = self.stumbles.iter_mut().find(|(at, left)| *at == kind && *left > 0)?;
+        let left = self
+            .stumbles
+            .iter_mut()
+            .find(|(at, left)| *at == kind && *left > 0)?;
         left.1 -= 1;
         Some(grant)
     }
@@ -46,7 +51,10 @@ fn world(way: Way, on_failure: OnFailure, twice: bool) -> World {
         world.heal();
         (0..3).for_each(|_| world.configure());
     }
-    world.policy = Policy { on_failure, ..Policy::default() };
+    world.policy = Policy {
+        on_failure,
+        ..Policy::default()
+    };
     world.twice = twice;
     world
 }
@@ -91,19 +99,51 @@ const TABLE: &[(Way, &[StepKind], Phase)] = &[
     (Way::Install, &[StepKind::Stage], Phase::Failed),
     (Way::Install, &[StepKind::Preflight], Phase::Failed),
     (Way::Install, &[StepKind::Enable], Phase::Failed),
-    (Way::Install, &[StepKind::Enable, StepKind::Restore], Phase::Failed),
-    (Way::Install, &[StepKind::Enable, StepKind::Unstage], Phase::Failed),
-    (Way::Install, &[StepKind::Stage, StepKind::Unstage], Phase::Failed),
+    (
+        Way::Install,
+        &[StepKind::Enable, StepKind::Restore],
+        Phase::Failed,
+    ),
+    (
+        Way::Install,
+        &[StepKind::Enable, StepKind::Unstage],
+        Phase::Failed,
+    ),
+    (
+        Way::Install,
+        &[StepKind::Stage, StepKind::Unstage],
+        Phase::Failed,
+    ),
     (Way::Upgrade, &[StepKind::Stage], Phase::Failed),
     (Way::Upgrade, &[StepKind::Preflight], Phase::Failed),
     (Way::Upgrade, &[StepKind::Enable], Phase::Failed),
-    (Way::Upgrade, &[StepKind::Enable, StepKind::Restore], Phase::Failed),
-    (Way::Upgrade, &[StepKind::Enable, StepKind::Unstage], Phase::Failed),
+    (
+        Way::Upgrade,
+        &[StepKind::Enable, StepKind::Restore],
+        Phase::Failed,
+    ),
+    (
+        Way::Upgrade,
+        &[StepKind::Enable, StepKind::Unstage],
+        Phase::Failed,
+    ),
     (Way::Remove, &[StepKind::Disable], Phase::Succeeded),
     (Way::Remove, &[StepKind::Purge], Phase::Succeeded),
-    (Way::Remove, &[StepKind::Disable, StepKind::Purge], Phase::Succeeded),
-    (Way::AbortedRemoval, &[StepKind::Restore], Phase::Compensated),
-    (Way::AbortedRemoval, &[StepKind::Restore, StepKind::Restore], Phase::Compensated),
+    (
+        Way::Remove,
+        &[StepKind::Disable, StepKind::Purge],
+        Phase::Succeeded,
+    ),
+    (
+        Way::AbortedRemoval,
+        &[StepKind::Restore],
+        Phase::Compensated,
+    ),
+    (
+        Way::AbortedRemoval,
+        &[StepKind::Restore, StepKind::Restore],
+        Phase::Compensated,
+    ),
 ];
 
 #[test]
@@ -117,7 +157,11 @@ fn each_step_and_each_rollback_step_may_fail_once() {
             let row = format!("{way:?} failing at {kinds:?}, twice: {twice}");
             assert!(world.stumbled(), "{row}: not every step failed");
             assert_eq!(world.phase(), *phase, "{row}");
-            if *phase == Phase::Failed { is_as_before(&world, *way) } else { is_done(&world, *way) }
+            if *phase == Phase::Failed {
+                is_as_before(&world, *way)
+            } else {
+                is_done(&world, *way)
+            }
         }
     }
 }
@@ -138,7 +182,11 @@ fn a_retry_succeeds_after_one_failure() {
             assert_eq!(world.phase(), Phase::Paused, "{way:?} failing at {kind:?}");
             world.retry(true).unwrap();
             world.heal();
-            assert_eq!(world.phase(), Phase::Succeeded, "{way:?} failing at {kind:?}");
+            assert_eq!(
+                world.phase(),
+                Phase::Succeeded,
+                "{way:?} failing at {kind:?}"
+            );
             is_done(&world, way);
         }
     }
@@ -150,7 +198,11 @@ fn operations_end_the_same_if_everything_happens_twice() {
         let mut world = world(way, OnFailure::Rollback, true);
         begin(&mut world, way);
         world.heal();
-        let phase = if matches!(way, Way::AbortedRemoval) { Phase::Compensated } else { Phase::Succeeded };
+        let phase = if matches!(way, Way::AbortedRemoval) {
+            Phase::Compensated
+        } else {
+            Phase::Succeeded
+        };
         assert_eq!(world.phase(), phase, "{way:?}");
         is_done(&world, way);
     }
@@ -163,10 +215,19 @@ fn an_unreachable_applier_is_replaced() {
         let mut world = world(way, OnFailure::Rollback, false);
         begin(&mut world, way);
         world.run(3);
-        let applier = world.operation().applier.as_ref().map(|a| a.node.to_string()).unwrap();
+        let applier = world
+            .operation()
+            .applier
+            .as_ref()
+            .map(|a| a.node.to_string())
+            .unwrap();
         world.freeze(applier.trim_start_matches('n').parse().unwrap());
         world.run(120);
-        let other = world.operation().applier.as_ref().map(|a| a.node.to_string());
+        let other = world
+            .operation()
+            .applier
+            .as_ref()
+            .map(|a| a.node.to_string());
         assert_ne!(other, Some(applier), "{way:?}");
         world.heal();
         is_done(&world, way);

@@ -17,13 +17,24 @@ fn stopped(seed: u64, step: StepKind) -> World {
     world.install("1.0.0");
     world.heal();
     world.configure();
-    world.policy = Policy { stop_after: Some(step), ..Policy::default() };
+    world.policy = Policy {
+        stop_after: Some(step),
+        ..Policy::default()
+    };
     world.remove();
     world.run_until("paused", |w| w.phase() == Phase::Paused);
     world.run(200);
     assert_eq!(world.phase(), Phase::Paused);
-    assert!(world.waiting().iter().any(|w| w.reason == Code::STEP_DONE), "{:?}", world.waiting());
-    assert!(rollout::plan(&world.state, &world.fleet, world.now).commands.is_empty());
+    assert!(
+        world.waiting().iter().any(|w| w.reason == Code::STEP_DONE),
+        "{:?}",
+        world.waiting()
+    );
+    assert!(
+        rollout::plan(&world.state, &world.fleet, world.now)
+            .commands
+            .is_empty()
+    );
     world.assert_files_everywhere();
     world
 }
@@ -84,10 +95,19 @@ fn after_disable_no_node_runs_the_plugin_and_an_abort_restores_it() {
         let mut world = stopped(seed, StepKind::Disable);
         assert_eq!(enabled(&world), 0);
         assert!(!world.operation().is_past_return());
-        let passed = world.operation().steps.iter().filter(|s| s.phase == StepPhase::Done).count();
+        let passed = world
+            .operation()
+            .steps
+            .iter()
+            .filter(|s| s.phase == StepPhase::Done)
+            .count();
         world.abort().unwrap();
         world.heal();
-        assert_eq!(world.phase(), Phase::Compensated, "seed {seed}, after {passed} steps");
+        assert_eq!(
+            world.phase(),
+            Phase::Compensated,
+            "seed {seed}, after {passed} steps"
+        );
         world.assert_converged("1.0.0");
         world.assert_attached();
     }
@@ -109,7 +129,11 @@ fn a_hold_after_a_step_that_the_policy_does_not_name_is_rejected() {
     world.heal();
     world.remove();
     let (operation, from) = (world.operation().id.clone(), world.operation().cursor);
-    let hold = Command::Hold { operation, from, cause: PauseCause::Step(StepKind::Detach) };
+    let hold = Command::Hold {
+        operation,
+        from,
+        cause: PauseCause::Step(StepKind::Detach),
+    };
     assert_eq!(world.try_propose(hold).unwrap_err(), "SUPERSEDED");
 }
 
@@ -134,8 +158,13 @@ fn a_scan_for_another_operation_does_not_open_the_fence() {
         };
         fleet.reports.get_mut(&applier.node).unwrap().status.task = Some(scanned);
         let plan = rollout::plan(&world.state, &fleet, world.now);
-        plan.commands.iter().any(|c| matches!(c, Command::AdvanceCursor { .. }))
+        plan.commands
+            .iter()
+            .any(|c| matches!(c, Command::AdvanceCursor { .. }))
     };
-    assert!(advances(&world.current), "the scan is the only thing missing");
+    assert!(
+        advances(&world.current),
+        "the scan is the only thing missing"
+    );
     assert!(!advances(&OperationId::new("another")));
 }

@@ -13,23 +13,46 @@ const NODES: usize = 4;
 const WATCHING: &str = "WATCHING_TRAFFIC";
 
 fn busy(requests: u64, watched_ms: u64) -> Watch {
-    Watch { configured: true, requests: Some(requests), watched_ms: Some(watched_ms), ..Watch::default() }
+    Watch {
+        configured: true,
+        requests: Some(requests),
+        watched_ms: Some(watched_ms),
+        ..Watch::default()
+    }
 }
 
 fn throwing(plugin: &str) -> Watch {
-    let error = LuaError { plugin: plugin.into(), words: "boom".into(), count: 3, ..LuaError::default() };
-    Watch { errors: vec![error], ..busy(100, 0) }
+    let error = LuaError {
+        plugin: plugin.into(),
+        words: "boom".into(),
+        count: 3,
+        ..LuaError::default()
+    };
+    Watch {
+        errors: vec![error],
+        ..busy(100, 0)
+    }
 }
 
 fn answers(successes: u64, client_errors: u64, server_errors: u64) -> Counts {
     let requests = successes + client_errors + server_errors;
-    Counts { requests, successes, client_errors, server_errors, readings: 1, ..Counts::default() }
+    Counts {
+        requests,
+        successes,
+        client_errors,
+        server_errors,
+        readings: 1,
+        ..Counts::default()
+    }
 }
 
 /// Begins an install whose release makes the clients of every node get `with`.
 fn serving(with: Counts, policy: Policy) -> World {
     let mut world = World::new(1, NODES);
-    world.policy = Policy { traffic: TrafficCheck::Enforce, ..policy };
+    world.policy = Policy {
+        traffic: TrafficCheck::Enforce,
+        ..policy
+    };
     for n in 0..NODES {
         world.sees(n, busy(100, 0));
         world.serves(n, answers(10, 0, 0), with);
@@ -41,7 +64,11 @@ fn serving(with: Counts, policy: Policy) -> World {
 /// Begins an install on nodes that all see `watch`.
 fn installing(watch: &Watch, on_failure: OnFailure) -> World {
     let mut world = World::new(1, NODES);
-    world.policy = Policy { traffic: TrafficCheck::Enforce, on_failure, ..Policy::default() };
+    world.policy = Policy {
+        traffic: TrafficCheck::Enforce,
+        on_failure,
+        ..Policy::default()
+    };
     (0..NODES).for_each(|n| world.sees(n, watch.clone()));
     (0..NODES).for_each(|n| world.serves(n, Counts::default(), Counts::default()));
     world.install("1.0.0");
@@ -57,7 +84,9 @@ fn pass_first_wave(world: &mut World) -> usize {
 
     let cursor = world.operation().cursor;
     world.sees(reached[0], busy(100, 0));
-    world.run_until("the second watch", |w| w.operation().cursor > cursor && w.waits_for(WATCHING));
+    world.run_until("the second watch", |w| {
+        w.operation().cursor > cursor && w.waits_for(WATCHING)
+    });
     reached[0]
 }
 
@@ -66,23 +95,46 @@ fn a_complete_or_needless_watch_holds_nothing_up() {
     for (watch, checked) in [
         (busy(100, 0), "400 requests, no errors"),
         (busy(1, WATCH_MS), "4 requests, no errors"),
-        (Watch { watched_ms: None, ..busy(0, 0) }, "no traffic seen"),
-        (Watch { configured: false, ..busy(5, 0) }, "no traffic seen (the plugin has no configurations)"),
+        (
+            Watch {
+                watched_ms: None,
+                ..busy(0, 0)
+            },
+            "no traffic seen",
+        ),
+        (
+            Watch {
+                configured: false,
+                ..busy(5, 0)
+            },
+            "no traffic seen (the plugin has no configurations)",
+        ),
         (
             throwing(""),
             "400 requests, no errors; 12 timer errors that Kong's log assigns to no plugin, such as boom",
         ),
     ] {
         let mut world = installing(&watch, OnFailure::Rollback);
-        world.run_until("the end", |w| w.waits_for(WATCHING) || w.phase().has_ended());
-        assert_eq!((world.phase(), summary::of(world.operation())), (Phase::Succeeded, checked));
+        world.run_until("the end", |w| {
+            w.waits_for(WATCHING) || w.phase().has_ended()
+        });
+        assert_eq!(
+            (world.phase(), summary::of(world.operation())),
+            (Phase::Succeeded, checked)
+        );
     }
 }
 
 #[test]
 fn only_a_running_admin_api_shows_that_a_plugin_needs_no_watch() {
     for (state, is_watched) in [(KongState::Running, false), (KongState::Down, true)] {
-        let mut world = installing(&Watch { configured: false, ..busy(5, 0) }, OnFailure::Rollback);
+        let mut world = installing(
+            &Watch {
+                configured: false,
+                ..busy(5, 0)
+            },
+            OnFailure::Rollback,
+        );
         world.heal();
 
         let proxy = KongFacts {
@@ -92,11 +144,20 @@ fn only_a_running_admin_api_shows_that_a_plugin_needs_no_watch() {
             ..KongFacts::default()
         };
         (0..NODES - 1).for_each(|n| world.reports_kong(n, proxy.clone()));
-        world.reports_kong(NODES - 1, KongFacts { state, has_admin_api: true, ..proxy });
+        world.reports_kong(
+            NODES - 1,
+            KongFacts {
+                state,
+                has_admin_api: true,
+                ..proxy
+            },
+        );
         world.run(10);
         world.install("2.0.0");
 
-        world.run_until("the end", |w| w.waits_for(WATCHING) || w.phase().has_ended());
+        world.run_until("the end", |w| {
+            w.waits_for(WATCHING) || w.phase().has_ended()
+        });
         assert_eq!(world.waits_for(WATCHING), is_watched, "{state:?}");
     }
 }
@@ -120,8 +181,10 @@ fn an_error_on_any_one_node_rolls_all_back() {
 
 #[test]
 fn an_error_behind_a_barrier_stops_the_later_waves() {
-    for (on_failure, phase) in [(OnFailure::Rollback, Phase::RollingBack), (OnFailure::Pause, Phase::Paused)]
-    {
+    for (on_failure, phase) in [
+        (OnFailure::Rollback, Phase::RollingBack),
+        (OnFailure::Pause, Phase::Paused),
+    ] {
         let mut world = installing(&busy(99, 0), on_failure);
         let canary = pass_first_wave(&mut world);
         world.sees(canary, throwing("golden"));
@@ -133,40 +196,84 @@ fn an_error_behind_a_barrier_stops_the_later_waves() {
 #[test]
 fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
     let mut world = World::new(1, 1);
-    world.policy = Policy { traffic: TrafficCheck::Enforce, ..Policy::default() };
+    world.policy = Policy {
+        traffic: TrafficCheck::Enforce,
+        ..Policy::default()
+    };
     world.sees(0, busy(5, 0));
     world.install("1.0.0");
     world.run_until("the watch", |w| w.waits_for(WATCHING));
     world.freeze(0);
     world.run_until("the end", |w| w.phase().has_ended());
-    assert_eq!(summary::of(world.operation()), "not checked on n0 (no report from the agent)");
+    assert_eq!(
+        summary::of(world.operation()),
+        "not checked on n0 (no report from the agent)"
+    );
 }
 
 #[test]
 fn harm_stops_at_the_first_node_unless_it_is_accepted() {
-    let slow = Counts { in_flight: 50, ..answers(10, 0, 0) };
+    let slow = Counts {
+        in_flight: 50,
+        ..answers(10, 0, 0)
+    };
     for (with, code, accepted) in [
         (answers(0, 0, 10), Code::ERRORS_ROSE, None),
-        (Counts { crashes: 1, ..answers(8, 0, 0) }, Code::WORKERS_CRASH, None),
-        (answers(0, 10, 0), Code::REJECTIONS_ROSE, Some(Accepted::Rejections)),
+        (
+            Counts {
+                crashes: 1,
+                ..answers(8, 0, 0)
+            },
+            Code::WORKERS_CRASH,
+            None,
+        ),
+        (
+            answers(0, 10, 0),
+            Code::REJECTIONS_ROSE,
+            Some(Accepted::Rejections),
+        ),
         (slow, Code::REQUESTS_SLOW, Some(Accepted::Slower)),
     ] {
-        let others =
-            [Accepted::Rejections, Accepted::Slower].into_iter().filter(|rise| Some(*rise) != accepted);
-        let mut world = serving(with, Policy { accept: others.collect(), ..Policy::default() });
+        let others = [Accepted::Rejections, Accepted::Slower]
+            .into_iter()
+            .filter(|rise| Some(*rise) != accepted);
+        let mut world = serving(
+            with,
+            Policy {
+                accept: others.collect(),
+                ..Policy::default()
+            },
+        );
         world.heal();
         let error = world.operation().error.clone().unwrap();
         assert_eq!(
-            (&error.code, world.operation().touched(&[StepKind::Enable]).len()),
+            (
+                &error.code,
+                world.operation().touched(&[StepKind::Enable]).len()
+            ),
             (&code, 1),
             "{error}"
         );
-        assert!(error.message.contains(" before") && error.message.contains(" on other nodes"), "{error}");
+        assert!(
+            error.message.contains(" before") && error.message.contains(" on other nodes"),
+            "{error}"
+        );
         world.assert_gone();
 
         let Some(accepted) = accepted else { continue };
-        assert!(error.message.ends_with(&format!("--accept {}", accepted.as_str())), "{error}");
-        let mut world = serving(with, Policy { accept: [accepted].into(), ..Policy::default() });
+        assert!(
+            error
+                .message
+                .ends_with(&format!("--accept {}", accepted.as_str())),
+            "{error}"
+        );
+        let mut world = serving(
+            with,
+            Policy {
+                accept: [accepted].into(),
+                ..Policy::default()
+            },
+        );
         world.heal();
         assert_eq!(world.phase(), Phase::Succeeded);
     }
@@ -175,7 +282,10 @@ fn harm_stops_at_the_first_node_unless_it_is_accepted() {
 #[test]
 fn a_watch_in_doubt_outlasts_a_peer_that_stopped_reporting() {
     let mut world = World::new(1, NODES);
-    world.policy = Policy { traffic: TrafficCheck::Enforce, ..Policy::default() };
+    world.policy = Policy {
+        traffic: TrafficCheck::Enforce,
+        ..Policy::default()
+    };
     for n in 0..NODES {
         world.sees(n, busy(5, 0));
         world.serves(n, answers(10, 0, 0), answers(10, 0, 0));
@@ -197,7 +307,13 @@ fn a_watch_in_doubt_outlasts_a_peer_that_stopped_reporting() {
 
 #[test]
 fn a_retry_compares_with_the_time_before_the_release() {
-    let mut world = serving(answers(0, 0, 10), Policy { on_failure: OnFailure::Pause, ..Policy::default() });
+    let mut world = serving(
+        answers(0, 0, 10),
+        Policy {
+            on_failure: OnFailure::Pause,
+            ..Policy::default()
+        },
+    );
     world.run_until("the pause", |w| w.phase() == Phase::Paused);
     world.run(200);
     world.retry(true).unwrap();
@@ -208,7 +324,10 @@ fn a_retry_compares_with_the_time_before_the_release() {
 
 #[test]
 fn the_summary_names_what_was_not_measured() {
-    let blind = Counts { requests: 10, ..Counts::default() };
+    let blind = Counts {
+        requests: 10,
+        ..Counts::default()
+    };
     let mut world = serving(blind, Policy::default());
     world.serves(0, blind, blind);
     (1..NODES).for_each(|n| world.serves(n, answers(10, 0, 0), answers(10, 0, 0)));

@@ -92,12 +92,19 @@ fn history_is_numbered_and_bounded_and_outlives_the_plugin() {
 #[test]
 fn pins_and_downgrades_are_checked() {
     let mut world = World::new(2, 3);
-    assert_eq!(world.pin(Some("1.0.0")).unwrap_err(), "PLUGIN_NOT_INSTALLED");
+    assert_eq!(
+        world.pin(Some("1.0.0")).unwrap_err(),
+        "PLUGIN_NOT_INSTALLED"
+    );
     world.install("1.0.0");
-    assert_eq!(world.pin(Some("1.0.0")).unwrap_err(), "PLUGIN_NOT_INSTALLED");
+    assert_eq!(
+        world.pin(Some("1.0.0")).unwrap_err(),
+        "PLUGIN_NOT_INSTALLED"
+    );
     world.heal();
-    let refused =
-        |world: &mut World, version, lower| world.refused_install(version, lower).unwrap_or_default();
+    let refused = |world: &mut World, version, lower| {
+        world.refused_install(version, lower).unwrap_or_default()
+    };
     assert_eq!(refused(&mut world, "0.9.0", false), "DOWNGRADE");
     assert_eq!(refused(&mut world, "1.0.0-rc.1", false), "DOWNGRADE");
     assert_eq!(refused(&mut world, "0.9.0", true), "");

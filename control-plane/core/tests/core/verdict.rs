@@ -61,18 +61,38 @@ impl Scenario {
         };
         let trouble = match pick(&[0.0, 1.0, 2.0, 3.0]) as u8 {
             0 => Service::default(),
-            1 => Service { server_errors: pick(&[0.1, 0.5, 1.0]), ..Service::default() },
-            2 => Service { ms: pick(&[300.0, 1_000.0, 3_000.0]), ..Service::default() },
-            _ => Service { client_errors: pick(&[0.2, 0.6]), ..Service::default() },
+            1 => Service {
+                server_errors: pick(&[0.1, 0.5, 1.0]),
+                ..Service::default()
+            },
+            2 => Service {
+                ms: pick(&[300.0, 1_000.0, 3_000.0]),
+                ..Service::default()
+            },
+            _ => Service {
+                client_errors: pick(&[0.2, 0.6]),
+                ..Service::default()
+            },
         };
-        let (websockets, cold_ms, start_ms) =
-            (pick(&[0.0, 50.0]), pick(&[0.0, 1_000.0, 3_000.0]), pick(&[0.0, 500.0]));
+        let (websockets, cold_ms, start_ms) = (
+            pick(&[0.0, 50.0]),
+            pick(&[0.0, 1_000.0, 3_000.0]),
+            pick(&[0.0, 500.0]),
+        );
 
         let earliest = pick(&[0.0, PAST_MS as f64 - 3_000.0]) as u64;
         let begins = rng.random_range(earliest..PAST_MS + 15_000);
         let trouble = (trouble, begins..begins + rng.random_range(1_000..30_000));
         let (websockets, cold_ms, start_ms) = (websockets as u64, cold_ms as u64, start_ms as u64);
-        Self { rates, usual, websockets, release: Service::default(), cold_ms, start_ms, trouble }
+        Self {
+            rates,
+            usual,
+            websockets,
+            release: Service::default(),
+            cold_ms,
+            start_ms,
+            trouble,
+        }
     }
 }
 
@@ -86,7 +106,13 @@ struct Rollout {
 
 impl Rollout {
     fn new(scenario: Scenario, rng: SmallRng) -> Self {
-        Self { scenario, rng, now: 0, timelines: Default::default(), reloaded: [None; 3] }
+        Self {
+            scenario,
+            rng,
+            now: 0,
+            timelines: Default::default(),
+            reloaded: [None; 3],
+        }
     }
 
     fn poisson(&mut self, mean: f64) -> u64 {
@@ -106,23 +132,38 @@ impl Rollout {
     fn tick(&mut self) {
         self.now += SLICE_MS;
         for node in 0..3 {
-            let Scenario { rates, mut usual, websockets, release, cold_ms, start_ms, ref trouble } =
-                self.scenario;
+            let Scenario {
+                rates,
+                mut usual,
+                websockets,
+                release,
+                cold_ms,
+                start_ms,
+                ref trouble,
+            } = self.scenario;
             let age = self.reloaded[node].map(|at| self.now - at);
-            let cold = Service { ms: 300.0, ..Service::default() };
+            let cold = Service {
+                ms: 300.0,
+                ..Service::default()
+            };
             let added = [
                 (trouble.1.contains(&self.now), trouble.0),
                 (age.is_some(), release),
                 (age.is_some_and(|age| age <= cold_ms), cold),
             ];
-            added.into_iter().filter(|(applies, _)| *applies).for_each(|(_, more)| usual = usual.plus(more));
+            added
+                .into_iter()
+                .filter(|(applies, _)| *applies)
+                .for_each(|(_, more)| usual = usual.plus(more));
 
             // Requests come in bursts.
             let rate = rates[node] * self.rng.random_range(0.5..1.5) / 1000.0;
             let mut some = |share: f64| self.poisson(rate * SLICE_MS as f64 * share);
             let passed = 1.0 - usual.server_errors;
-            let (server_errors, client_errors) =
-                (some(usual.server_errors), some(passed * usual.client_errors));
+            let (server_errors, client_errors) = (
+                some(usual.server_errors),
+                some(passed * usual.client_errors),
+            );
             let successes = some(passed * (1.0 - usual.client_errors));
             let in_flight = self.poisson(rate * usual.ms) + websockets;
             let is_starting = age.is_some_and(|age| age <= start_ms);
@@ -133,13 +174,23 @@ impl Rollout {
                 server_errors,
                 readings: 1,
                 in_flight,
-                waited_ms: if is_starting { SLICE_MS } else { self.rng.random_range(1..20) },
+                waited_ms: if is_starting {
+                    SLICE_MS
+                } else {
+                    self.rng.random_range(1..20)
+                },
                 ..Counts::default()
             };
 
-            let (is_reload, has_old_workers) = (age == Some(SLICE_MS), age.is_some() && websockets > 0);
-            let slice =
-                Slice { counts, least_in_flight: Some(in_flight), memory: 0, is_reload, has_old_workers };
+            let (is_reload, has_old_workers) =
+                (age == Some(SLICE_MS), age.is_some() && websockets > 0);
+            let slice = Slice {
+                counts,
+                least_in_flight: Some(in_flight),
+                memory: 0,
+                is_reload,
+                has_old_workers,
+            };
             self.timelines[node].push(slice, Timestamp(self.now));
         }
     }
@@ -149,15 +200,27 @@ impl Rollout {
     }
 
     fn findings(&self, node: usize) -> Vec<Finding> {
-        let Some(at) = self.reloaded[node].map(Timestamp) else { return Vec::new() };
-        let mut others: Vec<_> = (0..3).filter(|other| self.reloaded[*other].is_none()).collect();
+        let Some(at) = self.reloaded[node].map(Timestamp) else {
+            return Vec::new();
+        };
+        let mut others: Vec<_> = (0..3)
+            .filter(|other| self.reloaded[*other].is_none())
+            .collect();
         match (others.is_empty(), node) {
             (true, 0) => return Vec::new(),
             (true, _) => others.push(0),
             (false, _) => {}
         }
-        let others: Vec<_> = others.into_iter().map(|other| self.history(other)).collect();
-        judge(Change { node: self.history(node), at, from: at, others: &others })
+        let others: Vec<_> = others
+            .into_iter()
+            .map(|other| self.history(other))
+            .collect();
+        judge(Change {
+            node: self.history(node),
+            at,
+            from: at,
+            others: &others,
+        })
     }
 
     /// Runs until `is_over`, or until a node fails.
@@ -165,17 +228,22 @@ impl Rollout {
         while !is_over(self) {
             self.tick();
             let mut findings = (0..3).flat_map(|node| self.findings(node));
-            findings.find(|finding| finding.certainty == Certainty::Clear).map_or(Ok(()), Err)?;
+            findings
+                .find(|finding| finding.certainty == Certainty::Clear)
+                .map_or(Ok(()), Err)?;
         }
         Ok(())
     }
 
     fn is_watched(&self, node: usize, limit_ms: u64) -> bool {
         let at = self.reloaded[node].unwrap() + SLICE_MS;
-        let is_enough =
-            self.now >= at + limit_ms || self.history(node).since(Timestamp(at)).requests >= WATCH_REQUESTS;
-        let is_in_doubt =
-            || self.findings(node).iter().any(|finding| finding.certainty == Certainty::Suspected);
+        let is_enough = self.now >= at + limit_ms
+            || self.history(node).since(Timestamp(at)).requests >= WATCH_REQUESTS;
+        let is_in_doubt = || {
+            self.findings(node)
+                .iter()
+                .any(|finding| finding.certainty == Certainty::Suspected)
+        };
         self.now >= at + WATCH_MS || (is_enough && !is_in_doubt())
     }
 
@@ -207,28 +275,72 @@ fn fewer_than_one_healthy_rollout_in_a_thousand_is_stopped() {
                 .map(|finding| format!("seed {seed}: {}; {described}", finding.figures)),
         );
     }
-    println!("{} false alarms in {HEALTHY_ROLLOUTS} healthy rollouts\n{}", alarms.len(), alarms.join("\n"));
+    println!(
+        "{} false alarms in {HEALTHY_ROLLOUTS} healthy rollouts\n{}",
+        alarms.len(),
+        alarms.join("\n")
+    );
     assert!((alarms.len() as u64) < HEALTHY_ROLLOUTS / 1_000);
 }
 
 #[test]
 fn harm_of_the_documented_size_is_found_99_times_in_100() {
-    let server_errors = |share| Service { server_errors: share, ..Service::default() };
-    let client_errors = |share| Service { client_errors: share, ..Service::default() };
-    let slower = |ms| Service { ms, ..Service::default() };
+    let server_errors = |share| Service {
+        server_errors: share,
+        ..Service::default()
+    };
+    let client_errors = |share| Service {
+        client_errors: share,
+        ..Service::default()
+    };
+    let slower = |ms| Service {
+        ms,
+        ..Service::default()
+    };
     let mut missed = Vec::new();
     for (rate, usual, release, harm) in [
-        (2.0, Service::default(), server_errors(0.6), Harm::ServerErrors),
-        (20.0, Service::default(), server_errors(0.1), Harm::ServerErrors),
-        (200.0, Service::default(), server_errors(0.04), Harm::ServerErrors),
-        (20.0, Service::default(), client_errors(0.15), Harm::Rejections),
-        (20.0, client_errors(0.33), client_errors(0.6), Harm::Rejections),
+        (
+            2.0,
+            Service::default(),
+            server_errors(0.6),
+            Harm::ServerErrors,
+        ),
+        (
+            20.0,
+            Service::default(),
+            server_errors(0.1),
+            Harm::ServerErrors,
+        ),
+        (
+            200.0,
+            Service::default(),
+            server_errors(0.04),
+            Harm::ServerErrors,
+        ),
+        (
+            20.0,
+            Service::default(),
+            client_errors(0.15),
+            Harm::Rejections,
+        ),
+        (
+            20.0,
+            client_errors(0.33),
+            client_errors(0.6),
+            Harm::Rejections,
+        ),
         (20.0, slower(20.0), slower(300.0), Harm::Slowness),
         (200.0, slower(20.0), slower(100.0), Harm::Slowness),
     ] {
         let is_found = |seed: &u64| {
-            let scenario = Scenario { rates: [rate; 3], usual, release, ..Scenario::default() };
-            Rollout::run(scenario, SmallRng::seed_from_u64(*seed)).is_err_and(|finding| finding.harm == harm)
+            let scenario = Scenario {
+                rates: [rate; 3],
+                usual,
+                release,
+                ..Scenario::default()
+            };
+            Rollout::run(scenario, SmallRng::seed_from_u64(*seed))
+                .is_err_and(|finding| finding.harm == harm)
         };
         let found = (0..HARMFUL_ROLLOUTS).filter(is_found).count() as u64;
         println!(
@@ -242,44 +354,98 @@ fn harm_of_the_documented_size_is_found_99_times_in_100() {
 #[test]
 fn peers_with_hardly_any_traffic_do_not_hide_harm() {
     for seed in 0..20 {
-        let release = Service { server_errors: 0.5, ..Service::default() };
-        let scenario = Scenario { rates: [20.0, 0.2, 0.2], release, ..Scenario::default() };
-        assert!(Rollout::run(scenario, SmallRng::seed_from_u64(seed)).is_err(), "seed {seed}");
+        let release = Service {
+            server_errors: 0.5,
+            ..Service::default()
+        };
+        let scenario = Scenario {
+            rates: [20.0, 0.2, 0.2],
+            release,
+            ..Scenario::default()
+        };
+        assert!(
+            Rollout::run(scenario, SmallRng::seed_from_u64(seed)).is_err(),
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn an_outage_that_is_over_does_not_hide_harm() {
-    let outage = Service { server_errors: 1.0, ..Service::default() };
+    let outage = Service {
+        server_errors: 1.0,
+        ..Service::default()
+    };
     for seed in 0..20 {
-        let release = Service { server_errors: 0.25, ..Service::default() };
+        let release = Service {
+            server_errors: 0.25,
+            ..Service::default()
+        };
         let trouble = (outage, 0..PAST_MS / 2);
-        let scenario = Scenario { rates: [20.0; 3], release, trouble, ..Scenario::default() };
-        assert!(Rollout::run(scenario, SmallRng::seed_from_u64(seed)).is_err(), "seed {seed}");
+        let scenario = Scenario {
+            rates: [20.0; 3],
+            release,
+            trouble,
+            ..Scenario::default()
+        };
+        assert!(
+            Rollout::run(scenario, SmallRng::seed_from_u64(seed)).is_err(),
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
-    for (ms, slices) in [(20.0, usize::MAX), (1_000.0, usize::MAX), (8_000.0, usize::MAX), (20.0, 1)] {
-        let usual = Service { ms, ..Service::default() };
-        let scenario = Scenario { rates: [20.0; 3], usual, ..Scenario::default() };
+    for (ms, slices) in [
+        (20.0, usize::MAX),
+        (1_000.0, usize::MAX),
+        (8_000.0, usize::MAX),
+        (20.0, 1),
+    ] {
+        let usual = Service {
+            ms,
+            ..Service::default()
+        };
+        let scenario = Scenario {
+            rates: [20.0; 3],
+            usual,
+            ..Scenario::default()
+        };
         let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(0));
         rollout.until(|r| r.now >= PAST_MS).unwrap();
 
         let mut hung = rollout.timelines[0].clone();
-        hung.slices.drain(..hung.slices.len().saturating_sub(slices));
+        hung.slices
+            .drain(..hung.slices.len().saturating_sub(slices));
         while rollout.now < PAST_MS + WATCH_MS {
             rollout.tick();
-            let counts = Counts { waited_ms: SLICE_MS, ..Counts::default() };
+            let counts = Counts {
+                waited_ms: SLICE_MS,
+                ..Counts::default()
+            };
             let is_reload = rollout.now == PAST_MS + SLICE_MS;
-            hung.push(Slice { counts, is_reload, ..Slice::default() }, Timestamp(rollout.now));
+            hung.push(
+                Slice {
+                    counts,
+                    is_reload,
+                    ..Slice::default()
+                },
+                Timestamp(rollout.now),
+            );
         }
 
         let (at, others) = (Timestamp(PAST_MS), [rollout.history(1), rollout.history(2)]);
-        let findings = judge(Change { node: hung.ending_at(hung.until), at, from: at, others: &others });
+        let findings = judge(Change {
+            node: hung.ending_at(hung.until),
+            at,
+            from: at,
+            others: &others,
+        });
         assert!(
-            findings.iter().any(|f| (f.harm, f.certainty) == (Harm::Slowness, Certainty::Clear)),
+            findings
+                .iter()
+                .any(|f| (f.harm, f.certainty) == (Harm::Slowness, Certainty::Clear)),
             "{ms}: {findings:?}"
         );
     }
@@ -287,10 +453,17 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
 
 #[test]
 fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_node() {
-    let outage = Service { server_errors: 1.0, ..Service::default() };
+    let outage = Service {
+        server_errors: 1.0,
+        ..Service::default()
+    };
     for (seed, lead_ms) in (0..40).zip([500, 1_000, 1_500, 2_500].into_iter().cycle()) {
         let trouble = (outage, PAST_MS - lead_ms..u64::MAX);
-        let scenario = Scenario { rates: [100.0; 3], trouble, ..Scenario::default() };
+        let scenario = Scenario {
+            rates: [100.0; 3],
+            trouble,
+            ..Scenario::default()
+        };
         let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(seed));
         rollout.until(|r| r.now >= PAST_MS).unwrap();
 
@@ -298,7 +471,12 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
         let at = Timestamp(PAST_MS);
         while rollout.now < PAST_MS + WATCH_MS {
             rollout.tick();
-            let findings = judge(Change { node: rollout.history(0), at, from: at, others: &[] });
+            let findings = judge(Change {
+                node: rollout.history(0),
+                at,
+                from: at,
+                others: &[],
+            });
             assert_eq!(findings, [], "seed {seed}, {lead_ms} ms before");
         }
     }
@@ -306,8 +484,16 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
 
 #[test]
 fn cold_caches_on_two_nodes_are_no_finding() {
-    let usual = Service { ms: 2.0, ..Service::default() };
-    let scenario = Scenario { rates: [100.0; 3], usual, cold_ms: 1_000, ..Scenario::default() };
+    let usual = Service {
+        ms: 2.0,
+        ..Service::default()
+    };
+    let scenario = Scenario {
+        rates: [100.0; 3],
+        usual,
+        cold_ms: 1_000,
+        ..Scenario::default()
+    };
     let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(1));
     while rollout.now < PAST_MS {
         rollout.tick();
@@ -317,9 +503,23 @@ fn cold_caches_on_two_nodes_are_no_finding() {
         rollout.tick();
     }
 
-    let [node, other, _] = rollout.timelines.each_ref().map(|timeline| timeline.ending_at(timeline.until));
+    let [node, other, _] = rollout
+        .timelines
+        .each_ref()
+        .map(|timeline| timeline.ending_at(timeline.until));
     let at = Timestamp(PAST_MS);
-    let alone = Change { node, at, from: at, others: &[] };
+    let alone = Change {
+        node,
+        at,
+        from: at,
+        others: &[],
+    };
     assert_eq!(judge(alone)[0].certainty, Certainty::Suspected);
-    assert_eq!(judge(Change { others: &[other], ..alone }), []);
+    assert_eq!(
+        judge(Change {
+            others: &[other],
+            ..alone
+        }),
+        []
+    );
 }

@@ -9,7 +9,9 @@ use kctl_core::rollout::{self, WaitingOn, runbook};
 use kctl_core::state::history::Revision;
 use kctl_core::state::maintenance::{GroupChange, NodeChange};
 use kctl_core::state::model::{NodeFacts, Release, Target};
-use kctl_core::state::operation::{Operation, OperationKind, Phase, Policy, Step, StepKind, StepPhase};
+use kctl_core::state::operation::{
+    Operation, OperationKind, Phase, Policy, Step, StepKind, StepPhase,
+};
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants, no_conflict};
 use kctl_core::views::ViewSources;
 use kctl_shared::audit::verify;
@@ -101,7 +103,11 @@ pub fn group() -> GroupName {
 }
 
 fn extra(path: &str, content: &str) -> FileEntry {
-    FileEntry { path: path.into(), sha256: Digest::of(content.as_bytes()), size: content.len() as u64 }
+    FileEntry {
+        path: path.into(),
+        sha256: Digest::of(content.as_bytes()),
+        size: content.len() as u64,
+    }
 }
 
 impl World {
@@ -137,34 +143,74 @@ impl World {
 
     pub fn join(&mut self) {
         let id = NodeId::parse(&format!("n{}", self.joined)).unwrap();
-        let facts =
-            NodeFacts { has_admin_api: self.joined % 3 != 2, datastore: "d".into(), propagation_ms: 3_000 };
+        let facts = NodeFacts {
+            has_admin_api: self.joined % 3 != 2,
+            datastore: "d".into(),
+            propagation_ms: 3_000,
+        };
         self.joined += 1;
         self.agents.insert(id.clone(), Agent::default());
-        self.propose(Command::RegisterNode { node: id, group: group(), nonce: "n".into(), boot: 1, facts });
+        self.propose(Command::RegisterNode {
+            node: id,
+            group: group(),
+            nonce: "n".into(),
+            boot: 1,
+            facts,
+        });
     }
 
     /// A node of another group that uses the same database.
     pub fn join_another_group(&mut self) {
-        let facts = NodeFacts { has_admin_api: true, datastore: "d".into(), propagation_ms: 0 };
-        let (node, group) = (NodeId::parse("stranger").unwrap(), GroupName::parse("other").unwrap());
-        assert!(self.propose(Command::RegisterNode { node, group, nonce: "n".into(), boot: 1, facts }));
+        let facts = NodeFacts {
+            has_admin_api: true,
+            datastore: "d".into(),
+            propagation_ms: 0,
+        };
+        let (node, group) = (
+            NodeId::parse("stranger").unwrap(),
+            GroupName::parse("other").unwrap(),
+        );
+        assert!(self.propose(Command::RegisterNode {
+            node,
+            group,
+            nonce: "n".into(),
+            boot: 1,
+            facts
+        }));
     }
 
     /// The node reports that it has an Admin API now, or none any more.
     pub fn turns_out(&mut self, node: &NodeId, has_admin_api: bool) {
         let record = self.state.nodes[node].clone();
-        let facts = NodeFacts { has_admin_api, ..record.facts };
+        let facts = NodeFacts {
+            has_admin_api,
+            ..record.facts
+        };
         let (node, group, nonce, boot) = (node.clone(), record.group, record.nonce, record.boot);
-        assert!(self.propose(Command::RegisterNode { node, group, nonce, boot, facts }));
+        assert!(self.propose(Command::RegisterNode {
+            node,
+            group,
+            nonce,
+            boot,
+            facts
+        }));
     }
 
     /// Makes all nodes run without a datastore: their configuration is in local files.
     pub fn without_datastore(&mut self) {
         for (node, record) in self.state.nodes.clone() {
-            let facts = NodeFacts { datastore: String::new(), ..record.facts };
+            let facts = NodeFacts {
+                datastore: String::new(),
+                ..record.facts
+            };
             let (group, nonce, boot) = (record.group, record.nonce, record.boot);
-            assert!(self.propose(Command::RegisterNode { node, group, nonce, boot, facts }));
+            assert!(self.propose(Command::RegisterNode {
+                node,
+                group,
+                nonce,
+                boot,
+                facts
+            }));
         }
     }
 
@@ -174,12 +220,26 @@ impl World {
         let steps = runbook::detach_again(&self.state, self.operation());
         self.join();
         let phase = Phase::Progressing;
-        assert!(self.propose(Command::Reroute { operation, from, phase, error: None, steps }));
+        assert!(self.propose(Command::Reroute {
+            operation,
+            from,
+            phase,
+            error: None,
+            steps
+        }));
         let newest = NodeId::parse(&format!("n{}", self.joined - 1)).unwrap();
-        let open: Vec<_> = self.operation().steps.iter().filter(|s| !s.is_over()).collect();
+        let open: Vec<_> = self
+            .operation()
+            .steps
+            .iter()
+            .filter(|s| !s.is_over())
+            .collect();
         for kind in [StepKind::Disable, StepKind::Purge] {
             let mut named = open.iter().filter(|s| s.kind == kind);
-            assert!(named.any(|s| s.nodes.contains_key(&newest)), "{newest} has no {kind:?}");
+            assert!(
+                named.any(|s| s.nodes.contains_key(&newest)),
+                "{newest} has no {kind:?}"
+            );
         }
     }
 
@@ -190,21 +250,37 @@ impl World {
     /// Applies the command; returns the code if it is rejected.
     pub(crate) fn try_propose(&mut self, command: Command) -> Result<(), String> {
         self.index += 1;
-        let at = LogStamp { index: self.index, offset: 0, proposed_at: self.now };
+        let at = LogStamp {
+            index: self.index,
+            offset: 0,
+            proposed_at: self.now,
+        };
         let before = self.state.clone();
         let outcome = apply(&mut self.state, at, command.clone());
         match &outcome {
             Err(rejection) => {
-                assert_eq!(before, self.state, "seed {}: {rejection} changed the state", self.seed)
+                assert_eq!(
+                    before, self.state,
+                    "seed {}: {rejection} changed the state",
+                    self.seed
+                )
             }
             Ok(_) => {
                 let (old, new) = (&before.audit, &self.state.audit);
                 let mut plain = self.state.clone();
                 (plain.clock, plain.audit) = (before.clock, old.clone());
                 let changed = u64::from(plain != before);
-                assert_eq!(new.count, old.count + changed, "seed {}: one record for each change", self.seed);
+                assert_eq!(
+                    new.count,
+                    old.count + changed,
+                    "seed {}: one record for each change",
+                    self.seed
+                );
                 if let Some(last) = new.recent.back().filter(|_| changed == 1) {
-                    assert_eq!((last.seq, last.index, last.previous), (new.count, at.index, old.head));
+                    assert_eq!(
+                        (last.seq, last.index, last.previous),
+                        (new.count, at.index, old.head)
+                    );
                 }
                 if new.count.is_multiple_of(64) {
                     let kept: Vec<_> = new.recent.iter().map(|r| (**r).clone()).collect();
@@ -218,7 +294,9 @@ impl World {
         }
         let violations = invariants::check(&self.state);
         assert!(violations.is_empty(), "seed {}: {violations:?}", self.seed);
-        outcome.map(drop).map_err(|rejection| rejection.code.to_string())
+        outcome
+            .map(drop)
+            .map_err(|rejection| rejection.code.to_string())
     }
 
     pub fn install(&mut self, version: &str) {
@@ -237,16 +315,27 @@ impl World {
             nginx: Vec::new(),
         };
         assert!(self.propose(Command::RegisterRelease { release }));
-        let previous = self.state.plugin(&group(), &plugin()).and_then(|p| p.release);
+        let previous = self
+            .state
+            .plugin(&group(), &plugin())
+            .and_then(|p| p.release);
         let nodes: Vec<_> = self.agents.keys().cloned().collect();
         let waves = self.waves();
         let steps = runbook::install(&self.state, &nodes, &waves).unwrap();
-        let kind = if previous.is_some() { OperationKind::Upgrade } else { OperationKind::Install };
+        let kind = if previous.is_some() {
+            OperationKind::Upgrade
+        } else {
+            OperationKind::Install
+        };
         self.start(kind, digest, previous, steps, waves);
     }
 
     pub fn history(&self) -> &[Revision] {
-        self.state.groups[&group()].history.get(&plugin()).map(Vec::as_slice).unwrap_or_default()
+        self.state.groups[&group()]
+            .history
+            .get(&plugin())
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// Undoes the newest removal: installs the plugin again and re-creates the deleted entities.
@@ -271,40 +360,66 @@ impl World {
         operation.kind = OperationKind::Install;
         operation.steps = vec![Step::new(StepKind::Attach, 0, [])];
         operation.entities = BTreeMap::from([("mine".to_owned(), String::new())]);
-        self.try_propose(Command::StartOperation { operation: Box::new(operation) }).unwrap_err()
+        self.try_propose(Command::StartOperation {
+            operation: Box::new(operation),
+        })
+        .unwrap_err()
     }
 
     pub fn pin(&mut self, version: Option<&str>) -> Result<(), String> {
         let version = version.map(str::to_owned);
-        self.try_propose(Command::Pin { group: group(), plugin: plugin(), version })
+        self.try_propose(Command::Pin {
+            group: group(),
+            plugin: plugin(),
+            version,
+        })
     }
 
     /// The code that rejects an install of `version`, if it is rejected.
     pub fn refused_install(&mut self, version: &str, allow_downgrade: bool) -> Option<String> {
         let digest = Digest::of(version.as_bytes());
         let mut operation = self.operation().clone();
-        (operation.id, operation.request_id) =
-            (OperationId::new(format!("try {version}")), format!("try {version}"));
+        (operation.id, operation.request_id) = (
+            OperationId::new(format!("try {version}")),
+            format!("try {version}"),
+        );
         operation.kind = OperationKind::Upgrade;
-        operation.previous = self.state.plugin(&group(), &plugin()).and_then(|p| p.release);
+        operation.previous = self
+            .state
+            .plugin(&group(), &plugin())
+            .and_then(|p| p.release);
         (operation.release, operation.allow_downgrade) = (digest, allow_downgrade);
         operation.steps = vec![Step::new(StepKind::Stage, 0, self.agents.keys().cloned())];
         let mut state = self.state.clone();
         let mut release = state.releases.values().next().unwrap().clone();
         (release.version, release.digest) = (version.to_owned(), digest);
         state.releases.insert(digest, release);
-        let at = LogStamp { index: self.index + 1, offset: 0, proposed_at: self.now };
-        let command = Command::StartOperation { operation: Box::new(operation) };
-        apply(&mut state, at, command).err().map(|rejection| rejection.code.to_string())
+        let at = LogStamp {
+            index: self.index + 1,
+            offset: 0,
+            proposed_at: self.now,
+        };
+        let command = Command::StartOperation {
+            operation: Box::new(operation),
+        };
+        apply(&mut state, at, command)
+            .err()
+            .map(|rejection| rejection.code.to_string())
     }
 
     /// Starts a removal with steps that were expanded before these nodes gained or lost their Admin API.
     pub fn remove_overtaken(&mut self, turned: &[(NodeId, bool)]) {
-        let release = self.state.plugin(&group(), &plugin()).and_then(|p| p.release).unwrap();
+        let release = self
+            .state
+            .plugin(&group(), &plugin())
+            .and_then(|p| p.release)
+            .unwrap();
         let nodes: Vec<_> = self.agents.keys().cloned().collect();
         let waves = self.waves();
         let steps = runbook::remove(&self.state, &nodes, &waves).unwrap();
-        turned.iter().for_each(|(node, has_admin_api)| self.turns_out(node, *has_admin_api));
+        turned
+            .iter()
+            .for_each(|(node, has_admin_api)| self.turns_out(node, *has_admin_api));
         self.start(OperationKind::Remove, release, None, steps, waves);
     }
 
@@ -327,7 +442,12 @@ impl World {
     }
 
     /// The code that rejects a release of `name` with this module, if it is rejected.
-    pub fn conflict(state: &ClusterState, name: &str, module: &str, content: &str) -> Option<String> {
+    pub fn conflict(
+        state: &ClusterState,
+        name: &str,
+        module: &str,
+        content: &str,
+    ) -> Option<String> {
         let mut state = state.clone();
         let name = PluginName::parse(name).unwrap();
         let digest = Digest::of(format!("{name} {module} {content}").as_bytes());
@@ -345,11 +465,16 @@ impl World {
             nginx: Vec::new(),
         };
         state.releases.insert(digest, release);
-        no_conflict(&state, &group(), &digest, &[]).err().map(|fault| fault.code.to_string())
+        no_conflict(&state, &group(), &digest, &[])
+            .err()
+            .map(|fault| fault.code.to_string())
     }
 
     fn present_method(&self) -> Method {
-        self.state.plugin(&group(), &plugin()).map(|p| p.method.clone()).unwrap_or_default()
+        self.state
+            .plugin(&group(), &plugin())
+            .map(|p| p.method.clone())
+            .unwrap_or_default()
     }
 
     fn waves(&self) -> Vec<String> {
@@ -397,7 +522,10 @@ impl World {
             steps,
             cursor: 0,
             applier: None,
-            entities: undone.as_ref().map(|r| r.entities.clone()).unwrap_or_default(),
+            entities: undone
+                .as_ref()
+                .map(|r| r.entities.clone())
+                .unwrap_or_default(),
             rerecorded: 0,
             method: self.method.clone(),
             previous_method,
@@ -413,12 +541,20 @@ impl World {
             force_config: false,
             churn: None,
         };
-        let command = Command::StartOperation { operation: Box::new(operation) };
+        let command = Command::StartOperation {
+            operation: Box::new(operation),
+        };
         assert!(self.propose(command.clone()));
         // A retry is recognised and changes nothing.
         let before = self.state.clone();
         assert!(self.propose(command));
-        assert_eq!(ClusterState { clock: before.clock, ..self.state.clone() }, before);
+        assert_eq!(
+            ClusterState {
+                clock: before.clock,
+                ..self.state.clone()
+            },
+            before
+        );
         self.current = OperationId::new(id);
     }
 
@@ -453,9 +589,20 @@ impl World {
     /// The conditions of all nodes: node and code.
     pub fn conditions(&self) -> BTreeSet<(String, String)> {
         let report = Default::default();
-        let sources = ViewSources { state: &self.state, fleet: &self.fleet, report: &report, now: self.now };
+        let sources = ViewSources {
+            state: &self.state,
+            fleet: &self.fleet,
+            report: &report,
+            now: self.now,
+        };
         let views = sources.node_ids().into_iter().map(|id| sources.node(&id));
-        views.flat_map(|view| view.conditions.into_iter().map(move |c| (view.id.clone(), c.code))).collect()
+        views
+            .flat_map(|view| {
+                view.conditions
+                    .into_iter()
+                    .map(move |c| (view.id.clone(), c.code))
+            })
+            .collect()
     }
 
     /// A person deletes all plugin configurations by hand.
@@ -473,7 +620,9 @@ impl World {
 
     /// Deletes the routes of all entities, so that these cannot be re-created once they are deleted.
     pub fn orphan(&mut self) {
-        self.vault.orphans.extend((1..=self.created).map(|n| format!("e{n}")));
+        self.vault
+            .orphans
+            .extend((1..=self.created).map(|n| format!("e{n}")));
     }
 
     /// Asserts that every entity that may have been deleted exists again under its id.
@@ -481,7 +630,11 @@ impl World {
         let operation = self.operation();
         for id in operation.entities.keys() {
             let told = operation.refused.contains_key(id) || self.by_hand.contains(id);
-            assert!(self.entities.contains(id) || told, "seed {}: {id} is not back", self.seed);
+            assert!(
+                self.entities.contains(id) || told,
+                "seed {}: {id} is not back",
+                self.seed
+            );
         }
     }
 
@@ -502,13 +655,18 @@ impl World {
     }
 
     fn agent(&mut self, n: usize) -> &mut Agent {
-        self.agents.get_mut(&NodeId::parse(&format!("n{n}")).unwrap()).unwrap()
+        self.agents
+            .get_mut(&NodeId::parse(&format!("n{n}")).unwrap())
+            .unwrap()
     }
 
     /// Switches off the machines of decommissioned nodes.
     fn let_leave(&mut self) {
-        self.agents.retain(|node, _| self.state.nodes.contains_key(node));
-        self.fleet.reports.retain(|node, _| self.state.nodes.contains_key(node));
+        self.agents
+            .retain(|node, _| self.state.nodes.contains_key(node));
+        self.fleet
+            .reports
+            .retain(|node, _| self.state.nodes.contains_key(node));
     }
 
     pub fn nodes(&self) -> Vec<NodeId> {
@@ -524,11 +682,19 @@ impl World {
     }
 
     pub fn change_node(&mut self, node: &NodeId, change: NodeChange) -> Result<(), String> {
-        self.try_propose(Command::ChangeNode { node: node.clone(), change, reason: "because".into() })
+        self.try_propose(Command::ChangeNode {
+            node: node.clone(),
+            change,
+            reason: "because".into(),
+        })
     }
 
     pub fn change_group(&mut self, change: GroupChange) -> Result<(), String> {
-        self.try_propose(Command::ChangeGroup { group: group(), change, reason: "because".into() })
+        self.try_propose(Command::ChangeGroup {
+            group: group(),
+            change,
+            reason: "because".into(),
+        })
     }
 
     /// Reinstalls the node's machine from scratch under the same name.
@@ -543,10 +709,21 @@ impl World {
             boot: 1,
             facts,
         };
-        assert_eq!(self.try_propose(register.clone()).unwrap_err(), "NODE_ID_IN_USE");
+        assert_eq!(
+            self.try_propose(register.clone()).unwrap_err(),
+            "NODE_ID_IN_USE"
+        );
         self.agents.insert(node.clone(), Agent::default());
         self.fleet.reports.remove(node);
-        self.change_node(node, NodeChange::Readmit { nonce, boot: 1, since: None }).unwrap();
+        self.change_node(
+            node,
+            NodeChange::Readmit {
+                nonce,
+                boot: 1,
+                since: None,
+            },
+        )
+        .unwrap();
         assert!(self.propose(register));
     }
 
@@ -555,11 +732,15 @@ impl World {
     }
 
     pub fn cut_database(&mut self) {
-        self.agents.values_mut().for_each(|agent| agent.lacks_database = true);
+        self.agents
+            .values_mut()
+            .for_each(|agent| agent.lacks_database = true);
     }
 
     pub fn mend_database(&mut self) {
-        self.agents.values_mut().for_each(|agent| agent.lacks_database = false);
+        self.agents
+            .values_mut()
+            .for_each(|agent| agent.lacks_database = false);
     }
 
     pub fn unready(&mut self, n: usize, unready: bool) {
@@ -587,7 +768,9 @@ impl World {
     }
 
     pub fn has(&self, n: usize) -> bool {
-        self.agents[&NodeId::parse(&format!("n{n}")).unwrap()].loaded.is_some()
+        self.agents[&NodeId::parse(&format!("n{n}")).unwrap()]
+            .loaded
+            .is_some()
     }
 
     pub fn break_node(&mut self, n: usize) {
@@ -618,7 +801,10 @@ impl World {
                     self.faults[1] += 1;
                 }
                 2 => {
-                    self.fleet = Fleet { leader_since: self.now, ..Fleet::default() };
+                    self.fleet = Fleet {
+                        leader_since: self.now,
+                        ..Fleet::default()
+                    };
                     self.faults[2] += 1;
                 }
                 3 if self.rng.random_bool(0.2) => {
@@ -656,7 +842,11 @@ impl World {
             }
             self.round(false);
         }
-        panic!("seed {}: never got to disabling: {:#?}", self.seed, self.operation());
+        panic!(
+            "seed {}: never got to disabling: {:#?}",
+            self.seed,
+            self.operation()
+        );
     }
 
     /// Stops all faults. Then the world must converge, and `plan` must have nothing left to propose.
@@ -673,7 +863,11 @@ impl World {
                 break;
             }
             // A removal that waits because entities keep being re-created continues once they are deleted by hand.
-            if self.waiting.iter().any(|w| w.reason == Code::ENTITY_RECREATED) {
+            if self
+                .waiting
+                .iter()
+                .any(|w| w.reason == Code::ENTITY_RECREATED)
+            {
                 self.delete_by_hand();
             }
             self.let_go();
@@ -685,7 +879,11 @@ impl World {
         }
         self.run(100);
         let plan = rollout::plan(&self.state, &self.fleet, self.now);
-        assert!(!self.phase().has_ended() || plan.commands.is_empty(), "seed {}: {plan:?}", self.seed);
+        assert!(
+            !self.phase().has_ended() || plan.commands.is_empty(),
+            "seed {}: {plan:?}",
+            self.seed
+        );
     }
 
     pub(crate) fn round(&mut self, lossy: bool) {
@@ -705,7 +903,9 @@ impl World {
                 agent.spec = Some(spec);
             }
             if let Some(grant) = self.stumbles_at(&node, &agent.spec) {
-                agent.failures.insert(grant, Failure::new(Code::parse("STUMBLED"), "once"));
+                agent
+                    .failures
+                    .insert(grant, Failure::new(Code::parse("STUMBLED"), "once"));
             }
             let held = agent.spec.as_ref().is_some_and(|s| s.hold.is_some());
             for _ in 0..if held { 0 } else { 1 + u32::from(self.twice) } {
@@ -746,7 +946,9 @@ impl World {
     /// Asserts that all nodes that had dropped the plugin have it again before an entity is re-created.
     fn check_attached(&self, node: &NodeId, agent: &Agent) {
         let excused = &self.operation().interventions.excused;
-        let dropped = self.operation().touched(&[StepKind::Disable, StepKind::Enable]);
+        let dropped = self
+            .operation()
+            .touched(&[StepKind::Disable, StepKind::Enable]);
         let agents = self.agents.iter().chain([(node, agent)]);
         // kctl cannot know of a plugin that is removed from a Kong by hand at the same moment.
         let lacks = |a: &Agent| a.loaded.is_none() && !a.lost;
@@ -754,7 +956,11 @@ impl World {
         let bound = |n: &NodeId| dropped.contains(n) && !excused.contains_key(n) && stays(n);
         let lacking = agents.filter(|(n, a)| bound(n) && lacks(a));
         let lacking: Vec<_> = lacking.map(|(n, _)| n).collect();
-        assert!(lacking.is_empty(), "seed {}: {node} re-created an entity, {lacking:?} lack it", self.seed);
+        assert!(
+            lacking.is_empty(),
+            "seed {}: {node} re-created an entity, {lacking:?} lack it",
+            self.seed
+        );
     }
 
     /// Asserts that no files are deleted while a node may need them, and that everything loaded is on disk.
@@ -771,18 +977,37 @@ impl World {
         let removes = self.operation().kind == OperationKind::Remove && !leaves(node);
         if removes && agent.supplied && agent.staged.is_empty() {
             let excused = &self.operation().interventions.excused;
-            let others = self.agents.iter().filter(|(n, _)| !excused.contains_key(*n) && !leaves(n));
-            let running: Vec<_> = others.filter(|(_, a)| a.loaded.is_some()).map(|(n, _)| n).collect();
-            assert!(running.is_empty(), "seed {}: {node} deleted files while {running:?} run it", self.seed);
+            let others = self
+                .agents
+                .iter()
+                .filter(|(n, _)| !excused.contains_key(*n) && !leaves(n));
+            let running: Vec<_> = others
+                .filter(|(_, a)| a.loaded.is_some())
+                .map(|(n, _)| n)
+                .collect();
+            assert!(
+                running.is_empty(),
+                "seed {}: {node} deleted files while {running:?} run it",
+                self.seed
+            );
         }
     }
 
     fn report(&mut self, node: &NodeId, agent: &mut Agent) {
         let now = self.now;
         if let Some(serves) = agent.serves {
-            let (counts, is_reload) =
-                (serves[usize::from(agent.loaded.is_some())], std::mem::take(&mut agent.has_reloaded));
-            agent.timeline.push(Slice { counts, is_reload, ..Slice::default() }, now);
+            let (counts, is_reload) = (
+                serves[usize::from(agent.loaded.is_some())],
+                std::mem::take(&mut agent.has_reloaded),
+            );
+            agent.timeline.push(
+                Slice {
+                    counts,
+                    is_reload,
+                    ..Slice::default()
+                },
+                now,
+            );
         }
 
         let report = self.fleet.reports.entry(node.clone()).or_default();
@@ -807,7 +1032,11 @@ impl World {
                 self.seed
             );
         }
-        assert!(self.state.plugin(&group(), &plugin()).is_none(), "seed {}", self.seed);
+        assert!(
+            self.state.plugin(&group(), &plugin()).is_none(),
+            "seed {}",
+            self.seed
+        );
         assert!(
             self.operation().kind != OperationKind::Remove || self.entities.is_empty(),
             "seed {}",
@@ -818,7 +1047,12 @@ impl World {
     pub fn assert_everywhere(&self, version: &str) {
         let digest = Digest::of(version.as_bytes());
         for (node, agent) in &self.agents {
-            assert_eq!(agent.loaded.as_ref().map(|l| l.digest), Some(digest), "seed {}: {node}", self.seed);
+            assert_eq!(
+                agent.loaded.as_ref().map(|l| l.digest),
+                Some(digest),
+                "seed {}: {node}",
+                self.seed
+            );
             assert_eq!(agent.staged.len(), 1, "seed {}: {node}", self.seed);
         }
     }
@@ -827,10 +1061,18 @@ impl World {
     pub fn assert_converged(&self, version: &str) {
         let digest = Digest::of(version.as_bytes());
         for (node, agent) in &self.agents {
-            let grant = agent.spec.as_ref().and_then(|s| s.plugins.get(&plugin())).map(|p| p.grant);
+            let grant = agent
+                .spec
+                .as_ref()
+                .and_then(|s| s.plugins.get(&plugin()))
+                .map(|p| p.grant);
             let failed = grant.is_some_and(|grant| agent.failures.contains_key(&grant));
             let loaded = agent.loaded.as_ref().map(|l| l.digest);
-            assert!(loaded == Some(digest) || failed, "seed {}: {node}", self.seed);
+            assert!(
+                loaded == Some(digest) || failed,
+                "seed {}: {node}",
+                self.seed
+            );
         }
     }
 
@@ -840,19 +1082,34 @@ impl World {
         for (node, agent) in &self.agents {
             let loaded = agent.loaded.as_ref().map(|l| &l.method);
             assert_eq!(loaded, Some(method), "seed {}: {node}", self.seed);
-            assert!(agent.staged.iter().all(|s| &s.method == method), "seed {}: {node}", self.seed);
+            assert!(
+                agent.staged.iter().all(|s| &s.method == method),
+                "seed {}: {node}",
+                self.seed
+            );
         }
     }
 
     pub fn assert_files_everywhere(&self) {
-        assert!(self.agents.values().all(|a| !a.staged.is_empty()), "seed {}", self.seed);
+        assert!(
+            self.agents.values().all(|a| !a.staged.is_empty()),
+            "seed {}",
+            self.seed
+        );
     }
 }
 
 impl Agent {
     /// Takes one small step towards the spec, like a real agent.
-    fn step(&mut self, entities: &mut BTreeSet<String>, vault: &mut Vault, listed: &BTreeSet<String>) {
-        let Some(spec) = self.spec.clone() else { return };
+    fn step(
+        &mut self,
+        entities: &mut BTreeSet<String>,
+        vault: &mut Vault,
+        listed: &BTreeSet<String>,
+    ) {
+        let Some(spec) = self.spec.clone() else {
+            return;
+        };
         self.old_workers = self.old_workers.saturating_sub(1);
         match &spec.task {
             Some(task) => {
@@ -862,24 +1119,41 @@ impl Agent {
                     *report = begun;
                 }
                 for id in &task.delete {
-                    assert!(!entities.remove(id) || vault.saved.contains(id), "{id} was deleted unsaved");
+                    assert!(
+                        !entities.remove(id) || vault.saved.contains(id),
+                        "{id} was deleted unsaved"
+                    );
                 }
-                let unknown: Vec<_> =
-                    entities.iter().filter(|_| !task.scan_only && task.attach.is_empty()).cloned().collect();
-                report.saved = (!unknown.is_empty()).then(|| Digest::of(unknown.join(" ").as_bytes()));
+                let unknown: Vec<_> = entities
+                    .iter()
+                    .filter(|_| !task.scan_only && task.attach.is_empty())
+                    .cloned()
+                    .collect();
+                report.saved =
+                    (!unknown.is_empty()).then(|| Digest::of(unknown.join(" ").as_bytes()));
                 vault.saved.extend(unknown);
                 let missing: Vec<_> = task.attach.difference(entities).cloned().collect();
                 report.refused.clear();
                 for id in &missing {
                     assert!(vault.saved.contains(id), "{id} was not saved");
                     if vault.orphans.contains(id) {
-                        report.refused.insert(id.clone(), Failure::new(Code::ENTITY_REFUSED, "no route"));
+                        report
+                            .refused
+                            .insert(id.clone(), Failure::new(Code::ENTITY_REFUSED, "no route"));
                     }
                 }
                 let over = missing.iter().all(|id| report.refused.contains_key(id));
-                report.attached_in_a_row = if over { report.attached_in_a_row + 1 } else { 0 };
+                report.attached_in_a_row = if over {
+                    report.attached_in_a_row + 1
+                } else {
+                    0
+                };
                 report.scans += 1;
-                report.empty_in_a_row = if entities.is_empty() { report.empty_in_a_row + 1 } else { 0 };
+                report.empty_in_a_row = if entities.is_empty() {
+                    report.empty_in_a_row + 1
+                } else {
+                    0
+                };
                 let entity = |id: &String| Entity {
                     id: id.clone(),
                     scope: "route".into(),
@@ -888,11 +1162,17 @@ impl Agent {
                     workspace: String::new(),
                 };
                 report.entities = entities.iter().map(entity).collect();
-                entities.extend(missing.into_iter().filter(|id| !report.refused.contains_key(id)));
+                entities.extend(
+                    missing
+                        .into_iter()
+                        .filter(|id| !report.refused.contains_key(id)),
+                );
             }
             None => self.task = None,
         }
-        let Some(p) = spec.plugins.get(&plugin()) else { return };
+        let Some(p) = spec.plugins.get(&plugin()) else {
+            return;
+        };
         if self.failures.contains_key(&p.grant) {
             return;
         }
@@ -906,7 +1186,10 @@ impl Agent {
         if let Some(missing) = p.staged.iter().find(|r| !self.staged.contains(r)) {
             self.staged.insert(missing.clone());
             self.supplied = true;
-        } else if let Some(wanted) = p.preflight.as_ref().filter(|_| !self.preflighted.contains_key(&p.grant))
+        } else if let Some(wanted) = p
+            .preflight
+            .as_ref()
+            .filter(|_| !self.preflighted.contains_key(&p.grant))
         {
             self.preflighted.insert(p.grant, wanted.clone());
         } else if self.loaded != p.enabled {
@@ -918,7 +1201,10 @@ impl Agent {
                 return;
             }
             if self.broken && p.enabled.is_some() {
-                self.failures.insert(p.grant, Failure::new(Code::parse("BROKEN"), "it does not load"));
+                self.failures.insert(
+                    p.grant,
+                    Failure::new(Code::parse("BROKEN"), "it does not load"),
+                );
                 return;
             }
             self.loaded = p.enabled.clone();
@@ -939,7 +1225,8 @@ impl Agent {
             }),
             task: self.task.clone(),
             conditions: Vec::from_iter(
-                self.lacks_database.then(|| Failure::new(Code::DATABASE_UNREACHABLE, "it is away")),
+                self.lacks_database
+                    .then(|| Failure::new(Code::DATABASE_UNREACHABLE, "it is away")),
             ),
             observed_generation: self.spec.as_ref().map_or(0, |s| s.generation),
             spec_hash: self.spec.as_ref().map(NodeSpec::hash).unwrap_or_default(),
@@ -952,10 +1239,22 @@ impl Agent {
                 (None, true) => Stage::Absent,
             };
             let watched = self.spec.iter().flat_map(|spec| spec.watch.keys().cloned());
-            let watches =
-                watched.map(|plugin| (plugin, Watch { grant: p.grant, ..self.watch.clone() })).collect();
-            status.traffic =
-                Some(TrafficReport { watches, timeline: self.timeline.clone(), ..TrafficReport::default() });
+            let watches = watched
+                .map(|plugin| {
+                    (
+                        plugin,
+                        Watch {
+                            grant: p.grant,
+                            ..self.watch.clone()
+                        },
+                    )
+                })
+                .collect();
+            status.traffic = Some(TrafficReport {
+                watches,
+                timeline: self.timeline.clone(),
+                ..TrafficReport::default()
+            });
             std::sync::Arc::make_mut(&mut status.plugins).insert(
                 plugin(),
                 PluginStatus {

@@ -42,18 +42,25 @@ impl AgentStream {
         speaks_for(&self.caller, &hello.node)?;
         let shown = self.caller.certificate();
         if let Some(shown) = shown {
-            self.api.consensus.with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
+            self.api
+                .consensus
+                .with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
         }
 
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
-        let (epoch, generation, approved) = self
-            .api
-            .consensus
-            .with_state(|s| (s.epoch, s.generation, s.approved.get(&node) == Some(&hello.epoch)));
+        let (epoch, generation, approved) = self.api.consensus.with_state(|s| {
+            (
+                s.epoch,
+                s.generation,
+                s.approved.get(&node) == Some(&hello.epoch),
+            )
+        });
 
         // Epoch 0: the agent never belonged to a cluster, so it joins this one.
         if hello.epoch != 0 && hello.epoch != epoch && !approved {
-            self.api.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
+            self.api
+                .inventory
+                .refuse(&node, asks(RejectReason::Epoch, &hello, group));
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
@@ -89,10 +96,19 @@ impl AgentStream {
             self.api.inventory.refuse(&node, asks(why, &hello, group));
             return Err(rejection(&node, why));
         }
-        self.api.inventory.check_clone(&node, hello.boot_counter, hello.instance, Timestamp::now())?;
+        self.api.inventory.check_clone(
+            &node,
+            hello.boot_counter,
+            hello.instance,
+            Timestamp::now(),
+        )?;
 
         // Register only now, so that an agent that fails a check above does not change the cluster's state.
-        let identity = Identity { group, nonce: hello.install_nonce, boot: hello.boot_counter };
+        let identity = Identity {
+            group,
+            nonce: hello.install_nonce,
+            boot: hello.boot_counter,
+        };
         if let Some(command) = arrives {
             self.api.propose_as_control_plane(command).await?;
         }
@@ -104,11 +120,25 @@ impl AgentStream {
         let now = Timestamp::now();
         let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
         let is_supervised = hello.ephemeral.is_some_and(|told| told.supervised);
-        let build = AgentBuild { version: hello.agent_version.into(), level, is_supervised };
-        let (handle, asks) = self.api.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
-        self.api.inventory.certify(&handle.node, shown.map(|shown| shown.authority));
+        let build = AgentBuild {
+            version: hello.agent_version.into(),
+            level,
+            is_supervised,
+        };
+        let (handle, asks) =
+            self.api
+                .inventory
+                .open(node, hello.boot_counter, hello.instance, build, now)?;
+        self.api
+            .inventory
+            .certify(&handle.node, shown.map(|shown| shown.authority));
         self.api.inventory.ingest(&handle, status, now);
-        Ok(ConnectedAgent { identity, handle, asks, questions: ReferenceQueries::default() })
+        Ok(ConnectedAgent {
+            identity,
+            handle,
+            asks,
+            questions: ReferenceQueries::default(),
+        })
     }
 
     /// What to do with the agent if it is that of an ephemeral node.
@@ -120,13 +150,28 @@ impl AgentStream {
         status: &NodeStatus,
         stranger: Option<RejectReason>,
     ) -> Result<Option<Arrival>, Fault> {
-        let Some(told) = &hello.ephemeral else { return Ok(None) };
-        let start = AgentStart { nonce: hello.install_nonce.clone(), boot: hello.boot_counter };
+        let Some(told) = &hello.ephemeral else {
+            return Ok(None);
+        };
+        let start = AgentStart {
+            nonce: hello.install_nonce.clone(),
+            boot: hello.boot_counter,
+        };
         let agent = ephemeral::agent(group.clone(), start, told)?;
 
         let connected = self.api.inventory.is_connected(node);
-        let newcomer = Newcomer { node, agent, kong: &status.kong, stranger, connected };
-        Ok(Some(self.api.publisher.view(|s| arrival(s.state, s.fleet, s.now, newcomer))))
+        let newcomer = Newcomer {
+            node,
+            agent,
+            kong: &status.kong,
+            stranger,
+            connected,
+        };
+        Ok(Some(
+            self.api
+                .publisher
+                .view(|s| arrival(s.state, s.fleet, s.now, newcomer)),
+        ))
     }
 
     /// Commits the node's registration, if it is new or changed.

@@ -32,8 +32,10 @@ impl Api {
         let mut begun = BTreeMap::new();
         loop {
             let due: Vec<_> = self.consensus.with_state(|state| {
-                let newest =
-                    state.groups.iter().filter_map(|(name, group)| Some((name, group.configs.newest()?)));
+                let newest = state
+                    .groups
+                    .iter()
+                    .filter_map(|(name, group)| Some((name, group.configs.newest()?)));
                 newest
                     .filter_map(|(name, r)| Some(((name.clone(), r.number), r.undo_due()?.clone())))
                     .collect()
@@ -45,21 +47,38 @@ impl Api {
             }
 
             let undos = due.iter().filter(|_| leads).map(|(revision, harm)| {
-                let is_last_try =
-                    begun.entry(revision.clone()).or_insert_with(Instant::now).elapsed() > PATIENCE;
+                let is_last_try = begun
+                    .entry(revision.clone())
+                    .or_insert_with(Instant::now)
+                    .elapsed()
+                    > PATIENCE;
                 self.undo_or_give_up(&revision.0, revision.1, harm, is_last_try)
             });
-            Caller { name: CONTROL_PLANE.into(), right: Privilege::All }.scope(join_all(undos)).await;
+            Caller {
+                name: CONTROL_PLANE.into(),
+                right: Privilege::All,
+            }
+            .scope(join_all(undos))
+            .await;
             if !due.is_empty() {
                 tokio::time::sleep(RETRY).await;
             }
         }
     }
 
-    async fn undo_or_give_up(&self, group: &GroupName, revision: u32, harm: &Failure, is_last_try: bool) {
+    async fn undo_or_give_up(
+        &self,
+        group: &GroupName,
+        revision: u32,
+        harm: &Failure,
+        is_last_try: bool,
+    ) {
         let why = match self.undo_revision(group, revision, harm).await {
             Ok(v1::ConfigsAccepted { revision: 1.., .. }) => return,
-            Ok(accepted) => match accepted.comparison.and_then(|found| found.problems.into_iter().next()) {
+            Ok(accepted) => match accepted
+                .comparison
+                .and_then(|found| found.problems.into_iter().next())
+            {
                 Some(problem) => Failure::new(Code::parse(&problem.code), problem.message),
                 None => Failure::new(
                     Code::CONFIG_CHANGED,
@@ -72,9 +91,16 @@ impl Api {
             }
         };
 
-        let outcome =
-            WatchOutcome { harm: Some(harm.clone()), undo_failure: Some(why), ..WatchOutcome::default() };
-        let command = Command::ConcludeWatch { group: group.clone(), revision, outcome };
+        let outcome = WatchOutcome {
+            harm: Some(harm.clone()),
+            undo_failure: Some(why),
+            ..WatchOutcome::default()
+        };
+        let command = Command::ConcludeWatch {
+            group: group.clone(),
+            revision,
+            outcome,
+        };
         if let Err(fault) = self.propose_as_control_plane(command).await {
             tracing::warn!(%group, revision, %fault, "cannot record that an undo failed");
         }
@@ -94,7 +120,11 @@ impl Api {
             dry_run: false,
         };
         let update = self.change_for_undo(&request).await?;
-        let update = ConfigUpdate { base: Some(revision), check: TrafficCheck::Off, ..update };
+        let update = ConfigUpdate {
+            base: Some(revision),
+            check: TrafficCheck::Off,
+            ..update
+        };
         self.try_apply(update).await
     }
 }

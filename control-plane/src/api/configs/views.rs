@@ -20,7 +20,11 @@ pub(super) fn view(
     suspended: &BTreeSet<String>,
     changed: &BTreeSet<String>,
 ) -> v1::ConfigView {
-    let ListedConfig { entry, state, effective } = listed;
+    let ListedConfig {
+        entry,
+        state,
+        effective,
+    } = listed;
     let managed = state != State::Foreign;
     let waits = entry.id.as_ref().is_some_and(|id| changed.contains(id));
     let shown = match state {
@@ -32,13 +36,22 @@ pub(super) fn view(
         State::Missing => ConfigState::Missing,
         State::Invalid => ConfigState::Invalid,
     };
-    v1::ConfigView { config: Some(plugin_config::message(&entry)), managed, state: shown.into(), effective }
+    v1::ConfigView {
+        config: Some(plugin_config::message(&entry)),
+        managed,
+        state: shown.into(),
+        effective,
+    }
 }
 
 pub(super) fn change(c: &Change) -> v1::ConfigChange {
     let fields = c.fields.iter().map(|field| {
         let masked = field.masked();
-        v1::ConfigFieldChange { path: masked.path, old: masked.old.to_string(), new: masked.new.to_string() }
+        v1::ConfigFieldChange {
+            path: masked.path,
+            old: masked.old.to_string(),
+            new: masked.new.to_string(),
+        }
     });
     v1::ConfigChange {
         action: c.action.into(),
@@ -61,13 +74,17 @@ pub(super) fn problem(p: &EntryProblem) -> v1::ConfigProblem {
 }
 
 pub(super) fn revision(r: &ConfigRevision) -> v1::ConfigRevisionView {
-    let refused = r.applied.iter().flatten().map(|(id, why)| v1::ConfigProblem {
-        code: why.code.to_string(),
-        message: format!("{id}: {}", why.message),
-        index: None,
-        other: None,
-        path: String::new(),
-    });
+    let refused = r
+        .applied
+        .iter()
+        .flatten()
+        .map(|(id, why)| v1::ConfigProblem {
+            code: why.code.to_string(),
+            message: format!("{id}: {}", why.message),
+            index: None,
+            other: None,
+            path: String::new(),
+        });
     let outcome = r.outcome().cloned().unwrap_or_default();
     v1::ConfigRevisionView {
         number: r.number,
@@ -79,7 +96,11 @@ pub(super) fn revision(r: &ConfigRevision) -> v1::ConfigRevisionView {
         refused: refused.collect(),
         waiting: None,
         watching: false,
-        checked: if r.watch.is_some() { outcome.checked } else { OLDER_MEMBER.into() },
+        checked: if r.watch.is_some() {
+            outcome.checked
+        } else {
+            OLDER_MEMBER.into()
+        },
         worse: outcome.is_worse,
         harm: outcome.harm.as_ref().map(error),
         undo_error: outcome.undo_failure.as_ref().map(error),
@@ -89,23 +110,59 @@ pub(super) fn revision(r: &ConfigRevision) -> v1::ConfigRevisionView {
 
 /// "2 created, 1 deleted"; never a value.
 pub(super) fn summary(comparison: &Comparison) -> String {
-    let count = |action| comparison.changes.iter().filter(|c| c.action == action).count();
-    let parts = [(Action::Create, "created"), (Action::Update, "updated"), (Action::Delete, "deleted")];
+    let count = |action| {
+        comparison
+            .changes
+            .iter()
+            .filter(|c| c.action == action)
+            .count()
+    };
+    let parts = [
+        (Action::Create, "created"),
+        (Action::Update, "updated"),
+        (Action::Delete, "deleted"),
+    ];
     let parts = parts.map(|(action, word)| (count(action), word));
-    let told: Vec<_> = parts.iter().filter(|(n, _)| *n > 0).map(|(n, word)| format!("{n} {word}")).collect();
-    if told.is_empty() { "no change in Kong".into() } else { told.join(", ") }
+    let told: Vec<_> = parts
+        .iter()
+        .filter(|(n, _)| *n > 0)
+        .map(|(n, word)| format!("{n} {word}"))
+        .collect();
+    if told.is_empty() {
+        "no change in Kong".into()
+    } else {
+        told.join(", ")
+    }
 }
 
 /// What the last changes of releases have dropped. Nodes share their configurations, so the fullest report stands for all.
 pub(super) fn dropped(s: ViewSources<'_>, group: &GroupName) -> Vec<v1::DroppedValuesView> {
-    let statuses = s.state.nodes_of(group).filter_map(|(node, _)| s.fleet.status(node));
+    let statuses = s
+        .state
+        .nodes_of(group)
+        .filter_map(|(node, _)| s.fleet.status(node));
     let mut reports: Vec<_> = statuses.flat_map(|status| &status.kong.dropped).collect();
     reports.sort_by_key(|report| report.count);
-    let fullest: BTreeMap<_, _> =
-        reports.into_iter().map(|report| ((&report.plugin, &report.operation), report)).collect();
-    let views =
-        fullest.into_values().cloned().map(|DroppedValues { plugin, operation, version, first, count }| {
-            v1::DroppedValuesView { plugin, operation: operation.into(), version, first, count }
-        });
+    let fullest: BTreeMap<_, _> = reports
+        .into_iter()
+        .map(|report| ((&report.plugin, &report.operation), report))
+        .collect();
+    let views = fullest.into_values().cloned().map(
+        |DroppedValues {
+             plugin,
+             operation,
+             version,
+             first,
+             count,
+         }| {
+            v1::DroppedValuesView {
+                plugin,
+                operation: operation.into(),
+                version,
+                first,
+                count,
+            }
+        },
+    );
     views.collect()
 }

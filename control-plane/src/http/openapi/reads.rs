@@ -38,7 +38,13 @@ pub(super) const READS: &[Read] = &[
         query: GROUP,
         answer: "ListNodesResponse",
     },
-    Read { path: "/api/v1/nodes/{id}", name: "GetNode", text: "One node.", query: &[], answer: "NodeView" },
+    Read {
+        path: "/api/v1/nodes/{id}",
+        name: "GetNode",
+        text: "One node.",
+        query: &[],
+        answer: "NodeView",
+    },
     Read {
         path: "/api/v1/plugins",
         name: "ListPlugins",
@@ -81,7 +87,11 @@ pub(super) const READS: &[Read] = &[
         query: &[
             ("plugin", "string", "Only records about this plugin."),
             ("operation", "string", "Only records about this operation."),
-            ("since_ms", "integer", "Only records of at most this age, in milliseconds."),
+            (
+                "since_ms",
+                "integer",
+                "Only records of at most this age, in milliseconds.",
+            ),
         ],
         answer: "AuditResponse",
     },

@@ -39,7 +39,11 @@ impl Schemas {
         let has_schema = !message.is_map_entry() && message.full_name() != TIMESTAMP;
         if has_schema {
             let entry = self.messages.entry(message.name().to_owned());
-            if !entry.or_insert_with(|| (message.clone(), BTreeSet::new())).1.insert(direction) {
+            if !entry
+                .or_insert_with(|| (message.clone(), BTreeSet::new()))
+                .1
+                .insert(direction)
+            {
                 return;
             }
         }
@@ -60,23 +64,29 @@ impl Schemas {
             },
             "required": ["code", "message", "hint"],
         });
-        let messages =
-            self.messages.into_iter().map(|(name, (message, used))| (name, object(&message, &used)));
+        let messages = self
+            .messages
+            .into_iter()
+            .map(|(name, (message, used))| (name, object(&message, &used)));
         messages.chain([("Error".into(), fault)]).collect()
     }
 }
 
 /// A request may leave out any field, but has no unknown one. An answer has all fields, and more in later versions.
 fn object(message: &MessageDescriptor, used: &BTreeSet<Direction>) -> Value {
-    let properties: Map<_, _> =
-        message.fields().map(|field| (field.name().to_owned(), property(&field))).collect();
+    let properties: Map<_, _> = message
+        .fields()
+        .map(|field| (field.name().to_owned(), property(&field)))
+        .collect();
     let mut schema = json!({ "type": "object", "properties": properties });
 
     if !used.contains(&Direction::Answer) {
         schema["additionalProperties"] = false.into();
     }
     if !used.contains(&Direction::Request) {
-        let present = message.fields().filter(|field| !is_omitted_when_empty(field));
+        let present = message
+            .fields()
+            .filter(|field| !is_omitted_when_empty(field));
         schema["required"] = present.map(|field| field.name().to_owned()).collect();
     }
     described(schema, comment(&message.parent_file(), message.path()))
@@ -88,7 +98,9 @@ fn property(field: &FieldDescriptor) -> Value {
             json!({ "type": "object", "additionalProperties": single(&entry.map_entry_value_field().kind()) })
         }
         kind if field.is_list() => json!({ "type": "array", "items": single(&kind) }),
-        kind if field.supports_presence() => json!({ "anyOf": [single(&kind), { "type": "null" }] }),
+        kind if field.supports_presence() => {
+            json!({ "anyOf": [single(&kind), { "type": "null" }] })
+        }
         kind => single(&kind),
     };
     described(schema, comment(&field.parent_file(), field.path()))
@@ -103,12 +115,16 @@ fn single(kind: &Kind) -> Value {
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 | Kind::Enum(_) => {
             json!({ "type": "integer", "format": "int32" })
         }
-        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => json!({ "type": "integer", "format": "int64" }),
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
+            json!({ "type": "integer", "format": "int64" })
+        }
         // Generators know only the signed formats.
         Kind::Uint32 | Kind::Fixed32 => {
             json!({ "type": "integer", "format": "int64", "minimum": 0, "maximum": u32::MAX })
         }
-        Kind::Uint64 | Kind::Fixed64 => json!({ "type": "integer", "format": "int64", "minimum": 0 }),
+        Kind::Uint64 | Kind::Fixed64 => {
+            json!({ "type": "integer", "format": "int64", "minimum": 0 })
+        }
         Kind::Message(message) if message.full_name() == TIMESTAMP => {
             json!({ "type": "string", "format": "date-time" })
         }

@@ -36,7 +36,11 @@ pub(super) trait Action: Sized + Send + Sync + 'static {
     fn preview(&self, visit: &Visit) -> impl Future<Output = Result<Preview, Fault>> + Send;
 
     /// Makes the change, and returns the address of the page that shows its effect.
-    fn perform(&self, visit: &Visit, reason: String) -> impl Future<Output = Result<String, Fault>> + Send;
+    fn perform(
+        &self,
+        visit: &Visit,
+        reason: String,
+    ) -> impl Future<Output = Result<String, Fault>> + Send;
 }
 
 #[derive(Debug, Default)]
@@ -90,9 +94,23 @@ impl Preview {
 
     fn content(&self, visit: &Visit, reason: &str, objection: &str) -> Content {
         let (verb, form) = (visit.verb.as_str(), visit.viewer.form.as_str());
-        let page = PreviewPage { preview: self, verb, form, terms: self.terms_hash(), reason, objection };
-        let status = if objection.is_empty() { StatusCode::OK } else { StatusCode::CONFLICT };
-        Content { status, ..Content::new(&self.title, &page) }
+        let page = PreviewPage {
+            preview: self,
+            verb,
+            form,
+            terms: self.terms_hash(),
+            reason,
+            objection,
+        };
+        let status = if objection.is_empty() {
+            StatusCode::OK
+        } else {
+            StatusCode::CONFLICT
+        };
+        Content {
+            status,
+            ..Content::new(&self.title, &page)
+        }
     }
 
     fn objection(&self, given: &Confirmation) -> Option<String> {
@@ -115,7 +133,10 @@ pub(super) async fn preview<A: Action>(visit: Visit) -> Response {
             let message = "in a cluster without credentials, the buttons work only through kctl";
             return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl dashboard"));
         }
-        Ok(A::of(&visit)?.preview(&visit).await?.content(&visit, "", ""))
+        Ok(A::of(&visit)?
+            .preview(&visit)
+            .await?
+            .content(&visit, "", ""))
     };
     let shown = shown.await;
     snapshot(&visit, shown)
@@ -131,11 +152,20 @@ pub(super) async fn confirm<A: Action>(
         let action = A::of(&visit)?;
         let preview = action.preview(&visit).await?;
         if let Some(objection) = preview.objection(&given) {
-            return Ok(snapshot(&visit, Ok(preview.content(&visit, &given.reason, &objection))));
+            return Ok(snapshot(
+                &visit,
+                Ok(preview.content(&visit, &given.reason, &objection)),
+            ));
         }
 
-        tracing::info!(path = visit.uri.path(), name = visit.viewer.name, "asked for on the dashboard");
-        let next = action.perform(&visit, given.reason.trim().to_owned()).await?;
+        tracing::info!(
+            path = visit.uri.path(),
+            name = visit.viewer.name,
+            "asked for on the dashboard"
+        );
+        let next = action
+            .perform(&visit, given.reason.trim().to_owned())
+            .await?;
         Ok::<_, Fault>(Redirect::to(&next).into_response())
     };
     match answer.await {
@@ -146,7 +176,10 @@ pub(super) async fn confirm<A: Action>(
 }
 
 fn no_such_verb(visit: &Visit) -> Fault {
-    Fault::new(Code::NOT_FOUND, format!("there is no action {:?}", visit.verb))
+    Fault::new(
+        Code::NOT_FOUND,
+        format!("there is no action {:?}", visit.verb),
+    )
 }
 
 fn request_id() -> String {

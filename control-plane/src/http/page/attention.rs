@@ -42,7 +42,9 @@ struct Row<'a> {
 
 impl<'a> Attention<'a> {
     pub fn new(items: impl IntoIterator<Item = &'a AttentionView>) -> Self {
-        Self { rows: items.into_iter().map(Row::new).collect() }
+        Self {
+            rows: items.into_iter().map(Row::new).collect(),
+        }
     }
 
     /// For a page whose cards say how to go on with an operation.
@@ -66,14 +68,19 @@ impl<'a> Row<'a> {
 
     fn new(item: &'a AttentionView) -> Self {
         let (tone, symbol) = mood(item);
-        let operation = (item.code == Code::OPERATION_WAITING).then(|| link::operation(&item.subject));
+        let operation =
+            (item.code == Code::OPERATION_WAITING).then(|| link::operation(&item.subject));
         let message = Fix::new(&clip(&item.message));
         // The reason why an operation waits may name its commands itself.
         let is_repeated = operation.is_some() && message.has_commands();
         let fix = Some(shortened(&item.fix)).filter(|fix| !fix.is_empty() && !is_repeated);
         Self {
             item,
-            word: StateBadge { tone, symbol, text: &item.severity },
+            word: StateBadge {
+                tone,
+                symbol,
+                text: &item.severity,
+            },
             nodes: first_nodes(item),
             message,
             is_cut: fix.is_some_and(|fix| fix.len() < item.fix.len()),
@@ -93,19 +100,28 @@ pub(super) fn first_nodes(item: &AttentionView) -> Vec<&str> {
 
 /// Cuts a long command between two words, so that it still runs.
 fn shortened(fix: &str) -> &str {
-    let cut = fix.match_indices(' ').map(|(at, _)| at).find(|at| *at > MAX_FIX);
+    let cut = fix
+        .match_indices(' ')
+        .map(|(at, _)| at)
+        .find(|at| *at > MAX_FIX);
     cut.map_or(fix, |at| fix[..at].trim_end_matches(" --node"))
 }
 
 pub(super) fn mood(item: &AttentionView) -> (Tone, &'static str) {
-    if item.is_grave() { (Tone::Bad, "✖") } else { (Tone::Warn, "▲") }
+    if item.is_grave() {
+        (Tone::Bad, "✖")
+    } else {
+        (Tone::Warn, "▲")
+    }
 }
 
 /// The problems to show where there is room for `limit`. Every code gets a place before one gets a second.
 pub(super) fn most_telling(view: &StatusView, limit: usize) -> Vec<&AttentionView> {
     let mut codes = BTreeSet::new();
-    let (first, repeated): (Vec<_>, Vec<_>) =
-        view.attention.iter().partition(|item| codes.insert(&item.code));
+    let (first, repeated): (Vec<_>, Vec<_>) = view
+        .attention
+        .iter()
+        .partition(|item| codes.insert(&item.code));
     first.into_iter().chain(repeated).take(limit).collect()
 }
 
@@ -118,7 +134,17 @@ struct ProblemsPage<'a> {
 
 /// `/problems`.
 pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let items = visit.view.attention.iter().filter(|item| fits(&visit.query.code, &item.code));
+    let items = visit
+        .view
+        .attention
+        .iter()
+        .filter(|item| fits(&visit.query.code, &item.code));
     let (items, paging) = Paging::cut(items.collect(), PAGE, visit);
-    Ok(Content::new("Problems", &ProblemsPage { attention: Attention::new(items), paging }))
+    Ok(Content::new(
+        "Problems",
+        &ProblemsPage {
+            attention: Attention::new(items),
+            paging,
+        },
+    ))
 }

@@ -30,8 +30,16 @@ struct AuditPage<'a> {
 }
 
 pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let Parameters { who, group, plugin, node, operation, .. } = &visit.query;
-    let [who, group, plugin, node, operation] = [who, group, plugin, node, operation].map(|text| text.trim());
+    let Parameters {
+        who,
+        group,
+        plugin,
+        node,
+        operation,
+        ..
+    } = &visit.query;
+    let [who, group, plugin, node, operation] =
+        [who, group, plugin, node, operation].map(|text| text.trim());
     let log = visit.shared.state.reads.audit(&AuditRequest::default());
     let dropped = log.count.saturating_sub(log.records.len() as u64);
 
@@ -39,7 +47,12 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
     let only_people = visit.query.by == "people" || (visit.query.by.is_empty() && who.is_empty());
     let is_machine = |who: &str| who == CONTROL_PLANE || who.starts_with("node/");
     let is_wanted = |r: &AuditRecord| {
-        let exact = [(group, &r.group), (plugin, &r.plugin), (node, &r.node), (operation, &r.operation)];
+        let exact = [
+            (group, &r.group),
+            (plugin, &r.plugin),
+            (node, &r.node),
+            (operation, &r.operation),
+        ];
         r.who.contains(who) && exact.iter().all(|(filter, value)| fits(filter, value))
     };
     let wanted = log.records.into_iter().rev().filter(is_wanted);
@@ -53,7 +66,22 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
         ("node", "Node", node),
         ("operation", "Operation", operation),
     ];
-    let all: Vec<_> = filters.iter().map(|(key, _, value)| (*key, *value)).chain([("by", "all")]).collect();
+    let all: Vec<_> = filters
+        .iter()
+        .map(|(key, _, value)| (*key, *value))
+        .chain([("by", "all")])
+        .collect();
     let (hidden, all) = (hidden.len(), link::with("/audit", &all));
-    Ok(Content::new("Audit", &AuditPage { filters, only_people, hidden, all, records, paging, dropped }))
+    Ok(Content::new(
+        "Audit",
+        &AuditPage {
+            filters,
+            only_people,
+            hidden,
+            all,
+            records,
+            paging,
+            dropped,
+        },
+    ))
 }

@@ -36,7 +36,10 @@ pub(super) fn urgency(tone: Tone) -> u8 {
 pub(super) fn count<'a>(words: impl Iterator<Item = &'a str>) -> Vec<(StateBadge<'a>, usize)> {
     let mut counts = BTreeMap::<_, usize>::new();
     words.for_each(|word| *counts.entry(word).or_default() += 1);
-    let mut counts: Vec<_> = counts.into_iter().map(|(word, count)| (StateBadge::new(word), count)).collect();
+    let mut counts: Vec<_> = counts
+        .into_iter()
+        .map(|(word, count)| (StateBadge::new(word), count))
+        .collect();
     counts.sort_by_key(|(word, _)| urgency(word.tone));
     counts
 }

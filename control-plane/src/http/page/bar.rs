@@ -23,7 +23,10 @@ impl Bar {
     /// Parts side by side, each as long as its share.
     pub fn shares(counts: &[(Tone, usize)]) -> Self {
         let total = counts.iter().map(|(_, count)| *count as u64).sum::<u64>();
-        let mut bar = Self { length: 0, parts: Vec::new() };
+        let mut bar = Self {
+            length: 0,
+            parts: Vec::new(),
+        };
         for (tone, count) in counts.iter().filter(|(_, count)| *count > 0) {
             let length = (*count as u64 * FULL / total).max(SHORTEST);
             bar.parts.push((*tone, bar.length, length));
@@ -38,9 +41,14 @@ impl Bar {
         let whole = axis.end.saturating_sub(axis.start).max(1);
         let place = |at: u64| at.saturating_sub(axis.start).min(whole) * FULL / whole;
         let part = start.map(|start| {
-            let length = place(end.unwrap_or(axis.end)).saturating_sub(place(start)).max(SHORTEST);
+            let length = place(end.unwrap_or(axis.end))
+                .saturating_sub(place(start))
+                .max(SHORTEST);
             (tone, place(start).min(FULL - length), length)
         });
-        Self { length: FULL, parts: part.into_iter().collect() }
+        Self {
+            length: FULL,
+            parts: part.into_iter().collect(),
+        }
     }
 }

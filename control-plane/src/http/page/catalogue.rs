@@ -24,9 +24,17 @@ impl<'a> Catalogue<'a> {
     /// At most `limit` plugins; a plugin comes first if a node lacks it.
     pub fn new(view: &'a StatusView, limit: usize) -> Self {
         let mut plugins = Reach::all(&view.plugins, &view.nodes);
-        plugins.sort_by_key(|r| (r.plugin.operation.is_empty() && r.is_whole(), &r.plugin.name));
+        plugins.sort_by_key(|r| {
+            (
+                r.plugin.operation.is_empty() && r.is_whole(),
+                &r.plugin.name,
+            )
+        });
         plugins.truncate(limit);
-        Self { plugins, by_hand: attention::by_hand(view).into_iter().take(limit).collect() }
+        Self {
+            plugins,
+            by_hand: attention::by_hand(view).into_iter().take(limit).collect(),
+        }
     }
 }
 
@@ -47,9 +55,17 @@ struct PluginsPage<'a> {
 /// `/plugins`.
 pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
     let ended = visit.ended(usize::MAX);
-    let named = ended.iter().flat_map(|o| o.plugins.iter().map(|name| (name, &o.group)));
+    let named = ended
+        .iter()
+        .flat_map(|o| o.plugins.iter().map(|name| (name, &o.group)));
     let mut former: BTreeSet<_> = named.collect();
-    former.retain(|(name, group)| !visit.view.plugins.iter().any(|p| p.name == **name && p.group == **group));
+    former.retain(|(name, group)| {
+        !visit
+            .view
+            .plugins
+            .iter()
+            .any(|p| p.name == **name && p.group == **group)
+    });
 
     let catalogue = Catalogue::new(&visit.view, usize::MAX);
     Ok(Content::new("Plugins", &PluginsPage { catalogue, former }))

@@ -43,11 +43,15 @@ impl<'a> Chart<'a> {
         let slot = |at: u64| at - at % SLOT_MS;
         let now = slot(Timestamp::now().0) + SLOT_MS;
         let start = slot(millis(&operation.created_at).unwrap_or_default());
-        let end = millis(&operation.finished_at).map_or(now, |at| slot(at) + SLOT_MS).max(start + SLOT_MS);
+        let end = millis(&operation.finished_at)
+            .map_or(now, |at| slot(at) + SLOT_MS)
+            .max(start + SLOT_MS);
 
         // A column is a whole number of slots, so that steady errors look steady.
         let margin = (end - start).max(MARGIN_MS);
-        let column = (end - start + 2 * margin).div_ceil(COLUMNS).next_multiple_of(SLOT_MS);
+        let column = (end - start + 2 * margin)
+            .div_ceil(COLUMNS)
+            .next_multiple_of(SLOT_MS);
         let from = start.saturating_sub(margin);
         let to = from + COLUMNS * column;
         let plugin = operation.plugins.first().map_or("", String::as_str);
@@ -58,9 +62,15 @@ impl<'a> Chart<'a> {
         } else {
             &operation.previous_version
         };
-        recorded.slots.extend(history.of(&operation.group, plugin, former, from..start).slots);
+        recorded.slots.extend(
+            history
+                .of(&operation.group, plugin, former, from..start)
+                .slots,
+        );
         // A release that was rolled back has thrown later only in another attempt.
-        recorded.slots.retain(|(at, _)| *at < end || operation.error.is_none());
+        recorded
+            .slots
+            .retain(|(at, _)| *at < end || operation.error.is_none());
 
         let sum = |from: u64, to: u64| -> u64 {
             recorded
@@ -69,10 +79,14 @@ impl<'a> Chart<'a> {
                 .filter(|(at, _)| (from..to).contains(at))
                 .fold(0, |sum, (_, n)| sum.saturating_add(*n))
         };
-        let errors: Vec<u64> =
-            (0..COLUMNS).map(|n| sum(from + n * column, from + (n + 1) * column)).collect();
+        let errors: Vec<u64> = (0..COLUMNS)
+            .map(|n| sum(from + n * column, from + (n + 1) * column))
+            .collect();
         let highest = errors.iter().copied().max().unwrap_or_default();
-        let drawn = errors.into_iter().zip(0..).filter(|(errors, _)| *errors > 0);
+        let drawn = errors
+            .into_iter()
+            .zip(0..)
+            .filter(|(errors, _)| *errors > 0);
         let height = |errors: u64| (errors.saturating_mul(HEIGHT) / highest).max(2);
 
         let x = |at: u64| (at.clamp(from, to) - from) * WIDTH / (to - from);
@@ -85,12 +99,18 @@ impl<'a> Chart<'a> {
             from: Moment::at(from),
             to: Moment::at(to),
             column: span(column),
-            columns: drawn.map(|(errors, n)| (n * WIDTH / COLUMNS, height(errors), errors)).collect(),
+            columns: drawn
+                .map(|(errors, n)| (n * WIDTH / COLUMNS, height(errors), errors))
+                .collect(),
             highest,
             rollout: area(start, end),
             unknown: area(from, recorded.since),
             future: area(now, to),
-            sums: [("before", known(from, start)), ("during", known(start, end)), ("after", known(end, to))],
+            sums: [
+                ("before", known(from, start)),
+                ("during", known(start, end)),
+                ("after", known(end, to)),
+            ],
         }
     }
 }

@@ -17,7 +17,9 @@ pub(super) struct CodeLink {
 
 impl CodeLink {
     pub fn new(code: &impl ToString) -> Self {
-        Self { code: Code::parse(&code.to_string()) }
+        Self {
+            code: Code::parse(&code.to_string()),
+        }
     }
 }
 
@@ -30,8 +32,11 @@ struct CodePage {
 
 pub(super) async fn show(visit: Visit) -> Response {
     let unknown = || {
-        Fault::new(Code::CODE_UNKNOWN, format!("there is no code {:?}", visit.name))
-            .hint("to list all codes: kctl explain")
+        Fault::new(
+            Code::CODE_UNKNOWN,
+            format!("there is no code {:?}", visit.name),
+        )
+        .hint("to list all codes: kctl explain")
     };
     let content = codes::find(&visit.name).ok_or_else(unknown).map(|entry| {
         let command = Fix::new(&format!("kctl explain {}", entry.code));

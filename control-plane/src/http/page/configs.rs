@@ -54,30 +54,62 @@ struct Row {
 impl ConfigsSource {
     pub async fn read(&mut self, visit: &Visit, group: &str, is_changing: bool) -> Configs {
         let of_group = visit.view.groups.iter().find(|g| g.name == group);
-        let codes = visit.view.attention.iter().map(|item| Code::parse(&item.code));
-        let problems = codes.filter(|code| code.is_about(Topic::Configs) || is_about_file(code)).count();
+        let codes = visit
+            .view
+            .attention
+            .iter()
+            .map(|item| Code::parse(&item.code));
+        let problems = codes
+            .filter(|code| code.is_about(Topic::Configs) || is_about_file(code))
+            .count();
         let key = (of_group.cloned(), is_changing, problems);
         let (mut lister, mut historian) = (visit.configs(), visit.configs());
         let (list, history) = tokio::join!(
             self.list.get(
                 key.clone(),
-                lister.list(ListConfigsRequest { group: group.into(), ..Default::default() })
+                lister.list(ListConfigsRequest {
+                    group: group.into(),
+                    ..Default::default()
+                })
             ),
-            self.history.get(key, historian.history(ConfigHistoryRequest { group: group.into() })),
+            self.history.get(
+                key,
+                historian.history(ConfigHistoryRequest {
+                    group: group.into()
+                })
+            ),
         );
 
-        let is_own =
-            |view: &&ConfigView| view.config.as_ref().is_some_and(|config| config.plugin == visit.name);
-        let mut own: Vec<_> = list.iter().flat_map(|list| &list.configs).filter(is_own).collect();
-        own.sort_by_key(|view| view.state == ConfigState::Foreign || view.state == ConfigState::InSync);
+        let is_own = |view: &&ConfigView| {
+            view.config
+                .as_ref()
+                .is_some_and(|config| config.plugin == visit.name)
+        };
+        let mut own: Vec<_> = list
+            .iter()
+            .flat_map(|list| &list.configs)
+            .filter(is_own)
+            .collect();
+        own.sort_by_key(|view| {
+            view.state == ConfigState::Foreign || view.state == ConfigState::InSync
+        });
         let rows = own.iter().take(LISTED).map(|view| Row::new(view)).collect();
 
         let names_it = |line: &&String| line.split([' ', ':', ',']).any(|word| word == visit.name);
         Configs {
             rows: list.as_ref().map(|_| rows).map_err(Clone::clone),
             more: own.len().saturating_sub(LISTED),
-            drift: history.iter().flat_map(|history| &history.drift).filter(names_it).cloned().collect(),
-            command: Fix::new(&format!("kctl config list --plugin {}{}", visit.name, group_flag(group))),
+            drift: history
+                .iter()
+                .flat_map(|history| &history.drift)
+                .filter(names_it)
+                .cloned()
+                .collect(),
+            command: Fix::new(&format!(
+                "kctl config list --plugin {}{}",
+                visit.name,
+                group_flag(group)
+            )),
         }
     }
 }
@@ -85,7 +117,14 @@ impl ConfigsSource {
 impl Row {
     fn new(view: &ConfigView) -> Self {
         let config = view.config.clone().unwrap_or_default();
-        let scope = entry(&config).map(|entry| entry.scope.describe()).unwrap_or_default();
-        Self { config, scope, managed: view.managed, state: view.state.clone() }
+        let scope = entry(&config)
+            .map(|entry| entry.scope.describe())
+            .unwrap_or_default();
+        Self {
+            config,
+            scope,
+            managed: view.managed,
+            state: view.state.clone(),
+        }
     }
 }

@@ -46,44 +46,86 @@ pub(super) async fn show(visit: Visit) -> Response {
 }
 
 async fn render(visit: &Visit) -> Result<Content, Fault> {
-    let releases =
-        answer(visit.plugins().releases(ReleasesRequest { name: visit.name.clone() }).await)?.releases;
+    let releases = answer(
+        visit
+            .plugins()
+            .releases(ReleasesRequest {
+                name: visit.name.clone(),
+            })
+            .await,
+    )?
+    .releases;
     let release = |digest: &str| {
         let found = releases.iter().find(|release| release.digest == digest);
-        found.map(|release| (release.version.as_str(), release.digest.as_str())).ok_or_else(|| {
-            Fault::new(
-                Code::ARTIFACT_NOT_FOUND,
-                format!("{} has no release with the digest {digest:?}", visit.name),
-            )
-            .hint("open the differences from the page of the plugin")
-        })
+        found
+            .map(|release| (release.version.as_str(), release.digest.as_str()))
+            .ok_or_else(|| {
+                Fault::new(
+                    Code::ARTIFACT_NOT_FOUND,
+                    format!("{} has no release with the digest {digest:?}", visit.name),
+                )
+                .hint("open the differences from the page of the plugin")
+            })
     };
     let (from, to) = (release(&visit.query.from)?, release(&visit.query.to)?);
 
     let (old, new) = (artifact(visit, from.1).await?, artifact(visit, to.1).await?);
     let changes = spawn_blocking(move || diff::changes(&old, &new)).await;
-    let changes =
-        changes.map_err(|e| Fault::new(Code::INTERNAL, format!("cannot compare the releases: {e}")))?;
+    let changes = changes
+        .map_err(|e| Fault::new(Code::INTERNAL, format!("cannot compare the releases: {e}")))?;
 
     let mut left = LINES;
     let mut files = Vec::new();
     for change in &changes {
         // The heading names the file already.
-        let header = if change.diff.starts_with("--- ") { 2 } else { 0 };
+        let header = if change.diff.starts_with("--- ") {
+            2
+        } else {
+            0
+        };
         let mut all = change.diff.lines().skip(header);
-        let lines: Vec<_> = all.by_ref().take(left).map(|line| (class(line), line)).collect();
+        let lines: Vec<_> = all
+            .by_ref()
+            .take(left)
+            .map(|line| (class(line), line))
+            .collect();
         left -= lines.len();
-        files.push(File { change, lines, more: all.count() });
+        files.push(File {
+            change,
+            lines,
+            more: all.count(),
+        });
     }
 
     let command = Fix::new(&format!("kctl plugin pull {}@{}", visit.name, to.0));
-    let page = DiffPage { name: &visit.name, group: &visit.query.group, from, to, files, command };
-    Ok(Content::new(format!("{} {} → {}", visit.name, from.0, to.0), &page))
+    let page = DiffPage {
+        name: &visit.name,
+        group: &visit.query.group,
+        from,
+        to,
+        files,
+        command,
+    };
+    Ok(Content::new(
+        format!("{} {} → {}", visit.name, from.0, to.0),
+        &page,
+    ))
 }
 
 async fn artifact(visit: &Visit, digest: &str) -> Result<Package, Fault> {
-    let digest: Digest = digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
-    outline(visit.shared.state.reads.artifact(digest, visit.caller.clone()).await?.blob).await
+    let digest: Digest = digest
+        .parse()
+        .map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
+    outline(
+        visit
+            .shared
+            .state
+            .reads
+            .artifact(digest, visit.caller.clone())
+            .await?
+            .blob,
+    )
+    .await
 }
 
 fn class(line: &str) -> &'static str {

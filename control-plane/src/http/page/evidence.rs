@@ -25,14 +25,21 @@ impl<'a> Evidence<'a> {
     pub fn new(operation: &'a OperationView) -> Self {
         let sides = evidence::sides(operation);
         let nodes = |side: &Side<'_>| u64::from(side.traffic.nodes.max(1));
-        let each = sides
-            .iter()
-            .flat_map(|side| side.traffic.steps.iter().map(|step| step.requests.div_ceil(nodes(side))));
+        let each = sides.iter().flat_map(|side| {
+            side.traffic
+                .steps
+                .iter()
+                .map(|step| step.requests.div_ceil(nodes(side)))
+        });
         let highest = each.max().unwrap_or_default().max(1);
 
         let drawn = sides.into_iter().map(|side| {
-            let height =
-                |count: u64| count.saturating_mul(HEIGHT).div_ceil(highest * nodes(&side)).min(HEIGHT);
+            let height = |count: u64| {
+                count
+                    .saturating_mul(HEIGHT)
+                    .div_ceil(highest * nodes(&side))
+                    .min(HEIGHT)
+            };
             let column = |(at, step): (usize, &TrafficStep)| Column {
                 x: at * STEP,
                 heights: [
@@ -44,6 +51,8 @@ impl<'a> Evidence<'a> {
             let columns = side.traffic.steps.iter().enumerate().map(column).collect();
             (side, columns)
         });
-        Self { sides: drawn.collect() }
+        Self {
+            sides: drawn.collect(),
+        }
     }
 }

@@ -36,7 +36,11 @@ impl Fix {
         let (mut parts, mut rest) = (Vec::new(), text);
         while let Some(start) = next_command(rest) {
             let (words, tail) = rest.split_at(start);
-            let end = ENDS.iter().filter_map(|end| tail.find(end)).min().unwrap_or(tail.len());
+            let end = ENDS
+                .iter()
+                .filter_map(|end| tail.find(end))
+                .min()
+                .unwrap_or(tail.len());
             let command = tail[..end].trim_end_matches('.');
             // The text was clipped in the middle of this command.
             if command.ends_with('…') {
@@ -51,7 +55,11 @@ impl Fix {
 
     /// Names a button in the place of the command that does the same.
     pub fn with_button(mut self, command: &str, verb: &str) -> Self {
-        for (words, own) in self.parts.iter_mut().filter(|(_, own)| own.as_str() == command) {
+        for (words, own) in self
+            .parts
+            .iter_mut()
+            .filter(|(_, own)| own.as_str() == command)
+        {
             own.clear();
             words.push_str(&format!("press “{verb}”"));
         }
@@ -71,10 +79,18 @@ pub(super) fn before_commands(text: &str) -> &str {
 
 fn next_command(text: &str) -> Option<usize> {
     let is_whole = |&(at, command): &(usize, &str)| {
-        let (before, after) = (text[..at].chars().next_back(), text[at + command.len()..].chars().next());
+        let (before, after) = (
+            text[..at].chars().next_back(),
+            text[at + command.len()..].chars().next(),
+        );
         before.is_none_or(|c| " `".contains(c)) && after.is_none_or(|c| " `;,.".contains(c))
     };
-    COMMANDS.iter().flat_map(|command| text.match_indices(command)).filter(is_whole).map(|(at, _)| at).min()
+    COMMANDS
+        .iter()
+        .flat_map(|command| text.match_indices(command))
+        .filter(is_whole)
+        .map(|(at, _)| at)
+        .min()
 }
 
 #[cfg(test)]
@@ -89,15 +105,28 @@ mod tests {
                 "kctl operation promote 1, or roll back: kctl operation abort 1",
                 &["kctl operation promote 1", "kctl operation abort 1"],
             ),
-            ("on the node: systemctl start kong; then wait", &["systemctl start kong"]),
-            ("Run `kctl doctor`. Then kctl status.", &["kctl doctor", "kctl status"]),
+            (
+                "on the node: systemctl start kong; then wait",
+                &["systemctl start kong"],
+            ),
+            (
+                "Run `kctl doctor`. Then kctl status.",
+                &["kctl doctor", "kctl status"],
+            ),
             ("to give up: kctl operation abort 01a …", &[]),
             ("kctl cannot see how kctl configures it", &[]),
         ] {
             let parts = Fix::new(text).parts;
-            let found: Vec<_> = parts.iter().map(|(_, command)| command).filter(|c| !c.is_empty()).collect();
+            let found: Vec<_> = parts
+                .iter()
+                .map(|(_, command)| command)
+                .filter(|c| !c.is_empty())
+                .collect();
             assert_eq!(found, commands);
-            let whole: String = parts.iter().map(|(words, command)| format!("{words}{command}")).collect();
+            let whole: String = parts
+                .iter()
+                .map(|(words, command)| format!("{words}{command}"))
+                .collect();
             assert_eq!(whole, text.replace('`', ""));
         }
     }

@@ -24,19 +24,40 @@ struct Row<'a> {
 }
 
 pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let rows = visit.view.groups.iter().map(|group| Row::new(group, visit)).collect();
+    let rows = visit
+        .view
+        .groups
+        .iter()
+        .map(|group| Row::new(group, visit))
+        .collect();
     Ok(Content::new("Groups", &GroupsPage { rows }))
 }
 
 impl<'a> Row<'a> {
     fn new(group: &'a GroupView, visit: &'a Visit) -> Self {
         let (view, name) = (&*visit.view, group.name.as_str());
-        let verb = if group.hold.is_some() { "unhold" } else { "hold" };
-        let button = visit.viewer.may_change(name).then(|| (verb, link::of_group(name, verb)));
+        let verb = if group.hold.is_some() {
+            "unhold"
+        } else {
+            "hold"
+        };
+        let button = visit
+            .viewer
+            .may_change(name)
+            .then(|| (verb, link::of_group(name, verb)));
         Self {
             group,
-            counts: StateCounts::new(view, view.nodes.iter().filter(|n| n.group == name), &[("group", name)]),
-            plugins: view.plugins.iter().filter(|p| p.group == name).map(|p| p.name.as_str()).collect(),
+            counts: StateCounts::new(
+                view,
+                view.nodes.iter().filter(|n| n.group == name),
+                &[("group", name)],
+            ),
+            plugins: view
+                .plugins
+                .iter()
+                .filter(|p| p.group == name)
+                .map(|p| p.name.as_str())
+                .collect(),
             buttons: Buttons(button.into_iter().collect()),
         }
     }

@@ -14,8 +14,14 @@ fn encoded(text: &str) -> impl Display {
 /// `path` with the parameters that are not empty.
 pub(super) fn with(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let query: Vec<_> = given.map(|(key, value)| format!("{key}={}", encoded(value))).collect();
-    if query.is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) }
+    let query: Vec<_> = given
+        .map(|(key, value)| format!("{key}={}", encoded(value)))
+        .collect();
+    if query.is_empty() {
+        path.to_owned()
+    } else {
+        format!("{path}?{}", query.join("&"))
+    }
 }
 
 pub(super) fn node(id: &str) -> String {
@@ -49,8 +55,16 @@ pub(super) fn plugin(name: &str, group: &str) -> String {
 }
 
 /// A page below that of a plugin.
-pub(super) fn of_plugin(name: &str, group: &str, page: &str, parameters: &[(&str, &str)]) -> String {
-    with(&format!("/plugins/{}/{page}", encoded(name)), &[&[("group", group)], parameters].concat())
+pub(super) fn of_plugin(
+    name: &str,
+    group: &str,
+    page: &str,
+    parameters: &[(&str, &str)],
+) -> String {
+    with(
+        &format!("/plugins/{}/{page}", encoded(name)),
+        &[&[("group", group)], parameters].concat(),
+    )
 }
 
 /// The differences between two releases; `None` if they are the same.

@@ -53,11 +53,17 @@ impl<'a> Matrix<'a> {
     pub fn new(view: &'a StatusView, nodes: &[&'a NodeView], wanted: &str) -> Self {
         let groups: BTreeSet<&String> = nodes.iter().map(|node| &node.group).collect();
         let reaches = Reach::all(&view.plugins, &view.nodes);
-        let installed = || reaches.iter().filter(|reach| groups.contains(&reach.plugin.group));
+        let installed = || {
+            reaches
+                .iter()
+                .filter(|reach| groups.contains(&reach.plugin.group))
+        };
 
         // Columns go to the plugins that are not healthy on these nodes.
         let calm = urgency(Tone::Good);
-        let mut ranks: BTreeMap<&str, u8> = installed().map(|r| (r.plugin.name.as_str(), calm)).collect();
+        let mut ranks: BTreeMap<&str, u8> = installed()
+            .map(|r| (r.plugin.name.as_str(), calm))
+            .collect();
         for plugin in nodes.iter().flat_map(|node| &node.plugins) {
             let rank = ranks.entry(&plugin.name).or_insert(calm);
             *rank = urgency(mark(&plugin.state).0).min(*rank);
@@ -68,13 +74,21 @@ impl<'a> Matrix<'a> {
         names.sort_unstable();
 
         let column = |name: &&'a str| {
-            let mut found = installed().filter(|reach| reach.plugin.name == *name).copied();
-            Column { name, reach: found.next().filter(|_| found.next().is_none()) }
+            let mut found = installed()
+                .filter(|reach| reach.plugin.name == *name)
+                .copied();
+            Column {
+                name,
+                reach: found.next().filter(|_| found.next().is_none()),
+            }
         };
         Self {
             columns: names.iter().map(column).collect(),
             others: ranks.len() - names.len(),
-            rows: nodes.iter().map(|node| Row::new(view, node, &names)).collect(),
+            rows: nodes
+                .iter()
+                .map(|node| Row::new(view, node, &names))
+                .collect(),
             has_groups: view.groups.len() > 1,
             has_nodes: !view.nodes.is_empty(),
         }
@@ -83,8 +97,14 @@ impl<'a> Matrix<'a> {
 
 impl<'a> Row<'a> {
     fn new(view: &'a StatusView, node: &'a NodeView, names: &[&str]) -> Self {
-        let worst = view.attention.iter().find(|item| item.nodes.contains(&node.id));
-        let others = node.plugins.iter().filter(|p| !names.contains(&p.name.as_str()));
+        let worst = view
+            .attention
+            .iter()
+            .find(|item| item.nodes.contains(&node.id));
+        let others = node
+            .plugins
+            .iter()
+            .filter(|p| !names.contains(&p.name.as_str()));
         Self {
             node,
             problem: worst.map(|item| StateBadge {
@@ -93,7 +113,10 @@ impl<'a> Row<'a> {
                 text: &item.code,
             }),
             kong: kong_state(node),
-            cells: names.iter().map(|name| node.plugins.iter().find(|p| p.name == *name)).collect(),
+            cells: names
+                .iter()
+                .map(|name| node.plugins.iter().find(|p| p.name == *name))
+                .collect(),
             others: badge::count(others.map(|plugin| state_on(node, plugin))),
         }
     }

@@ -13,11 +13,17 @@ pub(super) struct Moment {
 
 impl Moment {
     pub fn of(time: &Option<Timestamp>) -> Self {
-        Self { at: time.and_then(|t| jiff::Timestamp::new(t.seconds, t.nanos).ok()) }
+        Self {
+            at: time.and_then(|t| jiff::Timestamp::new(t.seconds, t.nanos).ok()),
+        }
     }
 
     pub fn at(millis: u64) -> Self {
-        Self { at: i64::try_from(millis).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) }
+        Self {
+            at: i64::try_from(millis)
+                .ok()
+                .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()),
+        }
     }
 }
 
@@ -28,7 +34,11 @@ pub(super) fn millis(time: &Option<Timestamp>) -> Option<u64> {
 
 /// The time between two moments; empty if one is missing or the clock went back.
 pub(super) fn took(from: &Option<Timestamp>, to: &Option<Timestamp>) -> String {
-    millis(from).zip(millis(to)).and_then(|(from, to)| to.checked_sub(from)).map(span).unwrap_or_default()
+    millis(from)
+        .zip(millis(to))
+        .and_then(|(from, to)| to.checked_sub(from))
+        .map(span)
+        .unwrap_or_default()
 }
 
 /// Formats milliseconds, e.g. `34.9 s` or `2 m 03 s`.
@@ -65,6 +75,10 @@ mod tests {
     #[test]
     fn a_moment_out_of_range_is_a_dash() {
         assert_eq!(Moment::of(&time(i64::MAX, 0)).to_string(), "–");
-        assert!(Moment::of(&time(0, 0)).to_string().contains(">1970-01-01 00:00:00 UTC<"));
+        assert!(
+            Moment::of(&time(0, 0))
+                .to_string()
+                .contains(">1970-01-01 00:00:00 UTC<")
+        );
     }
 }

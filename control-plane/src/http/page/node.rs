@@ -58,33 +58,71 @@ impl Page for Node {
     async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
         let node = lookup::node(&visit.view, &visit.name)?;
         let states = node.plugins.iter().map(|p| p.state.clone()).collect();
-        let key = (node.reloads, node.observed_generation, node.kong_state.clone(), states);
+        let key = (
+            node.reloads,
+            node.observed_generation,
+            node.kong_state.clone(),
+            states,
+        );
         let mut client = visit.nodes();
         let detail = self
             .detail
-            .get(key, client.get(GetNodeRequest { id: node.id.clone(), with_modules: false }))
+            .get(
+                key,
+                client.get(GetNodeRequest {
+                    id: node.id.clone(),
+                    with_modules: false,
+                }),
+            )
             .await;
 
-        let verb = if node.hold.is_some() { "unhold" } else { "hold" };
+        let verb = if node.hold.is_some() {
+            "unhold"
+        } else {
+            "hold"
+        };
         let button = (verb, format!("{}/{verb}", link::node(&node.id)));
         let is_own = |item: &&AttentionView| item.nodes.contains(&node.id);
         let page = NodePage {
             node,
             kong: kong_state(node),
-            buttons: Buttons(visit.viewer.may_change(&node.group).then_some(button).into_iter().collect()),
+            buttons: Buttons(
+                visit
+                    .viewer
+                    .may_change(&node.group)
+                    .then_some(button)
+                    .into_iter()
+                    .collect(),
+            ),
             attention: Attention::new(visit.view.attention.iter().filter(is_own)),
             detail,
             events: events(visit, &node.id),
         };
-        Ok(Content::new(format!("{} {} {}", StateBadge::new(&node.state).symbol, node.id, node.state), &page))
+        Ok(Content::new(
+            format!(
+                "{} {} {}",
+                StateBadge::new(&node.state).symbol,
+                node.id,
+                node.state
+            ),
+            &page,
+        ))
     }
 }
 
 /// What operations and people did to the node, newest first.
 fn events(visit: &Visit, node: &str) -> Vec<Event> {
     let mut events = Vec::new();
-    let records = visit.shared.state.reads.audit(&AuditRequest::default()).records;
-    for record in records.into_iter().filter(|record| record.node == node && record.operation.is_empty()) {
+    let records = visit
+        .shared
+        .state
+        .reads
+        .audit(&AuditRequest::default())
+        .records;
+    for record in records
+        .into_iter()
+        .filter(|record| record.node == node && record.operation.is_empty())
+    {
         events.push(Event {
             at: record.created_at,
             operation: String::new(),
@@ -98,14 +136,19 @@ fn events(visit: &Visit, node: &str) -> Vec<Event> {
     let limit = DETAILED_OPERATIONS + visit.view.operations.len();
     for operation in visit.shared.state.reads.outlines(limit, Some(node)) {
         let lines = operation_log::of(std::slice::from_ref(&operation));
-        events.extend(lines.into_iter().filter(|line| line.node == node).map(|line| Event {
-            at: line.at,
-            operation: operation.id.clone(),
-            source: what(&operation),
-            what: format!("{} {}", line.step, line.what),
-            code: line.code,
-            message: line.message,
-        }));
+        events.extend(
+            lines
+                .into_iter()
+                .filter(|line| line.node == node)
+                .map(|line| Event {
+                    at: line.at,
+                    operation: operation.id.clone(),
+                    source: what(&operation),
+                    what: format!("{} {}", line.step, line.what),
+                    code: line.code,
+                    message: line.message,
+                }),
+        );
     }
 
     // The sort is stable: of two events at the same moment, the later one has to come first too.

@@ -30,14 +30,30 @@ struct OperationsPage<'a> {
 
 pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
     let is_wanted = |o: &OperationView| {
-        fits(&visit.query.group, &o.group) && o.plugins.iter().any(|name| fits(&visit.query.plugin, name))
+        fits(&visit.query.group, &o.group)
+            && o.plugins.iter().any(|name| fits(&visit.query.plugin, name))
     };
-    let running = visit.running().filter(|o| is_wanted(o)).map(|o| OperationCard::new(o, visit)).collect();
-    let (ended, paging) =
-        Paging::cut(visit.ended(usize::MAX).into_iter().filter(is_wanted).collect(), PAGE, visit);
+    let running = visit
+        .running()
+        .filter(|o| is_wanted(o))
+        .map(|o| OperationCard::new(o, visit))
+        .collect();
+    let (ended, paging) = Paging::cut(
+        visit
+            .ended(usize::MAX)
+            .into_iter()
+            .filter(is_wanted)
+            .collect(),
+        PAGE,
+        visit,
+    );
 
     Ok(Content::new(
         "Operations",
-        &OperationsPage { running, ended: OperationTable { operations: &ended }, paging },
+        &OperationsPage {
+            running,
+            ended: OperationTable { operations: &ended },
+            paging,
+        },
     ))
 }

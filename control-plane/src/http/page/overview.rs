@@ -47,7 +47,11 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
         summary: &summary,
         attention: Attention::new(most_telling(view, PROBLEMS)).beside_cards(),
         problems: view.attention.len(),
-        running: visit.running().take(RUNNING).map(|o| OperationCard::new(o, visit)).collect(),
+        running: visit
+            .running()
+            .take(RUNNING)
+            .map(|o| OperationCard::new(o, visit))
+            .collect(),
         more_running: visit.running().skip(RUNNING).count(),
         ended: OperationTable { operations: &ended },
         counts: StateCounts::new(view, view.nodes.iter(), &[]),
@@ -57,5 +61,8 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
         plugins: view.plugins.len(),
         quorum: Quorum::new(view.cluster.as_ref(), visit.shared.state.member),
     };
-    Ok(Content { news: summary.sentence.clone(), ..Content::new(&summary.title, &page) })
+    Ok(Content {
+        news: summary.sentence.clone(),
+        ..Content::new(&summary.title, &page)
+    })
 }

@@ -26,7 +26,10 @@ impl Paging {
 
         let pairs = visit.uri.query().unwrap_or_default().split('&');
         let is_filter = |pair: &&str| !matches!(pair.split('=').next(), Some("" | "page" | "live"));
-        let filters: String = pairs.filter(is_filter).map(|pair| format!("{pair}&")).collect();
+        let filters: String = pairs
+            .filter(is_filter)
+            .map(|pair| format!("{pair}&"))
+            .collect();
         let address = |page: usize| format!("{}?{filters}page={page}", visit.uri.path());
         let paging = Self {
             first: before + 1,

@@ -71,7 +71,12 @@ impl<'a> Quorum<'a> {
                 .then_some(member.http.as_str()),
             answers: member.id == answering,
         });
-        Self { verdict, explanation, term: cluster.map_or(0, |c| c.term), members: rows.collect() }
+        Self {
+            verdict,
+            explanation,
+            term: cluster.map_or(0, |c| c.term),
+            members: rows.collect(),
+        }
     }
 }
 

@@ -40,11 +40,18 @@ impl Summary {
     pub fn new(view: &StatusView) -> Self {
         let mut tiles = vec![members(view), nodes(view), plugins(view), operations(view)];
         if view.attention.iter().any(AttentionView::is_grave) {
-            tiles.iter_mut().filter(|t| t.tone == Tone::Good).for_each(|t| t.tone = Tone::Idle);
+            tiles
+                .iter_mut()
+                .filter(|t| t.tone == Tone::Good)
+                .for_each(|t| t.tone = Tone::Idle);
         }
         let first = view.attention.first();
         let tile = |t: &Tile| format!("{}: {}, {}.", t.label, t.value, t.note);
-        let parts: Vec<_> = first.map(headline).into_iter().chain(tiles.iter().map(tile)).collect();
+        let parts: Vec<_> = first
+            .map(headline)
+            .into_iter()
+            .chain(tiles.iter().map(tile))
+            .collect();
         let worst = tiles
             .iter()
             .find(|t| t.tone == Tone::Bad)
@@ -55,7 +62,11 @@ impl Summary {
             (None, None, Some(operation)) => format!("◐ {}", what(operation)),
             (None, None, None) => "✔ no problems".into(),
         };
-        Self { sentence: parts.join(" "), tiles, title }
+        Self {
+            sentence: parts.join(" "),
+            tiles,
+            title,
+        }
     }
 }
 
@@ -67,12 +78,17 @@ fn headline(item: &AttentionView) -> String {
         0 => format!("{}: ", named.join(", ")),
         more => format!("{} and {more} more: ", named.join(", ")),
     };
-    format!("{} {nodes}{}", mood(item).1, clip(before_commands(&item.message)))
+    format!(
+        "{} {nodes}{}",
+        mood(item).1,
+        clip(before_commands(&item.message))
+    )
 }
 
 /// What fits into a tab, e.g. `✖ DISK_FULL on 2 nodes` or `▲ upgrade rate-guard 1.2.0 waits`.
 fn in_short(view: &StatusView, item: &AttentionView) -> String {
-    let waiting = running(view).find(|o| item.code == Code::OPERATION_WAITING && o.id == item.subject);
+    let waiting =
+        running(view).find(|o| item.code == Code::OPERATION_WAITING && o.id == item.subject);
     let words = match (waiting, item.nodes.as_slice()) {
         (Some(operation), _) => format!("{} waits", what(operation)),
         (None, []) => item.code.clone(),
@@ -88,7 +104,14 @@ fn running(view: &StatusView) -> impl Iterator<Item = &OperationView> {
 
 /// E.g. `install rate-guard 1.2.0`.
 pub(super) fn what(operation: &OperationView) -> String {
-    format!("{} {} {}", operation.kind, operation.plugins.join(", "), operation.version).trim_end().to_owned()
+    format!(
+        "{} {} {}",
+        operation.kind,
+        operation.plugins.join(", "),
+        operation.version
+    )
+    .trim_end()
+    .to_owned()
 }
 
 const GOOD: (Tone, &str) = (Tone::Good, "✔");
@@ -99,7 +122,10 @@ const IDLE: (Tone, &str) = (Tone::Idle, "–");
 
 fn members(view: &StatusView) -> Tile {
     let members = view.cluster.as_ref().map_or(&[][..], |c| &c.members);
-    let reachable = members.iter().filter(|m| m.state != MemberState::Unreachable).count();
+    let reachable = members
+        .iter()
+        .filter(|m| m.state != MemberState::Unreachable)
+        .count();
     let value = format!("{reachable}/{}", members.len());
     let (note, (tone, symbol)) = match view.cluster.as_ref().and_then(|c| c.leader) {
         None => ("no leader".into(), BAD),
@@ -108,7 +134,14 @@ fn members(view: &StatusView) -> Tile {
         }
         Some(leader) => (format!("member {leader} leads"), GOOD),
     };
-    Tile { label: "Members", address: "/members", value, note, tone, symbol }
+    Tile {
+        label: "Members",
+        address: "/members",
+        value,
+        note,
+        tone,
+        symbol,
+    }
 }
 
 fn nodes(view: &StatusView) -> Tile {
@@ -117,15 +150,24 @@ fn nodes(view: &StatusView) -> Tile {
     let value = format!("{live}/{}", view.nodes.len());
     let broken = view.nodes.iter().filter(|n| !would_restart(n)).count();
     let grave = view.attention.iter().filter(|item| item.is_grave());
-    let troubled = grave.flat_map(|item| &item.nodes).collect::<BTreeSet<_>>().len();
-    let states =
-        badge::count(view.nodes.iter().filter(|n| n.state != NodeState::Live).map(|n| n.state.as_str()));
+    let troubled = grave
+        .flat_map(|item| &item.nodes)
+        .collect::<BTreeSet<_>>()
+        .len();
+    let states = badge::count(
+        view.nodes
+            .iter()
+            .filter(|n| n.state != NodeState::Live)
+            .map(|n| n.state.as_str()),
+    );
     let in_words = |state: &str| match NodeState::parse(state) {
         NodeState::Unknown => "not connected yet".into(),
         _ => state.to_lowercase(),
     };
-    let mut others: Vec<_> =
-        states.iter().map(|(state, count)| format!("{count} {}", in_words(state.text))).collect();
+    let mut others: Vec<_> = states
+        .iter()
+        .map(|(state, count)| format!("{count} {}", in_words(state.text)))
+        .collect();
     if broken > 0 {
         others.push(format!("{broken} would not restart"));
     } else if troubled > count(&NodeState::Lost) {
@@ -138,13 +180,21 @@ fn nodes(view: &StatusView) -> Tile {
     } else {
         (others.join(", "), if troubled > 0 { BAD } else { WARN })
     };
-    Tile { label: "Nodes", address: "/nodes", value, note, tone, symbol }
+    Tile {
+        label: "Nodes",
+        address: "/nodes",
+        value,
+        note,
+        tone,
+        symbol,
+    }
 }
 
 fn plugins(view: &StatusView) -> Tile {
     let value = view.plugins.len().to_string();
-    let (changing, resting): (Vec<_>, Vec<_>) =
-        Reach::all(&view.plugins, &view.nodes).into_iter().partition(|r| !r.plugin.operation.is_empty());
+    let (changing, resting): (Vec<_>, Vec<_>) = Reach::all(&view.plugins, &view.nodes)
+        .into_iter()
+        .partition(|r| !r.plugin.operation.is_empty());
     let short = resting.iter().filter(|reach| reach.is_short()).count();
     let (note, (tone, symbol)) = if view.plugins.is_empty() {
         ("none installed".into(), IDLE)
@@ -157,17 +207,33 @@ fn plugins(view: &StatusView) -> Tile {
     } else {
         (format!("{short} not loaded on every node"), WARN)
     };
-    Tile { label: "Plugins", address: "/plugins", value, note, tone, symbol }
+    Tile {
+        label: "Plugins",
+        address: "/plugins",
+        value,
+        note,
+        tone,
+        symbol,
+    }
 }
 
 fn operations(view: &StatusView) -> Tile {
     let value = running(view).count().to_string();
     let (note, (tone, symbol)) = match running(view).next() {
         None => ("none running".into(), IDLE),
-        Some(first) if running(view).any(|o| o.phase == Phase::RollingBack || o.phase == Phase::Paused) => {
+        Some(first)
+            if running(view).any(|o| o.phase == Phase::RollingBack || o.phase == Phase::Paused) =>
+        {
             (what(first), WARN)
         }
         Some(first) => (what(first), BUSY),
     };
-    Tile { label: "Operations", address: "/operations", value, note, tone, symbol }
+    Tile {
+        label: "Operations",
+        address: "/operations",
+        value,
+        note,
+        tone,
+        symbol,
+    }
 }

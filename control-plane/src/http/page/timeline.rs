@@ -32,9 +32,18 @@ const NODES: usize = 20;
 const PAGE: usize = 100;
 /// The steps of a removal, and what each does.
 const REMOVAL: [(StepKind, &str); 3] = [
-    (StepKind::Detach, "Delete its configurations in Kong, once for the group. They are kept for undo."),
-    (StepKind::Disable, "Drop it from the plugins setting and reload, node by node."),
-    (StepKind::Purge, "Delete its files from each node. From here on, the removal cannot be aborted."),
+    (
+        StepKind::Detach,
+        "Delete its configurations in Kong, once for the group. They are kept for undo.",
+    ),
+    (
+        StepKind::Disable,
+        "Drop it from the plugins setting and reload, node by node.",
+    ),
+    (
+        StepKind::Purge,
+        "Delete its files from each node. From here on, the removal cannot be aborted.",
+    ),
 ];
 
 #[derive(Template)]
@@ -61,11 +70,15 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
     log.reverse();
     let (log, paging) = Paging::cut(log, PAGE, visit);
 
-    let removal = REMOVAL.iter().filter(|_| operation.kind == OperationKind::Remove);
+    let removal = REMOVAL
+        .iter()
+        .filter(|_| operation.kind == OperationKind::Remove);
     let page = OperationPage {
         operation,
         card: OperationCard::new(operation, visit),
-        removal: removal.map(|(kind, does)| (kind.as_str(), *does, phase_of(operation, *kind))).collect(),
+        removal: removal
+            .map(|(kind, does)| (kind.as_str(), *does, phase_of(operation, *kind)))
+            .collect(),
         node,
         timeline: Timeline::new(operation, node, visit.viewer.may_change(&operation.group)),
         log,
@@ -74,24 +87,40 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
         command: Fix::new(&format!("kctl operation status {}", operation.id)),
     };
     let phase = phase(operation);
-    Ok(Content::new(format!("{} {}: {}", phase.symbol, what(operation), phase.text), &page))
+    Ok(Content::new(
+        format!("{} {}: {}", phase.symbol, what(operation), phase.text),
+        &page,
+    ))
 }
 
 /// A release whose rollout failed leaves the catalogue, so it has no differences to show.
 fn diff(operation: &OperationView, visit: &Visit) -> Option<String> {
     let plugin = operation.plugins.first()?;
-    let history = visit.shared.state.reads.history(Some(&operation.group), plugin);
-    let place = history.iter().position(|revision| revision.operation == operation.id);
-    let before = history[..place.or(operation.finished_at.is_none().then_some(history.len()))?].last()?;
+    let history = visit
+        .shared
+        .state
+        .reads
+        .history(Some(&operation.group), plugin);
+    let place = history
+        .iter()
+        .position(|revision| revision.operation == operation.id);
+    let before =
+        history[..place.or(operation.finished_at.is_none().then_some(history.len()))?].last()?;
     link::diff(plugin, &operation.group, &before.digest, &operation.digest)
 }
 
 /// The phase of all waves of a step together.
 fn phase_of(operation: &OperationView, kind: StepKind) -> StateBadge<'_> {
-    let is_mixed = |last: &StepView| operation.steps_of(kind).any(|wave| wave.phase != last.phase);
+    let is_mixed = |last: &StepView| {
+        operation
+            .steps_of(kind)
+            .any(|wave| wave.phase != last.phase)
+    };
     StateBadge::new(match operation.steps_of(kind).last() {
         None => StepPhase::Skipped.as_str(),
-        Some(last) if last.phase == StepPhase::Pending && is_mixed(last) => StepPhase::Running.as_str(),
+        Some(last) if last.phase == StepPhase::Pending && is_mixed(last) => {
+            StepPhase::Running.as_str()
+        }
         Some(last) if last.phase == StepPhase::Skipped && is_mixed(last) => Phase::Aborted.as_str(),
         Some(last) => &last.phase,
     })
@@ -131,7 +160,10 @@ impl<'a> Timeline<'a> {
     pub fn new(operation: &'a OperationView, only: &str, may_change: bool) -> Self {
         let start = millis(&operation.created_at).unwrap_or_default();
         let axis = start..millis(&operation.finished_at).unwrap_or(Timestamp::now().0);
-        let stuck = operation.waiting_on.iter().filter(|on| on.reason != Code::IN_PROGRESS);
+        let stuck = operation
+            .waiting_on
+            .iter()
+            .filter(|on| on.reason != Code::IN_PROGRESS);
         let stuck: BTreeSet<&String> = stuck.map(|on| &on.node).collect();
 
         let is_current =
@@ -163,8 +195,12 @@ impl<'a> Step<'a> {
         excuse: impl Fn(&NodeStepView) -> Option<String>,
     ) -> Self {
         let nodes = step.nodes.iter().filter(|node| fits(only, &node.node));
-        let mut nodes: Vec<_> = nodes.map(|node| (urgency(mark(&node.status).0), node)).collect();
-        nodes.sort_by(|(a, one), (b, other)| a.cmp(b).then_with(|| compare_str(&one.node, &other.node)));
+        let mut nodes: Vec<_> = nodes
+            .map(|node| (urgency(mark(&node.status).0), node))
+            .collect();
+        nodes.sort_by(|(a, one), (b, other)| {
+            a.cmp(b).then_with(|| compare_str(&one.node, &other.node))
+        });
         let others = nodes.split_off(nodes.len().min(NODES));
 
         let listed = |(_, node): (u8, &'a NodeStepView)| {
@@ -179,18 +215,34 @@ impl<'a> Step<'a> {
         };
         let nodes: Vec<_> = nodes.into_iter().map(listed).collect();
         let phase = match StepPhase::parse(&step.phase) {
-            Some(StepPhase::Done) if step.nodes.iter().any(|node| node.status != NodeResult::Verified) => {
-                StateBadge { tone: Tone::Warn, symbol: "▲", text: "Done in part" }
+            Some(StepPhase::Done)
+                if step
+                    .nodes
+                    .iter()
+                    .any(|node| node.status != NodeResult::Verified) =>
+            {
+                StateBadge {
+                    tone: Tone::Warn,
+                    symbol: "▲",
+                    text: "Done in part",
+                }
             }
             _ => StateBadge::new(&step.phase),
         };
         Self {
             step,
             phase,
-            bar: Bar::span(axis, phase.tone, millis(&step.started_at), millis(&step.finished_at)),
+            bar: Bar::span(
+                axis,
+                phase.tone,
+                millis(&step.started_at),
+                millis(&step.finished_at),
+            ),
             others: badge::count(others.into_iter().map(|(_, node)| node.status.as_str())),
             open: step.phase == StepPhase::Running
-                || nodes.iter().any(|n| n.word.tone == Tone::Bad || n.excuse.is_some() || !only.is_empty()),
+                || nodes
+                    .iter()
+                    .any(|n| n.word.tone == Tone::Bad || n.excuse.is_some() || !only.is_empty()),
             nodes,
         }
     }

@@ -67,15 +67,23 @@ pub(super) struct Parameters {
 impl FromRequestParts<Arc<HandlerState>> for Visit {
     type Rejection = Response;
 
-    async fn from_request_parts(parts: &mut Parts, shared: &Arc<HandlerState>) -> Result<Self, Response> {
-        let path =
-            RawPathParams::from_request_parts(parts, shared).await.map_err(IntoResponse::into_response)?;
+    async fn from_request_parts(
+        parts: &mut Parts,
+        shared: &Arc<HandlerState>,
+    ) -> Result<Self, Response> {
+        let path = RawPathParams::from_request_parts(parts, shared)
+            .await
+            .map_err(IntoResponse::into_response)?;
         let Query(query) = Query::try_from_uri(&parts.uri).map_err(IntoResponse::into_response)?;
         let mut segments = path.iter().map(|(_, value)| value.to_owned());
         Ok(Self {
             shared: shared.clone(),
             view: shared.state.views.borrow().clone(),
-            viewer: parts.extensions.get::<Viewer>().cloned().unwrap_or_default(),
+            viewer: parts
+                .extensions
+                .get::<Viewer>()
+                .cloned()
+                .unwrap_or_default(),
             caller: parts.extensions.get::<Caller>().cloned(),
             uri: parts.uri.clone(),
             name: segments.next().unwrap_or_default(),
@@ -107,15 +115,23 @@ impl Visit {
     );
 
     pub(super) fn running(&self) -> impl Iterator<Item = &OperationView> {
-        self.view.operations.iter().filter(|o| o.finished_at.is_none())
+        self.view
+            .operations
+            .iter()
+            .filter(|o| o.finished_at.is_none())
     }
 
     /// The newest operations that have ended, without their nodes.
     pub(super) fn ended(&self, limit: usize) -> Vec<OperationView> {
-        let mut ended =
-            self.shared.state.reads.outlines(limit.saturating_add(self.view.operations.len()), None);
+        let mut ended = self
+            .shared
+            .state
+            .reads
+            .outlines(limit.saturating_add(self.view.operations.len()), None);
         // The view and the state are read at different moments, so an operation may have ended in only one of them.
-        ended.retain(|o| o.finished_at.is_some() && self.running().all(|running| running.id != o.id));
+        ended.retain(|o| {
+            o.finished_at.is_some() && self.running().all(|running| running.id != o.id)
+        });
         ended.truncate(limit);
         ended
     }
@@ -128,7 +144,9 @@ pub(super) fn fits(filter: &str, value: &str) -> bool {
 
 /// The message or the fault of a gRPC call.
 pub(super) fn answer<T>(called: Result<tonic::Response<T>, Status>) -> Result<T, Fault> {
-    called.map(tonic::Response::into_inner).map_err(|status| Fault::from_status(&status).0)
+    called
+        .map(tonic::Response::into_inner)
+        .map_err(|status| Fault::from_status(&status).0)
 }
 
 /// An answer that is too expensive to ask for after every change of the cluster.
@@ -148,13 +166,22 @@ impl<K: PartialEq, T> Cached<K, T> {
         key: K,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> &Result<T, Fault> {
-        let known = match self.0.take().filter(|(known, at, _)| *known == key && at.elapsed() < MAX_AGE) {
+        let known = match self
+            .0
+            .take()
+            .filter(|(known, at, _)| *known == key && at.elapsed() < MAX_AGE)
+        {
             Some(known) => known,
             None => {
                 let late = |_| {
-                    Err(Fault::new(Code::UNREACHABLE, format!("no answer within {} s", TIMEOUT.as_secs())))
+                    Err(Fault::new(
+                        Code::UNREACHABLE,
+                        format!("no answer within {} s", TIMEOUT.as_secs()),
+                    ))
                 };
-                let answered = tokio::time::timeout(TIMEOUT, call).await.map_or_else(late, answer);
+                let answered = tokio::time::timeout(TIMEOUT, call)
+                    .await
+                    .map_or_else(late, answer);
                 (key, Instant::now(), answered)
             }
         };

@@ -35,7 +35,9 @@ impl Serialize for MessageJson<'_> {
             match message.has_field(&field) {
                 false if is_omitted_when_empty(&field) => {}
                 false if field.supports_presence() => object.serialize_entry(field.name(), &())?,
-                _ => object.serialize_entry(field.name(), &ValueJson(&message.get_field(&field)))?,
+                _ => {
+                    object.serialize_entry(field.name(), &ValueJson(&message.get_field(&field)))?
+                }
             }
         }
         object.end()
@@ -59,7 +61,9 @@ impl Serialize for ValueJson<'_> {
             Value::Message(message) => MessageJson(message).serialize(serializer),
             Value::List(items) => serializer.collect_seq(items.iter().map(ValueJson)),
             Value::Map(entries) => {
-                let entries = entries.iter().map(|(key, value)| Some((key.as_str()?, ValueJson(value))));
+                let entries = entries
+                    .iter()
+                    .map(|(key, value)| Some((key.as_str()?, ValueJson(value))));
                 let sorted: Option<BTreeMap<_, _>> = entries.collect();
                 sorted
                     .ok_or_else(|| ser::Error::custom("the key of a map is no string"))?

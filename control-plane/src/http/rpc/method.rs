@@ -13,8 +13,9 @@ pub const JSON: &str = "application/json";
 pub const JSON_LINES: &str = "application/x-ndjson";
 pub const BYTES: &str = "application/octet-stream";
 
-pub static POOL: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("the build has checked the descriptors"));
+pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(DESCRIPTORS).expect("the build has checked the descriptors")
+});
 
 #[derive(Clone, Debug)]
 pub struct Method {
@@ -35,7 +36,10 @@ pub enum Output {
 
 pub fn all() -> Vec<Method> {
     let mut methods = Vec::new();
-    for service in POOL.services().filter(|service| service.package_name() == PACKAGE) {
+    for service in POOL
+        .services()
+        .filter(|service| service.package_name() == PACKAGE)
+    {
         methods.extend(service.methods().filter_map(|descriptor| {
             let rule = table::find(&format!("{}/{}", service.full_name(), descriptor.name()))?;
             Some(Method { descriptor, rule })
@@ -46,7 +50,11 @@ pub fn all() -> Vec<Method> {
 
 impl Method {
     pub fn path(&self) -> String {
-        format!("/api/v1/{}/{}", self.descriptor.parent_service().name(), self.descriptor.name())
+        format!(
+            "/api/v1/{}/{}",
+            self.descriptor.parent_service().name(),
+            self.descriptor.name()
+        )
     }
 
     /// The field that a body other than JSON fills: the first one of the request, if it holds bytes.
@@ -58,17 +66,25 @@ impl Method {
     pub fn query_fields(&self) -> Vec<FieldDescriptor> {
         let takes_file = self.file_field().is_some();
         let is_text = |field: &FieldDescriptor| field.kind() == Kind::String && !field.is_list();
-        self.descriptor.input().fields().filter(|field| takes_file && is_text(field)).collect()
+        self.descriptor
+            .input()
+            .fields()
+            .filter(|field| takes_file && is_text(field))
+            .collect()
     }
 
     /// The fields that lead to `request_id`, which is in the request itself or in one of its parts.
     pub fn request_id_path(&self) -> Option<Vec<FieldDescriptor>> {
         let input = self.descriptor.input();
         let id = |message: &MessageDescriptor| message.get_field_by_name("request_id");
-        let nested = |part: FieldDescriptor| Some(vec![part.clone(), id(part.kind().as_message()?)?]);
-        id(&input)
-            .map(|id| vec![id])
-            .or_else(|| input.fields().filter(|part| !part.is_list()).find_map(nested))
+        let nested =
+            |part: FieldDescriptor| Some(vec![part.clone(), id(part.kind().as_message()?)?]);
+        id(&input).map(|id| vec![id]).or_else(|| {
+            input
+                .fields()
+                .filter(|part| !part.is_list())
+                .find_map(nested)
+        })
     }
 
     pub fn output(&self) -> Output {
@@ -82,5 +98,8 @@ impl Method {
 }
 
 fn leading_bytes(message: &MessageDescriptor) -> Option<FieldDescriptor> {
-    message.fields().next().filter(|field| field.kind() == Kind::Bytes && !field.is_list())
+    message
+        .fields()
+        .next()
+        .filter(|field| field.kind() == Kind::Bytes && !field.is_list())
 }

@@ -29,7 +29,9 @@ pub(super) async fn read(
     let query = query(method, &head.uri)?;
     let body = match Limited::new(body, limit).collect().await {
         Ok(body) => body.to_bytes(),
-        Err(e) if e.is::<LengthLimitError>() => return Err(too_large(format!("the limit is {limit} bytes"))),
+        Err(e) if e.is::<LengthLimitError>() => {
+            return Err(too_large(format!("the limit is {limit} bytes")));
+        }
         Err(e) => return Err(invalid(format!("cannot read the body: {e}")).into()),
     };
 
@@ -42,14 +44,24 @@ pub(super) async fn read(
             message.set_field(&file, Value::Bytes(body));
             vec![message]
         }
-        (_, Some(_)) => return Err(unsupported("the file itself or JSON", "curl --data-binary @FILE")),
+        (_, Some(_)) => {
+            return Err(unsupported(
+                "the file itself or JSON",
+                "curl --data-binary @FILE",
+            ));
+        }
         (_, None) => {
-            return Err(unsupported("JSON", "send Content-Type: application/json, as curl --json does"));
+            return Err(unsupported(
+                "JSON",
+                "send Content-Type: application/json, as curl --json does",
+            ));
         }
     };
 
     if let Some(message) = messages.first_mut() {
-        query.into_iter().for_each(|(field, text)| message.set_field(&field, Value::String(text)));
+        query
+            .into_iter()
+            .for_each(|(field, text)| message.set_field(&field, Value::String(text)));
     }
     Ok(messages)
 }
@@ -59,21 +71,35 @@ fn query(method: &Method, uri: &Uri) -> Result<Vec<(FieldDescriptor, String)>, F
     let Query(pairs) =
         Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|e| invalid(e.body_text()))?;
     let fields = method.query_fields();
-    let resolve = |(name, text): (String, String)| match fields.iter().find(|field| field.name() == name) {
-        Some(field) => Ok((field.clone(), text)),
-        None => Err(invalid(format!("this method has no query parameter {name:?}"))),
-    };
+    let resolve =
+        |(name, text): (String, String)| match fields.iter().find(|field| field.name() == name) {
+            Some(field) => Ok((field.clone(), text)),
+            None => Err(invalid(format!(
+                "this method has no query parameter {name:?}"
+            ))),
+        };
     pairs.into_iter().map(resolve).collect()
 }
 
 fn media_type(headers: &HeaderMap) -> String {
-    let given = headers.get(header::CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
-    given.unwrap_or_default().split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+    let given = headers
+        .get(header::CONTENT_TYPE)
+        .map(|value| String::from_utf8_lossy(value.as_bytes()));
+    given
+        .unwrap_or_default()
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase()
 }
 
 /// Reads one message, or the array of a client's stream. A large body takes long, so it uses another thread.
 async fn parse(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>, Fault> {
-    let (input, is_stream) = (method.descriptor.input(), method.descriptor.is_client_streaming());
+    let (input, is_stream) = (
+        method.descriptor.input(),
+        method.descriptor.is_client_streaming(),
+    );
     let parsed = spawn_blocking(move || {
         let mut json = serde_json::Deserializer::from_slice(&body);
         let messages = if is_stream {
@@ -84,7 +110,9 @@ async fn parse(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>, Faul
         let complete = messages.and_then(|messages| json.end().map(|()| messages));
         complete.map_err(|e| invalid(format!("the body is not a valid {}: {e}", input.name())))
     });
-    parsed.await.map_err(|e| Fault::new(Code::INTERNAL, format!("reading the body failed: {e}")))?
+    parsed
+        .await
+        .map_err(|e| Fault::new(Code::INTERNAL, format!("reading the body failed: {e}")))?
 }
 
 struct MessageArray(MessageDescriptor);
@@ -102,7 +130,9 @@ impl<'de> Visitor<'de> for MessageArray {
             if messages.len() == MAX_MESSAGES {
                 return Err(de::Error::invalid_length(MAX_MESSAGES + 1, &self));
             }
-            messages.push(DynamicMessage::deserialize(self.0.clone(), item).map_err(de::Error::custom)?);
+            messages.push(
+                DynamicMessage::deserialize(self.0.clone(), item).map_err(de::Error::custom)?,
+            );
         }
         Ok(messages)
     }
@@ -116,7 +146,10 @@ pub(super) fn fill_request_id(method: &Method, mut message: &mut DynamicMessage)
         message = message.get_field_mut(&part).as_message_mut()?;
     }
 
-    let id = message.get_field_mut(&field).as_string_mut().filter(|id| id.is_empty())?;
+    let id = message
+        .get_field_mut(&field)
+        .as_string_mut()
+        .filter(|id| id.is_empty())?;
     *id = uuid::Uuid::now_v7().to_string();
     Some(id.clone())
 }
@@ -126,11 +159,20 @@ fn invalid(message: String) -> Fault {
 }
 
 fn unsupported(expected: &str, hint: &str) -> Rejection {
-    let fault = Fault::new(Code::INVALID_REQUEST, format!("the body of this method must be {expected}"));
+    let fault = Fault::new(
+        Code::INVALID_REQUEST,
+        format!("the body of this method must be {expected}"),
+    );
     Rejection(StatusCode::UNSUPPORTED_MEDIA_TYPE, fault.hint(hint))
 }
 
 pub(super) fn too_large(detail: impl Display) -> Rejection {
-    let fault = Fault::new(Code::RESOURCE_EXHAUSTED, format!("the request is too large: {detail}"));
-    Rejection(StatusCode::PAYLOAD_TOO_LARGE, fault.hint("send a smaller one"))
+    let fault = Fault::new(
+        Code::RESOURCE_EXHAUSTED,
+        format!("the request is too large: {detail}"),
+    );
+    Rejection(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        fault.hint("send a smaller one"),
+    )
 }

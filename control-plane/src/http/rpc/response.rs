@@ -34,13 +34,20 @@ pub(super) async fn write(
             let message = first.ok_or_else(|| Status::internal("the answer has no message"))?;
             axum::Json(MessageJson(&message)).into_response()
         }
-        Output::JsonLines => {
-            ([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(all(first).map(line))).into_response()
-        }
+        Output::JsonLines => (
+            [(CONTENT_TYPE, JSON_LINES)],
+            Body::from_stream(all(first).map(line)),
+        )
+            .into_response(),
         Output::Bytes(field) => {
             // An error breaks the connection, so that no client takes a part of the file for all of it.
-            let pieces = all(first)
-                .map_ok(move |chunk| chunk.get_field(&field).as_bytes().cloned().unwrap_or_default());
+            let pieces = all(first).map_ok(move |chunk| {
+                chunk
+                    .get_field(&field)
+                    .as_bytes()
+                    .cloned()
+                    .unwrap_or_default()
+            });
             ([(CONTENT_TYPE, BYTES)], Body::from_stream(pieces)).into_response()
         }
     })

@@ -30,12 +30,23 @@ impl Checkpointer {
     pub fn start(sled: Arc<SledDisk>) -> io::Result<Self> {
         let (halves, work) = channel::<Vec<DiskWrite>>();
         let (done, outcomes) = channel();
-        let thread = std::thread::Builder::new().name("raft-journal".into()).spawn(move || {
-            let settled = work.into_iter().map(|changes| sled.write(changes));
-            settled.map_while(|outcome| done.send(outcome).ok()).for_each(drop);
-        })?;
-        let inner = Inner { halves: Some(halves), outcomes, is_busy: false, thread: Some(thread) };
-        Ok(Self { inner: Mutex::new(inner) })
+        let thread = std::thread::Builder::new()
+            .name("raft-journal".into())
+            .spawn(move || {
+                let settled = work.into_iter().map(|changes| sled.write(changes));
+                settled
+                    .map_while(|outcome| done.send(outcome).ok())
+                    .for_each(drop);
+            })?;
+        let inner = Inner {
+            halves: Some(halves),
+            outcomes,
+            is_busy: false,
+            thread: Some(thread),
+        };
+        Ok(Self {
+            inner: Mutex::new(inner),
+        })
     }
 
     /// Starts writing a half to sled while new records go to the other one. The previous half must be finished.
@@ -44,7 +55,12 @@ impl Checkpointer {
     /// If the thread has ended.
     pub fn begin(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        inner.halves.as_ref().ok_or_else(ended)?.send(changes).map_err(|_| ended())?;
+        inner
+            .halves
+            .as_ref()
+            .ok_or_else(ended)?
+            .send(changes)
+            .map_err(|_| ended())?;
         inner.is_busy = true;
         Ok(())
     }
@@ -71,7 +87,11 @@ impl Drop for Checkpointer {
         }
         let inner = self.inner.get_mut().unwrap_or_else(PoisonError::into_inner);
         inner.halves = None;
-        if inner.thread.take().is_some_and(|thread| thread.join().is_err()) {
+        if inner
+            .thread
+            .take()
+            .is_some_and(|thread| thread.join().is_err())
+        {
             tracing::error!("the thread of the journal panicked");
         }
     }

@@ -16,9 +16,12 @@ impl Credentials {
     /// Whether an entry is meant for this server. One with the wrong scheme is not sent, but still marks the server as private.
     pub fn names(&self, url: &Url) -> bool {
         let has_port = |server: &Url| {
-            server.port() == url.port() || server.port_or_known_default() == url.port_or_known_default()
+            server.port() == url.port()
+                || server.port_or_known_default() == url.port_or_known_default()
         };
-        self.0.iter().any(|(server, _)| server.host() == url.host() && has_port(server))
+        self.0
+            .iter()
+            .any(|(server, _)| server.host() == url.host() && has_port(server))
     }
 
     /// The header `Authorization` for a request. Of several entries for a host, the longest matching path counts.
@@ -26,10 +29,18 @@ impl Credentials {
     /// # Errors
     /// `CONFIG_INVALID`.
     pub fn of(&self, url: &Url) -> Result<Option<HeaderValue>, Fault> {
-        let of_host = self.0.iter().filter(|(server, _)| server.origin() == url.origin());
-        let best = of_host
-            .max_by_key(|(server, _)| url.path().starts_with(server.path()).then(|| server.path().len()));
-        let Some((_, file)) = best else { return Ok(None) };
+        let of_host = self
+            .0
+            .iter()
+            .filter(|(server, _)| server.origin() == url.origin());
+        let best = of_host.max_by_key(|(server, _)| {
+            url.path()
+                .starts_with(server.path())
+                .then(|| server.path().len())
+        });
+        let Some((_, file)) = best else {
+            return Ok(None);
+        };
 
         let invalid = |why: String| {
             Fault::new(Code::CONFIG_INVALID, format!("{}: {why}", file.display()))

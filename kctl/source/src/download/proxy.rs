@@ -14,14 +14,18 @@ const DEFAULT_PORT: u16 = 1080;
 /// `DOWNLOAD_FAILED` if a variable that applies is not the address of a proxy.
 pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, Fault> {
     let first = |names: &[&'static str]| {
-        names.iter().find_map(|name| Some((*name, variable(name).filter(|value| !value.is_empty())?)))
+        names
+            .iter()
+            .find_map(|name| Some((*name, variable(name).filter(|value| !value.is_empty())?)))
     };
 
     let (_, exceptions) = first(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
     if exceptions == "*" {
         return Ok(Vec::new());
     }
-    let hosts = exceptions.split([',', ' ', '\t']).map(|host| host.trim_matches('.'));
+    let hosts = exceptions
+        .split([',', ' ', '\t'])
+        .map(|host| host.trim_matches('.'));
     let hosts: Vec<&str> = hosts.filter(|host| !matches!(*host, "" | "*")).collect();
     let exceptions = NoProxy::from_string(&hosts.join(",").to_ascii_lowercase());
 
@@ -29,13 +33,23 @@ pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Vec
         let (name, value) = first(names).or_else(|| first(&["all_proxy", "ALL_PROXY"]))?;
         let proxy = address(&value).and_then(|url| new(url).ok());
         // The value is not shown: it may contain a password.
-        Some(proxy.map(|proxy| proxy.no_proxy(exceptions.clone())).ok_or_else(|| {
-            Fault::new(Code::DOWNLOAD_FAILED, format!("{name} is not the address of a proxy"))
-                .hint(format!("set {name}=http://HOST:PORT, or unset it"))
-        }))
+        Some(
+            proxy
+                .map(|proxy| proxy.no_proxy(exceptions.clone()))
+                .ok_or_else(|| {
+                    Fault::new(
+                        Code::DOWNLOAD_FAILED,
+                        format!("{name} is not the address of a proxy"),
+                    )
+                    .hint(format!("set {name}=http://HOST:PORT, or unset it"))
+                }),
+        )
     };
     // HTTP_PROXY does not count: under CGI, a request header sets it.
-    let proxies = [proxy(&["http_proxy"], Proxy::http), proxy(&["https_proxy", "HTTPS_PROXY"], Proxy::https)];
+    let proxies = [
+        proxy(&["http_proxy"], Proxy::http),
+        proxy(&["https_proxy", "HTTPS_PROXY"], Proxy::https),
+    ];
     proxies.into_iter().flatten().collect()
 }
 
@@ -60,14 +74,21 @@ mod tests {
     fn scheme_and_port_have_the_defaults_of_curl() {
         for (value, expected) in [
             ("proxy.lan:3128", Some("http://proxy.lan:3128/")),
-            ("me:secret@proxy.lan", Some("http://me:secret@proxy.lan:1080/")),
+            (
+                "me:secret@proxy.lan",
+                Some("http://me:secret@proxy.lan:1080/"),
+            ),
             ("http://proxy.lan:80/", Some("http://proxy.lan/")),
             ("https://proxy.lan", Some("https://proxy.lan/")),
             ("socks5h://[::1]:9050", Some("socks5h://[::1]:9050")),
             ("ftp://proxy.lan", None),
             ("proxy.lan:port", None),
         ] {
-            assert_eq!(address(value).as_ref().map(Url::as_str), expected, "{value}");
+            assert_eq!(
+                address(value).as_ref().map(Url::as_str),
+                expected,
+                "{value}"
+            );
         }
     }
 }

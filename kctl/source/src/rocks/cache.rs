@@ -19,9 +19,22 @@ pub struct Cached {
 }
 
 fn path(url: &Url) -> Option<PathBuf> {
-    let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    let home = || Some(std::env::home_dir().filter(|home| home.is_dir())?.join(".cache"));
-    Some(named.or_else(home)?.join("kctl/manifests").join(Digest::of(url.as_str().as_bytes()).hex()))
+    let named = std::env::var_os("XDG_CACHE_HOME")
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute());
+    let home = || {
+        Some(
+            std::env::home_dir()
+                .filter(|home| home.is_dir())?
+                .join(".cache"),
+        )
+    };
+    Some(
+        named
+            .or_else(home)?
+            .join("kctl/manifests")
+            .join(Digest::of(url.as_str().as_bytes()).hex()),
+    )
 }
 
 pub fn read(url: &Url) -> Option<Cached> {
@@ -34,11 +47,19 @@ pub fn read(url: &Url) -> Option<Cached> {
             conditions.insert(name, value.try_into().ok()?);
         }
     }
-    Some(Cached { conditions, body: parts.next()?.to_vec() })
+    Some(Cached {
+        conditions,
+        body: parts.next()?.to_vec(),
+    })
 }
 
 pub fn write(url: &Url, answer: &Answer) -> Option<()> {
-    let header = |name| answer.headers.get(name).map_or(&[][..], |value| value.as_bytes());
+    let header = |name| {
+        answer
+            .headers
+            .get(name)
+            .map_or(&[][..], |value| value.as_bytes())
+    };
     let (etag, modified, path) = (header(ETAG), header(LAST_MODIFIED), path(url)?);
     // A file that changed in the second of the answer may change again in that second, under the same time and ETag.
     let is_unsettled = !modified.is_empty() && modified == header(DATE);
@@ -48,6 +69,7 @@ pub fn write(url: &Url, answer: &Answer) -> Option<()> {
 
     std::fs::create_dir_all(path.parent()?).ok()?;
     let mut file = tempfile::NamedTempFile::new_in(path.parent()?).ok()?;
-    file.write_all(&[etag, modified, &answer.body].join(&b'\n')).ok()?;
+    file.write_all(&[etag, modified, &answer.body].join(&b'\n'))
+        .ok()?;
     file.persist(path).ok().map(drop)
 }

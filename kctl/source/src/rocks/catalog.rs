@@ -60,17 +60,29 @@ impl LockFile {
             true => "write the bundle again, with --kong for the version of these nodes",
             false => "name what the lock has, or delete the lock to resolve again",
         };
-        Fault::new(Code::LOCK_MISMATCH, format!("{} does not fit: {what}", self.label)).hint(hint)
+        Fault::new(
+            Code::LOCK_MISMATCH,
+            format!("{} does not fit: {what}", self.label),
+        )
+        .hint(hint)
     }
 
     /// # Errors
     /// `SHA256_MISMATCH` unless the two values are equal.
-    pub fn check(&self, what: &str, found: &dyn ToString, locked: &dyn ToString) -> Result<(), Fault> {
+    pub fn check(
+        &self,
+        what: &str,
+        found: &dyn ToString,
+        locked: &dyn ToString,
+    ) -> Result<(), Fault> {
         let (found, locked) = (found.to_string(), locked.to_string());
         if found == locked {
             return Ok(());
         }
-        let message = format!("{what} is {found}, but {} names {locked}; nothing was changed", self.label);
+        let message = format!(
+            "{what} is {found}, but {} names {locked}; nothing was changed",
+            self.label
+        );
         Err(Fault::new(Code::SHA256_MISMATCH, message).hint(
             "find out why it has changed; to accept the change, delete the lock or write the bundle again",
         ))
@@ -78,10 +90,14 @@ impl LockFile {
 
     fn rock(&self, wanted: &Requirement) -> Result<&LockedRock, Fault> {
         match self.lock.rock(&wanted.name) {
-            Some(rock) if wanted.accepts(&rock.full_name()) && wanted.matches(&rock.version) => Ok(rock),
-            Some(rock) => {
-                Err(self.mismatch(&format!("it has {} {}, not {wanted}", rock.full_name(), rock.version)))
+            Some(rock) if wanted.accepts(&rock.full_name()) && wanted.matches(&rock.version) => {
+                Ok(rock)
             }
+            Some(rock) => Err(self.mismatch(&format!(
+                "it has {} {}, not {wanted}",
+                rock.full_name(),
+                rock.version
+            ))),
             None => Err(self.mismatch(&format!("it does not have {}", wanted.full_name()))),
         }
     }
@@ -114,7 +130,12 @@ impl Rock {
 
 impl Catalog {
     pub fn new(servers: Servers) -> Self {
-        Self { servers, lock: None, rocks: BTreeMap::new(), folder: None }
+        Self {
+            servers,
+            lock: None,
+            rocks: BTreeMap::new(),
+            folder: None,
+        }
     }
 
     pub fn lua(&self) -> &'static dyn Evaluator {
@@ -144,9 +165,13 @@ impl Catalog {
     pub async fn versions(&mut self, wanted: &Requirement) -> Result<Vec<RockVersion>, Fault> {
         if let Some(file) = &self.lock {
             // The locks of kctl 0.2 name no namespaces. Their digests show whether the rock is that user's.
-            let fits = |rock: &&LockedRock| rock.namespace.is_none() || wanted.accepts(&rock.full_name());
+            let fits =
+                |rock: &&LockedRock| rock.namespace.is_none() || wanted.accepts(&rock.full_name());
             let locked = file.lock.rock(&wanted.name).filter(fits);
-            return Ok(locked.map(|rock| rock.version.clone()).into_iter().collect());
+            return Ok(locked
+                .map(|rock| rock.version.clone())
+                .into_iter()
+                .collect());
         }
         let mut versions = Vec::new();
         for Offer { file, .. } in self.servers.find(wanted).await? {
@@ -171,54 +196,96 @@ impl Catalog {
             return Ok(rock.clone());
         }
         if let Some((file, locked)) = self.locked(name) {
-            return self.fetch_locked(name, &locked.clone(), &file.label.clone()).await;
+            return self
+                .fetch_locked(name, &locked.clone(), &file.label.clone())
+                .await;
         }
-        let (offer, bytes) = self.servers.download(&Requirement::exactly(name, version.clone())).await?;
+        let (offer, bytes) = self
+            .servers
+            .download(&Requirement::exactly(name, version.clone()))
+            .await?;
         self.add(name, offer, &bytes)
     }
 
     /// The digest identifies a locked rock, so any server may supply it after any failure of another.
-    async fn fetch_locked(&mut self, name: &str, locked: &LockedRock, label: &str) -> Result<Rock, Fault> {
+    async fn fetch_locked(
+        &mut self,
+        name: &str,
+        locked: &LockedRock,
+        label: &str,
+    ) -> Result<Rock, Fault> {
         let namespace = split_name(name).0.or(locked.namespace.as_deref());
-        let mut servers: Vec<Server> = self.servers.all().map(|server| server.of_user(namespace)).collect();
+        let mut servers: Vec<Server> = self
+            .servers
+            .all()
+            .map(|server| server.of_user(namespace))
+            .collect();
         servers.sort_by_key(|server| server.label != locked.server);
 
         let (mut failures, mut mismatch) = (Vec::<Failure>::new(), None::<Fault>);
         let files: Vec<RockFile> = locked.files().map(|(file, _)| file).collect();
-        for (file, server) in files.iter().flat_map(|file| servers.iter().map(move |server| (file, server))) {
-            let read = server.file(&self.servers.http, &file.to_string(), MAX_COMPRESSED).await;
-            let offer = Offer { server: server.clone(), file: file.clone() };
+        for (file, server) in files
+            .iter()
+            .flat_map(|file| servers.iter().map(move |server| (file, server)))
+        {
+            let read = server
+                .file(&self.servers.http, &file.to_string(), MAX_COMPRESSED)
+                .await;
+            let offer = Offer {
+                server: server.clone(),
+                file: file.clone(),
+            };
             match read.map(|bytes| self.add(name, offer, &bytes)) {
                 Ok(Ok(rock)) => {
                     let host = self.servers.host;
-                    failures.iter().for_each(|failure| host.skipped(&failure.fault.message));
+                    failures
+                        .iter()
+                        .for_each(|failure| host.skipped(&failure.fault.message));
                     if mismatch.is_some() {
                         host.skipped(&format!("a {file} that differs from {label}"));
                     }
                     return Ok(rock);
                 }
-                Ok(Err(fault)) if fault.code == Code::SHA256_MISMATCH => mismatch = mismatch.or(Some(fault)),
+                Ok(Err(fault)) if fault.code == Code::SHA256_MISMATCH => {
+                    mismatch = mismatch.or(Some(fault))
+                }
                 Ok(Err(fault)) => return Err(fault),
                 Err(failure) => failures.push(failure),
             }
         }
 
-        let failed = failures.into_iter().next().map(|Failure { fault, .. }| Fault {
-            message: format!("{}; {label} names this file", fault.message),
-            ..fault
-        });
-        Err(mismatch.or(failed).unwrap_or_else(|| Fault::new(Code::ROCK_NOT_FOUND, "no server has the rock")))
+        let failed = failures
+            .into_iter()
+            .next()
+            .map(|Failure { fault, .. }| Fault {
+                message: format!("{}; {label} names this file", fault.message),
+                ..fault
+            });
+        Err(mismatch
+            .or(failed)
+            .unwrap_or_else(|| Fault::new(Code::ROCK_NOT_FOUND, "no server has the rock")))
     }
 
     /// Adds a file that is at hand, as the rock `wanted`.
-    pub fn add(&mut self, wanted: &str, Offer { server, file }: Offer, bytes: &[u8]) -> Result<Rock, Fault> {
+    pub fn add(
+        &mut self,
+        wanted: &str,
+        Offer { server, file }: Offer,
+        bytes: &[u8],
+    ) -> Result<Rock, Fault> {
         let (name, sha256) = (file.to_string(), Digest::of(bytes));
         let mut origin = server.label.clone();
         if let Some(lock) = &self.lock {
             let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
-            let expected =
-                locked.files().find(|(known, _)| *known == file).map_or(locked.sha256, |(_, digest)| digest);
-            lock.check(&format!("the digest of {name} from {}", server.address()), &sha256, &expected)?;
+            let expected = locked
+                .files()
+                .find(|(known, _)| *known == file)
+                .map_or(locked.sha256, |(_, digest)| digest);
+            lock.check(
+                &format!("the digest of {name} from {}", server.address()),
+                &sha256,
+                &expected,
+            )?;
             // A server that only stands in for the locked one must not get the upgrades.
             if server.is_bundle() || self.servers.all().any(|named| named.label == locked.server) {
                 origin.clone_from(&locked.server);
@@ -228,13 +295,17 @@ impl Catalog {
         let path = self.store(&name, bytes)?;
         let mut info = describe(&path, self.lua())?;
         if info.name != file.name || !info.version.eq_ignore_ascii_case(file.version.as_str()) {
-            let message = format!("{name} from {} contains {} {}", server.label, info.name, info.version);
+            let message = format!(
+                "{name} from {} contains {} {}",
+                server.label, info.name, info.version
+            );
             return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
                 .hint("tell the publisher, or name another version"));
         }
         if file.is_built() {
-            info.needs_build =
-                RockContents::read(&path, self.lua()).err().filter(|e| e.code == Code::NATIVE_NOT_ALLOWED);
+            info.needs_build = RockContents::read(&path, self.lua())
+                .err()
+                .filter(|e| e.code == Code::NATIVE_NOT_ALLOWED);
         }
 
         let entry = LockedRock {
@@ -247,8 +318,14 @@ impl Catalog {
             license: info.license.clone(),
             source: None,
         };
-        let rock = Rock { entry, info, server, path };
-        self.rocks.insert((wanted.to_owned(), file.version), rock.clone());
+        let rock = Rock {
+            entry,
+            info,
+            server,
+            path,
+        };
+        self.rocks
+            .insert((wanted.to_owned(), file.version), rock.clone());
         Ok(rock)
     }
 
@@ -256,7 +333,12 @@ impl Catalog {
     ///
     /// # Errors
     /// Also `NATIVE_NOT_ALLOWED`, `ROCKSPEC_BUILD_TYPE` and `ROCKSPEC_HOOKS` for a rock that needs a build.
-    pub async fn complete(&mut self, name: &str, version: &RockVersion, chain: &str) -> Result<Rock, Fault> {
+    pub async fn complete(
+        &mut self,
+        name: &str,
+        version: &RockVersion,
+        chain: &str,
+    ) -> Result<Rock, Fault> {
         let mut rock = self.fetch(name, version).await?;
         if let Some(obstacle) = &rock.info.needs_build {
             return Err(needs_build(&rock, chain, obstacle));
@@ -273,30 +355,44 @@ impl Catalog {
             server: &rock.server,
             host: self.servers.host,
         };
-        let locked = self.locked(name).map(|(file, rock)| (file, rock.source.as_ref()));
+        let locked = self
+            .locked(name)
+            .map(|(file, rock)| (file, rock.source.as_ref()));
         let commit = locked.and_then(|(_, source)| source?.commit.as_deref());
         let (bytes, source) = rockspec.follow(&self.servers.http, commit).await?;
         if let Some((file, locked)) = locked {
-            let locked = locked.ok_or_else(|| file.mismatch(&format!("it has no source for {name}")))?;
+            let locked =
+                locked.ok_or_else(|| file.mismatch(&format!("it has no source for {name}")))?;
             if let Some((found, locked)) = source.commit.as_ref().zip(commit) {
                 file.check(&format!("the commit of {}", source.url), found, &locked)?;
             }
-            file.check(&format!("the digest of {}", source.url), &source.sha256, &locked.sha256)?;
+            file.check(
+                &format!("the digest of {}", source.url),
+                &source.sha256,
+                &locked.sha256,
+            )?;
         }
 
         rock.path = self.store(&format!("{}-{version}.src.rock", rock.entry.name), &bytes)?;
         rock.entry.source = Some(source);
-        self.rocks.insert((name.to_owned(), version.clone()), rock.clone());
+        self.rocks
+            .insert((name.to_owned(), version.clone()), rock.clone());
         Ok(rock)
     }
 
     fn locked(&self, name: &str) -> Option<(&LockFile, &LockedRock)> {
-        self.lock.as_ref().and_then(|file| Some((file, file.lock.rock(split_name(name).1)?)))
+        self.lock
+            .as_ref()
+            .and_then(|file| Some((file, file.lock.rock(split_name(name).1)?)))
     }
 }
 
 pub fn origin(rock: &LockedRock) -> RockOrigin {
-    RockOrigin { rock: rock.full_name(), version: rock.version.to_string(), server: rock.server.clone() }
+    RockOrigin {
+        rock: rock.full_name(),
+        version: rock.version.to_string(),
+        server: rock.server.clone(),
+    }
 }
 
 /// Reads the rockspec of a rock, an archive or a directory, or a rockspec itself.
@@ -331,7 +427,8 @@ pub fn requirements(whose: &str, dependencies: &[String]) -> Result<Vec<Requirem
 }
 
 pub fn is_rockspec(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "rockspec")
+    path.extension()
+        .is_some_and(|extension| extension == "rockspec")
 }
 
 /// `chain` is empty for a rock that the command names.
@@ -349,13 +446,21 @@ fn needs_build(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
         ),
     };
     let chain = if chain.is_empty() { &label } else { chain };
-    Fault::new(obstacle.code.clone(), format!("{chain} needs a build: {}", obstacle.message)).hint(hint)
+    Fault::new(
+        obstacle.code.clone(),
+        format!("{chain} needs a build: {}", obstacle.message),
+    )
+    .hint(hint)
 }
 
 fn in_file(file: &str, error: Fault) -> Fault {
-    Fault { message: format!("{file}: {}", error.message), ..error }
+    Fault {
+        message: format!("{file}: {}", error.message),
+        ..error
+    }
 }
 
 fn not_written(error: std::io::Error) -> Fault {
-    Fault::new(Code::IO, format!("cannot keep a download: {error}")).hint("check TMPDIR and its disk")
+    Fault::new(Code::IO, format!("cannot keep a download: {error}"))
+        .hint("check TMPDIR and its disk")
 }

@@ -11,7 +11,8 @@ use crate::download::{Downloader, Failure, Kind};
 impl Failure {
     /// The error of a command that must not go on from the `failed` server. `next` is `None` after the last server.
     pub fn stop(&self, http: &Downloader, failed: &Server, next: Option<&Server>) -> Option<Fault> {
-        let is_dead_mirror = matches!(self.kind, Kind::Down | Kind::Missing) && !failed.has_credentials(http);
+        let is_dead_mirror =
+            matches!(self.kind, Kind::Down | Kind::Missing) && !failed.has_credentials(http);
         if is_dead_mirror && !next.is_some_and(Server::is_public) {
             return None;
         }

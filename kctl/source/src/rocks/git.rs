@@ -28,12 +28,24 @@ pub struct Repository {
 impl Repository {
     /// `None` if the URL is not that of a git repository.
     pub fn parse(url: &str) -> Option<Self> {
-        let (scheme, rest) =
-            SCHEMES.iter().find_map(|(prefix, scheme)| Some((*scheme, url.strip_prefix(prefix)?)))?;
+        let (scheme, rest) = SCHEMES
+            .iter()
+            .find_map(|(prefix, scheme)| Some((*scheme, url.strip_prefix(prefix)?)))?;
         // `git+ssh://git@host:user/repo` is the short form of scp.
-        let after_colon = rest.split('/').next()?.rsplit_once(':').map(|(_, after)| after);
-        let is_short = scheme == "ssh://" && after_colon.is_some_and(|after| after.parse::<u16>().is_err());
-        Some(Self { url: if is_short { rest.to_owned() } else { format!("{scheme}{rest}") } })
+        let after_colon = rest
+            .split('/')
+            .next()?
+            .rsplit_once(':')
+            .map(|(_, after)| after);
+        let is_short =
+            scheme == "ssh://" && after_colon.is_some_and(|after| after.parse::<u16>().is_err());
+        Some(Self {
+            url: if is_short {
+                rest.to_owned()
+            } else {
+                format!("{scheme}{rest}")
+            },
+        })
     }
 
     pub fn is_local(&self) -> bool {
@@ -42,8 +54,10 @@ impl Repository {
 
     /// The URL without a password.
     pub fn shown(&self) -> String {
-        download::url(&self.url)
-            .map_or_else(|| self.url.escape_debug().to_string(), |url| download::shown(&url))
+        download::url(&self.url).map_or_else(
+            || self.url.escape_debug().to_string(),
+            |url| download::shown(&url),
+        )
     }
 
     /// Returns the commit, and its files below the directory that LuaRocks expects. If the server no longer has the `locked`
@@ -60,7 +74,8 @@ impl Repository {
         git(&["remote", "add", "--", "origin", &self.url]).await?;
 
         let reference = reference.unwrap_or("HEAD");
-        let shallow = async |what| git(&["fetch", "--quiet", "--depth=1", "--", "origin", what]).await;
+        let shallow =
+            async |what| git(&["fetch", "--quiet", "--depth=1", "--", "origin", what]).await;
         let has_locked = match locked {
             Some(commit) => shallow(commit).await.is_ok(),
             None => false,
@@ -75,16 +90,29 @@ impl Repository {
 
         git(&["checkout", "--quiet", "--detach", "FETCH_HEAD"]).await?;
         if folder.path().join(".gitmodules").exists()
-            && let Err(why) = git(&["submodule", "--quiet", "update", "--init", "--recursive"]).await
+            && let Err(why) =
+                git(&["submodule", "--quiet", "update", "--init", "--recursive"]).await
         {
             host.skipped(&format!("the submodules of {}: {why}", self.shown()));
         }
 
-        let name = self.url.trim_end_matches('/').rsplit(['/', ':']).next().unwrap_or_default();
+        let name = self
+            .url
+            .trim_end_matches('/')
+            .rsplit(['/', ':'])
+            .next()
+            .unwrap_or_default();
         let name = Some(name.trim_end_matches(".git")).filter(|name| kctl_rocks::is_name(name));
         let (mut files, mut left) = (Files::new(), MAX_COMPRESSED);
         let root = folder.path().canonicalize().map_err(|e| e.to_string())?;
-        collect(&root, &root, name.unwrap_or("sources"), &mut files, &mut left).map_err(|e| e.to_string())?;
+        collect(
+            &root,
+            &root,
+            name.unwrap_or("sources"),
+            &mut files,
+            &mut left,
+        )
+        .map_err(|e| e.to_string())?;
         files.sort();
         Ok((git(&["rev-parse", "HEAD"]).await?, files))
     }
@@ -93,22 +121,54 @@ impl Repository {
     async fn git(&self, directory: &Path, args: &[&str]) -> Result<String, String> {
         let mut command = Command::new("git");
         // The files must be the same on every machine, and no hook may run.
-        command.args(["-c", "core.autocrlf=false", "-c", "core.hooksPath=/dev/null"]).args(args);
-        command.env("GIT_ALLOW_PROTOCOL", if self.is_local() { "https:file" } else { "https:http:git:ssh" });
+        command
+            .args([
+                "-c",
+                "core.autocrlf=false",
+                "-c",
+                "core.hooksPath=/dev/null",
+            ])
+            .args(args);
+        command.env(
+            "GIT_ALLOW_PROTOCOL",
+            if self.is_local() {
+                "https:file"
+            } else {
+                "https:http:git:ssh"
+            },
+        );
         // Inside a hook, these variables name the user's own repository.
-        for variable in
-            ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_COMMON_DIR"]
-        {
+        for variable in [
+            "GIT_DIR",
+            "GIT_WORK_TREE",
+            "GIT_INDEX_FILE",
+            "GIT_OBJECT_DIRECTORY",
+            "GIT_COMMON_DIR",
+        ] {
             command.env_remove(variable);
         }
         command.env("GIT_TERMINAL_PROMPT", "0").env("LC_ALL", "C");
-        command.current_dir(directory).stdin(Stdio::null()).kill_on_drop(true);
+        command
+            .current_dir(directory)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
 
         let output = tokio::time::timeout(download::TIMEOUT, command.output()).await;
-        let output =
-            output.map_err(|_| "git did not finish in time")?.map_err(|e| format!("cannot run git: {e}"))?;
-        let first_line = |bytes| String::from_utf8_lossy(bytes).lines().next().unwrap_or_default().to_owned();
-        if output.status.success() { Ok(first_line(&output.stdout)) } else { Err(first_line(&output.stderr)) }
+        let output = output
+            .map_err(|_| "git did not finish in time")?
+            .map_err(|e| format!("cannot run git: {e}"))?;
+        let first_line = |bytes| {
+            String::from_utf8_lossy(bytes)
+                .lines()
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        if output.status.success() {
+            Ok(first_line(&output.stdout))
+        } else {
+            Err(first_line(&output.stderr))
+        }
     }
 }
 
@@ -122,7 +182,12 @@ fn collect(
 ) -> std::io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        let Some(name) = entry.file_name().into_string().ok().filter(|name| !name.starts_with('.')) else {
+        let Some(name) = entry
+            .file_name()
+            .into_string()
+            .ok()
+            .filter(|name| !name.starts_with('.'))
+        else {
             continue;
         };
         let Some(real) = entry

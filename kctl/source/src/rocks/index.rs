@@ -24,22 +24,39 @@ impl Index {
         if let (Some(_), Err(failure)) = (&server.namespace, &read)
             && server.lacks(http, failure).await
         {
-            read = server.of_user(None).manifest(http, &MANIFESTS).await.map(|_| Manifest::default());
+            read = server
+                .of_user(None)
+                .manifest(http, &MANIFESTS)
+                .await
+                .map(|_| Manifest::default());
         }
 
         match read {
-            Ok(manifest) => Self { manifest: Some(manifest), ..Self::default() },
+            Ok(manifest) => Self {
+                manifest: Some(manifest),
+                ..Self::default()
+            },
             Err(mut failure) => {
                 if failure.kind == Kind::Missing {
-                    failure.kind = if server.is_gone() { Kind::Down } else { Kind::Refused };
+                    failure.kind = if server.is_gone() {
+                        Kind::Down
+                    } else {
+                        Kind::Refused
+                    };
                 }
-                Self { failure: Some(failure), ..Self::default() }
+                Self {
+                    failure: Some(failure),
+                    ..Self::default()
+                }
             }
         }
     }
 
     pub fn has(&self, wanted: &Requirement) -> bool {
-        let mut files = self.manifest.iter().flat_map(|manifest| manifest.files(&wanted.name));
+        let mut files = self
+            .manifest
+            .iter()
+            .flat_map(|manifest| manifest.files(&wanted.name));
         files.any(|file| wanted.admits(&file.version))
     }
 
@@ -56,7 +73,10 @@ impl Index {
         if self.failure.is_some() {
             return;
         }
-        match (self.unlisted(server, http, wanted).await, &mut self.manifest) {
+        match (
+            self.unlisted(server, http, wanted).await,
+            &mut self.manifest,
+        ) {
             (Ok(files), Some(manifest)) => files.iter().for_each(|file| manifest.add(file)),
             (found, _) => self.failure = found.err(),
         }
@@ -74,10 +94,16 @@ impl Index {
                 read => read?,
             });
         }
-        let listed = self.unfiltered.iter().flat_map(|all| all.files(&wanted.name));
+        let listed = self
+            .unfiltered
+            .iter()
+            .flat_map(|all| all.files(&wanted.name));
         let listed: Vec<RockFile> = listed.filter(|file| wanted.admits(&file.version)).collect();
 
-        let Some(version) = wanted.version().filter(|v| v.revision().is_some() && listed.is_empty()) else {
+        let Some(version) = wanted
+            .version()
+            .filter(|v| v.revision().is_some() && listed.is_empty())
+        else {
             return Ok(listed);
         };
         for file in RockFile::guesses(&wanted.name, version) {

@@ -51,7 +51,15 @@ impl Rockspec<'_> {
             let sha256 = Digest::of(&archive);
             let rock = self.pack(vec![(name, archive)])?;
             let rock_sha256 = Digest::of(&rock);
-            return Ok((rock, LockedSource { url, commit: None, sha256, rock_sha256 }));
+            return Ok((
+                rock,
+                LockedSource {
+                    url,
+                    commit: None,
+                    sha256,
+                    rock_sha256,
+                },
+            ));
         };
 
         if repository.is_local() {
@@ -59,11 +67,21 @@ impl Rockspec<'_> {
         }
         let url = repository.shown();
         self.host.fetching(&url);
-        let checkout = repository.check_out(self.source.reference.as_deref(), commit, self.host).await;
+        let checkout = repository
+            .check_out(self.source.reference.as_deref(), commit, self.host)
+            .await;
         let (commit, files) = checkout.map_err(|why| self.failed(&format!("{url}: {why}")))?;
         let rock = self.pack(files)?;
         let sha256 = Digest::of(&rock);
-        Ok((rock, LockedSource { url, commit: Some(commit), sha256, rock_sha256: sha256 }))
+        Ok((
+            rock,
+            LockedSource {
+                url,
+                commit: Some(commit),
+                sha256,
+                rock_sha256: sha256,
+            },
+        ))
     }
 
     /// The URL as it may be shown, and the content.
@@ -72,7 +90,11 @@ impl Rockspec<'_> {
         if let Some(url) = download::url(text) {
             self.host.fetching(&download::shown(&url));
             let answer = http.file(&url, limit).await.map_err(|fault| {
-                let hint = if url.path().ends_with(".git") { self.cure(&url) } else { fault.hint };
+                let hint = if url.path().ends_with(".git") {
+                    self.cure(&url)
+                } else {
+                    fault.hint
+                };
                 Fault::new(fault.code, format!("{}: {}", self.file, fault.message)).hint(hint)
             })?;
             if server::is_page(&answer) {
@@ -84,7 +106,10 @@ impl Rockspec<'_> {
         }
 
         let path = text.strip_prefix("file://").unwrap_or(text);
-        if path.is_empty() || path.contains("://") || !ENDINGS.iter().any(|ending| path.ends_with(ending)) {
+        if path.is_empty()
+            || path.contains("://")
+            || !ENDINGS.iter().any(|ending| path.ends_with(ending))
+        {
             return Err(self.failed(&format!("kctl cannot follow source.url {text:?}")));
         }
         let bytes = match self.server.path() {
@@ -92,7 +117,10 @@ impl Rockspec<'_> {
             None if kctl_rocks::is_name(path) => self.server.file(http, path, limit).await,
             _ => server::read(&self.local_directory()?.join(path), limit),
         };
-        Ok((text.clone(), bytes.map_err(|failure| self.failed(&Fault::from(failure).message))?))
+        Ok((
+            text.clone(),
+            bytes.map_err(|failure| self.failed(&Fault::from(failure).message))?,
+        ))
     }
 
     /// What to do about a `source.url` that leads to no file.
@@ -111,26 +139,41 @@ impl Rockspec<'_> {
 
     /// Only a rockspec on this machine may name files on this machine.
     fn local_directory(&self) -> Result<PathBuf, Fault> {
-        self.server
-            .path()
-            .ok_or_else(|| self.failed("it comes from a server, but its source.url is a local file"))
+        self.server.path().ok_or_else(|| {
+            self.failed("it comes from a server, but its source.url is a local file")
+        })
     }
 
     fn check_md5(&self, url: &str, archive: &[u8]) -> Result<(), Fault> {
         let found = rock::md5(archive);
-        let Some(wanted) = self.source.md5.as_ref().filter(|md5| !md5.eq_ignore_ascii_case(&found)) else {
+        let Some(wanted) = self
+            .source
+            .md5
+            .as_ref()
+            .filter(|md5| !md5.eq_ignore_ascii_case(&found))
+        else {
             return Ok(());
         };
-        let message =
-            format!("{url} has the MD5 {found}, but {} names {wanted:?}; nothing was changed", self.file);
+        let message = format!(
+            "{url} has the MD5 {found}, but {} names {wanted:?}; nothing was changed",
+            self.file
+        );
         Err(Fault::new(Code::SHA256_MISMATCH, message)
             .hint("ask the rock's publisher why the archive has changed"))
     }
 
     /// The name under which LuaRocks looks for the archive in a source rock.
     fn archive_name(&self) -> String {
-        let path = self.source.file.as_deref().unwrap_or(&self.source.url).split(['?', '#']).next();
-        let name = path.and_then(|path| path.rsplit('/').next()).filter(|name| !name.starts_with('.'));
+        let path = self
+            .source
+            .file
+            .as_deref()
+            .unwrap_or(&self.source.url)
+            .split(['?', '#'])
+            .next();
+        let name = path
+            .and_then(|path| path.rsplit('/').next())
+            .filter(|name| !name.starts_with('.'));
         let name = name.filter(|name| ENDINGS.iter().any(|ending| name.ends_with(ending)));
         name.unwrap_or("sources.tar.gz").to_owned()
     }

@@ -35,7 +35,11 @@ enum Location {
 
 impl Server {
     fn new(label: String, location: Location) -> Self {
-        Self { label, namespace: None, location }
+        Self {
+            label,
+            namespace: None,
+            location,
+        }
     }
 
     /// Reads a URL, or a path relative to `directory`.
@@ -58,27 +62,41 @@ impl Server {
             }
             let decoded = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
             let path = Some(directory.join(path)).filter(|path| path.exists());
-            return Ok(Self::directory(&path.unwrap_or_else(|| directory.join(&*decoded))));
+            return Ok(Self::directory(
+                &path.unwrap_or_else(|| directory.join(&*decoded)),
+            ));
         };
 
         let label = download::shown(&url).trim_end_matches('/').to_owned();
         if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
-            let message = format!("the URL of the rocks server {label} has a user, a password or a query");
-            return Err(Fault::new(Code::ADDRESS_INVALID, message).hint(download::credentials_hint(&url)));
+            let message =
+                format!("the URL of the rocks server {label} has a user, a password or a query");
+            return Err(
+                Fault::new(Code::ADDRESS_INVALID, message).hint(download::credentials_hint(&url))
+            );
         }
         url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
         Ok(Self::new(label, Location::Http(url)))
     }
 
     pub fn directory(path: &Path) -> Self {
-        let path: PathBuf = std::path::absolute(path).unwrap_or_else(|_| path.into()).components().collect();
-        Self::new(format!("file://{}", path.display()), Location::Directory(path))
+        let path: PathBuf = std::path::absolute(path)
+            .unwrap_or_else(|_| path.into())
+            .components()
+            .collect();
+        Self::new(
+            format!("file://{}", path.display()),
+            Location::Directory(path),
+        )
     }
 
     /// The directory that holds the file at `url`.
     pub fn around(url: &Url) -> Self {
         let base = url.join(".").unwrap_or_else(|_| url.clone());
-        Self::new(download::shown(&base).trim_end_matches('/').to_owned(), Location::Http(base))
+        Self::new(
+            download::shown(&base).trim_end_matches('/').to_owned(),
+            Location::Http(base),
+        )
     }
 
     pub fn bundle(file: String, directory: PathBuf) -> Self {
@@ -91,12 +109,17 @@ impl Server {
 
     #[must_use]
     pub fn of_user(&self, namespace: Option<&str>) -> Self {
-        Self { namespace: namespace.map(str::to_owned), ..self.clone() }
+        Self {
+            namespace: namespace.map(str::to_owned),
+            ..self.clone()
+        }
     }
 
     /// Whether it is luarocks.org, where anyone can publish any free name.
     pub fn is_public(&self) -> bool {
-        let Location::Http(url) = &self.location else { return false };
+        let Location::Http(url) = &self.location else {
+            return false;
+        };
         let host = url.host_str().unwrap_or_default().trim_end_matches('.');
         host == "luarocks.org" || host.ends_with(".luarocks.org")
     }
@@ -112,7 +135,9 @@ impl Server {
 
     /// The label with the directory of the namespace.
     pub fn address(&self) -> String {
-        format!("{}/{}", self.label, self.below("")).trim_end_matches('/').to_owned()
+        format!("{}/{}", self.label, self.below(""))
+            .trim_end_matches('/')
+            .to_owned()
     }
 
     /// The directory with the files; `None` for a server behind HTTP.
@@ -126,7 +151,10 @@ impl Server {
     /// The path of a file, relative to the server. kctl reads only the top of a bundle, which has all its rocks.
     fn below(&self, name: &str) -> String {
         let user = self.namespace.as_ref().filter(|_| !self.is_bundle());
-        user.map_or_else(|| name.to_owned(), |user| format!("manifests/{user}/{name}"))
+        user.map_or_else(
+            || name.to_owned(),
+            |user| format!("manifests/{user}/{name}"),
+        )
     }
 
     /// The first of these manifests that the server has.
@@ -163,11 +191,17 @@ impl Server {
         };
 
         let copy = cache::read(&url);
-        let conditions = copy.as_ref().map(|copy| copy.conditions.clone()).unwrap_or_default();
+        let conditions = copy
+            .as_ref()
+            .map(|copy| copy.conditions.clone())
+            .unwrap_or_default();
         let mut answer = http.get(&url, conditions, MAX_MANIFEST).await?;
         if answer.status == StatusCode::NOT_MODIFIED {
             // After a redirect, a login page may have confirmed the copy.
-            match copy.filter(|_| answer.url == url).map(|copy| Manifest::parse(&copy.body)) {
+            match copy
+                .filter(|_| answer.url == url)
+                .map(|copy| Manifest::parse(&copy.body))
+            {
                 Some(Ok(manifest)) => return Ok(manifest),
                 _ => answer = http.get(&url, HeaderMap::new(), MAX_MANIFEST).await?,
             }
@@ -182,7 +216,12 @@ impl Server {
         Ok(manifest)
     }
 
-    pub async fn file(&self, http: &Downloader, name: &str, limit: u64) -> Result<Vec<u8>, Failure> {
+    pub async fn file(
+        &self,
+        http: &Downloader,
+        name: &str,
+        limit: u64,
+    ) -> Result<Vec<u8>, Failure> {
         let url = match &self.location {
             Location::Directory(path) | Location::Bundle(path) => {
                 return read(&path.join(self.below(name)), limit);
@@ -240,7 +279,11 @@ pub(super) fn read(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
         Ok(_) => Ok(bytes),
         Err(e) => {
             let fault = Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()));
-            let kind = if e.kind() == std::io::ErrorKind::NotFound { Kind::Missing } else { Kind::Refused };
+            let kind = if e.kind() == std::io::ErrorKind::NotFound {
+                Kind::Missing
+            } else {
+                Kind::Refused
+            };
             Err(kind.of(fault.hint("check that it exists and that you may read it")))
         }
     }
@@ -259,18 +302,28 @@ fn success(url: &Url, answer: &Answer) -> Result<(), Failure> {
 
 /// No file of a rocks server begins like HTML.
 pub(super) fn is_page(answer: &Answer) -> bool {
-    let body = answer.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&answer.body);
+    let body = answer
+        .body
+        .strip_prefix("\u{feff}".as_bytes())
+        .unwrap_or(&answer.body);
     body.trim_ascii_start().starts_with(b"<")
 }
 
 /// A page behind a redirect asks for a login.
 fn page(url: &Url, answer: &Answer) -> Kind {
-    if answer.url == *url { Kind::Unclear } else { Kind::Refused }
+    if answer.url == *url {
+        Kind::Unclear
+    } else {
+        Kind::Refused
+    }
 }
 
 pub(super) fn page_text(url: &Url, answer: &Answer) -> String {
     match answer.url == *url {
         true => "the server answers with a web page".into(),
-        false => format!("the server redirects to the web page {}", download::shown(&answer.url)),
+        false => format!(
+            "the server redirects to the web page {}",
+            download::shown(&answer.url)
+        ),
     }
 }

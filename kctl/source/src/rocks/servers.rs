@@ -94,15 +94,28 @@ impl Servers {
     /// # Errors
     /// `CONFIG_INVALID`, `ADDRESS_INVALID`.
     pub fn open(named: &[String], host: &'static dyn Host) -> Result<Self, Fault> {
-        let Config { servers, credentials, directory, unreadable } = host.config()?;
+        let Config {
+            servers,
+            credentials,
+            directory,
+            unreadable,
+        } = host.config()?;
         let credential = |(server, file): (&String, &PathBuf)| {
             let url = download::url(server).or_else(|| download::url(&format!("https://{server}")));
             let invalid = || {
-                Fault::new(Code::CONFIG_INVALID, "a key of [rocks.credentials] is not the URL of a server")
+                Fault::new(
+                    Code::CONFIG_INVALID,
+                    "a key of [rocks.credentials] is not the URL of a server",
+                )
             };
             Ok((url.ok_or_else(invalid)?, directory.join(file)))
         };
-        let credentials = Credentials(credentials.iter().map(credential).collect::<Result<_, Fault>>()?);
+        let credentials = Credentials(
+            credentials
+                .iter()
+                .map(credential)
+                .collect::<Result<_, Fault>>()?,
+        );
 
         let (choice, list) = match (named, &servers[..]) {
             ([], []) => (Choice::Default, vec![Server::parse(PUBLIC, &directory)?]),
@@ -110,7 +123,15 @@ impl Servers {
             (given, _) => (Choice::CommandLine, parse_all(given, Path::new(""))?),
         };
         let (http, list) = (Downloader::new(credentials), distinct(list));
-        Ok(Self { host, http, unreadable, list, choice, homes: BTreeMap::new(), indexes: BTreeMap::new() })
+        Ok(Self {
+            host,
+            http,
+            unreadable,
+            list,
+            choice,
+            homes: BTreeMap::new(),
+            indexes: BTreeMap::new(),
+        })
     }
 
     /// Whether the user chose the servers.
@@ -136,8 +157,12 @@ impl Servers {
     /// # Errors
     /// `ADDRESS_INVALID`.
     pub fn remember(&mut self, origin: &RockOrigin) -> Result<(), Fault> {
-        let Requirement { name, namespace, .. } = Requirement::any(&origin.rock);
-        let server = (!self.is_from_command_line()).then(|| server_of(origin)).transpose()?;
+        let Requirement {
+            name, namespace, ..
+        } = Requirement::any(&origin.rock);
+        let server = (!self.is_from_command_line())
+            .then(|| server_of(origin))
+            .transpose()?;
         self.homes.entry(name).or_insert(Home { namespace, server });
         Ok(())
     }
@@ -156,9 +181,16 @@ impl Servers {
     /// # Errors
     /// `ADDRESS_INVALID`.
     pub fn follow(&mut self, own: &RockOrigin, libraries: &[RockOrigin]) -> Result<(), Fault> {
-        let mut list = if self.is_named() { self.list.clone() } else { Vec::new() };
+        let mut list = if self.is_named() {
+            self.list.clone()
+        } else {
+            Vec::new()
+        };
         let first = server_of(own)?;
-        let is_listed = list.iter().take_while(|server| !server.is_public()).any(|server| *server == first);
+        let is_listed = list
+            .iter()
+            .take_while(|server| !server.is_public())
+            .any(|server| *server == first);
         if !first.is_public() && !is_listed {
             list.insert(0, first);
         }
@@ -181,9 +213,16 @@ impl Servers {
     /// The servers to ask for a rock, each with the rock's namespace.
     fn route(&self, wanted: &Requirement) -> Vec<Server> {
         let home = self.home(wanted);
-        let namespace = home.map_or(&wanted.namespace, |home| &home.namespace).as_deref();
-        let servers = home.and_then(|home| home.server.as_ref()).map_or(&self.list[..], std::slice::from_ref);
-        servers.iter().map(|server| server.of_user(namespace)).collect()
+        let namespace = home
+            .map_or(&wanted.namespace, |home| &home.namespace)
+            .as_deref();
+        let servers = home
+            .and_then(|home| home.server.as_ref())
+            .map_or(&self.list[..], std::slice::from_ref);
+        servers
+            .iter()
+            .map(|server| server.of_user(namespace))
+            .collect()
     }
 
     fn reach(&self, wanted: &Requirement) -> Reach<'_> {
@@ -192,14 +231,29 @@ impl Servers {
         loop {
             let next = route.next();
             let mut failures = reach.failures.iter();
-            reach.stop =
-                failures.find_map(|(failed, failure)| failure.stop(&self.http, failed, next.as_ref()));
-            let Some(server) = next.filter(|_| reach.stop.is_none()) else { return reach };
-            let Some(index) = self.indexes.get(&server.address()) else {
-                return Reach { unread: Some(server), ..reach };
+            reach.stop = failures
+                .find_map(|(failed, failure)| failure.stop(&self.http, failed, next.as_ref()));
+            let Some(server) = next.filter(|_| reach.stop.is_none()) else {
+                return reach;
             };
-            reach.manifests.extend(index.manifest.iter().map(|manifest| (server.clone(), manifest)));
-            reach.failures.extend(index.failure.iter().map(|failure| (server.clone(), failure)));
+            let Some(index) = self.indexes.get(&server.address()) else {
+                return Reach {
+                    unread: Some(server),
+                    ..reach
+                };
+            };
+            reach.manifests.extend(
+                index
+                    .manifest
+                    .iter()
+                    .map(|manifest| (server.clone(), manifest)),
+            );
+            reach.failures.extend(
+                index
+                    .failure
+                    .iter()
+                    .map(|failure| (server.clone(), failure)),
+            );
         }
     }
 
@@ -215,7 +269,10 @@ impl Servers {
         }
 
         let reach = self.reach(wanted);
-        let first = reach.failures.first().map(|(_, failure)| failure.fault.clone());
+        let first = reach
+            .failures
+            .first()
+            .map(|(_, failure)| failure.fault.clone());
         match reach.stop.or(first) {
             Some(fault) if reach.manifests.is_empty() => Err(self.with_home(wanted, fault)),
             _ => Ok(()),
@@ -224,7 +281,10 @@ impl Servers {
 
     fn report(&mut self, wanted: &Requirement) {
         for server in self.route(wanted) {
-            self.indexes.get_mut(&server.address()).into_iter().for_each(|index| index.report(self.host));
+            self.indexes
+                .get_mut(&server.address())
+                .into_iter()
+                .for_each(|index| index.report(self.host));
         }
     }
 
@@ -239,12 +299,18 @@ impl Servers {
 
     /// The error of a server that has failed.
     pub fn down(&self) -> Option<&Fault> {
-        self.indexes.values().find_map(|index| Some(&index.failure.as_ref()?.fault))
+        self.indexes
+            .values()
+            .find_map(|index| Some(&index.failure.as_ref()?.fault))
     }
 
     /// The names of all rocks in the namespace of `wanted`.
     pub fn names(&self, wanted: &Requirement) -> BTreeSet<&str> {
-        self.reach(wanted).manifests.into_iter().flat_map(|(_, manifest)| manifest.names()).collect()
+        self.reach(wanted)
+            .manifests
+            .into_iter()
+            .flat_map(|(_, manifest)| manifest.names())
+            .collect()
     }
 
     /// The files of a rock in the loaded manifests, the preferred one first: by server, releases before pre-releases, then the
@@ -252,18 +318,30 @@ impl Servers {
     pub fn offers(&self, wanted: &Requirement) -> Vec<Offer> {
         let of_server = |(server, manifest): (Server, &Manifest)| {
             let mut files = manifest.files(&wanted.name);
-            files.sort_by_key(|file| (file.version.is_development(), file.version.is_pre_release()));
-            files.into_iter().map(move |file| Offer { server: server.clone(), file })
+            files
+                .sort_by_key(|file| (file.version.is_development(), file.version.is_pre_release()));
+            files.into_iter().map(move |file| Offer {
+                server: server.clone(),
+                file,
+            })
         };
-        self.reach(wanted).manifests.into_iter().flat_map(of_server).collect()
+        self.reach(wanted)
+            .manifests
+            .into_iter()
+            .flat_map(of_server)
+            .collect()
     }
 
     /// The rocks in the namespace of `part` whose names contain its name.
     pub async fn search(&mut self, part: &Requirement) -> Result<Vec<Requirement>, Fault> {
         self.load(part).await?;
-        let names = self.names(part).into_iter().filter(|name| name.contains(&part.name));
-        let found: Vec<Requirement> =
-            names.map(|name| Requirement::any(&full_name(part.namespace.as_deref(), name))).collect();
+        let names = self
+            .names(part)
+            .into_iter()
+            .filter(|name| name.contains(&part.name));
+        let found: Vec<Requirement> = names
+            .map(|name| Requirement::any(&full_name(part.namespace.as_deref(), name)))
+            .collect();
         if let Some(fault) = self.reach(part).stop.filter(|_| found.is_empty()) {
             return Err(fault);
         }
@@ -289,8 +367,16 @@ impl Servers {
     async fn look(&mut self, wanted: &Requirement, everywhere: bool) -> Result<(), Fault> {
         self.load(wanted).await?;
         for server in self.route(wanted) {
-            let is_reached = self.reach(wanted).manifests.iter().any(|(reached, _)| *reached == server);
-            let Some(index) = self.indexes.get_mut(&server.address()).filter(|_| is_reached) else {
+            let is_reached = self
+                .reach(wanted)
+                .manifests
+                .iter()
+                .any(|(reached, _)| *reached == server);
+            let Some(index) = self
+                .indexes
+                .get_mut(&server.address())
+                .filter(|_| is_reached)
+            else {
                 continue;
             };
             if everywhere || !index.has(wanted) {
@@ -305,7 +391,10 @@ impl Servers {
 
     fn found(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
         let offers = self.offers(wanted);
-        if self.reach(wanted).stop.is_some() && !offers.iter().any(|offer| wanted.admits(&offer.file.version))
+        if self.reach(wanted).stop.is_some()
+            && !offers
+                .iter()
+                .any(|offer| wanted.admits(&offer.file.version))
         {
             return Err(self.not_found(wanted));
         }
@@ -335,37 +424,67 @@ impl Servers {
         if !self.is_named() {
             return Ok(None);
         }
-        let usual =
-            ["kong-plugin-", "", "kong-"].map(|prefix| Requirement::any(&format!("{prefix}{plugin}")));
+        let usual = ["kong-plugin-", "", "kong-"]
+            .map(|prefix| Requirement::any(&format!("{prefix}{plugin}")));
         let mut offers = Vec::new();
         for wanted in &usual {
             self.look(wanted, false).await?;
         }
-        usual.iter().for_each(|wanted| offers.extend(self.offers(wanted)));
-        offers.retain(|offer| !is_installed || self.is_from_command_line() || !offer.server.is_public());
+        usual
+            .iter()
+            .for_each(|wanted| offers.extend(self.offers(wanted)));
+        offers.retain(|offer| {
+            !is_installed || self.is_from_command_line() || !offer.server.is_public()
+        });
 
-        let place = |offer: &&Offer| self.list.iter().position(|server| server.label == offer.server.label);
+        let place = |offer: &&Offer| {
+            self.list
+                .iter()
+                .position(|server| server.label == offer.server.label)
+        };
         let Some(offer) = offers.iter().min_by_key(place) else {
-            return self.reach(&usual[0]).stop.or_else(|| self.down().cloned()).map_or(Ok(None), Err);
+            return self
+                .reach(&usual[0])
+                .stop
+                .or_else(|| self.down().cloned())
+                .map_or(Ok(None), Err);
         };
         let version = offer.file.version.to_string();
-        Ok(Some(RockOrigin { rock: offer.rock(), version, server: offer.server.label.clone() }))
+        Ok(Some(RockOrigin {
+            rock: offer.rock(),
+            version,
+            server: offer.server.label.clone(),
+        }))
     }
 
     pub fn not_found(&self, wanted: &Requirement) -> Fault {
         let (name, reach) = (wanted.full_name(), self.reach(wanted));
-        let rock = wanted.version().map_or_else(|| name.clone(), |version| format!("{name} {version}"));
-        let asked: Vec<String> = reach.manifests.iter().map(|(server, _)| server.address()).collect();
+        let rock = wanted
+            .version()
+            .map_or_else(|| name.clone(), |version| format!("{name} {version}"));
+        let asked: Vec<String> = reach
+            .manifests
+            .iter()
+            .map(|(server, _)| server.address())
+            .collect();
         let missing = format!("{rock} is not on {}", asked.join(" or "));
 
-        let mut versions: Vec<String> =
-            self.offers(wanted).iter().map(|offer| offer.file.version.to_string()).collect();
+        let mut versions: Vec<String> = self
+            .offers(wanted)
+            .iter()
+            .map(|offer| offer.file.version.to_string())
+            .collect();
         versions.dedup();
         versions.truncate(8);
         let near = Manifest::near(self.names(wanted).into_iter(), &wanted.name).into_iter();
-        let near: Vec<String> = near.map(|near| full_name(wanted.namespace.as_deref(), near)).collect();
+        let near: Vec<String> = near
+            .map(|near| full_name(wanted.namespace.as_deref(), near))
+            .collect();
         let (message, hint) = match (&versions[..], &near[..]) {
-            ([], []) => (missing, format!("kctl plugin search WORD; for a directory write ./{name}")),
+            ([], []) => (
+                missing,
+                format!("kctl plugin search WORD; for a directory write ./{name}"),
+            ),
             ([], near) => (missing, format!("did you mean {}?", near.join(" or "))),
             (versions, _) => (
                 format!("{missing}; there are {}", versions.join(", ")),
@@ -373,7 +492,12 @@ impl Servers {
             ),
         };
 
-        let and = |fault: &Fault| Fault::new(fault.code.clone(), format!("{message}; and {}", fault.message));
+        let and = |fault: &Fault| {
+            Fault::new(
+                fault.code.clone(),
+                format!("{message}; and {}", fault.message),
+            )
+        };
         let fault = match (&reach.stop, reach.failures.first()) {
             (Some(stop), _) => and(stop).hint(stop.hint.clone()),
             (None, Some((_, down))) => and(&down.fault).hint(hint),
@@ -385,10 +509,14 @@ impl Servers {
     /// Downloads the first file of a version that arrives: another file of the same server, or that of a mirror.
     pub async fn download(&self, wanted: &Requirement) -> Result<(Offer, Vec<u8>), Fault> {
         let mut failures: Vec<(Server, Failure)> = Vec::new();
-        for offer in
-            self.offers(wanted).into_iter().filter(|offer| Some(&offer.file.version) == wanted.version())
+        for offer in self
+            .offers(wanted)
+            .into_iter()
+            .filter(|offer| Some(&offer.file.version) == wanted.version())
         {
-            let mut others = failures.iter().filter(|(failed, _)| *failed != offer.server);
+            let mut others = failures
+                .iter()
+                .filter(|(failed, _)| *failed != offer.server);
             if let Some(stop) =
                 others.find_map(|(failed, why)| why.stop(&self.http, failed, Some(&offer.server)))
             {
@@ -398,16 +526,23 @@ impl Servers {
             let name = offer.file.to_string();
             match offer.server.file(&self.http, &name, MAX_COMPRESSED).await {
                 Ok(bytes) => {
-                    failures.iter().for_each(|(_, failure)| self.host.skipped(&failure.fault.message));
+                    failures
+                        .iter()
+                        .for_each(|(_, failure)| self.host.skipped(&failure.fault.message));
                     return Ok((offer, bytes));
                 }
-                Err(Failure { kind: Kind::Unclear | Kind::Refused, fault }) => return Err(fault),
+                Err(Failure {
+                    kind: Kind::Unclear | Kind::Refused,
+                    fault,
+                }) => return Err(fault),
                 Err(failure) => failures.push((offer.server, failure)),
             }
         }
         let first = failures.into_iter().next();
-        Err(first
-            .map_or_else(|| self.not_found(wanted), |(_, failure)| self.with_home(wanted, failure.fault)))
+        Err(first.map_or_else(
+            || self.not_found(wanted),
+            |(_, failure)| self.with_home(wanted, failure.fault),
+        ))
     }
 }
 
@@ -420,9 +555,15 @@ fn server_of(origin: &RockOrigin) -> Result<Server, Fault> {
 
 fn distinct(servers: Vec<Server>) -> Vec<Server> {
     let mut seen = BTreeSet::new();
-    servers.into_iter().filter(|server| seen.insert(server.label.clone())).collect()
+    servers
+        .into_iter()
+        .filter(|server| seen.insert(server.label.clone()))
+        .collect()
 }
 
 fn parse_all(texts: &[String], directory: &Path) -> Result<Vec<Server>, Fault> {
-    texts.iter().map(|text| Server::parse(text, directory)).collect()
+    texts
+        .iter()
+        .map(|text| Server::parse(text, directory))
+        .collect()
 }

@@ -3,7 +3,9 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use kctl_control_plane::backup::{Manifest, read, restore::RestoreOptions, restore::restore as make};
+use kctl_control_plane::backup::{
+    Manifest, read, restore::RestoreOptions, restore::restore as make,
+};
 use kctl_control_plane::config::Config;
 use kctl_net::file;
 use kctl_shared::codes::Code;
@@ -34,14 +36,25 @@ fn not_written(path: &Path, e: impl std::fmt::Display) -> Fault {
 /// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is always complete.
 pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
     if path.exists() && !force {
-        return Err(Fault::new(Code::BACKUP_EXISTS, format!("{} already exists", path.display()))
-            .hint("choose another name, or add --force to replace it")
-            .into());
+        return Err(Fault::new(
+            Code::BACKUP_EXISTS,
+            format!("{} already exists", path.display()),
+        )
+        .hint("choose another name, or add --force to replace it")
+        .into());
     }
     let mut part = file::beside(path, 0o600).map_err(|e| not_written(path, e))?;
-    let mut stream = ctx.client.unary(ClusterApi::backup, BackupRequest {}).await?;
-    while let Some(chunk) = stream.message().await.map_err(|s| Fault::from_status(&s).0)? {
-        part.write_all(&chunk.data).map_err(|e| not_written(path, e))?;
+    let mut stream = ctx
+        .client
+        .unary(ClusterApi::backup, BackupRequest {})
+        .await?;
+    while let Some(chunk) = stream
+        .message()
+        .await
+        .map_err(|s| Fault::from_status(&s).0)?
+    {
+        part.write_all(&chunk.data)
+            .map_err(|e| not_written(path, e))?;
     }
     let whole = read::inspect(part.path())?;
     file::commit(part, path).map_err(|e| not_written(path, e))?;
@@ -55,7 +68,11 @@ pub fn inspect(printer: &Printer, path: &Path) -> Outcome {
 
 fn tell(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome {
     let bytes = std::fs::metadata(path)?.len();
-    let told = BackupOutput { file: path.display().to_string(), bytes, manifest };
+    let told = BackupOutput {
+        file: path.display().to_string(),
+        bytes,
+        manifest,
+    };
     printer.one(&told, &format!("backup/{}", path.display()), || {
         let m = manifest;
         let mut out = format!(
@@ -82,7 +99,10 @@ pub fn restore(printer: &Printer, args: &RestoreArgs) -> Outcome {
     let config = Config::load(&args.config)?;
     let options = RestoreOptions {
         id: config.id,
-        data_dir: args.data_dir.clone().unwrap_or_else(|| config.data_dir.clone()),
+        data_dir: args
+            .data_dir
+            .clone()
+            .unwrap_or_else(|| config.data_dir.clone()),
         members: config.members()?,
         epoch: args.epoch,
     };

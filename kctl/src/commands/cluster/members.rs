@@ -20,15 +20,26 @@ const LOOK: Duration = Duration::from_millis(250);
 
 pub async fn list(ctx: &CommandContext) -> Outcome {
     let view = ctx.client.cluster().await?;
-    ctx.printer.many(&view.members, |m| format!("member/{}", m.id), |_| read::member_table(&view))
+    ctx.printer.many(
+        &view.members,
+        |m| format!("member/{}", m.id),
+        |_| read::member_table(&view),
+    )
 }
 
 pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Outcome {
-    let request = JoinRequest { address, reason: args.reason.text.clone(), dry_run: args.dry_run };
+    let request = JoinRequest {
+        address,
+        reason: args.reason.text.clone(),
+        dry_run: args.dry_run,
+    };
     let change = ctx.client.unary(ClusterApi::join, request).await?;
     let votes = |m: Option<&MemberView>| m.is_some_and(|m| m.role == MemberRole::Voter);
     let waits = |m: Option<&MemberView>| match m {
-        Some(MemberView { artifacts_missing: Some(n @ 1..), .. }) => {
+        Some(MemberView {
+            artifacts_missing: Some(n @ 1..),
+            ..
+        }) => {
             format!("it still needs {}", plural::count(n, "artifact"))
         }
         Some(m) if m.role == MemberRole::Learner => "it is receiving the log".into(),
@@ -40,13 +51,27 @@ pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Ou
 pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
     if !yes && !args.dry_run {
         consent::can_ask("removing a member")?;
-        eprintln!("Member {id} will be removed from the control plane. Its id cannot be used again.");
+        eprintln!(
+            "Member {id} will be removed from the control plane. Its id cannot be used again."
+        );
         consent::typed("the member's id", &id.to_string())?;
     }
-    let request = RemoveMemberRequest { id, reason: args.reason.text.clone(), dry_run: args.dry_run };
+    let request = RemoveMemberRequest {
+        id,
+        reason: args.reason.text.clone(),
+        dry_run: args.dry_run,
+    };
     let change = ctx.client.unary(ClusterApi::remove_member, request).await?;
     let waits = |_: Option<&MemberView>| "it is being removed".into();
-    settle(ctx, &change, &args, |m| m.is_none(), waits, "is removed; its process exits by itself").await
+    settle(
+        ctx,
+        &change,
+        &args,
+        |m| m.is_none(),
+        waits,
+        "is removed; its process exits by itself",
+    )
+    .await
 }
 
 /// Waits until the change has taken effect, and prints its progress.
@@ -59,8 +84,11 @@ async fn settle(
     done: &str,
 ) -> Outcome {
     let id = change.id;
-    let tell =
-        |text: &str| ctx.printer.one(change, &format!("member/{id}"), || format!("✔ member {id}{text}\n"));
+    let tell = |text: &str| {
+        ctx.printer.one(change, &format!("member/{id}"), || {
+            format!("✔ member {id}{text}\n")
+        })
+    };
 
     if args.dry_run {
         return tell(": the change is possible (--dry-run)");
@@ -93,8 +121,12 @@ async fn settle(
 
 pub async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {
     let request = TransferLeaderRequest { id };
-    let now = ctx.client.unary(ClusterApi::transfer_leader, request).await?;
-    ctx.printer.one(&now, &format!("member/{}", now.leader), || {
-        format!("✔ member {} leads (term {})\n", now.leader, now.term)
-    })
+    let now = ctx
+        .client
+        .unary(ClusterApi::transfer_leader, request)
+        .await?;
+    ctx.printer
+        .one(&now, &format!("member/{}", now.leader), || {
+            format!("✔ member {} leads (term {})\n", now.leader, now.term)
+        })
 }

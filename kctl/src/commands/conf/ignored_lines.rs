@@ -15,7 +15,9 @@ const CUSTOM: &str = "custom_plugins";
 
 /// Fails if Kong ignores or misreads the list of plugins.
 pub fn refuse(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
-    let Some(text) = conf.as_conf() else { return Ok(()) };
+    let Some(text) = conf.as_conf() else {
+        return Ok(());
+    };
     let path = args.conf.display();
     if let Some(list) = text.misread_list() {
         return Err(fault(list.error(), &args.conf));
@@ -48,8 +50,14 @@ pub fn refuse(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
 
 /// A warning for each line of the file that Kong ignores or misreads.
 pub fn warnings(conf: &NodeConf, key: &str) -> Vec<String> {
-    let Some(text) = conf.as_conf() else { return Vec::new() };
-    let mut warnings: Vec<String> = text.misread_list().iter().map(|list| list.error().message).collect();
+    let Some(text) = conf.as_conf() else {
+        return Vec::new();
+    };
+    let mut warnings: Vec<String> = text
+        .misread_list()
+        .iter()
+        .map(|list| list.error().message)
+        .collect();
     warnings.extend(text.ignored().iter().map(|line| {
         format!(
             "Kong ignores `{}` in line {}: {}; write `{}`",
@@ -61,7 +69,10 @@ pub fn warnings(conf: &NodeConf, key: &str) -> Vec<String> {
     }));
     warnings.extend(text.repeated().iter().map(|repeated| {
         let (key, numbers, counts) = (&repeated.key, repeated.numbers(), repeated.counts());
-        format!("`{key}` is set in lines {numbers}, and only line {counts} counts; {}", repeated.advice())
+        format!(
+            "`{key}` is set in lines {numbers}, and only line {counts} counts; {}",
+            repeated.advice()
+        )
     }));
     warnings.extend(old_list(text, key).map(|names| {
         format!("`{CUSTOM}` has no effect from Kong 1.0 on: write `{key} = {names}`, or add --kong VERSION for an older Kong")
@@ -72,12 +83,16 @@ pub fn warnings(conf: &NodeConf, key: &str) -> Vec<String> {
 /// A warning if `conf` is the file that Kong generates, where edits do not last.
 pub fn rendered(conf: &Path) -> Option<String> {
     let rendered = conf.file_name().is_some_and(|name| name == ".kong_env");
-    rendered.then(|| "Kong overwrites .kong_env from kong.conf at its next start; edit kong.conf too".into())
+    rendered.then(|| {
+        "Kong overwrites .kong_env from kong.conf at its next start; edit kong.conf too".into()
+    })
 }
 
 /// The list for `plugins` that replaces `custom_plugins`, if Kong no longer reads that key and it adds names.
 fn old_list(text: &KongConf, key: &str) -> Option<String> {
-    let custom = text.get(CUSTOM).filter(|_| key != CUSTOM && !text.reads(CUSTOM))?;
+    let custom = text
+        .get(CUSTOM)
+        .filter(|_| key != CUSTOM && !text.reads(CUSTOM))?;
     let plugins = text.get(key);
     let names = names_without_custom_plugins(plugins.as_deref(), &custom);
     let counted = plugins.as_deref().map_or(1, |list| names_meant(list).len());

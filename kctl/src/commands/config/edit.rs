@@ -14,7 +14,12 @@ use crate::fail::{CliError, Outcome};
 
 pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
     let scope = scope_of(&args.scope);
-    let ConfigScope { service, route, consumer, consumer_group } = scope.clone();
+    let ConfigScope {
+        service,
+        route,
+        consumer,
+        consumer_group,
+    } = scope.clone();
     let new = PluginConfig {
         plugin: args.plugin,
         service,
@@ -27,11 +32,19 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
     let same = |view: &ConfigView| {
         let config = view.config.as_ref()?;
         let key = |c: &PluginConfig| {
-            [&c.plugin, &c.service, &c.route, &c.consumer, &c.consumer_group].map(Clone::clone)
+            [
+                &c.plugin,
+                &c.service,
+                &c.route,
+                &c.consumer,
+                &c.consumer_group,
+            ]
+            .map(Clone::clone)
         };
         // A configuration that applies to the scope and has the same parts is the one, whether by name or by id.
         let parts = |c: &PluginConfig| key(c).map(|part| part.is_empty());
-        let applies = view.effective.is_some() && config.plugin == new.plugin && parts(config) == parts(&new);
+        let applies =
+            view.effective.is_some() && config.plugin == new.plugin && parts(config) == parts(&new);
         (applies || key(config) == key(&new)).then(|| config.clone())
     };
 
@@ -50,17 +63,22 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         } else {
             insert(&mut values, path, value.clone())
         };
-        edited.and_then(|()| insert(&mut with_nulls, path, value)).map_err(|part| {
-            let message = format!("{path}: {part} is not a record, so it has no fields");
-            CliError::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
-        })?;
+        edited
+            .and_then(|()| insert(&mut with_nulls, path, value))
+            .map_err(|part| {
+                let message = format!("{path}: {part} is not a record, so it has no fields");
+                CliError::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
+            })?;
     }
     config.config = values.to_string();
     config.enabled = args.enabled.or(config.enabled);
     config.instance_name = args.instance_name.unwrap_or(config.instance_name);
 
-    let request =
-        ConfigsRequest { group: args.group.group, configs: vec![config], ..ConfigsRequest::default() };
+    let request = ConfigsRequest {
+        group: args.group.group,
+        configs: vec![config],
+        ..ConfigsRequest::default()
+    };
     if with_nulls != values {
         check_names(ctx, request.clone(), &with_nulls).await?;
     }
@@ -71,15 +89,26 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
 async fn check_names(ctx: &CommandContext, mut request: ConfigsRequest, values: &Value) -> Outcome {
     request.configs[0].config = values.to_string();
     let mut report = DiffOutput::new(super::compare(ctx, &request).await?, None);
-    report.problems.retain(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
-    if report.problems.is_empty() { Ok(()) } else { report.print(ctx) }
+    report
+        .problems
+        .retain(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
+    if report.problems.is_empty() {
+        Ok(())
+    } else {
+        report.print(ctx)
+    }
 }
 
 fn remove(values: &mut Value, path: &str) {
-    let Value::Object(fields) = values else { return };
+    let Value::Object(fields) = values else {
+        return;
+    };
     match path.split_once('.') {
         None => drop(fields.shift_remove(path)),
-        Some((record, rest)) => fields.get_mut(record).into_iter().for_each(|inner| remove(inner, rest)),
+        Some((record, rest)) => fields
+            .get_mut(record)
+            .into_iter()
+            .for_each(|inner| remove(inner, rest)),
     }
 }
 
@@ -88,8 +117,12 @@ fn insert<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a s
     if values.is_null() {
         *values = Value::Object(Map::new());
     }
-    let (part, rest) = path.split_once('.').map_or((path, None), |(part, rest)| (part, Some(rest)));
-    let Value::Object(fields) = values else { return Err(part) };
+    let (part, rest) = path
+        .split_once('.')
+        .map_or((path, None), |(part, rest)| (part, Some(rest)));
+    let Value::Object(fields) = values else {
+        return Err(part);
+    };
     match rest {
         None => drop(fields.insert(part.to_owned(), new)),
         Some(rest) => insert(fields.entry(part).or_insert(Value::Null), rest, new)?,
@@ -101,12 +134,22 @@ fn insert<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a s
 async fn named(ctx: &CommandContext, args: &ConfigIdsArgs) -> Outcome<Vec<ConfigView>> {
     let found = configs(ctx, &args.group.group, false, None).await?;
     let mut named = Vec::new();
-    for word in args.ids.iter().map(|word| word.strip_prefix("config/").unwrap_or(word)) {
+    for word in args
+        .ids
+        .iter()
+        .map(|word| word.strip_prefix("config/").unwrap_or(word))
+    {
         let meant = |view: &&ConfigView| {
             let config = view.config.as_ref();
             config.is_some_and(|c| is_meant(c, word) && c.plugin != word)
         };
-        named.push(found.iter().find(meant).cloned().ok_or_else(|| not_found(word))?);
+        named.push(
+            found
+                .iter()
+                .find(meant)
+                .cloned()
+                .ok_or_else(|| not_found(word))?,
+        );
     }
     Ok(named)
 }
@@ -114,23 +157,37 @@ async fn named(ctx: &CommandContext, args: &ConfigIdsArgs) -> Outcome<Vec<Config
 pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let named = named(ctx, &args).await?;
     if let Some(foreign) = named.iter().find(|view| !view.managed) {
-        let id = foreign.config.as_ref().map(|c| c.id.as_str()).unwrap_or_default();
+        let id = foreign
+            .config
+            .as_ref()
+            .map(|c| c.id.as_str())
+            .unwrap_or_default();
         let message = format!("configuration {id} was created without kctl");
         return Err(Fault::new(Code::CONFIG_NOT_OURS, message)
             .hint(format!("first: kctl config adopt {id}"))
             .into());
     }
-    let ids = named.into_iter().filter_map(|view| view.config).map(|c| c.id);
-    let request =
-        ConfigsRequest { group: args.group.group, delete: ids.collect(), ..ConfigsRequest::default() };
+    let ids = named
+        .into_iter()
+        .filter_map(|view| view.config)
+        .map(|c| c.id);
+    let request = ConfigsRequest {
+        group: args.group.group,
+        delete: ids.collect(),
+        ..ConfigsRequest::default()
+    };
     change(ctx, request, None, &args.flow, args.watch, None).await
 }
 
 pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let named = named(ctx, &args).await?;
     let configs = named.into_iter().filter_map(|view| view.config).collect();
-    let request =
-        ConfigsRequest { group: args.group.group, configs, adopt: true, ..ConfigsRequest::default() };
+    let request = ConfigsRequest {
+        group: args.group.group,
+        configs,
+        adopt: true,
+        ..ConfigsRequest::default()
+    };
     change(ctx, request, None, &args.flow, args.watch, None).await
 }
 
@@ -145,7 +202,10 @@ mod tests {
         let mut values = json!({"minute": 5, "redis": {"port": 6379}});
         insert(&mut values, "redis.host", json!("cache")).unwrap();
         insert(&mut values, "hour", json!(9)).unwrap();
-        assert_eq!(values, json!({"minute": 5, "hour": 9, "redis": {"port": 6379, "host": "cache"}}));
+        assert_eq!(
+            values,
+            json!({"minute": 5, "hour": 9, "redis": {"port": 6379, "host": "cache"}})
+        );
         assert_eq!(insert(&mut values, "minute.x", json!(1)), Err("x"));
     }
 }

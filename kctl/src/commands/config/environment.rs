@@ -18,17 +18,22 @@ pub struct EnvValues(BTreeSet<String>);
 impl EnvValues {
     /// The values that files use, and those of the other variables: Kong can have them from an earlier file.
     pub fn new(used: impl IntoIterator<Item = String>) -> Self {
-        let set = std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"DECK_"));
-        let others =
-            set.filter_map(|(_, value)| value.into_string().ok()).filter(|value| value.len() >= DISTINCT);
+        let set =
+            std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"DECK_"));
+        let others = set
+            .filter_map(|(_, value)| value.into_string().ok())
+            .filter(|value| value.len() >= DISTINCT);
 
         let mut values = Self::default();
         for value in used.into_iter().chain(others) {
             // The value is inserted before the file is parsed, so YAML can split, fold or unescape it.
             for quote in ["", "'", "\""] {
-                values.add(&declarative::read(&format!("{quote}{value}{quote}")).unwrap_or_default());
+                values
+                    .add(&declarative::read(&format!("{quote}{value}{quote}")).unwrap_or_default());
             }
-            values.0.extend(value.lines().map(|line| line.trim().to_owned()));
+            values
+                .0
+                .extend(value.lines().map(|line| line.trim().to_owned()));
         }
         values.0.remove("");
         values
@@ -56,8 +61,8 @@ impl EnvValues {
             change.scope = self.hide(&change.scope);
             change.instance_name = self.hide(&change.instance_name);
             for field in &mut change.fields {
-                let [old, new] =
-                    [&field.old, &field.new].map(|json| serde_json::from_str(json).unwrap_or_default());
+                let [old, new] = [&field.old, &field.new]
+                    .map(|json| serde_json::from_str(json).unwrap_or_default());
                 let (mut old, masked) = (self.masked(&old), self.masked(&new));
                 // The former value came from the variable too.
                 if masked != new {
@@ -77,9 +82,10 @@ impl EnvValues {
     fn masked(&self, value: &Value) -> Value {
         match value {
             Value::Array(list) => list.iter().map(|inner| self.masked(inner)).collect(),
-            Value::Object(map) => {
-                map.iter().map(|(key, inner)| (self.hide(key), self.masked(inner))).collect()
-            }
+            Value::Object(map) => map
+                .iter()
+                .map(|(key, inner)| (self.hide(key), self.masked(inner)))
+                .collect(),
             Value::String(text) => self.scrub(text, 1).into(),
             other if self.0.contains(&other.to_string()) => MASK.into(),
             other => other.clone(),
@@ -87,11 +93,16 @@ impl EnvValues {
     }
 
     fn scrub(&self, text: &str, shortest: usize) -> String {
-        let mut found: Vec<_> =
-            self.0.iter().filter(|value| value.len() >= shortest && text.contains(*value)).collect();
+        let mut found: Vec<_> = self
+            .0
+            .iter()
+            .filter(|value| value.len() >= shortest && text.contains(*value))
+            .collect();
         // One value can contain another.
         found.sort_by_key(|value| std::cmp::Reverse(value.len()));
-        found.into_iter().fold(text.to_owned(), |text, value| text.replace(value, MASK))
+        found
+            .into_iter()
+            .fold(text.to_owned(), |text, value| text.replace(value, MASK))
     }
 }
 
@@ -104,14 +115,30 @@ mod tests {
     #[test]
     fn a_value_is_masked_in_every_form_that_yaml_gives_it() {
         for (variable, value, masked) in [
-            ("t0ken", json!(["X-Key: t0ken", "other"]), json!(["X-Key: ****", "other"])),
-            ("6380", json!({"port": 6380, "db": 1}), json!({"port": "****", "db": 1})),
-            ("[alpha, beta]", json!(["alpha", "beta"]), json!(["****", "****"])),
+            (
+                "t0ken",
+                json!(["X-Key: t0ken", "other"]),
+                json!(["X-Key: ****", "other"]),
+            ),
+            (
+                "6380",
+                json!({"port": 6380, "db": 1}),
+                json!({"port": "****", "db": 1}),
+            ),
+            (
+                "[alpha, beta]",
+                json!(["alpha", "beta"]),
+                json!(["****", "****"]),
+            ),
             ("one\n  two\n", json!("one\ntwo\n"), json!("****\n****\n")),
             ("one\\ntwo", json!("one\ntwo"), json!("****")),
             ("", json!("text"), json!("text")),
         ] {
-            assert_eq!(EnvValues::new([variable.to_owned()]).masked(&value), masked, "{variable}");
+            assert_eq!(
+                EnvValues::new([variable.to_owned()]).masked(&value),
+                masked,
+                "{variable}"
+            );
         }
     }
 }

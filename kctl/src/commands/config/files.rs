@@ -41,7 +41,8 @@ impl Files {
         }
         let mut read = Vec::new();
         for given in &args.files {
-            let unreadable = |path: &Path, error| DiffOutput::unreadable(path.display().to_string(), &error);
+            let unreadable =
+                |path: &Path, error| DiffOutput::unreadable(path.display().to_string(), &error);
             for path in files_of(given).map_err(|error| unreadable(given, error))? {
                 read.push((
                     path.display().to_string(),
@@ -50,10 +51,16 @@ impl Files {
             }
         }
 
-        let sources: Vec<_> = read.iter().map(|(name, bytes)| Source { name, bytes }).collect();
+        let sources: Vec<_> = read
+            .iter()
+            .map(|(name, bytes)| Source { name, bytes })
+            .collect();
         let used = RefCell::new(BTreeSet::new());
-        let env =
-            |name: &str| std::env::var(name).ok().inspect(|value| used.borrow_mut().extend([value.clone()]));
+        let env = |name: &str| {
+            std::env::var(name)
+                .ok()
+                .inspect(|value| used.borrow_mut().extend([value.clone()]))
+        };
         let found = deck::read(&sources, &env).map_err(|problems| {
             DiffOutput::of_problems(problems.into_iter().map(ProblemOutput::from).collect())
         })?;
@@ -61,19 +68,30 @@ impl Files {
             return Err(DiffOutput::of_problems(vec![conflict.into()]));
         }
         if let Some(workspace) = found.workspace.as_ref().filter(|name| *name != "default") {
-            let file = sources.first().map(|source| source.name.to_owned()).unwrap_or_default();
+            let file = sources
+                .first()
+                .map(|source| source.name.to_owned())
+                .unwrap_or_default();
             return Err(DiffOutput::of_problems(vec![ProblemOutput {
                 code: Code::CONFIG_UNSUPPORTED,
                 message: format!(
                     "the file is for workspace {workspace}, but kctl manages only the default one"
                 ),
-                place: FilePosition { file, line: 0, path: "_workspace".into() },
+                place: FilePosition {
+                    file,
+                    line: 0,
+                    path: "_workspace".into(),
+                },
                 hint: "use decK for other workspaces".into(),
             }]));
         }
         let request = ConfigsRequest {
             group: args.group.group.clone(),
-            configs: found.entries.iter().map(|located| message(&located.entry)).collect(),
+            configs: found
+                .entries
+                .iter()
+                .map(|located| message(&located.entry))
+                .collect(),
             delete: Vec::new(),
             prune: args.prune,
             prune_tags: found.select_tags.into_iter().collect(),
@@ -81,20 +99,38 @@ impl Files {
         };
         let (left_alone, plugins, entries) = (found.left_alone, found.plugins, found.entries);
         let (env_values, show_env_values) = (EnvValues::new(used.take()), args.show_env_values);
-        Ok(Self { request, left_alone, plugins, outcome: UNCHANGED, entries, env_values, show_env_values })
+        Ok(Self {
+            request,
+            left_alone,
+            plugins,
+            outcome: UNCHANGED,
+            entries,
+            env_values,
+            show_env_values,
+        })
     }
 
     /// The request with only the configurations of some plugins.
     pub fn only(&self, is_meant: impl Fn(&str) -> bool) -> Self {
-        let mut files = Self { plugins: Vec::new(), ..self.clone() };
-        files.request.configs.retain(|config| is_meant(&config.plugin));
-        files.entries.retain(|located| is_meant(&located.entry.name));
+        let mut files = Self {
+            plugins: Vec::new(),
+            ..self.clone()
+        };
+        files
+            .request
+            .configs
+            .retain(|config| is_meant(&config.plugin));
+        files
+            .entries
+            .retain(|located| is_meant(&located.entry.name));
         files
     }
 
     /// File and line of a field of the configuration at this position of the request.
     pub fn place(&self, index: u32, field: &str) -> Option<FilePosition> {
-        self.entries.get(index as usize).map(|located| located.place_of(field))
+        self.entries
+            .get(index as usize)
+            .map(|located| located.place_of(field))
     }
 }
 
@@ -104,12 +140,19 @@ fn files_of(given: &Path) -> io::Result<Vec<PathBuf>> {
         return Ok(vec![given.to_owned()]);
     }
 
-    let (mut open, mut seen, mut files) = (BTreeSet::from([given.to_owned()]), BTreeSet::new(), Vec::new());
+    let (mut open, mut seen, mut files) = (
+        BTreeSet::from([given.to_owned()]),
+        BTreeSet::new(),
+        Vec::new(),
+    );
     while let Some(path) = open.pop_first() {
         let extension = path.extension().unwrap_or_default();
-        let is_config = ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known));
+        let is_config = ["yaml", "yml", "json"]
+            .iter()
+            .any(|known| extension.eq_ignore_ascii_case(known));
         // Links can lead in a circle, or to one file twice as in a mounted ConfigMap.
-        if !(is_config || path.is_dir()) || !seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone()))
+        if !(is_config || path.is_dir())
+            || !seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone()))
         {
             continue;
         }
@@ -123,7 +166,9 @@ fn files_of(given: &Path) -> io::Result<Vec<PathBuf>> {
     }
 
     if files.is_empty() {
-        Err(io::Error::other("the directory has no .yaml, .yml or .json file"))
+        Err(io::Error::other(
+            "the directory has no .yaml, .yml or .json file",
+        ))
     } else {
         Ok(files)
     }

@@ -23,7 +23,9 @@ use crate::progress::Waits;
 const POLL: Duration = Duration::from_millis(300);
 
 async fn revisions(ctx: &CommandContext, group: &str) -> Result<ConfigHistoryResponse, Fault> {
-    let request = ConfigHistoryRequest { group: group.to_owned() };
+    let request = ConfigHistoryRequest {
+        group: group.to_owned(),
+    };
     ctx.client.unary(ConfigApi::history, request).await
 }
 
@@ -42,7 +44,9 @@ pub async fn until_applied(
     report.revision = Some(revision);
     let name = format!("config/{revision}");
     if flow.detach {
-        return ctx.printer.one(&inline_json(&report), &name, || format!("revision {revision}\n"));
+        return ctx.printer.one(&inline_json(&report), &name, || {
+            format!("revision {revision}\n")
+        });
     }
 
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
@@ -52,10 +56,19 @@ pub async fn until_applied(
         let all = revisions(ctx, group).await?.revisions;
         let newest = all.last().cloned().unwrap_or_default();
         if newest.applied && !newest.watching {
-            break (newest, all.into_iter().find(|known| known.number == revision).unwrap_or_default());
+            break (
+                newest,
+                all.into_iter()
+                    .find(|known| known.number == revision)
+                    .unwrap_or_default(),
+            );
         }
 
-        if let Some(wait) = newest.waiting.as_ref().filter(|wait| !wait.message.is_empty()) {
+        if let Some(wait) = newest
+            .waiting
+            .as_ref()
+            .filter(|wait| !wait.message.is_empty())
+        {
             match flow.progress {
                 ProgressStyle::Json if wait.message != told => {
                     eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default())
@@ -70,7 +83,10 @@ pub async fn until_applied(
 
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
             let history = ctx.client.advice("kctl config history");
-            eprintln!("still in progress; to see the state: {history}{}", group_flag(group));
+            eprintln!(
+                "still in progress; to see the state: {history}{}",
+                group_flag(group)
+            );
             return Err(CliError::Unfinished);
         }
         tokio::time::sleep(POLL).await;
@@ -87,32 +103,64 @@ pub async fn until_applied(
     }
 
     ctx.printer.one(&inline_json(&report), &name, || {
-        let mark = if applied.refused.is_empty() && !own.worse { "✔" } else { "▲" };
+        let mark = if applied.refused.is_empty() && !own.worse {
+            "✔"
+        } else {
+            "▲"
+        };
         let checked = match own.checked.as_str() {
             "" if applied.number == revision => "not checked (a member runs an older kctl)",
             "" => "not checked (a newer revision came during the watch)",
             checked => checked,
         };
-        let undo = format!("   undo: {}{}", ctx.client.advice("kctl config undo"), group_flag(group));
-        format!("{mark} Kong has revision {revision}: {}. Traffic: {checked}.{undo}\n", applied.summary)
+        let undo = format!(
+            "   undo: {}{}",
+            ctx.client.advice("kctl config undo"),
+            group_flag(group)
+        );
+        format!(
+            "{mark} Kong has revision {revision}: {}. Traffic: {checked}.{undo}\n",
+            applied.summary
+        )
     })?;
     for refused in &applied.refused {
-        eprintln!("✖ Kong rejected {}\n    {}", report.hidden.hide(&refused.message), refused.code);
+        eprintln!(
+            "✖ Kong rejected {}\n    {}",
+            report.hidden.hide(&refused.message),
+            refused.code
+        );
     }
-    if applied.refused.is_empty() { Ok(()) } else { Err(CliError::Operation) }
+    if applied.refused.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::Operation)
+    }
 }
 
 /// A plugin may quote a value of its configuration in an error.
 fn hidden(mut revision: ConfigRevisionView, values: &EnvValues) -> ConfigRevisionView {
-    let errors =
-        [&mut revision.harm, &mut revision.undo_error].into_iter().flatten().map(|error| &mut error.message);
-    let refused = revision.refused.iter_mut().map(|problem| &mut problem.message);
-    errors.chain(refused).chain([&mut revision.checked]).for_each(|text| *text = values.hide(text));
+    let errors = [&mut revision.harm, &mut revision.undo_error]
+        .into_iter()
+        .flatten()
+        .map(|error| &mut error.message);
+    let refused = revision
+        .refused
+        .iter_mut()
+        .map(|problem| &mut problem.message);
+    errors
+        .chain(refused)
+        .chain([&mut revision.checked])
+        .for_each(|text| *text = values.hide(text));
     revision
 }
 
 /// What became of a revision that did harm. `newest`: the revision that Kong has now.
-fn undone(own: &ConfigRevisionView, harm: &ErrorView, newest: &ConfigRevisionView, group: &str) -> String {
+fn undone(
+    own: &ConfigRevisionView,
+    harm: &ErrorView,
+    newest: &ConfigRevisionView,
+    group: &str,
+) -> String {
     let (number, flag) = (own.number, group_flag(group));
     let outcome = match &own.undo_error {
         Some(why) => format!(
@@ -149,7 +197,9 @@ fn table(revisions: &[ConfigRevisionView]) -> Table {
     let row = |r: &ConfigRevisionView| {
         let state = match (&r.waiting, r.applied, r.refused.len()) {
             (Some(waiting), ..) => format!("… {}", waiting.message),
-            (None, ..) if r.harm.is_some() => format!("✖ {}", r.harm.as_ref().map_or("", |harm| &harm.code)),
+            (None, ..) if r.harm.is_some() => {
+                format!("✖ {}", r.harm.as_ref().map_or("", |harm| &harm.code))
+            }
             (None, true, 0) if r.worse => format!("▲ applied; {}", r.checked),
             (None, true, 0) => "✔ applied".into(),
             (None, true, n) => format!("▲ applied without {n}"),
@@ -164,7 +214,17 @@ fn table(revisions: &[ConfigRevisionView]) -> Table {
             r.reason.clone(),
         ]
     };
-    titled(&["REVISION", "CONFIGURATIONS", "WHAT", "WHEN", "STATE", "REASON"], revisions.iter().map(row))
+    titled(
+        &[
+            "REVISION",
+            "CONFIGURATIONS",
+            "WHAT",
+            "WHEN",
+            "STATE",
+            "REASON",
+        ],
+        revisions.iter().map(row),
+    )
 }
 
 pub async fn undo(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
@@ -177,5 +237,12 @@ pub async fn undo(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     };
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
-    until_applied(ctx, &args.group.group, accepted.revision, report, &args.flow).await
+    until_applied(
+        ctx,
+        &args.group.group,
+        accepted.revision,
+        report,
+        &args.flow,
+    )
+    .await
 }

@@ -36,8 +36,10 @@ mod tests {
 
     #[test]
     fn json_text_becomes_json() {
-        let view = json!({"config": {"plugin": "cors", "config": "{\"old\": \"1\"}", "ordering": ""}});
-        let expected = json!({"config": {"plugin": "cors", "config": {"old": "1"}, "ordering": null}});
+        let view =
+            json!({"config": {"plugin": "cors", "config": "{\"old\": \"1\"}", "ordering": ""}});
+        let expected =
+            json!({"config": {"plugin": "cors", "config": {"old": "1"}, "ordering": null}});
         assert_eq!(inline_json(&view), expected);
     }
 }

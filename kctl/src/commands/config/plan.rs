@@ -34,10 +34,14 @@ pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcom
         env_values: files.env_values.clone(),
     };
     let failed = |error: std::io::Error| {
-        Fault::new(Code::CONFIG_PLAN_INVALID, format!("cannot write {}: {error}", path.display()))
-            .hint("choose a new file in a directory that you can write to")
+        Fault::new(
+            Code::CONFIG_PLAN_INVALID,
+            format!("cannot write {}: {error}", path.display()),
+        )
+        .hint("choose a new file in a directory that you can write to")
     };
-    let text = serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    let text =
+        serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     Ok(file::create(path, 0o600, &text).map_err(failed)?)
 }
 
@@ -45,11 +49,18 @@ pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcom
 /// `CONFIG_PLAN_INVALID`.
 pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
     let invalid = |why: String| {
-        Fault::new(Code::CONFIG_PLAN_INVALID, format!("{}: {why}", path.display()))
-            .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
+        Fault::new(
+            Code::CONFIG_PLAN_INVALID,
+            format!("{}: {why}", path.display()),
+        )
+        .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
     };
     let text = std::fs::read(path).map_err(|e| invalid(e.to_string()))?;
     let plan: SavedPlan =
         serde_json::from_slice(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
-    if plan.kctl_plan == FORMAT { Ok(plan) } else { Err(invalid("another version of kctl wrote it".into())) }
+    if plan.kctl_plan == FORMAT {
+        Ok(plan)
+    } else {
+        Err(invalid("another version of kctl wrote it".into()))
+    }
 }

@@ -58,15 +58,26 @@ pub async fn missing(
 
     let group = group_name(&files.request.group);
     let installed = group_plugins(ctx, group).await?;
-    let destination = Destination { cluster: Some((ctx, group)), kong: None, may_ask: false };
+    let destination = Destination {
+        cluster: Some((ctx, group)),
+        kong: None,
+        may_ask: false,
+    };
     for (entries, request) in requests(files, &installed, &servers.rocks_servers).await? {
         for plugin in resolve(request, &destination, None).await? {
             let package = &plugin.loaded.package;
             let by_rock = |wanted: &&&PluginRequirement| {
-                package.origin.iter().any(|origin| Requirement::any(&wanted.name).accepts(&origin.rock))
+                package
+                    .origin
+                    .iter()
+                    .any(|origin| Requirement::any(&wanted.name).accepts(&origin.rock))
             };
-            let by_name = entries.iter().find(|wanted| wanted.name == package.plugin.as_str());
-            let wanted = by_name.or_else(|| entries.iter().find(by_rock)).unwrap_or(&entries[0]);
+            let by_name = entries
+                .iter()
+                .find(|wanted| wanted.name == package.plugin.as_str());
+            let wanted = by_name
+                .or_else(|| entries.iter().find(by_rock))
+                .unwrap_or(&entries[0]);
             check_version(wanted, package)?;
 
             // A file may name a rock whose plugin was first installed from a path.
@@ -78,7 +89,9 @@ pub async fn missing(
             }
             installs.push(Install {
                 plugin: package.plugin.to_string(),
-                from: before.map(|before| before.version.clone()).unwrap_or_default(),
+                from: before
+                    .map(|before| before.version.clone())
+                    .unwrap_or_default(),
                 to: package.version.clone(),
                 allow_downgrade: wanted.version.is_some(),
             });
@@ -95,12 +108,17 @@ async fn requests<'a>(
     installed: &[PluginView],
     servers: &[String],
 ) -> Outcome<Vec<(Vec<&'a PluginRequirement>, Request)>> {
-    let options = Options { servers: servers.to_vec(), ..Options::default() };
+    let options = Options {
+        servers: servers.to_vec(),
+        ..Options::default()
+    };
     let empty = || (Vec::new(), Request::new(options.clone(), Vec::new()));
     let (mut requests, mut shared, mut rocks) = (Vec::new(), None, BTreeMap::new());
     for wanted in &files.plugins {
         let present = find_installed(installed, &wanted.name);
-        if present.is_some_and(|plugin| has_version(wanted, &plugin.version, plugin.origin.as_ref())) {
+        if present
+            .is_some_and(|plugin| has_version(wanted, &plugin.version, plugin.origin.as_ref()))
+        {
             continue;
         }
 
@@ -111,23 +129,45 @@ async fn requests<'a>(
         let reference = reference_of(wanted, found.as_ref())?;
         let is_shared = match &reference {
             // A request has one version of each rock.
-            Reference::Rock(rock) => *rocks.entry(rock.name.clone()).or_insert_with(|| rock.clone()) == *rock,
+            Reference::Rock(rock) => {
+                *rocks
+                    .entry(rock.name.clone())
+                    .or_insert_with(|| rock.clone())
+                    == *rock
+            }
             Reference::Path(path) => {
-                (path.is_dir() || path.extension().is_some_and(|e| e == "rock" || e == "rockspec"))
+                (path.is_dir()
+                    || path
+                        .extension()
+                        .is_some_and(|e| e == "rock" || e == "rockspec"))
                     && Servers::open(servers, &Terminal)?.is_named()
             }
             Reference::Url(_) => false,
         };
-        let at = if is_shared { *shared.get_or_insert(requests.len()) } else { requests.len() };
+        let at = if is_shared {
+            *shared.get_or_insert(requests.len())
+        } else {
+            requests.len()
+        };
         if at == requests.len() {
             requests.push(empty());
         }
 
         let (entries, request) = &mut requests[at];
-        let is_named_by_rock = matches!(&reference, Reference::Rock(rock) if rock.name == wanted.name);
+        let is_named_by_rock =
+            matches!(&reference, Reference::Rock(rock) if rock.name == wanted.name);
         let name = Some(wanted.name.clone()).filter(|_| !is_named_by_rock);
-        request.add(reference, Some(PluginChoice { name, ..PluginChoice::default() }));
-        found.filter(|_| present.is_some()).into_iter().for_each(|origin| request.add_origin(origin));
+        request.add(
+            reference,
+            Some(PluginChoice {
+                name,
+                ..PluginChoice::default()
+            }),
+        );
+        found
+            .filter(|_| present.is_some())
+            .into_iter()
+            .for_each(|origin| request.add_origin(origin));
         entries.push(wanted);
     }
     Ok(requests)
@@ -135,34 +175,52 @@ async fn requests<'a>(
 
 /// Whether a release has the version that the file asks for. Without a revision, that is any revision of a rock.
 fn has_version(wanted: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
-    let Some(wanted) = &wanted.version else { return true };
+    let Some(wanted) = &wanted.version else {
+        return true;
+    };
     let rock = origin.and_then(|origin| RockVersion::parse(&origin.version));
     wanted == version
-        || rock.zip(RockVersion::parse(wanted)).is_some_and(|(rock, wanted)| rock.equals(&wanted))
+        || rock
+            .zip(RockVersion::parse(wanted))
+            .is_some_and(|(rock, wanted)| rock.equals(&wanted))
 }
 
 fn check_version(wanted: &PluginRequirement, package: &Package) -> Result<(), Fault> {
     let found = &package.version;
     let differs = !has_version(wanted, found, package.origin.as_ref());
-    let Some(version) = wanted.version.as_ref().filter(|_| differs) else { return Ok(()) };
-    let message =
-        format!("{}: the source of {} has version {found}, not {version}", wanted.place, wanted.name);
+    let Some(version) = wanted.version.as_ref().filter(|_| differs) else {
+        return Ok(());
+    };
+    let message = format!(
+        "{}: the source of {} has version {found}, not {version}",
+        wanted.place, wanted.name
+    );
     Err(Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint("correct the version or the source"))
 }
 
 /// `found`: the rock of an entry without a source.
 fn reference_of(wanted: &PluginRequirement, found: Option<&RockOrigin>) -> Outcome<Reference> {
-    let directory = Path::new(&wanted.place.file).parent().unwrap_or(Path::new(""));
+    let directory = Path::new(&wanted.place.file)
+        .parent()
+        .unwrap_or(Path::new(""));
     let reference = match found {
         Some(found) => Reference::Rock(Requirement::any(&found.rock)),
-        None => Reference::parse(Path::new(wanted.source.as_deref().unwrap_or_default()), directory)?,
+        None => Reference::parse(
+            Path::new(wanted.source.as_deref().unwrap_or_default()),
+            directory,
+        )?,
     };
-    Ok(match (reference, wanted.version.as_deref().and_then(RockVersion::parse)) {
-        (Reference::Rock(rock), Some(version)) if rock.is_any() => {
-            Reference::Rock(Requirement::exactly(&rock.full_name(), version))
-        }
-        (reference, _) => reference,
-    })
+    Ok(
+        match (
+            reference,
+            wanted.version.as_deref().and_then(RockVersion::parse),
+        ) {
+            (Reference::Rock(rock), Some(version)) if rock.is_any() => {
+                Reference::Rock(Requirement::exactly(&rock.full_name(), version))
+            }
+            (reference, _) => reference,
+        },
+    )
 }
 
 /// The rock of an entry without a source: that of the installed plugin, else one with a usual name.
@@ -174,7 +232,9 @@ async fn rock_of(
     if let Some(origin) = present.and_then(|plugin| plugin.origin.clone()) {
         return Ok(origin);
     }
-    let found = Servers::open(servers, &Terminal)?.rock_for_plugin(&wanted.name, present.is_some()).await?;
+    let found = Servers::open(servers, &Terminal)?
+        .rock_for_plugin(&wanted.name, present.is_some())
+        .await?;
     found.ok_or_else(|| {
         let message =
             format!("{}: {} is not installed, and the file names no source", wanted.place, wanted.name);
@@ -192,10 +252,19 @@ pub async fn install(
     plugins: Vec<ResolvedPlugin>,
     args: &ApplyArgs,
 ) -> Outcome {
-    let flow = FlowArgs { request_id: None, detach: false, yes: true, ..args.flow.clone() };
+    let flow = FlowArgs {
+        request_id: None,
+        detach: false,
+        yes: true,
+        ..args.flow.clone()
+    };
     let mut options = InstallOptions::for_group(group_name(&files.request.group), flow)?;
     options.request.allow_downgrade = installs.iter().any(|install| install.allow_downgrade);
-    options.request.policy.get_or_insert_default().no_traffic_check = args.watch.no_traffic_check;
+    options
+        .request
+        .policy
+        .get_or_insert_default()
+        .no_traffic_check = args.watch.no_traffic_check;
     options.request.force_config = args.force_config;
     roll_out(ctx, plugins, &options).await
 }

@@ -58,14 +58,37 @@ pub struct ProblemOutput {
 }
 
 impl From<DeckProblem> for ProblemOutput {
-    fn from(DeckProblem { code, message, place, hint }: DeckProblem) -> Self {
-        Self { code, message, place, hint }
+    fn from(
+        DeckProblem {
+            code,
+            message,
+            place,
+            hint,
+        }: DeckProblem,
+    ) -> Self {
+        Self {
+            code,
+            message,
+            place,
+            hint,
+        }
     }
 }
 
 impl From<Fault> for ProblemOutput {
-    fn from(Fault { code, message, hint }: Fault) -> Self {
-        Self { code, message, hint, place: FilePosition::default() }
+    fn from(
+        Fault {
+            code,
+            message,
+            hint,
+        }: Fault,
+    ) -> Self {
+        Self {
+            code,
+            message,
+            hint,
+            place: FilePosition::default(),
+        }
     }
 }
 
@@ -81,11 +104,22 @@ impl DiffOutput {
         let problems = comparison.problems.into_iter().map(|p| {
             let place = p.index.and_then(|index| files?.place(index, &p.path));
             let other = p.other.and_then(|other| files?.place(other, ""));
-            let other = other.map(|place| format!("; see {}:{}", place.file, place.line)).unwrap_or_default();
-            let place = place.unwrap_or(FilePosition { file: String::new(), line: 0, path: p.path });
+            let other = other
+                .map(|place| format!("; see {}:{}", place.file, place.line))
+                .unwrap_or_default();
+            let place = place.unwrap_or(FilePosition {
+                file: String::new(),
+                line: 0,
+                path: p.path,
+            });
             let code = Code::parse(&p.code);
             let hint = code.todo().to_owned();
-            ProblemOutput { code, message: p.message + &other, place, hint }
+            ProblemOutput {
+                code,
+                message: p.message + &other,
+                place,
+                hint,
+            }
         });
         let mut problems: Vec<_> = problems.collect();
         problems.sort_by(|a, b| (&a.place.file, a.place.line).cmp(&(&b.place.file, b.place.line)));
@@ -102,27 +136,43 @@ impl DiffOutput {
     }
 
     pub fn of_problems(problems: Vec<ProblemOutput>) -> Box<Self> {
-        Box::new(Self { problems, ..Self::default() })
+        Box::new(Self {
+            problems,
+            ..Self::default()
+        })
     }
 
     pub fn unreadable(file: String, error: &std::io::Error) -> Box<Self> {
         Self::of_problems(vec![ProblemOutput {
             code: Code::CONFIG_FILE_INVALID,
             message: format!("cannot read the file: {error}"),
-            place: FilePosition { file, ..FilePosition::default() },
+            place: FilePosition {
+                file,
+                ..FilePosition::default()
+            },
             hint: "check the path".into(),
         }])
     }
 
     /// Prints the report to standard output; ends with exit code 1 if there are problems.
     pub fn print(&self, ctx: &CommandContext) -> Outcome {
-        ctx.printer.one(&inline_json(self), "config", || self.text())?;
-        if self.problems.is_empty() { Ok(()) } else { Err(CliError::Findings) }
+        ctx.printer
+            .one(&inline_json(self), "config", || self.text())?;
+        if self.problems.is_empty() {
+            Ok(())
+        } else {
+            Err(CliError::Findings)
+        }
     }
 
     pub fn text(&self) -> String {
         if !self.problems.is_empty() {
-            return self.problems.iter().map(ProblemOutput::text).collect::<String>() + self.outcome;
+            return self
+                .problems
+                .iter()
+                .map(ProblemOutput::text)
+                .collect::<String>()
+                + self.outcome;
         }
 
         let mut text: String = self.installs.iter().map(Install::text).collect();
@@ -134,10 +184,13 @@ impl DiffOutput {
             text += "no differences";
         } else {
             let count = |action: Action| self.changes.iter().filter(|c| c.action == action).count();
-            let counts =
-                [Action::Create, Action::Update, Action::Delete].map(|action| (count(action), action));
-            let counts: Vec<_> =
-                counts.iter().filter(|(n, _)| *n > 0).map(|(n, action)| format!("{n} to {action}")).collect();
+            let counts = [Action::Create, Action::Update, Action::Delete]
+                .map(|action| (count(action), action));
+            let counts: Vec<_> = counts
+                .iter()
+                .filter(|(n, _)| *n > 0)
+                .map(|(n, action)| format!("{n} to {action}"))
+                .collect();
             text += &counts.join(", ");
         }
         text += &format!("; {} as in Kong\n", self.unchanged);
@@ -148,7 +201,11 @@ impl DiffOutput {
         }
         if !self.left_alone.is_empty() {
             // The kinds are keys of the files, in whatever grammatical number.
-            let others: Vec<_> = self.left_alone.iter().map(|(kind, n)| format!("{kind} ({n})")).collect();
+            let others: Vec<_> = self
+                .left_alone
+                .iter()
+                .map(|(kind, n)| format!("{kind} ({n})"))
+                .collect();
             text += &format!("left to decK: {}\n", others.join(", "));
         }
         text
@@ -159,8 +216,15 @@ impl ProblemOutput {
     fn text(&self) -> String {
         let FilePosition { file, line, path } = &self.place;
         let place = place(file, *line);
-        let path = if path.is_empty() { String::new() } else { format!("{path}: ") };
-        format!("✖ {place}{path}{}\n    {}   {}\n", self.message, self.code, self.hint)
+        let path = if path.is_empty() {
+            String::new()
+        } else {
+            format!("{path}: ")
+        };
+        format!(
+            "✖ {place}{path}{}\n    {}   {}\n",
+            self.message, self.code, self.hint
+        )
     }
 }
 

@@ -20,7 +20,11 @@ pub async fn configs(
     with_secrets: bool,
     request: Option<ConfigScope>,
 ) -> Result<Vec<ConfigView>, Fault> {
-    let request = ListConfigsRequest { group: group.to_owned(), with_secrets, request };
+    let request = ListConfigsRequest {
+        group: group.to_owned(),
+        with_secrets,
+        request,
+    };
     Ok(ctx.client.unary(ConfigApi::list, request).await?.configs)
 }
 
@@ -28,14 +32,23 @@ pub async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
     let mut found = configs(ctx, &args.group.group, false, None).await?;
     found.retain(|view| {
         let plugin = view.config.as_ref().map(|c| &c.plugin);
-        (view.managed || !args.managed) && args.plugin.as_ref().is_none_or(|wanted| plugin == Some(wanted))
+        (view.managed || !args.managed)
+            && args
+                .plugin
+                .as_ref()
+                .is_none_or(|wanted| plugin == Some(wanted))
     });
     print(ctx, &found, || table(&found))
 }
 
 fn print(ctx: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Table) -> Outcome {
     let unfolded: Vec<_> = views.iter().map(inline_json).collect();
-    let name = |view: &Value| format!("config/{}", view["config"]["id"].as_str().unwrap_or_default());
+    let name = |view: &Value| {
+        format!(
+            "config/{}",
+            view["config"]["id"].as_str().unwrap_or_default()
+        )
+    };
     ctx.printer.many(&unfolded, name, |_| table())
 }
 
@@ -46,36 +59,74 @@ fn table(views: &[ConfigView]) -> Table {
             config.plugin.clone(),
             scope(&config),
             config.instance_name,
-            if config.enabled == Some(false) { "no" } else { "yes" }.into(),
+            if config.enabled == Some(false) {
+                "no"
+            } else {
+                "yes"
+            }
+            .into(),
             if view.managed { "kctl" } else { "others" }.into(),
-            if view.state.is_empty() { "-".into() } else { marked(&view.state) },
+            if view.state.is_empty() {
+                "-".into()
+            } else {
+                marked(&view.state)
+            },
             config.id,
         ]
     };
-    titled(&["PLUGIN", "SCOPE", "NAME", "ENABLED", "MANAGED BY", "STATE", "ID"], views.iter().map(row))
+    titled(
+        &[
+            "PLUGIN",
+            "SCOPE",
+            "NAME",
+            "ENABLED",
+            "MANAGED BY",
+            "STATE",
+            "ID",
+        ],
+        views.iter().map(row),
+    )
 }
 
 fn scope(config: &PluginConfig) -> String {
-    entry(config).map(|entry| entry.scope.describe()).unwrap_or_default()
+    entry(config)
+        .map(|entry| entry.scope.describe())
+        .unwrap_or_default()
 }
 
 /// Whether a user means this configuration by `word`: the plugin, the id or the instance name.
 pub fn is_meant(config: &PluginConfig, word: &str) -> bool {
-    [&config.plugin, &config.id, &config.instance_name].iter().any(|name| *name == word)
+    [&config.plugin, &config.id, &config.instance_name]
+        .iter()
+        .any(|name| *name == word)
 }
 
 pub fn not_found(word: &str) -> Fault {
-    Fault::new(Code::CONFIG_NOT_FOUND, format!("there is no plugin configuration {word}"))
-        .hint("kctl config list")
+    Fault::new(
+        Code::CONFIG_NOT_FOUND,
+        format!("there is no plugin configuration {word}"),
+    )
+    .hint("kctl config list")
 }
 
 pub fn scope_of(args: &ScopeArgs) -> ConfigScope {
     let [service, route, consumer, consumer_group] = parts(args).map(Option::unwrap_or_default);
-    ConfigScope { service, route, consumer, consumer_group }
+    ConfigScope {
+        service,
+        route,
+        consumer,
+        consumer_group,
+    }
 }
 
 fn parts(args: &ScopeArgs) -> [Option<String>; 4] {
-    [&args.service, &args.route, &args.consumer, &args.consumer_group].map(Clone::clone)
+    [
+        &args.service,
+        &args.route,
+        &args.consumer,
+        &args.consumer_group,
+    ]
+    .map(Clone::clone)
 }
 
 pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
@@ -93,10 +144,24 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
     let mut found = configs(ctx, &args.group.group, args.with_secrets, request).await?;
     found.retain(|view| {
         let config = view.config.clone().unwrap_or_default();
-        let scope = [&config.service, &config.route, &config.consumer, &config.consumer_group];
-        let same = wanted.iter().zip(scope).all(|(wanted, is)| wanted.as_ref().is_none_or(|w| w == is));
-        args.name.as_ref().is_none_or(|word| is_meant(&config, word))
-            && if args.effective { view.effective.is_some() } else { same }
+        let scope = [
+            &config.service,
+            &config.route,
+            &config.consumer,
+            &config.consumer_group,
+        ];
+        let same = wanted
+            .iter()
+            .zip(scope)
+            .all(|(wanted, is)| wanted.as_ref().is_none_or(|w| w == is));
+        args.name
+            .as_ref()
+            .is_none_or(|word| is_meant(&config, word))
+            && if args.effective {
+                view.effective.is_some()
+            } else {
+                same
+            }
     });
 
     if let (true, Some(word)) = (found.is_empty(), &args.name) {
@@ -114,17 +179,32 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
 
 /// The configurations as a decK file.
 fn deck_file(views: &[ConfigView]) -> String {
-    let entries: Vec<_> = views.iter().filter_map(|view| entry(view.config.as_ref()?).ok()).collect();
+    let entries: Vec<_> = views
+        .iter()
+        .filter_map(|view| entry(view.config.as_ref()?).ok())
+        .collect();
     deck::write(&entries, &Default::default())
 }
 
 fn effective(views: &[ConfigView]) -> Table {
     let row = |view: &ConfigView| {
         let config = view.config.clone().unwrap_or_default();
-        let used = if view.effective == Some(true) { "✔ yes" } else { "- no, a more specific one" };
-        vec![config.plugin.clone(), used.into(), scope(&config), config.id]
+        let used = if view.effective == Some(true) {
+            "✔ yes"
+        } else {
+            "- no, a more specific one"
+        };
+        vec![
+            config.plugin.clone(),
+            used.into(),
+            scope(&config),
+            config.id,
+        ]
     };
-    titled(&["PLUGIN", "KONG USES", "SCOPE", "ID"], views.iter().map(row))
+    titled(
+        &["PLUGIN", "KONG USES", "SCOPE", "ID"],
+        views.iter().map(row),
+    )
 }
 
 pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
@@ -134,6 +214,7 @@ pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     if ctx.printer.is_table() {
         return ctx.printer.text(&text);
     }
-    let file: Value = serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    let file: Value =
+        serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     ctx.printer.one(&file, "config", String::new)
 }

@@ -7,7 +7,9 @@ use tokio::process::Command;
 pub async fn open(link: String, port: u16) {
     // Without a display, xdg-open would start a text browser that nobody sees, and that would use up the link.
     let has_browser = !cfg!(target_os = "linux")
-        || ["DISPLAY", "WAYLAND_DISPLAY", "BROWSER", "WSL_DISTRO_NAME"].into_iter().any(is_set);
+        || ["DISPLAY", "WAYLAND_DISPLAY", "BROWSER", "WSL_DISTRO_NAME"]
+            .into_iter()
+            .any(is_set);
     if has_browser && launch(&link).await {
         return;
     }
@@ -36,7 +38,11 @@ async fn launch(link: &str) -> bool {
     for launcher in chosen.into_iter().chain(open::commands(link)) {
         let mut launcher = Command::from(launcher);
         // In a process group of its own, the browser survives Ctrl-C.
-        launcher.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        launcher
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         if launcher.status().await.is_ok_and(|status| status.success()) {
             return true;
         }

@@ -49,7 +49,11 @@ impl Members {
         if let Ok(random) = HeaderValue::try_from(format!("Bearer {}", secret())) {
             credentials.entry(header::AUTHORIZATION).or_insert(random);
         }
-        let members = Self { client, credentials, urls: Mutex::default() };
+        let members = Self {
+            client,
+            credentials,
+            urls: Mutex::default(),
+        };
         members.refresh().await?;
 
         let (mut probe, ()) = Request::new(()).into_parts();
@@ -120,13 +124,23 @@ impl Members {
     fn request(&self, url: &str, head: &Parts, body: &Bytes) -> Request<Body> {
         let mut request = Request::new(Body::from(body.clone()));
         *request.method_mut() = head.method.clone();
-        *request.uri_mut() = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        *request.uri_mut() = head
+            .uri
+            .path_and_query()
+            .cloned()
+            .map(Uri::from)
+            .unwrap_or_default();
 
         let headers = request.headers_mut();
         headers.clone_from(&head.headers);
         // The referrer may be the one-time link.
-        let private =
-            [header::COOKIE, header::ORIGIN, header::REFERER, header::CONTENT_LENGTH, header::EXPECT];
+        let private = [
+            header::COOKIE,
+            header::ORIGIN,
+            header::REFERER,
+            header::CONTENT_LENGTH,
+            header::EXPECT,
+        ];
         for name in HOP_BY_HOP.into_iter().chain(private) {
             headers.remove(name);
         }
@@ -140,10 +154,13 @@ impl Members {
 
 /// Sends one request. The body of the answer is passed on as it arrives.
 async fn exchange(io: Io, request: Request<Body>) -> Result<Response, String> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(|e| e.to_string())?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io))
+        .await
+        .map_err(|e| e.to_string())?;
     tokio::spawn(connection);
-    let answer = timeout(SILENCE, sender.send_request(request)).await.map_err(|_| "no answer in time")?;
+    let answer = timeout(SILENCE, sender.send_request(request))
+        .await
+        .map_err(|_| "no answer in time")?;
     let (mut head, body) = answer.map_err(|e| e.to_string())?.into_parts();
 
     for name in HOP_BY_HOP.into_iter().chain([header::SET_COOKIE]) {
@@ -165,18 +182,30 @@ fn urls(endpoints: &[String], members: &[MemberView]) -> Vec<String> {
         Some((host, port.parse().ok()?))
     }
 
-    let distance = members.iter().find_map(|member| Some(split(&member.http)?.1 - split(&member.address)?.1));
-    let forwarded = endpoints.iter().filter(|url| members.iter().all(|member| member.address != **url));
+    let distance = members
+        .iter()
+        .find_map(|member| Some(split(&member.http)?.1 - split(&member.address)?.1));
+    let forwarded = endpoints
+        .iter()
+        .filter(|url| members.iter().all(|member| member.address != **url));
     let forwarded = forwarded.filter_map(|url| {
         let (host, port) = split(url)?;
         Some(format!("{host}:{}", u16::try_from(port + distance?).ok()?))
     });
 
-    let mut members: Vec<_> = members.iter().filter(|member| !member.http.is_empty()).collect();
+    let mut members: Vec<_> = members
+        .iter()
+        .filter(|member| !member.http.is_empty())
+        .collect();
     members.sort_by_key(|member| {
-        (member.state != MemberState::Leader, member.state == MemberState::Unreachable)
+        (
+            member.state != MemberState::Leader,
+            member.state == MemberState::Unreachable,
+        )
     });
-    forwarded.chain(members.into_iter().map(|member| member.http.clone())).collect()
+    forwarded
+        .chain(members.into_iter().map(|member| member.http.clone()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -191,7 +220,11 @@ mod tests {
             state: state.into(),
             ..MemberView::default()
         };
-        let members = [member("m1", "unreachable"), member("m2", "follower"), member("m3", "leader")];
+        let members = [
+            member("m1", "unreachable"),
+            member("m2", "follower"),
+            member("m3", "leader"),
+        ];
         let own = ["https://m3:7102", "https://m2:7102", "https://m1:7102"];
 
         assert_eq!(urls(&["https://m1:7101".into()], &members), own);

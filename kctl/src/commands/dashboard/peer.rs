@@ -25,16 +25,27 @@ impl Connected<IncomingStream<'_, TcpListener>> for Peer {
             return Self { uid: None };
         };
         // The kernel may skip a line if the table changes during the read.
-        Self { uid: owner(from, to).or_else(|| owner(from, to)) }
+        Self {
+            uid: owner(from, to).or_else(|| owner(from, to)),
+        }
     }
 }
 
 fn owner(from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
-    let hex = |end: SocketAddrV4| format!("{:08X}:{:04X}", u32::from_ne_bytes(end.ip().octets()), end.port());
+    let hex = |end: SocketAddrV4| {
+        format!(
+            "{:08X}:{:04X}",
+            u32::from_ne_bytes(end.ip().octets()),
+            end.port()
+        )
+    };
     let socket = format!(" {} {} {ESTABLISHED} ", hex(from), hex(to));
 
     let table = BufReader::new(File::open("/proc/net/tcp").ok()?);
-    let line = table.lines().map_while(Result::ok).find(|line| line.contains(&socket))?;
+    let line = table
+        .lines()
+        .map_while(Result::ok)
+        .find(|line| line.contains(&socket))?;
     line.split_whitespace().nth(7)?.parse().ok()
 }
 
@@ -46,9 +57,12 @@ mod tests {
     fn an_open_connection_has_an_owner() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let [from, to] =
-            [stream.local_addr(), stream.peer_addr()].map(|end| end.unwrap().to_string().parse().unwrap());
-        assert_eq!(owner(from, to).or_else(|| owner(from, to)), Some(rustix::process::geteuid().as_raw()));
+        let [from, to] = [stream.local_addr(), stream.peer_addr()]
+            .map(|end| end.unwrap().to_string().parse().unwrap());
+        assert_eq!(
+            owner(from, to).or_else(|| owner(from, to)),
+            Some(rustix::process::geteuid().as_raw())
+        );
 
         stream.shutdown(std::net::Shutdown::Both).unwrap();
         assert_eq!(owner(from, to), None);

@@ -35,21 +35,52 @@ impl Rejection {
     }
 
     fn logged_out(message: &str, hint: &str) -> Self {
-        Self::new(StatusCode::FORBIDDEN, Code::CREDENTIALS_REQUIRED, message, hint)
+        Self::new(
+            StatusCode::FORBIDDEN,
+            Code::CREDENTIALS_REQUIRED,
+            message,
+            hint,
+        )
     }
 }
 
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
-        let Self(status, Fault { code, message, hint, .. }) = self;
-        let headers = [(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
-        (status, headers, format!("✖ {message}\n\n  {hint}\n\n  {code}\n")).into_response()
+        let Self(
+            status,
+            Fault {
+                code,
+                message,
+                hint,
+                ..
+            },
+        ) = self;
+        let headers = [
+            (header::CACHE_CONTROL, "no-store"),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        ];
+        (
+            status,
+            headers,
+            format!("✖ {message}\n\n  {hint}\n\n  {code}\n"),
+        )
+            .into_response()
     }
 }
 
-pub async fn serve(listener: TcpListener, session: Session, members: Members) -> std::io::Result<()> {
-    let router = Router::new().fallback(answer).with_state(Arc::new(Proxy { session, members }));
-    axum::serve(listener, router.into_make_service_with_connect_info::<Peer>()).await
+pub async fn serve(
+    listener: TcpListener,
+    session: Session,
+    members: Members,
+) -> std::io::Result<()> {
+    let router = Router::new()
+        .fallback(answer)
+        .with_state(Arc::new(Proxy { session, members }));
+    axum::serve(
+        listener,
+        router.into_make_service_with_connect_info::<Peer>(),
+    )
+    .await
 }
 
 async fn answer(
@@ -59,7 +90,11 @@ async fn answer(
 ) -> Result<Response, Rejection> {
     let (head, body) = request.into_parts();
     let host = loopback_host(&head.headers)?;
-    let link = head.uri.path().strip_prefix(LOGIN).filter(|_| head.method == Method::GET);
+    let link = head
+        .uri
+        .path()
+        .strip_prefix(LOGIN)
+        .filter(|_| head.method == Method::GET);
     match (link, proxy.session.admits(&head.headers, peer)) {
         (Some(_), true) => return Ok(Redirect::to("/").into_response()),
         (Some(secret), false) => return log_in(&proxy.session, secret, peer),
@@ -74,14 +109,25 @@ async fn answer(
 
     let body = to_bytes(body, MAX_FORM).await.map_err(|e| {
         let message = format!("cannot read the form: {e}");
-        Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, Code::IO, &message, "Go back and shorten its text.")
+        Rejection::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            Code::IO,
+            &message,
+            "Go back and shorten its text.",
+        )
     })?;
-    proxy.members.forward(&head, body).await.map_err(|fault| Rejection(StatusCode::BAD_GATEWAY, fault))
+    proxy
+        .members
+        .forward(&head, body)
+        .await
+        .map_err(|fault| Rejection(StatusCode::BAD_GATEWAY, fault))
 }
 
 fn log_in(session: &Session, secret: &str, peer: Peer) -> Result<Response, Rejection> {
     match session.log_in(secret, peer) {
-        Login::Accepted(cookie) => Ok(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response()),
+        Login::Accepted(cookie) => {
+            Ok(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response())
+        }
         Login::Used => Err(Rejection::logged_out(
             "this link has already logged in another browser",
             "Stop `kctl dashboard` with Ctrl-C, which logs that browser out. Run it again for a new link.",
@@ -94,24 +140,33 @@ fn log_in(session: &Session, secret: &str, peer: Peer) -> Result<Response, Rejec
 }
 
 fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&str> {
-    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+    headers
+        .get(name)
+        .map(|value| value.to_str().unwrap_or_default())
 }
 
 /// The `Host` header, unless it names a site that points its own domain at loopback (DNS rebinding). Any port is accepted,
 /// because ssh may forward another one.
 fn loopback_host(headers: &HeaderMap) -> Result<&str, Rejection> {
     let is_loopback = |given: &&str| {
-        let authority = given.parse::<Authority>().ok().filter(|_| !given.contains('@'));
-        authority.is_some_and(|authority| matches!(authority.host(), "127.0.0.1" | "localhost" | "[::1]"))
+        let authority = given
+            .parse::<Authority>()
+            .ok()
+            .filter(|_| !given.contains('@'));
+        authority.is_some_and(|authority| {
+            matches!(authority.host(), "127.0.0.1" | "localhost" | "[::1]")
+        })
     };
-    text(headers, header::HOST).filter(is_loopback).ok_or_else(|| {
-        Rejection::new(
-            StatusCode::FORBIDDEN,
-            Code::HOST_NOT_ALLOWED,
-            "`kctl dashboard` serves only 127.0.0.1 and localhost",
-            "Open the link as kctl printed it.",
-        )
-    })
+    text(headers, header::HOST)
+        .filter(is_loopback)
+        .ok_or_else(|| {
+            Rejection::new(
+                StatusCode::FORBIDDEN,
+                Code::HOST_NOT_ALLOWED,
+                "`kctl dashboard` serves only 127.0.0.1 and localhost",
+                "Open the link as kctl printed it.",
+            )
+        })
 }
 
 /// Accepts reads, and forms that the dashboard's own pages send.
@@ -121,7 +176,8 @@ fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
     }
 
     let is_api = head.uri.path().trim_start_matches('/').split('/').next() == Some("api");
-    let is_form = text(&head.headers, header::CONTENT_TYPE).is_some_and(|kind| kind.starts_with(FORM));
+    let is_form =
+        text(&head.headers, header::CONTENT_TYPE).is_some_and(|kind| kind.starts_with(FORM));
     if head.method != Method::POST || is_api || !is_form {
         return Err(Rejection::new(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -135,7 +191,8 @@ fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
     // members' referrer policy, browsers send `null` even for the dashboard's own forms.
     let is_own = match text(&head.headers, "sec-fetch-site") {
         Some(site) => site == "same-origin",
-        None => text(&head.headers, header::ORIGIN).is_none_or(|origin| origin == format!("http://{host}")),
+        None => text(&head.headers, header::ORIGIN)
+            .is_none_or(|origin| origin == format!("http://{host}")),
     };
     if !is_own {
         return Err(Rejection::new(

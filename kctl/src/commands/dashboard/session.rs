@@ -71,8 +71,8 @@ impl Session {
     }
 
     pub fn admits(&self, headers: &HeaderMap, peer: Peer) -> bool {
-        let has_cookie =
-            cookies::named(headers, &self.cookie_name).any(|value| is_same(value, &self.cookie_secret));
+        let has_cookie = cookies::named(headers, &self.cookie_name)
+            .any(|value| is_same(value, &self.cookie_secret));
         has_cookie && self.owner.get() == Some(&peer)
     }
 }
@@ -86,7 +86,9 @@ mod tests {
     #[test]
     fn the_cookie_counts_only_for_the_user_who_opened_the_link() {
         let (session, owner) = (Session::new(4000), Peer { uid: Some(1000) });
-        let Login::Accepted(cookie) = session.log_in(&session.link_secret, owner) else { panic!("no login") };
+        let Login::Accepted(cookie) = session.log_in(&session.link_secret, owner) else {
+            panic!("no login")
+        };
         let cookies = format!("theme=é; {}", cookie.split(';').next().unwrap());
         let headers = HeaderMap::from_iter([(header::COOKIE, cookies.parse().unwrap())]);
 

@@ -25,19 +25,37 @@ pub(super) fn changes(old: &Fields, new: &Fields) -> Vec<FieldChange> {
     let change = |path: &String| {
         let (old, new) = (old.get(path), new.get(path));
         let change = Change::between(old, new)?;
-        Some(FieldChange { path: path.clone(), change, old: old.cloned(), new: new.cloned() })
+        Some(FieldChange {
+            path: path.clone(),
+            change,
+            old: old.cloned(),
+            new: new.cloned(),
+        })
     };
     paths.into_iter().filter_map(change).collect()
 }
 
 impl FieldChange {
     pub fn line(&self) -> String {
-        let mut names: Vec<&String> = self.old.iter().chain(&self.new).flat_map(Attributes::keys).collect();
-        names.sort_by_key(|name| (MAIN.iter().position(|main| main == name).unwrap_or(MAIN.len()), *name));
+        let mut names: Vec<&String> = self
+            .old
+            .iter()
+            .chain(&self.new)
+            .flat_map(Attributes::keys)
+            .collect();
+        names.sort_by_key(|name| {
+            (
+                MAIN.iter()
+                    .position(|main| main == name)
+                    .unwrap_or(MAIN.len()),
+                *name,
+            )
+        });
         names.dedup();
 
         let describe = |name: &String| {
-            let [old, new] = [&self.old, &self.new].map(|side| side.as_ref().and_then(|side| side.get(name)));
+            let [old, new] =
+                [&self.old, &self.new].map(|side| side.as_ref().and_then(|side| side.get(name)));
             match (self.change, old.or(new)) {
                 (Change::Changed, _) => {
                     (old != new).then(|| format!("{name}: {} → {}", shown(old), shown(new)))
@@ -47,7 +65,12 @@ impl FieldChange {
             }
         };
         let attributes: Vec<String> = names.into_iter().filter_map(describe).collect();
-        format!("  {} {}   {}\n", self.change.sign(), self.path, attributes.join(", "))
+        format!(
+            "  {} {}   {}\n",
+            self.change.sign(),
+            self.path,
+            attributes.join(", ")
+        )
     }
 }
 

@@ -28,18 +28,34 @@ struct Report {
 pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
     let (findings, passed) = match ctx.client.status().await {
         Ok(view) => {
-            if let Some(node) = args.node.iter().find(|name| view.nodes.iter().all(|n| n.id != **name)) {
-                return Err(Fault::new(Code::NODE_NOT_FOUND, format!("there is no node {node}"))
-                    .hint("kctl node list")
-                    .into());
+            if let Some(node) = args
+                .node
+                .iter()
+                .find(|name| view.nodes.iter().all(|n| n.id != **name))
+            {
+                return Err(
+                    Fault::new(Code::NODE_NOT_FOUND, format!("there is no node {node}"))
+                        .hint("kctl node list")
+                        .into(),
+                );
             }
-            let only =
-                |f: &Finding| args.node.is_empty() || f.node.as_ref().is_some_and(|n| args.node.contains(n));
+            let only = |f: &Finding| {
+                args.node.is_empty() || f.node.as_ref().is_some_and(|n| args.node.contains(n))
+            };
             let mut findings = of(&view);
             findings.retain(only);
             let troubled: BTreeSet<_> = findings.iter().filter_map(|f| f.node.clone()).collect();
-            let nodes = view.nodes.iter().filter(|n| args.node.is_empty() || args.node.contains(&n.id));
-            (findings, nodes.filter(|n| !troubled.contains(&n.id)).map(sound).collect())
+            let nodes = view
+                .nodes
+                .iter()
+                .filter(|n| args.node.is_empty() || args.node.contains(&n.id));
+            (
+                findings,
+                nodes
+                    .filter(|n| !troubled.contains(&n.id))
+                    .map(sound)
+                    .collect(),
+            )
         }
         Err(fault) if matches!(fault.code, Code::NO_QUORUM | Code::NOT_LEADER) => {
             (leaderless(ctx, &fault).await, Vec::new())
@@ -47,13 +63,20 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
         Err(fault) => return Err(fault.into()),
     };
 
-    let report = Report { status: status(&findings), findings, passed };
+    let report = Report {
+        status: status(&findings),
+        findings,
+        passed,
+    };
     let text = || show::findings(&together(&report.findings)) + &lines("✔ ", &report.passed);
     ctx.printer.one(&report, report.status, text)?;
 
     if args.fix && !report.findings.is_empty() {
-        let message = "--fix without --local repairs nothing: nodes are repaired on the nodes themselves";
-        return Err(Fault::new(Code::FIX_ON_NODE, message).hint("run each fix line on its node").into());
+        let message =
+            "--fix without --local repairs nothing: nodes are repaired on the nodes themselves";
+        return Err(Fault::new(Code::FIX_ON_NODE, message)
+            .hint("run each fix line on its node")
+            .into());
     }
     verdict(&report.findings)
 }
@@ -64,7 +87,9 @@ async fn leaderless(ctx: &CommandContext, fault: &Fault) -> Vec<Finding> {
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
     let asked = read::get_cluster(&ctx.client).await;
-    std::iter::once(first).chain(asked.iter().flat_map(attention::members).map(finding)).collect()
+    std::iter::once(first)
+        .chain(asked.iter().flat_map(attention::members).map(finding))
+        .collect()
 }
 
 /// All problems that the overview shows, the worst first.
@@ -75,10 +100,27 @@ pub fn of(view: &StatusView) -> Vec<Finding> {
 }
 
 fn finding(trouble: AttentionItem) -> Finding {
-    let AttentionItem { grave, code, node, subject, message, details, remedy } = trouble;
-    let new = if grave { Finding::error } else { Finding::warning };
+    let AttentionItem {
+        grave,
+        code,
+        node,
+        subject,
+        message,
+        details,
+        remedy,
+    } = trouble;
+    let new = if grave {
+        Finding::error
+    } else {
+        Finding::warning
+    };
     let fix = remedy.on(node.as_deref());
-    Finding { node, subject, details, ..new(code, message).fix(fix) }
+    Finding {
+        node,
+        subject,
+        details,
+        ..new(code, message).fix(fix)
+    }
 }
 
 /// Merges equal findings of several nodes, for people. Programs get each finding separately.
@@ -86,11 +128,18 @@ fn together(findings: &[Finding]) -> Vec<Finding> {
     let mut groups: Vec<(Finding, Vec<&str>)> = Vec::new();
     for finding in findings {
         let same = |(first, _): &&mut (Finding, _)| {
-            *first == Finding { node: first.node.clone(), ..finding.clone() }
+            *first
+                == Finding {
+                    node: first.node.clone(),
+                    ..finding.clone()
+                }
         };
         match groups.iter_mut().find(same) {
             Some((_, nodes)) => nodes.extend(finding.node.as_deref()),
-            None => groups.push((finding.clone(), finding.node.iter().map(String::as_str).collect())),
+            None => groups.push((
+                finding.clone(),
+                finding.node.iter().map(String::as_str).collect(),
+            )),
         }
     }
     let joined = |(first, nodes): (Finding, Vec<&str>)| Finding {
@@ -101,10 +150,18 @@ fn together(findings: &[Finding]) -> Vec<Finding> {
 }
 
 fn sound(view: &NodeView) -> String {
-    let (id, plugins, kong) = (&view.id, plural::count(view.plugins.len(), "plugin"), &view.kong_version);
+    let (id, plugins, kong) = (
+        &view.id,
+        plural::count(view.plugins.len(), "plugin"),
+        &view.kong_version,
+    );
     match &view.hold {
         Some(hold) => {
-            let why = if hold.reason.is_empty() { String::new() } else { format!(" ({})", hold.reason) };
+            let why = if hold.reason.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", hold.reason)
+            };
             format!("{id} is held{why} and otherwise healthy; release it: kctl node unhold {id}")
         }
         None => format!("{id} is healthy ({plugins}, Kong {kong})"),

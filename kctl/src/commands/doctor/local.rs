@@ -20,8 +20,12 @@ use crate::output::{Printer, lines};
 const ROUNDS: usize = 3;
 /// Limit for one of Kong's commands. The slowest, a start with a port clash, takes a few seconds.
 const LIMIT: Duration = Duration::from_secs(30);
-const USUAL: [&str; 4] =
-    ["/usr/local/bin/kong", "/usr/bin/kong", "/opt/kong/bin/kong", "/usr/local/kong/bin/kong"];
+const USUAL: [&str; 4] = [
+    "/usr/local/bin/kong",
+    "/usr/bin/kong",
+    "/opt/kong/bin/kong",
+    "/usr/local/kong/bin/kong",
+];
 
 #[derive(Serialize)]
 struct Report {
@@ -39,8 +43,10 @@ struct Report {
 }
 
 pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
-    let absolute =
-        |path: &Option<PathBuf>| path.clone().map(|path| std::path::absolute(&path).unwrap_or(path));
+    let absolute = |path: &Option<PathBuf>| {
+        path.clone()
+            .map(|path| std::path::absolute(&path).unwrap_or(path))
+    };
     let credentials = Credentials::new(
         args.admin_token_file.clone(),
         args.admin_cert_file.clone(),
@@ -83,8 +89,11 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     }
 
     let now: Vec<&Code> = findings.iter().map(|f| &f.code).collect();
-    let mut fixed: Vec<Code> =
-        before.into_iter().chain(on_the_way).filter(|code| !now.contains(&code)).collect();
+    let mut fixed: Vec<Code> = before
+        .into_iter()
+        .chain(on_the_way)
+        .filter(|code| !now.contains(&code))
+        .collect();
     fixed.dedup();
     let report = Report {
         status: status(&findings),
@@ -113,15 +122,23 @@ fn chosen(findings: &[Finding], migrations: bool) -> Vec<Finding> {
     };
     let mut chosen: Vec<Finding> = findings.iter().filter(wanted).cloned().collect();
     // --migrations is the confirmation.
-    chosen.iter_mut().filter(|f| f.repair == Some(Repair::Migrate)).for_each(|f| f.asks = false);
+    chosen
+        .iter_mut()
+        .filter(|f| f.repair == Some(Repair::Migrate))
+        .for_each(|f| f.asks = false);
     chosen
 }
 
 /// The first `kong` in PATH, or where packages put it.
 fn found() -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let places = std::env::split_paths(&path).map(|dir| dir.join("kong")).chain(USUAL.map(PathBuf::from));
-    places.into_iter().find(|path| path.is_file()).unwrap_or_else(|| USUAL[0].into())
+    let places = std::env::split_paths(&path)
+        .map(|dir| dir.join("kong"))
+        .chain(USUAL.map(PathBuf::from));
+    places
+        .into_iter()
+        .find(|path| path.is_file())
+        .unwrap_or_else(|| USUAL[0].into())
 }
 
 fn tell(what: &str) {

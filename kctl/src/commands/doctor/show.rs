@@ -16,8 +16,16 @@ fn one(finding: &Finding) -> String {
         Severity::Error => "×",
         Severity::Warning => "⚠",
     };
-    let node = finding.node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
-    let mut out = format!("{mark} {:<COLUMN$}  {}\n", format!("{node}{}", finding.message), finding.code);
+    let node = finding
+        .node
+        .as_ref()
+        .map(|node| format!("{node}: "))
+        .unwrap_or_default();
+    let mut out = format!(
+        "{mark} {:<COLUMN$}  {}\n",
+        format!("{node}{}", finding.message),
+        finding.code
+    );
     out.push_str(&lines("    ", &finding.details));
     if let Some(words) = &finding.kong_says {
         out.push_str(&format!("    Kong said: \"{words}\"\n"));

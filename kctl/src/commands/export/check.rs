@@ -35,11 +35,19 @@ pub fn releases(
     kongs: &[KnownKong],
     has_provided: bool,
 ) -> Outcome {
-    let packages: Vec<&Package> = releases.iter().map(|release| &release.loaded.package).collect();
+    let packages: Vec<&Package> = releases
+        .iter()
+        .map(|release| &release.loaded.package)
+        .collect();
     let mut names = BTreeSet::new();
-    if let Some(twice) = packages.iter().find(|package| !names.insert(&package.plugin)) {
+    if let Some(twice) = packages
+        .iter()
+        .find(|package| !names.insert(&package.plugin))
+    {
         let message = format!("the command names the plugin {} twice", twice.plugin);
-        return Err(Fault::new(Code::MODULE_CONFLICT, message).hint("leave one of them out").into());
+        return Err(Fault::new(Code::MODULE_CONFLICT, message)
+            .hint("leave one of them out")
+            .into());
     }
     install::no_clash(&packages, &[])?;
 
@@ -47,22 +55,32 @@ pub fn releases(
     let modules: BTreeSet<String> = files.map(|(path, _)| module_name(&path)).collect();
     let is_exported = |module: &str| modules.contains(module.trim_end_matches(".init"));
     for release in releases {
-        for finding in source::check(&release.loaded, args, kongs)?.iter().flat_map(|report| &report.findings)
+        for finding in source::check(&release.loaded, args, kongs)?
+            .iter()
+            .flat_map(|report| &report.findings)
         {
-            let is_decided = has_provided || args.policy.iter().any(|policy| policy.rule == finding.rule);
-            let Some(module) = finding.missing_module().filter(|module| !is_decided && !is_exported(module))
+            let is_decided =
+                has_provided || args.policy.iter().any(|policy| policy.rule == finding.rule);
+            let Some(module) = finding
+                .missing_module()
+                .filter(|module| !is_decided && !is_exported(module))
             else {
                 continue;
             };
-            let (plugin, place) =
-                (&release.loaded.package.plugin, place(&finding.file, finding.line as usize));
-            let message =
-                format!("{place}{plugin} requires {module}, which is neither in the export nor in Kong");
+            let (plugin, place) = (
+                &release.loaded.package.plugin,
+                place(&finding.file, finding.line as usize),
+            );
+            let message = format!(
+                "{place}{plugin} requires {module}, which is neither in the export nor in Kong"
+            );
             let hint = format!(
                 "add its source to the command; if the image has it: --policy {}=warning",
                 finding.rule
             );
-            return Err(Fault::new(Code::MISSING_DEPENDENCY, message).hint(hint).into());
+            return Err(Fault::new(Code::MISSING_DEPENDENCY, message)
+                .hint(hint)
+                .into());
         }
     }
     Ok(())
@@ -70,7 +88,8 @@ pub fn releases(
 
 /// The Kong to resolve and lint for, if the machine or the user tells.
 pub fn known(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Option<KnownKong> {
-    kong.map(|kong| kong.known.clone()).or(wanted.map(KnownKong::from))
+    kong.map(|kong| kong.known.clone())
+        .or(wanted.map(KnownKong::from))
 }
 
 /// The installed Kong, with a kong.conf and a prefix of its own. It knows nothing of a Kong that runs here.
@@ -113,17 +132,22 @@ impl LocalKong {
         });
         let seen = gateway.observe().await;
         let Some(known) = KnownKong::new(&seen.facts.version, seen.shipped) else {
-            eprintln!("▲ the Kong on this machine does not work: {}", seen.trouble?.message);
+            eprintln!(
+                "▲ the Kong on this machine does not work: {}",
+                seen.trouble?.message
+            );
             return None;
         };
 
         let can_test = seen.dialect.trials == PreflightSupport::ParseAndBoot;
-        wanted.is_none_or(|wanted| wanted == KongTarget::from(&known)).then_some(Self {
-            gateway,
-            known,
-            can_test,
-            work,
-        })
+        wanted
+            .is_none_or(|wanted| wanted == KongTarget::from(&known))
+            .then_some(Self {
+                gateway,
+                known,
+                can_test,
+                work,
+            })
     }
 
     /// Loads a copy of the tree in a scratch Kong. Returns Kong's version, unless it cannot test.
@@ -137,25 +161,39 @@ impl LocalKong {
             .settings(&copy)?
             .into_iter()
             .map(|(key, value)| format!("{key} = {}", value.replace('#', r"\#")));
-        fs::write(self.work.path().join("kong.conf"), SETTINGS.to_owned() + &lines("", settings))?;
+        fs::write(
+            self.work.path().join("kong.conf"),
+            SETTINGS.to_owned() + &lines("", settings),
+        )?;
 
-        let how = if how == ExportPreflight::Boot { Preflight::Boot } else { Preflight::Parse };
-        self.gateway.preflight(&WantedPlugins::default(), how, &Default::default()).await.map_err(
-            |failure| {
+        let how = if how == ExportPreflight::Boot {
+            Preflight::Boot
+        } else {
+            Preflight::Parse
+        };
+        self.gateway
+            .preflight(&WantedPlugins::default(), how, &Default::default())
+            .await
+            .map_err(|failure| {
                 // What comes before Kong's words is advice for a node.
-                let words =
-                    failure.message.split_once("Kong said: ").map_or(&*failure.message, |(_, words)| words);
+                let words = failure
+                    .message
+                    .split_once("Kong said: ")
+                    .map_or(&*failure.message, |(_, words)| words);
                 let words = words.replace(&format!("{}/", copy.display()), "");
                 let hint = match failure.code {
                     Code::INIT_WORKER_FAILED => {
-                        "correct the plugin; if it needs the real node, add --preflight parse".into()
+                        "correct the plugin; if it needs the real node, add --preflight parse"
+                            .into()
                     }
                     ref code => format!("nothing was written; kctl explain {code}"),
                 };
-                Fault::new(failure.code, format!("Kong {version} does not load the plugins: {words}"))
-                    .hint(hint)
-            },
-        )?;
+                Fault::new(
+                    failure.code,
+                    format!("Kong {version} does not load the plugins: {words}"),
+                )
+                .hint(hint)
+            })?;
 
         // Without the memory or a licence for a scratch Kong, it has only parsed them.
         let gaps = self.gateway.observe().await.limits.into_iter();
@@ -169,9 +207,17 @@ impl LocalKong {
 /// Whether this machine's Kong is known to run without root. Root then runs its executable only as the owner of that file.
 fn runs_without_root(bin: &Path) -> bool {
     let runs_so = |prefix: PathBuf| {
-        let clues = Clues { bin, conf: &locate::conf(), prefix: &prefix, state_dir: &default_state_dir() };
+        let clues = Clues {
+            bin,
+            conf: &locate::conf(),
+            prefix: &prefix,
+            state_dir: &default_state_dir(),
+        };
         let identity = Identity::find(clues, ProcessTree::of(&prefix).as_ref());
         identity.rights.drops_root() && identity.source != Source::Guess
     };
-    process::prefixes().into_iter().chain([locate::PREFIX.into()]).any(runs_so)
+    process::prefixes()
+        .into_iter()
+        .chain([locate::PREFIX.into()])
+        .any(runs_so)
 }

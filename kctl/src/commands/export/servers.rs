@@ -21,15 +21,27 @@ pub fn scripts(package: &Package) -> impl Iterator<Item = (String, String)> {
          exec {files}/linux-$arch/{plugin} -kong-prefix {SOCKETS}"
     );
 
-    let scripts = [("start", start), ("query", format!("exec cat {files}/{DUMP}"))];
+    let scripts = [
+        ("start", start),
+        ("query", format!("exec cat {files}/{DUMP}")),
+    ];
     let scripts = scripts.into_iter().filter(|_| !package.runtime().is_lua());
-    scripts.map(move |(name, text)| (format!("servers/{plugin}/{name}"), format!("#!/bin/sh\n{text}\n")))
+    scripts.map(move |(name, text)| {
+        (
+            format!("servers/{plugin}/{name}"),
+            format!("#!/bin/sh\n{text}\n"),
+        )
+    })
 }
 
 /// The lines of kong.conf for these plugins of an export in `dir`.
 pub fn settings(plugins: &[&PluginName], dir: &Path) -> String {
     let names: Vec<&str> = plugins.iter().map(|plugin| plugin.as_str()).collect();
-    let mut lines = if names.is_empty() { String::new() } else { format!("{NAMES} = {}\n", names.join(",")) };
+    let mut lines = if names.is_empty() {
+        String::new()
+    } else {
+        format!("{NAMES} = {}\n", names.join(","))
+    };
     for name in names {
         lines += &format!("{} = {SOCKETS}/{name}.socket\n", key(name, "socket"));
         for script in ["start", "query"] {

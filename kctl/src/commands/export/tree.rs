@@ -34,8 +34,16 @@ struct File<'a> {
 
 impl<'a> Tree<'a> {
     pub fn of(releases: &'a [Release]) -> Result<Self, Fault> {
-        let mut tree = Self { manifest: Manifest::default(), files: BTreeMap::new() };
-        for Release { loaded, signatures, set_nginx } in releases {
+        let mut tree = Self {
+            manifest: Manifest::default(),
+            files: BTreeMap::new(),
+        };
+        for Release {
+            loaded,
+            signatures,
+            set_nginx,
+        } in releases
+        {
             let package = &loaded.package;
             let nginx = package.nginx()?.into_iter().collect();
             let release = ReleaseRef {
@@ -44,12 +52,20 @@ impl<'a> Tree<'a> {
                 runtime: package.runtime(),
                 ..ReleaseRef::new(&package.version, package.digest())
             };
-            let own: BTreeMap<_, _> = placed(package).chain(servers::scripts(package).map(script)).collect();
+            let own: BTreeMap<_, _> = placed(package)
+                .chain(servers::scripts(package).map(script))
+                .collect();
             let files = own.keys().cloned().collect();
 
             tree.files.extend(own);
-            let exported = ExportedRelease { release, files, signatures: signatures.clone() };
-            tree.manifest.plugins.insert(package.plugin.clone(), exported);
+            let exported = ExportedRelease {
+                release,
+                files,
+                signatures: signatures.clone(),
+            };
+            tree.manifest
+                .plugins
+                .insert(package.plugin.clone(), exported);
         }
         Ok(tree)
     }
@@ -71,20 +87,36 @@ impl<'a> Tree<'a> {
             "plugins = bundled{names}\nlua_package_path = {0}/?.lua;{0}/?/init.lua;;\n",
             dir.display()
         ) + &servers::settings(&Vec::from_iter(self.in_go()), dir);
-        let nginx = Some(plugins.values().flat_map(|plugin| plugin.release.nginx.clone()).collect());
+        let nginx = Some(
+            plugins
+                .values()
+                .flat_map(|plugin| plugin.release.nginx.clone())
+                .collect(),
+        );
 
         let edit = || {
-            let change = ConfChange { nginx, ..ConfChange::default() };
-            KongConf::parse(&KongConf::parse(text.as_bytes())?.edit(&change, &ManagedLuaPath::new(dir))?)
+            let change = ConfChange {
+                nginx,
+                ..ConfChange::default()
+            };
+            KongConf::parse(
+                &KongConf::parse(text.as_bytes())?.edit(&change, &ManagedLuaPath::new(dir))?,
+            )
         };
-        edit().map(|conf| conf.to_map()).map_err(|Failure { code, message }| {
-            Fault::new(code.clone(), message).hint(format!("kctl explain {code}"))
-        })
+        edit()
+            .map(|conf| conf.to_map())
+            .map_err(|Failure { code, message }| {
+                Fault::new(code.clone(), message).hint(format!("kctl explain {code}"))
+            })
     }
 
     /// The same as variables.
     pub fn environment(&self, dir: &Path) -> Result<BTreeMap<String, String>, Fault> {
-        Ok(self.settings(dir)?.into_iter().map(|(key, value)| (variable(&key), value)).collect())
+        Ok(self
+            .settings(dir)?
+            .into_iter()
+            .map(|(key, value)| (variable(&key), value))
+            .collect())
     }
 
     pub fn write_files(&self, dir: &Path) -> io::Result<()> {
@@ -95,17 +127,39 @@ impl<'a> Tree<'a> {
 }
 
 fn placed(package: &Package) -> impl Iterator<Item = (String, File<'_>)> {
-    let executables =
-        Vec::from_iter(package.architectures().into_iter().map(|a| a.executable(&package.plugin)));
+    let executables = Vec::from_iter(
+        package
+            .architectures()
+            .into_iter()
+            .map(|a| a.executable(&package.plugin)),
+    );
     package.placed().map(move |(path, bytes)| {
-        let mode =
-            if executables.iter().any(|executable| path.ends_with(executable)) { 0o755 } else { 0o644 };
-        (path, File { bytes: bytes.into(), mode })
+        let mode = if executables
+            .iter()
+            .any(|executable| path.ends_with(executable))
+        {
+            0o755
+        } else {
+            0o644
+        };
+        (
+            path,
+            File {
+                bytes: bytes.into(),
+                mode,
+            },
+        )
     })
 }
 
 fn script<'a>((path, text): (String, String)) -> (String, File<'a>) {
-    (path, File { bytes: text.into_bytes().into(), mode: 0o755 })
+    (
+        path,
+        File {
+            bytes: text.into_bytes().into(),
+            mode: 0o755,
+        },
+    )
 }
 
 /// The lines of kong.env.
@@ -115,7 +169,10 @@ fn script<'a>((path, text): (String, String)) -> (String, File<'a>) {
 pub fn assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
     environment.iter().map(|(name, value)| match name.as_str() {
         "KONG_LUA_PACKAGE_PATH" => format!("{name}=\";{value}\""),
-        _ if value.chars().all(|c| c.is_ascii_alphanumeric() || ",._-/".contains(c)) => {
+        _ if value
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || ",._-/".contains(c)) =>
+        {
             format!("{name}={value}")
         }
         _ => format!("{name}='{}'", value.replace('\'', r"'\''")),
@@ -152,18 +209,33 @@ impl Target {
             let resolved = whole
                 .ancestors()
                 .find(|above| above.ends_with(".."))
-                .and_then(|above| Some(above.canonicalize().ok()?.join(whole.strip_prefix(above).ok()?)));
+                .and_then(|above| {
+                    Some(
+                        above
+                            .canonicalize()
+                            .ok()?
+                            .join(whole.strip_prefix(above).ok()?),
+                    )
+                });
             Ok::<PathBuf, Fault>(resolved.unwrap_or(whole).components().collect())
         };
-        let (dir, lua_dir) = (absolute(&args.to)?, absolute(args.lua_dir.as_ref().unwrap_or(&args.to))?);
+        let (dir, lua_dir) = (
+            absolute(&args.to)?,
+            absolute(args.lua_dir.as_ref().unwrap_or(&args.to))?,
+        );
         if !is_usable_lua_dir(&lua_dir) {
-            let message = format!("{} cannot be used in Kong's `lua_package_path`", lua_dir.display());
+            let message = format!(
+                "{} cannot be used in Kong's `lua_package_path`",
+                lua_dir.display()
+            );
             return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message).hint(
                 "name the path in the image with --lua-dir; it may have letters, digits, `-`, `_`, `.` and `/`",
             ));
         }
 
-        let former = fs::read(dir.join(MANIFEST)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let former = fs::read(dir.join(MANIFEST))
+            .ok()
+            .and_then(|text| serde_json::from_slice(&text).ok());
         let is_empty = match fs::read_dir(&dir) {
             Ok(mut entries) => {
                 entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
@@ -172,21 +244,36 @@ impl Target {
             Err(error) => return Err(not_written(&dir, &error)),
         };
         if former.is_none() && !is_empty {
-            let message = format!("{} has files, and no {MANIFEST} of an earlier export", dir.display());
+            let message = format!(
+                "{} has files, and no {MANIFEST} of an earlier export",
+                dir.display()
+            );
             return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message)
                 .hint("name a new or empty directory with --to"));
         }
-        Ok(Self { dir, lua_dir, former: former.unwrap_or_default() })
+        Ok(Self {
+            dir,
+            lua_dir,
+            former: former.unwrap_or_default(),
+        })
     }
 
     /// The manifest comes before its files, so that the next export knows all that an interrupted one has left.
-    pub fn write(&self, tree: &Tree<'_>, environment: &BTreeMap<String, String>) -> Result<(), Fault> {
+    pub fn write(
+        &self,
+        tree: &Tree<'_>,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<(), Fault> {
         let former = self.former.files();
-        if let Some(path) =
-            tree.files.keys().find(|path| !former.contains(path) && self.dir.join(path).is_file())
+        if let Some(path) = tree
+            .files
+            .keys()
+            .find(|path| !former.contains(path) && self.dir.join(path).is_file())
         {
-            let message =
-                format!("{} is not from an export, and would be overwritten", self.dir.join(path).display());
+            let message = format!(
+                "{} is not from an export, and would be overwritten",
+                self.dir.join(path).display()
+            );
             return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message)
                 .hint("delete it, or name another directory with --to"));
         }
@@ -201,14 +288,19 @@ impl Target {
                 &[serde_json::to_vec_pretty(&tree.manifest)?, b"\n".to_vec()].concat(),
             )?;
             tree.write_files(&self.dir)?;
-            write(&self.dir.join(ENVIRONMENT), crate::output::lines("", assignments(environment)).as_bytes())
+            write(
+                &self.dir.join(ENVIRONMENT),
+                crate::output::lines("", assignments(environment)).as_bytes(),
+            )
         };
         all().map_err(|error| not_written(&self.dir, &error))
     }
 
     /// Deletes a file of the former export, and the directories that are empty then.
     fn delete(&self, path: &Path) -> io::Result<()> {
-        let is_inside = path.components().all(|part| matches!(part, Component::Normal(_)))
+        let is_inside = path
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)))
             && !path
                 .ancestors()
                 .skip(1)
@@ -218,7 +310,10 @@ impl Target {
         }
 
         fs::remove_file(self.dir.join(path))?;
-        let mut above = path.ancestors().skip(1).filter(|above| *above != Path::new(""));
+        let mut above = path
+            .ancestors()
+            .skip(1)
+            .filter(|above| *above != Path::new(""));
         let _has_files = above.try_for_each(|above| fs::remove_dir(self.dir.join(above)));
         Ok(())
     }

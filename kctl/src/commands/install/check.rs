@@ -63,18 +63,33 @@ pub(super) async fn check_for_group(
     }
     for package in packages {
         instances::warn_of_lost_priority(ctx, package, &installed).await;
-        let before = installed.iter().any(|view| view.name == package.plugin.as_str() && view.set_nginx);
-        print_needs(package, options.sets_nginx(package.plugin.as_str()).unwrap_or(before))?;
+        let before = installed
+            .iter()
+            .any(|view| view.name == package.plugin.as_str() && view.set_nginx);
+        print_needs(
+            package,
+            options
+                .sets_nginx(package.plugin.as_str())
+                .unwrap_or(before),
+        )?;
     }
 
     Ok(signed
         .into_iter()
-        .map(|(signature, loaded)| CheckedPlugin { package: loaded.package, signature })
+        .map(|(signature, loaded)| CheckedPlugin {
+            package: loaded.package,
+            signature,
+        })
         .collect())
 }
 
 pub fn print_contents(verb: &str, package: &Package) {
-    let size: u64 = package.files.iter().chain(&package.extras).map(|f| f.entry.size).sum();
+    let size: u64 = package
+        .files
+        .iter()
+        .chain(&package.extras)
+        .map(|f| f.entry.size)
+        .sum();
     eprintln!(
         "✔ {verb:10} {} {}   {}, {:.1} KiB   {}",
         package.plugin,
@@ -83,21 +98,48 @@ pub fn print_contents(verb: &str, package: &Package) {
         size as f64 / 1024.0,
         package.digest()
     );
-    let architectures = Vec::from_iter(package.architectures().into_iter().map(Architecture::as_str));
+    let architectures = Vec::from_iter(
+        package
+            .architectures()
+            .into_iter()
+            .map(Architecture::as_str),
+    );
     if !architectures.is_empty() {
         eprintln!("  in Go      for {}", architectures.join(", "));
     }
     eprint!("{}", Changes::of(package));
-    eprint!("{}", lines("  with       ", package.extras.iter().map(|extra| &extra.entry.path)));
+    eprint!(
+        "{}",
+        lines(
+            "  with       ",
+            package.extras.iter().map(|extra| &extra.entry.path)
+        )
+    );
     eprint!("{}", lines("  left out   ", &package.left_out));
 }
 
 /// Finds conflicts among the releases that the group will have, before the upload; the control plane would reject them after it.
 pub fn no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
-    let is_new = |name: &str| packages.iter().any(|package| package.plugin.as_str() == name);
-    let staying = installed.iter().filter(|view| !is_new(&view.name)).map(OtherRelease::from);
-    let all: Vec<OtherRelease> = packages.iter().copied().map(OtherRelease::from).chain(staying).collect();
-    let Some(clash) = packages.iter().flat_map(|package| clashes(package, &all)).next() else {
+    let is_new = |name: &str| {
+        packages
+            .iter()
+            .any(|package| package.plugin.as_str() == name)
+    };
+    let staying = installed
+        .iter()
+        .filter(|view| !is_new(&view.name))
+        .map(OtherRelease::from);
+    let all: Vec<OtherRelease> = packages
+        .iter()
+        .copied()
+        .map(OtherRelease::from)
+        .chain(staying)
+        .collect();
+    let Some(clash) = packages
+        .iter()
+        .flat_map(|package| clashes(package, &all))
+        .next()
+    else {
         return Ok(());
     };
 

@@ -25,8 +25,12 @@ pub(super) async fn as_upgrade(
         return Ok(loaded);
     }
     let (name, group) = (loaded.package.plugin.as_str(), group_name(&request.group));
-    let installed = group_plugins(ctx, group).await?.into_iter().find(|p| p.name == name);
-    let Some(view) = installed.filter(|view| view.digest != loaded.package.digest().to_string()) else {
+    let installed = group_plugins(ctx, group)
+        .await?
+        .into_iter()
+        .find(|p| p.name == name);
+    let Some(view) = installed.filter(|view| view.digest != loaded.package.digest().to_string())
+    else {
         return Ok(loaded);
     };
 
@@ -66,30 +70,50 @@ pub(super) async fn avoid_version_conflict(
     source: &Source,
     package: &mut Package,
 ) -> Result<(), Fault> {
-    let Some(priority) = Changes::of(package).priority.filter(|_| source.options.choice.as_version.is_none())
+    let Some(priority) = Changes::of(package)
+        .priority
+        .filter(|_| source.options.choice.as_version.is_none())
     else {
         return Ok(());
     };
-    let same_version = catalogue::with_version(ctx, package.plugin.as_str(), &package.version).await;
-    let Some(other) = same_version.filter(|other| other.digest != package.digest().to_string()) else {
+    let same_version =
+        catalogue::with_version(ctx, package.plugin.as_str(), &package.version).await;
+    let Some(other) = same_version.filter(|other| other.digest != package.digest().to_string())
+    else {
         return Ok(());
     };
 
     let other = release::download(&ctx.client, &other.digest, &other.version).await?;
-    if instance::with_priority(&other, priority).is_ok_and(|other| other.digest() == package.digest()) {
-        let separator = if other.version.contains('+') { '.' } else { '+' };
+    if instance::with_priority(&other, priority)
+        .is_ok_and(|other| other.digest() == package.digest())
+    {
+        let separator = if other.version.contains('+') {
+            '.'
+        } else {
+            '+'
+        };
         package.version = format!("{}{separator}priority.{priority}", other.version);
-        eprintln!("  version    {}, because {} has another priority", package.version, other.version);
+        eprintln!(
+            "  version    {}, because {} has another priority",
+            package.version, other.version
+        );
     }
     Ok(())
 }
 
 /// Warns if the installed release got its priority from `--priority`, and the new one does not.
-pub(super) async fn warn_of_lost_priority(ctx: &CommandContext, package: &Package, installed: &[PluginView]) {
+pub(super) async fn warn_of_lost_priority(
+    ctx: &CommandContext,
+    package: &Package,
+    installed: &[PluginView],
+) {
     let is_replaced = |view: &&PluginView| {
         view.name == package.plugin.as_str() && view.digest != package.digest().to_string()
     };
-    let Some(view) = installed.iter().find(is_replaced).filter(|_| Changes::of(package).priority.is_none())
+    let Some(view) = installed
+        .iter()
+        .find(is_replaced)
+        .filter(|_| Changes::of(package).priority.is_none())
     else {
         return;
     };

@@ -59,13 +59,21 @@ impl InstallOptions {
             set_nginx: args.set_nginx,
             ..defaults.request
         };
-        Ok(Self { request, lint: args.judge.clone(), signature: args.signature.clone(), ..defaults })
+        Ok(Self {
+            request,
+            lint: args.judge.clone(),
+            signature: args.signature.clone(),
+            ..defaults
+        })
     }
 
     /// The defaults, for all nodes of a group.
     pub fn for_group(group: &str, flow: FlowArgs) -> Outcome<Self> {
         let request = InstallRequest {
-            target: Some(Target { all_nodes: true, nodes: Vec::new() }),
+            target: Some(Target {
+                all_nodes: true,
+                nodes: Vec::new(),
+            }),
             policy: Some(RolloutPolicy::default()),
             ..install_request(group, &flow)?
         };
@@ -79,13 +87,20 @@ impl InstallOptions {
     }
 
     pub(super) fn sets_nginx(&self, plugin: &str) -> Option<bool> {
-        self.request.set_nginx.or(self.set_nginx.get(plugin).copied())
+        self.request
+            .set_nginx
+            .or(self.set_nginx.get(plugin).copied())
     }
 }
 
 /// The first of the given options that fits only one plugin.
 pub(super) fn for_one_plugin(args: &InstallArgs) -> Option<&'static str> {
-    let own = args.method.path.as_ref().map(|_| "--path").or(args.signature.as_ref().map(|_| "--signature"));
+    let own = args
+        .method
+        .path
+        .as_ref()
+        .map(|_| "--path")
+        .or(args.signature.as_ref().map(|_| "--signature"));
     args.source.for_one_plugin().or(own)
 }
 
@@ -108,7 +123,12 @@ pub(super) fn method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, Strin
             "see kctl plugin install --help",
         ));
     }
-    let place = args.tree.as_ref().or(args.path.as_ref()).cloned().unwrap_or_default();
+    let place = args
+        .tree
+        .as_ref()
+        .or(args.path.as_ref())
+        .cloned()
+        .unwrap_or_default();
     Method::parse(&name, &place, args.make).map_err(CliError::Usage)?;
     Ok((method, place))
 }

@@ -19,8 +19,11 @@ use crate::fail::{CliError, Outcome};
 use crate::output::warn;
 
 pub async fn promote(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
-    let wanted: Vec<_> =
-        args.releases.iter().map(|release| catalogue::split(release)).collect::<Result<_, _>>()?;
+    let wanted: Vec<_> = args
+        .releases
+        .iter()
+        .map(|release| catalogue::split(release))
+        .collect::<Result<_, _>>()?;
     if wanted.len() > 1 && args.signature.is_some() {
         let message = "--signature works with one plugin, but the command names several";
         return Err(CliError::usage(
@@ -49,7 +52,11 @@ pub async fn promote(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
             options.set_nginx.insert(name.to_owned(), source.set_nginx);
         }
 
-        let signature = args.signature.as_deref().map(|file| sign::read(file, &package)).transpose()?;
+        let signature = args
+            .signature
+            .as_deref()
+            .map(|file| sign::read(file, &package))
+            .transpose()?;
         signed.push((signature.unwrap_or_default(), package.into()));
         sources.push(source);
     }
@@ -59,17 +66,24 @@ pub async fn promote(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     if args.signature.is_some() && !options.flow.dry_run {
         upload(ctx, &plugins).await?;
     }
-    let accepted = start(ctx, &plugins, &options, options.flow.dry_run).await.map_err(|fault| {
-        // The error of a batch begins with the name of its plugin.
-        let named = sources.iter().find(|source| fault.message.starts_with(&format!("{}: ", source.name)));
-        with_own_hint(fault, named.unwrap_or(&sources[0]))
-    })?;
+    let accepted = start(ctx, &plugins, &options, options.flow.dry_run)
+        .await
+        .map_err(|fault| {
+            // The error of a batch begins with the name of its plugin.
+            let named = sources
+                .iter()
+                .find(|source| fault.message.starts_with(&format!("{}: ", source.name)));
+            with_own_hint(fault, named.unwrap_or(&sources[0]))
+        })?;
     follow(ctx, accepted, &plugins, &options.flow).await
 }
 
 async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOptions> {
     let from = group_name(&args.from);
-    let example = format!("kctl plugin promote {} --from {from} --group GROUP", args.releases.join(" "));
+    let example = format!(
+        "kctl plugin promote {} --from {from} --group GROUP",
+        args.releases.join(" ")
+    );
     let (target, group) = target(&args.target, &example)?;
     if group_name(&group) == from {
         let message = format!("{from} is both the source and the target");
@@ -86,7 +100,11 @@ async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOpt
     let request = InstallRequest {
         policy: Some(policy(ctx, &args.rollout).await?),
         target: Some(target),
-        reason: if reason.is_empty() { format!("promoted from {from}") } else { reason.clone() },
+        reason: if reason.is_empty() {
+            format!("promoted from {from}")
+        } else {
+            reason.clone()
+        },
         allow_downgrade: args.allow_downgrade,
         force_config: args.force_config,
         method: word(method),
@@ -96,17 +114,26 @@ async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOpt
         set_nginx: args.set_nginx,
         ..defaults.request
     };
-    Ok(InstallOptions { request, lint: args.judge.clone(), ..defaults })
+    Ok(InstallOptions {
+        request,
+        lint: args.judge.clone(),
+        ..defaults
+    })
 }
 
 /// Checks that no operation is changing the plugin's release in its group, and that it has the wanted version.
 pub fn is_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault> {
-    let PluginView { name, group, version, operation, .. } = source;
+    let PluginView {
+        name,
+        group,
+        version,
+        operation,
+        ..
+    } = source;
     if !operation.is_empty() {
         let message = format!("operation {operation} is still changing {name} in group {group}");
-        return Err(
-            Fault::new(Code::PLUGIN_BUSY, message).hint(format!("kctl operation status {operation} -w"))
-        );
+        return Err(Fault::new(Code::PLUGIN_BUSY, message)
+            .hint(format!("kctl operation status {operation} -w")));
     }
     match wanted.filter(|wanted| wanted != version) {
         None => Ok(()),
@@ -120,15 +147,27 @@ pub fn is_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault
 
 /// What a person should know about the release before it goes further.
 async fn doubts(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String>> {
-    let PluginView { name, group, version, nodes_enabled, nodes_total, .. } = source;
+    let PluginView {
+        name,
+        group,
+        version,
+        nodes_enabled,
+        nodes_total,
+        ..
+    } = source;
     let mut doubts = Vec::new();
 
-    let all = ListOperationsRequest { limit: u32::MAX, ..ListOperationsRequest::default() };
+    let all = ListOperationsRequest {
+        limit: u32::MAX,
+        ..ListOperationsRequest::default()
+    };
     let newest = operation::listed(ctx, all)
         .await?
         .into_iter()
         .find(|o| o.group == *group && o.plugins.contains(name));
-    if let Some(failed) = newest.filter(|o| o.phase != Phase::Succeeded && o.digest != source.digest) {
+    if let Some(failed) =
+        newest.filter(|o| o.phase != Phase::Succeeded && o.digest != source.digest)
+    {
         doubts.push(format!(
             "the rollout of {name} {} in {group} ended as {} (operation {}); this promotes {version}, which {group} still has",
             failed.version, failed.phase, failed.id
@@ -145,7 +184,10 @@ async fn doubts(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String
     throwing.retain(|node| node.errors.iter().any(|e| e.plugin == *name && e.ongoing));
     if !throwing.is_empty() {
         let nodes: Vec<_> = throwing.iter().map(|node| &node.id).collect();
-        doubts.push(format!("{name} throws errors in {group}, on {}: kctl status", names(&nodes)));
+        doubts.push(format!(
+            "{name} throws errors in {group}, on {}: kctl status",
+            names(&nodes)
+        ));
     }
     Ok(doubts)
 }
@@ -155,7 +197,10 @@ async fn shadowed(ctx: &CommandContext, group: &str, package: &Package) -> Outco
     let kongs = group_kongs(ctx, group).await?;
     let paths = package.extras.iter().map(|extra| &extra.entry.path);
     let warning = |path: &String| {
-        Some(format!("{path} replaces a module of {}, as it does in {group}", shadows(path, &kongs)?))
+        Some(format!(
+            "{path} replaces a module of {}, as it does in {group}",
+            shadows(path, &kongs)?
+        ))
     };
     Ok(paths.filter_map(warning).collect())
 }

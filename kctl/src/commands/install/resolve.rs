@@ -35,6 +35,12 @@ pub async fn resolve(
     }
 
     let mut lock = source::add_dependencies(&mut fetched, &mut sources, destination).await?;
-    let pack = |source| Ok(ResolvedPlugin { loaded: source::take(&source)?, source, lock: lock.take() });
+    let pack = |source| {
+        Ok(ResolvedPlugin {
+            loaded: source::take(&source)?,
+            source,
+            lock: lock.take(),
+        })
+    };
     sources.into_iter().map(pack).collect()
 }

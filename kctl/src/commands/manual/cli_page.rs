@@ -39,8 +39,16 @@ Any member will do: kctl finds the leader by itself. It shows the context's toke
 
 /// Environment variables without an option: name, reader, meaning.
 const VARIABLES: [(&str, &str, &str); 15] = [
-    ("KCTL_CONFIG", "`kctl`", "The context file, instead of `~/.config/kctl/config.toml`"),
-    ("KCTL_TOKEN", "`kctl`", "The token to show, instead of that of the context"),
+    (
+        "KCTL_CONFIG",
+        "`kctl`",
+        "The context file, instead of `~/.config/kctl/config.toml`",
+    ),
+    (
+        "KCTL_TOKEN",
+        "`kctl`",
+        "The token to show, instead of that of the context",
+    ),
     ("KCTL_TOKEN_FILE", "`kctl`", "A file with that token"),
     (
         "KCTL_LOCAL_DIR",
@@ -52,24 +60,62 @@ const VARIABLES: [(&str, &str, &str); 15] = [
         "`kctl-node-agent run`",
         "An export to [start with](containers.md#a-fallback) if no member answers",
     ),
-    ("KCTL_JOIN_TOKEN_FILE", "`kctl-node-agent run`", "A file with the join token"),
+    (
+        "KCTL_JOIN_TOKEN_FILE",
+        "`kctl-node-agent run`",
+        "A file with the join token",
+    ),
     ("KCTL_GROUP", "`kctl-node-agent run`", "The node's group"),
     ("KCTL_NODE", "`kctl-node-agent run`", "The node's name"),
-    ("KCTL_DIR", "`kctl-node-agent run`", "The directory for its state and the plugins' files"),
-    ("KCTL_FORGET_AFTER", "`kctl-node-agent run`", "How long the node may be silent before it is forgotten"),
-    ("KCTL_BEST_EFFORT", "`kctl-node-agent run`", "`true` has the effect of `--best-effort`"),
-    ("KCTL_WAIT", "`kctl-node-agent run`", "The value of `--wait`"),
-    ("KCTL_LOG", "the daemons", "What is logged, e.g. `debug` or `info,openraft=debug`"),
-    ("KCTL_NODE", "[hooks](configuration.md#hooks)", "Set by the agent: the node's name"),
-    ("KCTL_HOOK", "[hooks](configuration.md#hooks)", "Set by the agent: `drain` or `undrain`"),
+    (
+        "KCTL_DIR",
+        "`kctl-node-agent run`",
+        "The directory for its state and the plugins' files",
+    ),
+    (
+        "KCTL_FORGET_AFTER",
+        "`kctl-node-agent run`",
+        "How long the node may be silent before it is forgotten",
+    ),
+    (
+        "KCTL_BEST_EFFORT",
+        "`kctl-node-agent run`",
+        "`true` has the effect of `--best-effort`",
+    ),
+    (
+        "KCTL_WAIT",
+        "`kctl-node-agent run`",
+        "The value of `--wait`",
+    ),
+    (
+        "KCTL_LOG",
+        "the daemons",
+        "What is logged, e.g. `debug` or `info,openraft=debug`",
+    ),
+    (
+        "KCTL_NODE",
+        "[hooks](configuration.md#hooks)",
+        "Set by the agent: the node's name",
+    ),
+    (
+        "KCTL_HOOK",
+        "[hooks](configuration.md#hooks)",
+        "Set by the agent: `drain` or `undrain`",
+    ),
 ];
 
 pub fn page() -> String {
     let commands = commands();
     let mut text = HEAD.to_owned();
     for (name, command) in &commands {
-        let about = command.get_about().map(|about| cell(&escaped(&about.to_string())));
-        text += &format!("| [`{name}`](#{}) | {} |\n", anchor(name), about.unwrap_or_default());
+        let about = command
+            .get_about()
+            .map(|about| cell(&escaped(&about.to_string())));
+        text += &format!(
+            "| [`{name}`](#{}) | {} |\n",
+            anchor(name),
+            about.unwrap_or_default()
+        );
     }
     text += CONTEXTS;
     text += "\n## Exit codes\n\n| Code | Meaning |\n|---|---|\n";
@@ -82,12 +128,21 @@ pub fn page() -> String {
         text += &format!("| `{variable}` | {} | {meaning} |\n", readers.join(", "));
     }
     let kctl = Cli::command();
-    let global: Vec<_> = kctl.get_arguments().filter(|arg| arg.is_global_set()).collect();
+    let global: Vec<_> = kctl
+        .get_arguments()
+        .filter(|arg| arg.is_global_set())
+        .collect();
     text += &format!("\n## Options of all commands\n\n{}", table(&global));
     for shared in &*SHARED {
-        let args =
-            commands.iter().map(|(_, command)| shared.of_command(command)).find(|args| !args.is_empty());
-        text += &format!("\n## {}\n\n{}", shared.title, table(&args.unwrap_or_default()));
+        let args = commands
+            .iter()
+            .map(|(_, command)| shared.of_command(command))
+            .find(|args| !args.is_empty());
+        text += &format!(
+            "\n## {}\n\n{}",
+            shared.title,
+            table(&args.unwrap_or_default())
+        );
     }
     for (name, command) in &commands {
         text += &about(name, command);
@@ -105,9 +160,18 @@ fn commands() -> Vec<(String, Command)> {
     let daemons = [
         ("kctl-control-plane", kctl_control_plane::DAEMON.command()),
         ("kctl-node-agent", agent.command()),
-        ("kctl-node-agent sync", kctl_node_agent::boot_gate::command(agent)),
-        ("kctl-node-agent run", kctl_node_agent::container::command(agent)),
-        ("kctl-node-agent copy-to", kctl_node_agent::container::install::command(agent)),
+        (
+            "kctl-node-agent sync",
+            kctl_node_agent::boot_gate::command(agent),
+        ),
+        (
+            "kctl-node-agent run",
+            kctl_node_agent::container::command(agent),
+        ),
+        (
+            "kctl-node-agent copy-to",
+            kctl_node_agent::container::install::command(agent),
+        ),
     ];
     found.extend(daemons.map(|(name, command)| (name.to_owned(), command)));
     found
@@ -126,13 +190,21 @@ fn walk(name: &str, command: &Command, found: &mut Vec<(String, Command)>) {
 
 /// For each environment variable, its readers and its meaning.
 fn variables(commands: &[(String, Command)]) -> BTreeMap<String, (Vec<String>, String)> {
-    let own =
-        VARIABLES.map(|(name, reader, text)| (name.to_owned(), (vec![reader.to_owned()], text.to_owned())));
+    let own = VARIABLES
+        .map(|(name, reader, text)| (name.to_owned(), (vec![reader.to_owned()], text.to_owned())));
     let mut found = BTreeMap::from(own);
-    for (command, arg) in commands.iter().flat_map(|(name, c)| c.get_arguments().map(move |arg| (name, arg)))
+    for (command, arg) in commands
+        .iter()
+        .flat_map(|(name, c)| c.get_arguments().map(move |arg| (name, arg)))
     {
-        let (Some(variable), Some(long)) = (arg.get_env(), arg.get_long()) else { continue };
-        let reader = if arg.is_global_set() { "`kctl`".to_owned() } else { format!("`{command}`") };
+        let (Some(variable), Some(long)) = (arg.get_env(), arg.get_long()) else {
+            continue;
+        };
+        let reader = if arg.is_global_set() {
+            "`kctl`".to_owned()
+        } else {
+            format!("`{command}`")
+        };
         let entry = found.entry(variable.to_string_lossy().into_owned());
         let (readers, _) = entry.or_insert_with(|| (Vec::new(), format!("The same as `--{long}`")));
         if !readers.contains(&reader) {
@@ -144,9 +216,14 @@ fn variables(commands: &[(String, Command)]) -> BTreeMap<String, (Vec<String>, S
 
 fn about(name: &str, command: &Command) -> String {
     let long = command.get_long_about().or(command.get_about());
-    let long = long.map(|about| escaped(&about.to_string())).unwrap_or_default();
+    let long = long
+        .map(|about| escaped(&about.to_string()))
+        .unwrap_or_default();
     let mut text = format!("\n## {name}\n\n{long}\n\n");
-    let aliases: Vec<_> = command.get_visible_aliases().map(|alias| format!("`{alias}`")).collect();
+    let aliases: Vec<_> = command
+        .get_visible_aliases()
+        .map(|alias| format!("`{alias}`"))
+        .collect();
     if !aliases.is_empty() {
         text += &format!("Another name for it: {}.\n\n", aliases.join(", "));
     }

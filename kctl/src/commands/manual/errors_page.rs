@@ -18,20 +18,36 @@ all, and `-o json` gives both to scripts. [Exit codes](cli.md#exit-codes) are li
 
 /// Families in the order of the page: name, heading, what its codes are about.
 const FAMILIES: [(&str, &str, &str); 7] = [
-    ("cli", "kctl", "Reported by the command line itself and by `kctl dev`."),
+    (
+        "cli",
+        "kctl",
+        "Reported by the command line itself and by `kctl dev`.",
+    ),
     (
         "cluster",
         "Control plane and operations",
         "Reported by members, about requests, operations, nodes and backups.",
     ),
-    ("config", "Plugin configurations", "Reported by `kctl config`, `kctl diff` and `kctl apply`."),
-    ("agent", "Agent", "Reported by node agents and the boot gate, about files, memory and hooks."),
+    (
+        "config",
+        "Plugin configurations",
+        "Reported by `kctl config`, `kctl diff` and `kctl apply`.",
+    ),
+    (
+        "agent",
+        "Agent",
+        "Reported by node agents and the boot gate, about files, memory and hooks.",
+    ),
     (
         "kong",
         "Kong",
         "Reported by agents and `kctl doctor`, about a node's Kong, its configuration and its plugins.",
     ),
-    ("package", "Packages", "Reported when kctl reads a plugin's directory, rock, rockspec or archive."),
+    (
+        "package",
+        "Packages",
+        "Reported when kctl reads a plugin's directory, rock, rockspec or archive.",
+    ),
     (
         "lint",
         "Linter",
@@ -43,7 +59,11 @@ pub fn page() -> String {
     let mut text = HEAD.to_owned();
     for (family, heading, _) in FAMILIES {
         let count = of(family).count();
-        text += &format!("- [{heading}](#{}): {}\n", anchor(heading), plural::count(count, "code"));
+        text += &format!(
+            "- [{heading}](#{}): {}\n",
+            anchor(heading),
+            plural::count(count, "code")
+        );
     }
     for (family, heading, about) in FAMILIES {
         text += &format!("\n## {heading}\n\n{about}\n\n");
@@ -60,13 +80,17 @@ pub fn page() -> String {
 
 /// The codes of a family by name.
 fn of(family: &str) -> impl Iterator<Item = &'static Entry> {
-    let mut entries: Vec<_> = codes::all().filter(|entry| entry.family == family).collect();
+    let mut entries: Vec<_> = codes::all()
+        .filter(|entry| entry.family == family)
+        .collect();
     entries.sort_by_key(|entry| entry.code.clone());
     entries.into_iter()
 }
 
 fn row(entry: &Entry) -> String {
-    let level = lint::level(&entry.code).map(|level| format!(" {level} |")).unwrap_or_default();
+    let level = lint::level(&entry.code)
+        .map(|level| format!(" {level} |"))
+        .unwrap_or_default();
     format!(
         "| `{}` |{level} {} | {} | {} |\n",
         entry.code,
@@ -84,7 +108,11 @@ mod tests {
     fn every_code_is_on_the_page() {
         let page = page();
         for entry in codes::all() {
-            assert!(page.contains(&format!("\n| `{}` |", entry.code)), "{} is in no family", entry.code);
+            assert!(
+                page.contains(&format!("\n| `{}` |", entry.code)),
+                "{} is in no family",
+                entry.code
+            );
         }
     }
 }

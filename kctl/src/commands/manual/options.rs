@@ -27,7 +27,10 @@ pub(super) static SHARED: LazyLock<[SharedOptions; 5]> = LazyLock::new(|| {
 
 impl SharedOptions {
     fn of<A: Args>(title: &'static str) -> Self {
-        Self { title, alone: A::augment_args(Command::new(title)) }
+        Self {
+            title,
+            alone: A::augment_args(Command::new(title)),
+        }
     }
 
     /// clap leaves the group of a struct empty if it flattens another, so the group only tells that `command` has the struct.
@@ -35,7 +38,10 @@ impl SharedOptions {
         let group = self.alone.get_groups().next().map(ArgGroup::get_id);
         !arg.is_positional()
             && command.get_groups().any(|own| Some(own.get_id()) == group)
-            && self.alone.get_arguments().any(|shared| shared.get_id() == arg.get_id())
+            && self
+                .alone
+                .get_arguments()
+                .any(|shared| shared.get_id() == arg.get_id())
     }
 
     /// These options, as `command` has them.
@@ -61,9 +67,12 @@ pub(super) fn section(name: &str, command: &Command) -> String {
         text += &format!("\n{}", table(&others));
     }
     if !some.is_empty() {
-        let links = SHARED.iter().filter(|shared| !shared.of_command(command).is_empty());
-        let links: Vec<_> =
-            links.map(|shared| format!("[{}](#{})", shared.title, super::anchor(shared.title))).collect();
+        let links = SHARED
+            .iter()
+            .filter(|shared| !shared.of_command(command).is_empty());
+        let links: Vec<_> = links
+            .map(|shared| format!("[{}](#{})", shared.title, super::anchor(shared.title)))
+            .collect();
         text += &format!("\nAlso: {}.\n", links.join(", "));
     }
     text
@@ -71,14 +80,19 @@ pub(super) fn section(name: &str, command: &Command) -> String {
 
 fn usage(name: &str, command: &Command) -> String {
     let mut words = vec![name.to_owned()];
-    let (required, optional): (Vec<_>, Vec<_>) =
-        own(command).filter(|arg| !arg.is_positional()).partition(|arg| arg.is_required_set());
+    let (required, optional): (Vec<_>, Vec<_>) = own(command)
+        .filter(|arg| !arg.is_positional())
+        .partition(|arg| arg.is_required_set());
     words.extend(required.into_iter().map(spelled));
     if !optional.is_empty() {
         words.push("[OPTIONS]".into());
     }
     for arg in command.get_positionals() {
-        let dots = if matches!(arg.get_action(), ArgAction::Append) { "..." } else { "" };
+        let dots = if matches!(arg.get_action(), ArgAction::Append) {
+            "..."
+        } else {
+            ""
+        };
         let value = value_name(arg);
         words.push(if arg.is_required_set() {
             format!("<{value}>{dots}")
@@ -90,14 +104,21 @@ fn usage(name: &str, command: &Command) -> String {
 }
 
 fn value_name(arg: &Arg) -> String {
-    let named = arg.get_value_names().and_then(<[_]>::first).map(ToString::to_string);
+    let named = arg
+        .get_value_names()
+        .and_then(<[_]>::first)
+        .map(ToString::to_string);
     named.unwrap_or_else(|| arg.get_id().as_str().to_uppercase())
 }
 
 /// The option as users type it: `--node NODE`, `--yes`, `--set-nginx[=BOOL]`.
 fn spelled(arg: &Arg) -> String {
-    let Some(long) = arg.get_long() else { return value_name(arg) };
-    let optional = arg.get_num_args().is_some_and(|range| range.min_values() == 0);
+    let Some(long) = arg.get_long() else {
+        return value_name(arg);
+    };
+    let optional = arg
+        .get_num_args()
+        .is_some_and(|range| range.min_values() == 0);
     match (arg.get_action().takes_values(), optional) {
         (false, _) => format!("--{long}"),
         (true, false) => format!("--{long} {}", value_name(arg)),
@@ -108,8 +129,16 @@ fn spelled(arg: &Arg) -> String {
 pub(super) fn table(args: &[&Arg]) -> String {
     let mut text = "| Option | Default | Meaning |\n|---|---|---|\n".to_owned();
     for arg in args {
-        let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
-        text += &format!("| {short}`{}` | {} | {} |\n", cell(&spelled(arg)), default(arg), meaning(arg));
+        let short = arg
+            .get_short()
+            .map(|short| format!("`-{short}`, "))
+            .unwrap_or_default();
+        text += &format!(
+            "| {short}`{}` | {} | {} |\n",
+            cell(&spelled(arg)),
+            default(arg),
+            meaning(arg)
+        );
     }
     text
 }
@@ -118,7 +147,11 @@ fn default(arg: &Arg) -> String {
     if arg.is_required_set() {
         return "required".into();
     }
-    let values: Vec<_> = arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
+    let values: Vec<_> = arg
+        .get_default_values()
+        .iter()
+        .map(|value| value.to_string_lossy())
+        .collect();
     match values.join(",") {
         value if value.is_empty() || !arg.get_action().takes_values() => String::new(),
         value => format!("`{}`", cell(&value)),
@@ -127,13 +160,27 @@ fn default(arg: &Arg) -> String {
 
 /// The help text, followed by the possible values with their help texts.
 fn meaning(arg: &Arg) -> String {
-    let help = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
+    let help = arg
+        .get_long_help()
+        .or(arg.get_help())
+        .map(ToString::to_string)
+        .unwrap_or_default();
     let mut text = cell(&escaped(&help));
-    let values: Vec<_> = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set()).collect();
-    let is_bool = values.iter().all(|value| matches!(value.get_name(), "true" | "false"));
+    let values: Vec<_> = arg
+        .get_possible_values()
+        .into_iter()
+        .filter(|value| !value.is_hide_set())
+        .collect();
+    let is_bool = values
+        .iter()
+        .all(|value| matches!(value.get_name(), "true" | "false"));
     if arg.get_action().takes_values() && !is_bool {
         let one = |value: &PossibleValue| match value.get_help() {
-            Some(help) => format!("`{}` ({})", value.get_name(), cell(&escaped(&help.to_string()))),
+            Some(help) => format!(
+                "`{}` ({})",
+                value.get_name(),
+                cell(&escaped(&help.to_string()))
+            ),
             None => format!("`{}`", value.get_name()),
         };
         text += match text.as_str() {
@@ -141,7 +188,10 @@ fn meaning(arg: &Arg) -> String {
             sentence if sentence.ends_with('.') => " ",
             _ => ". ",
         };
-        text += &format!("One of {}", values.iter().map(one).collect::<Vec<_>>().join(", "));
+        text += &format!(
+            "One of {}",
+            values.iter().map(one).collect::<Vec<_>>().join(", ")
+        );
     }
     text
 }
@@ -149,6 +199,12 @@ fn meaning(arg: &Arg) -> String {
 /// Escapes `<` outside code spans, where it would start markup.
 pub(super) fn escaped(text: &str) -> String {
     let parts = text.split('`').enumerate();
-    let parts = parts.map(|(i, part)| if i % 2 == 0 { part.replace('<', "&lt;") } else { part.to_owned() });
+    let parts = parts.map(|(i, part)| {
+        if i % 2 == 0 {
+            part.replace('<', "&lt;")
+        } else {
+            part.to_owned()
+        }
+    });
     parts.collect::<Vec<_>>().join("`")
 }

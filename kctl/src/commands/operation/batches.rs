@@ -23,7 +23,11 @@ pub async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<OperationView>>
     match get(ctx, id).await {
         Err(CliError::Fault(fault)) if fault.code == Code::OPERATION_NOT_FOUND => {
             let found = of_batch(ctx, id).await?;
-            if found.is_empty() { Err(CliError::Fault(fault)) } else { Ok(found) }
+            if found.is_empty() {
+                Err(CliError::Fault(fault))
+            } else {
+                Ok(found)
+            }
         }
         found => Ok(vec![found?]),
     }
@@ -34,7 +38,15 @@ pub async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<OperationView>>
 /// # Errors
 /// Those of the call.
 pub async fn of_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
-    listed(ctx, ListOperationsRequest { limit: LIMIT, running: false, batch: batch.to_owned() }).await
+    listed(
+        ctx,
+        ListOperationsRequest {
+            limit: LIMIT,
+            running: false,
+            batch: batch.to_owned(),
+        },
+    )
+    .await
 }
 
 /// Follows the operations until `until` is true for each. Returns them in the same order.
@@ -48,8 +60,17 @@ pub async fn follow(
     timeout: Option<Duration>,
     until: fn(&OperationView) -> bool,
 ) -> Outcome<Vec<OperationView>> {
-    let label = |view: &OperationView| if views.len() > 1 { view.plugins.join(",") } else { String::new() };
-    let each: Vec<_> = views.iter().map(|view| (label(view), view.id.clone())).collect();
+    let label = |view: &OperationView| {
+        if views.len() > 1 {
+            view.plugins.join(",")
+        } else {
+            String::new()
+        }
+    };
+    let each: Vec<_> = views
+        .iter()
+        .map(|view| (label(view), view.id.clone()))
+        .collect();
     progress::follow_all(&ctx.client, &each, style, timeout, until).await
 }
 
@@ -64,8 +85,9 @@ pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> Outcome 
         _ => {
             let ids: Vec<_> = views.iter().map(|v| v.id.as_str()).collect();
             let all = json!({"batch": id, "operations": views});
-            ctx.printer
-                .one(&all, &ids.join("\n"), || views.iter().map(describe).collect::<Vec<_>>().join("\n"))
+            ctx.printer.one(&all, &ids.join("\n"), || {
+                views.iter().map(describe).collect::<Vec<_>>().join("\n")
+            })
         }
     }
 }

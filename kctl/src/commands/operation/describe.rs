@@ -15,22 +15,43 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
     let mut out = head(view);
 
     let row = |step: &StepView| {
-        let wave = if step.wave > 0 { step.wave.to_string() } else { "-".into() };
-        vec![step.name.clone(), wave, marked(&step.phase), nodes(step, limit)]
+        let wave = if step.wave > 0 {
+            step.wave.to_string()
+        } else {
+            "-".into()
+        };
+        vec![
+            step.name.clone(),
+            wave,
+            marked(&step.phase),
+            nodes(step, limit),
+        ]
     };
-    out.push_str(&render(&titled(&["STEP", "WAVE", "PHASE", "NODES"], view.steps.iter().map(row))));
+    out.push_str(&render(&titled(
+        &["STEP", "WAVE", "PHASE", "NODES"],
+        view.steps.iter().map(row),
+    )));
     out.push_str(&evidence(view));
 
-    for excuse in natural(&view.excused, |excuse| &excuse.node).into_iter().take(limit) {
+    for excuse in natural(&view.excused, |excuse| &excuse.node)
+        .into_iter()
+        .take(limit)
+    {
         out.push_str(&format!("excused {}: {}\n", excuse.node, excuse.reason));
     }
     if !view.absent.is_empty() {
-        out.push_str(&format!("gone or still starting, and not checked: {}\n", names(&view.absent)));
+        out.push_str(&format!(
+            "gone or still starting, and not checked: {}\n",
+            names(&view.absent)
+        ));
     }
     out.push_str(&waits(&view.waiting_on, limit));
 
-    let mut lengths =
-        view.steps.iter().map(|step| step.nodes.len()).chain([view.excused.len(), view.waiting_on.len()]);
+    let mut lengths = view
+        .steps
+        .iter()
+        .map(|step| step.nodes.len())
+        .chain([view.excused.len(), view.waiting_on.len()]);
     if lengths.any(|length| length > limit) {
         out.push_str("this is a summary; -o wide names every node\n");
     }
@@ -39,17 +60,28 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
 
 /// The symbol of its phase. An operation that left nodes out gets no ✔.
 pub(super) fn mark(view: &OperationView) -> &'static str {
-    if view.succeeded_in_part() { "▲" } else { symbol(&view.phase) }
+    if view.succeeded_in_part() {
+        "▲"
+    } else {
+        symbol(&view.phase)
+    }
 }
 
 fn head(view: &OperationView) -> String {
     let (plugins, mark) = (view.plugins.join(","), mark(view));
-    let mut out = format!("{} {plugins} {}   {mark} {}\n", view.kind, view.version, view.phase);
+    let mut out = format!(
+        "{} {plugins} {}   {mark} {}\n",
+        view.kind, view.version, view.phase
+    );
     if let Some(line) = rolled_back(view) {
         out.push_str(&format!("↺ {line}\n"));
     }
     if !view.id.is_empty() {
-        out.push_str(&format!("id {}   created {}\n", view.id, time(view.created_at.as_ref())));
+        out.push_str(&format!(
+            "id {}   created {}\n",
+            view.id,
+            time(view.created_at.as_ref())
+        ));
     }
     if !view.batch.is_empty() {
         out.push_str(&format!(
@@ -67,24 +99,44 @@ fn nodes(step: &StepView, limit: usize) -> String {
     let nodes = natural(&step.nodes, |node| &node.node);
     let mut parts = Vec::new();
     if nodes.len() <= limit {
-        parts.extend(nodes.iter().map(|node| format!("{} {}", node.node, node.status)));
+        parts.extend(
+            nodes
+                .iter()
+                .map(|node| format!("{} {}", node.node, node.status)),
+        );
     } else {
-        let failed: Vec<_> =
-            nodes.iter().filter(|node| node.status == NodeResult::Failed).map(|node| &node.node).collect();
-        let failed = if failed.is_empty() { String::new() } else { format!("; failed: {}", names(&failed)) };
+        let failed: Vec<_> = nodes
+            .iter()
+            .filter(|node| node.status == NodeResult::Failed)
+            .map(|node| &node.node)
+            .collect();
+        let failed = if failed.is_empty() {
+            String::new()
+        } else {
+            format!("; failed: {}", names(&failed))
+        };
         parts.push(counts(nodes.iter().map(|node| node.status.as_str())) + &failed);
     }
     if step.forgotten > 0 && (!parts.is_empty() || step.summary.is_empty()) {
         parts.push(format!("{} more without details", step.forgotten));
     }
-    if parts.is_empty() { step.summary.clone() } else { parts.join(", ") }
+    if parts.is_empty() {
+        step.summary.clone()
+    } else {
+        parts.join(", ")
+    }
 }
 
 /// A line for each wait; above `limit`, one for each reason, with the time and message of its first node.
 fn waits(waits: &[WaitingOn], limit: usize) -> String {
     let line = |nodes: &str, wait: &WaitingOn| {
         let on = format!("{nodes} {}", wait.reason);
-        format!("waiting on {} since {}: {}\n", on.trim_start(), time(wait.since.as_ref()), wait.message)
+        format!(
+            "waiting on {} since {}: {}\n",
+            on.trim_start(),
+            time(wait.since.as_ref()),
+            wait.message
+        )
     };
     let waits = natural(waits, |wait| &wait.node);
     if waits.len() <= limit {
@@ -96,5 +148,8 @@ fn waits(waits: &[WaitingOn], limit: usize) -> String {
         let (_, nodes) = reasons.entry(&wait.reason).or_insert((wait, Vec::new()));
         nodes.extend(Some(wait.node.as_str()).filter(|node| !node.is_empty()));
     }
-    reasons.values().map(|(first, nodes)| line(&names(nodes), first)).collect()
+    reasons
+        .values()
+        .map(|(first, nodes)| line(&names(nodes), first))
+        .collect()
 }

@@ -31,19 +31,35 @@ fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
 }
 
 pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
-    let view = ctx.client.unary(OperationApi::pause, request(&args)?).await?;
-    told(ctx, &view, &args, &format!("paused; continue: kctl operation resume {}", args.id))
+    let view = ctx
+        .client
+        .unary(OperationApi::pause, request(&args)?)
+        .await?;
+    told(
+        ctx,
+        &view,
+        &args,
+        &format!("paused; continue: kctl operation resume {}", args.id),
+    )
 }
 
 pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
-    let message = ExcuseRequest { step_in: Some(request(&args)?), node: node.clone() };
+    let message = ExcuseRequest {
+        step_in: Some(request(&args)?),
+        node: node.clone(),
+    };
     let view = ctx.client.unary(OperationApi::excuse, message).await?;
     let next = if view.phase == Phase::Paused {
         format!("; continue: kctl operation resume {}", args.id)
     } else {
         String::new()
     };
-    told(ctx, &view, &args, &format!("continues without {node}{next}"))
+    told(
+        ctx,
+        &view,
+        &args,
+        &format!("continues without {node}{next}"),
+    )
 }
 
 /// The user named a batch, and `view` is the first of its operations.
@@ -51,9 +67,18 @@ fn is_of_batch(view: &OperationView, args: &InterventionArgs) -> bool {
     view.batch == args.id
 }
 
-fn told(ctx: &CommandContext, view: &OperationView, args: &InterventionArgs, what: &str) -> Outcome {
+fn told(
+    ctx: &CommandContext,
+    view: &OperationView,
+    args: &InterventionArgs,
+    what: &str,
+) -> Outcome {
     ctx.printer.one(view, &view.id, || {
-        let named = if is_of_batch(view, args) { "batch" } else { "operation" };
+        let named = if is_of_batch(view, args) {
+            "batch"
+        } else {
+            "operation"
+        };
         if args.why.dry_run {
             describe(&ctx.printer, view)
         } else {
@@ -66,13 +91,28 @@ fn told(ctx: &CommandContext, view: &OperationView, args: &InterventionArgs, wha
 pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> Outcome {
     let step_in = request(&args.step_in)?;
     let (view, effect) = match action {
-        Action::Resume => (ctx.client.unary(OperationApi::resume, step_in).await?, "continues"),
-        Action::Promote => (ctx.client.unary(OperationApi::promote, step_in).await?, "promoted"),
+        Action::Resume => (
+            ctx.client.unary(OperationApi::resume, step_in).await?,
+            "continues",
+        ),
+        Action::Promote => (
+            ctx.client.unary(OperationApi::promote, step_in).await?,
+            "promoted",
+        ),
         Action::Retry { failed_only } => {
-            let request = RetryRequest { step_in: Some(step_in), failed_only };
-            (ctx.client.unary(OperationApi::retry, request).await?, "is retried")
+            let request = RetryRequest {
+                step_in: Some(step_in),
+                failed_only,
+            };
+            (
+                ctx.client.unary(OperationApi::retry, request).await?,
+                "is retried",
+            )
         }
-        Action::Abort => (ctx.client.unary(OperationApi::abort, step_in).await?, "called off"),
+        Action::Abort => (
+            ctx.client.unary(OperationApi::abort, step_in).await?,
+            "called off",
+        ),
     };
     if args.detach || args.step_in.why.dry_run {
         return told(ctx, &view, &args.step_in, effect);
@@ -83,10 +123,13 @@ pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> O
     } else {
         vec![view]
     };
-    let views = batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
+    let views =
+        batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
     batches::show(ctx, &args.step_in.id, &views)?;
     if action == Action::Abort
-        && views.iter().all(|view| view.phase == Phase::Aborted && view.refused.is_empty())
+        && views
+            .iter()
+            .all(|view| view.phase == Phase::Aborted && view.refused.is_empty())
     {
         return Ok(());
     }

@@ -11,13 +11,23 @@ pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome 
     let views = batches::find(ctx, id).await?;
     let mut lines = operation_log::of(&views);
     lines.retain(|l| node.is_none_or(|n| l.node == n));
-    ctx.printer.many(&lines, |line| line.what.clone(), |_| table(&lines))
+    ctx.printer
+        .many(&lines, |line| line.what.clone(), |_| table(&lines))
 }
 
 fn table(lines: &[Line]) -> Table {
     let row = |l: &Line| {
         let why = format!("{} {}", l.code, l.message);
-        vec![time(l.at.as_ref()), or_dash(&l.step), or_dash(&l.node), l.what.clone(), why.trim().to_owned()]
+        vec![
+            time(l.at.as_ref()),
+            or_dash(&l.step),
+            or_dash(&l.node),
+            l.what.clone(),
+            why.trim().to_owned(),
+        ]
     };
-    titled(&["TIME", "STEP", "NODE", "WHAT", "WHY"], lines.iter().map(row))
+    titled(
+        &["TIME", "STEP", "NODE", "WHAT", "WHY"],
+        lines.iter().map(row),
+    )
 }

@@ -30,22 +30,34 @@ pub async fn resolve(ctx: &CommandContext, given: &str, purpose: Purpose) -> Out
     }
 
     // In a large fleet the ended operations are many megabytes, so they are fetched only if no running one has the name.
-    let request = |running| ListOperationsRequest { limit: u32::MAX, running, batch: String::new() };
+    let request = |running| ListOperationsRequest {
+        limit: u32::MAX,
+        running,
+        batch: String::new(),
+    };
     let running = listed(ctx, request(true)).await?;
-    let named =
-        running.iter().filter(|view| is_of(view, given)).map(|view| (view.id.as_str(), summary(view)));
+    let named = running
+        .iter()
+        .filter(|view| is_of(view, given))
+        .map(|view| (view.id.as_str(), summary(view)));
     if let Some(id) = only(given, named.collect())? {
         return Ok(id);
     }
-    Ok(among_all(&listed(ctx, request(false)).await?, given, purpose)?)
+    Ok(among_all(
+        &listed(ctx, request(false)).await?,
+        given,
+        purpose,
+    )?)
 }
 
 /// `all` has the newest operation first. A name comes before a prefix, because a plugin may be called `cafe`.
 fn among_all(all: &[OperationView], given: &str, purpose: Purpose) -> Result<String, Fault> {
     if let Some(newest) = all.iter().find(|view| is_of(view, given)) {
         if purpose == Purpose::Change && newest.has_ended() {
-            let message =
-                format!("{given} has no running operation; its newest has ended as {}", newest.phase);
+            let message = format!(
+                "{given} has no running operation; its newest has ended as {}",
+                newest.phase
+            );
             return Err(Fault::new(Code::OPERATION_ENDED, message)
                 .hint(format!("kctl operation status {}", newest.id)));
         }
@@ -54,9 +66,12 @@ fn among_all(all: &[OperationView], given: &str, purpose: Purpose) -> Result<Str
 
     let prefix = given.to_ascii_lowercase();
     let operations = all.iter().map(|view| (view.id.as_str(), summary(view)));
-    let batches = all.iter().map(|view| (view.batch.as_str(), "a batch".to_owned()));
-    let matching =
-        operations.chain(batches).filter(|(id, _)| prefix.len() >= MIN_PREFIX && id.starts_with(&prefix));
+    let batches = all
+        .iter()
+        .map(|view| (view.batch.as_str(), "a batch".to_owned()));
+    let matching = operations
+        .chain(batches)
+        .filter(|(id, _)| prefix.len() >= MIN_PREFIX && id.starts_with(&prefix));
     only(given, matching.collect())?.ok_or_else(|| {
         Fault::new(Code::OPERATION_NOT_FOUND, format!("there is no operation {given:?}")).hint(format!(
             "give a plugin's name, or at least {MIN_PREFIX} characters of an id from kctl operation list"
@@ -85,8 +100,16 @@ fn only(given: &str, candidates: BTreeMap<&str, String>) -> Result<Option<String
         return Ok(candidates.into_keys().next().map(str::to_owned));
     }
 
-    let mut message = format!("{given:?} is ambiguous; it matches {} ids:", candidates.len());
-    message.extend(candidates.iter().take(CANDIDATES_SHOWN).map(|(id, what)| format!("\n    {id}  {what}")));
+    let mut message = format!(
+        "{given:?} is ambiguous; it matches {} ids:",
+        candidates.len()
+    );
+    message.extend(
+        candidates
+            .iter()
+            .take(CANDIDATES_SHOWN)
+            .map(|(id, what)| format!("\n    {id}  {what}")),
+    );
     if candidates.len() > CANDIDATES_SHOWN {
         message.push_str("\n    …");
     }
@@ -110,8 +133,11 @@ mod tests {
 
     #[test]
     fn a_name_wins_over_a_prefix_and_a_batch_counts_once() {
-        let all =
-            [ended("cafe1", "one", "beef0"), ended("cafe2", "two", "beef0"), ended("dddd3", "cafe", "")];
+        let all = [
+            ended("cafe1", "one", "beef0"),
+            ended("cafe2", "two", "beef0"),
+            ended("dddd3", "cafe", ""),
+        ];
         let read = |given| among_all(&all, given, Purpose::Read).map_err(|fault| fault.code);
 
         assert_eq!(read("cafe").as_deref(), Ok("dddd3"));

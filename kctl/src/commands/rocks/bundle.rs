@@ -26,30 +26,57 @@ struct BundleOutput {
 
 pub async fn bundle(printer: &Printer, args: BundleArgs) -> Outcome {
     let references = Reference::parse_all(args.names.iter().map(Path::new), name)?;
-    let mut fetched = Fetched::new(Request::new(args.rocks.options(), references), &Terminal).await?;
+    let mut fetched =
+        Fetched::new(Request::new(args.rocks.options(), references), &Terminal).await?;
 
     let mut plugins = fetched.each_plugin()?;
-    let destination = Destination { cluster: None, kong: args.kong, may_ask: false };
+    let destination = Destination {
+        cluster: None,
+        kong: args.kong,
+        may_ask: false,
+    };
     let new_lock = source::add_dependencies(&mut fetched, &mut plugins, &destination).await?;
     plugins.iter().try_for_each(check)?;
 
     // A rockspec and its sources have become one source rock.
     let (mut lock, mut files) = (fetched.lock(), bundle::Files::new());
     for locked in &mut lock.rocks {
-        let Some(rock) = fetched.rocks.iter().find(|rock| rock.entry.name == locked.name) else { continue };
+        let Some(rock) = fetched
+            .rocks
+            .iter()
+            .find(|rock| rock.entry.name == locked.name)
+        else {
+            continue;
+        };
         let bytes = std::fs::read(&rock.path)?;
-        locked.file = rock.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        locked.file = rock
+            .path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         locked.sha256 = Digest::of(&bytes);
         files.insert(locked.file.clone(), bytes);
     }
 
     let first = &fetched.rocks[0].entry;
-    let file = args.file.unwrap_or_else(|| format!("{}-{}.bundle.tar", first.name, first.version).into());
-    let bytes = bundle::write(&lock, files, file.extension().is_some_and(|e| e == "gz" || e == "tgz"))?;
+    let file = args
+        .file
+        .unwrap_or_else(|| format!("{}-{}.bundle.tar", first.name, first.version).into());
+    let bytes = bundle::write(
+        &lock,
+        files,
+        file.extension().is_some_and(|e| e == "gz" || e == "tgz"),
+    )?;
     file::write(&file, &bytes, "--file")?;
     new_lock.as_ref().map_or(Ok(()), NewLock::save)?;
 
-    let written = BundleOutput { file, size: bytes.len(), sha256: Digest::of(&bytes), rocks: lock.rocks };
+    let written = BundleOutput {
+        file,
+        size: bytes.len(),
+        sha256: Digest::of(&bytes),
+        rocks: lock.rocks,
+    };
     let file = written.file.display().to_string();
     printer.one(&written, &file, || {
         format!(
@@ -71,7 +98,11 @@ fn name(word: &Path) -> Result<Reference, Fault> {
 
 /// Finds now what would fail on the machine without a network. Options of the install decide the rest.
 fn check(plugin: &Source) -> Result<(), Fault> {
-    match plugin.pack(&LoadOptions { allow_native: true, allow_shadow: true, ..plugin.load_options()? }) {
+    match plugin.pack(&LoadOptions {
+        allow_native: true,
+        allow_shadow: true,
+        ..plugin.load_options()?
+    }) {
         Err(e) if e.code != Code::MULTIPLE_PLUGINS => Err(e),
         _ => Ok(()),
     }

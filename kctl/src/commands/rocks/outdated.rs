@@ -31,23 +31,37 @@ struct Outdated {
 
 pub async fn outdated(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     let mut plugins = all_plugins(&ctx.client).await?;
-    plugins.retain(|plugin| args.group.as_ref().is_none_or(|group| *group == plugin.group));
+    plugins.retain(|plugin| {
+        args.group
+            .as_ref()
+            .is_none_or(|group| *group == plugin.group)
+    });
 
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let (mut rows, mut current, mut failure) = (Vec::new(), 0, None);
     for plugin in &plugins {
         match newest(plugin, &mut servers).await {
-            Ok(offer) if order(&offer.file.version, plugin).is_gt() => rows.push(row(plugin, offer)),
+            Ok(offer) if order(&offer.file.version, plugin).is_gt() => {
+                rows.push(row(plugin, offer))
+            }
             Ok(_) => current += 1,
             Err(fault) => {
-                eprintln!("▲ not checked {} in group {}: {}", plugin.name, plugin.group, fault.message);
-                failure = failure.or(Some(fault).filter(|fault| fault.code != Code::ROCK_NOT_FOUND));
+                eprintln!(
+                    "▲ not checked {} in group {}: {}",
+                    plugin.name, plugin.group, fault.message
+                );
+                failure =
+                    failure.or(Some(fault).filter(|fault| fault.code != Code::ROCK_NOT_FOUND));
             }
         }
     }
 
     if !rows.is_empty() || !ctx.printer.is_table() {
-        ctx.printer.many(&rows, |row| format!("plugin/{}", row.name), |_| table(&rows))?;
+        ctx.printer.many(
+            &rows,
+            |row| format!("plugin/{}", row.name),
+            |_| table(&rows),
+        )?;
     } else if current == plugins.len() {
         ctx.printer.text("✔ no plugin has a newer version\n")?;
     } else {
@@ -60,7 +74,10 @@ pub async fn outdated(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
 }
 
 /// The rock of a plugin: the recorded one, else one with a usual name. From here on, `servers` take it from its origin.
-pub(super) async fn origin_of(plugin: &PluginView, servers: &mut Servers) -> Result<RockOrigin, Fault> {
+pub(super) async fn origin_of(
+    plugin: &PluginView,
+    servers: &mut Servers,
+) -> Result<RockOrigin, Fault> {
     let name = &plugin.name;
     servers.forget_origins();
     let origin = match &plugin.origin {
@@ -84,14 +101,21 @@ async fn newest(plugin: &PluginView, servers: &mut Servers) -> Result<Offer, Fau
 
 /// Compares a version on a server with the installed one. Without a rock, that has no revision, so every revision equals it.
 pub(super) fn order(offered: &RockVersion, plugin: &PluginView) -> Ordering {
-    let installed = plugin.origin.as_ref().map_or(&plugin.version, |origin| &origin.version);
+    let installed = plugin
+        .origin
+        .as_ref()
+        .map_or(&plugin.version, |origin| &origin.version);
     RockVersion::parse(installed).map_or(Ordering::Greater, |installed| offered.compare(&installed))
 }
 
 /// The version of the new release. Revisions 0 and 1 of a rock would get the same one.
 pub(super) fn release_version<'a>(offered: &'a RockVersion, plugin: &PluginView) -> &'a str {
     let is_taken = offered.release() == plugin.version && order(offered, plugin).is_gt();
-    if is_taken { offered.as_str() } else { offered.release() }
+    if is_taken {
+        offered.as_str()
+    } else {
+        offered.release()
+    }
 }
 
 fn row(plugin: &PluginView, offer: Offer) -> Outdated {
@@ -107,11 +131,23 @@ fn row(plugin: &PluginView, offer: Offer) -> Outdated {
 }
 
 fn table(rows: &[Outdated]) -> Table {
-    let head = ["NAME", "GROUP", "INSTALLED", "NEWEST", "ROCK", "SERVER"].map(str::to_owned).to_vec();
+    let head = ["NAME", "GROUP", "INSTALLED", "NEWEST", "ROCK", "SERVER"]
+        .map(str::to_owned)
+        .to_vec();
     let row = |r: &Outdated| {
-        let installed =
-            if r.pinned.is_empty() { r.installed.clone() } else { format!("{} (pinned)", r.installed) };
-        vec![r.name.clone(), r.group.clone(), installed, r.newest.clone(), r.rock.clone(), r.server.clone()]
+        let installed = if r.pinned.is_empty() {
+            r.installed.clone()
+        } else {
+            format!("{} (pinned)", r.installed)
+        };
+        vec![
+            r.name.clone(),
+            r.group.clone(),
+            installed,
+            r.newest.clone(),
+            r.rock.clone(),
+            r.server.clone(),
+        ]
     };
     std::iter::once(head).chain(rows.iter().map(row)).collect()
 }

@@ -30,8 +30,11 @@ struct Pushed {
 
 pub fn push(printer: &Printer, args: &PushArgs) -> Outcome {
     let directory = directory(&args.to)?;
-    let rocks: Vec<(RockFile, Vec<u8>)> =
-        args.files.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
+    let rocks: Vec<(RockFile, Vec<u8>)> = args
+        .files
+        .iter()
+        .map(|path| read(path))
+        .collect::<Result<_, _>>()?;
 
     let unwritable = |e: std::io::Error| {
         Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", directory.display()))
@@ -44,11 +47,19 @@ pub fn push(printer: &Printer, args: &PushArgs) -> Outcome {
 
     for (file, bytes) in &rocks {
         let published = fs::read(directory.join(file.to_string())).ok();
-        let twins = rocks.iter().filter(|(other, _)| other == file).map(|(_, bytes)| bytes);
+        let twins = rocks
+            .iter()
+            .filter(|(other, _)| other == file)
+            .map(|(_, bytes)| bytes);
         if published.iter().chain(twins).any(|other| other != bytes) {
-            let message = format!("{file} exists already in {} with other content", directory.display());
+            let message = format!(
+                "{file} exists already in {} with other content",
+                directory.display()
+            );
             let hint = "a published version never changes, because locks name its digest: raise the version";
-            return Err(Fault::new(Code::VERSION_CONFLICT, message).hint(hint).into());
+            return Err(Fault::new(Code::VERSION_CONFLICT, message)
+                .hint(hint)
+                .into());
         }
     }
     let mut manifests = manifests(directory)?;
@@ -68,10 +79,11 @@ fn directory(to: &Path) -> Result<&Path, Fault> {
     let text = to.to_str().unwrap_or_default();
     match text.strip_prefix("file://") {
         Some(path) => Ok(Path::new(path)),
-        None if text.contains("://") => {
-            Err(Fault::new(Code::ADDRESS_INVALID, "--to takes a directory, not a URL")
-                .hint("push into the directory that the web server publishes"))
-        }
+        None if text.contains("://") => Err(Fault::new(
+            Code::ADDRESS_INVALID,
+            "--to takes a directory, not a URL",
+        )
+        .hint("push into the directory that the web server publishes")),
         None => Ok(to),
     }
 }
@@ -79,8 +91,11 @@ fn directory(to: &Path) -> Result<&Path, Fault> {
 /// Reads a rock, and takes its name on the server from its rockspec.
 fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
     let not_a_rock = || {
-        Fault::new(Code::NOT_AN_ARCHIVE, format!("{} is neither a .rock nor a .rockspec", path.display()))
-            .hint("`kctl plugin pack PATH` writes a rock of a plugin in Lua")
+        Fault::new(
+            Code::NOT_AN_ARCHIVE,
+            format!("{} is neither a .rock nor a .rockspec", path.display()),
+        )
+        .hint("`kctl plugin pack PATH` writes a rock of a plugin in Lua")
     };
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if path.is_dir() || !(name.ends_with(".rock") || is_rockspec(path)) {
@@ -94,7 +109,8 @@ fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
         (false, None) if kctl_package::is_built_rock(path)? => "all.rock".to_owned(),
         (false, None) => "src.rock".to_owned(),
     };
-    let file = RockFile::parse(&format!("{}-{}.{ending}", info.name, info.version)).ok_or_else(not_a_rock)?;
+    let file = RockFile::parse(&format!("{}-{}.{ending}", info.name, info.version))
+        .ok_or_else(not_a_rock)?;
     let bytes = fs::read(path)
         .map_err(|e| Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display())))?;
     Ok((file, bytes))
@@ -103,8 +119,12 @@ fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
 /// The manifests to update, with their present entries. A new one lists the rocks that are in the directory.
 fn manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
     let mut present = Manifest::default();
-    let names = fs::read_dir(directory)?.flatten().map(|entry| entry.file_name());
-    names.filter_map(|name| RockFile::parse(name.to_str()?)).for_each(|file| present.add(&file));
+    let names = fs::read_dir(directory)?
+        .flatten()
+        .map(|entry| entry.file_name());
+    names
+        .filter_map(|name| RockFile::parse(name.to_str()?))
+        .for_each(|file| present.add(&file));
 
     let mut manifests = Vec::new();
     for name in MANIFESTS {
@@ -113,7 +133,10 @@ fn manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
             let manifest = Manifest::parse(&fs::read(&path)?).map_err(|why| {
                 Fault::new(
                     Code::NOT_WRITTEN,
-                    format!("{} is no manifest: {why}; nothing was changed", path.display()),
+                    format!(
+                        "{} is no manifest: {why}; nothing was changed",
+                        path.display()
+                    ),
                 )
                 .hint("delete it, and kctl lists the directory's rocks again")
             })?;
@@ -135,8 +158,13 @@ fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> Outc
     });
     let pushed: Vec<Pushed> = pushed.collect();
     if !printer.is_table() {
-        return printer.many(&pushed, |rock| format!("{}@{}", rock.rock, rock.version), |_| Vec::new());
+        return printer.many(
+            &pushed,
+            |rock| format!("{}@{}", rock.rock, rock.version),
+            |_| Vec::new(),
+        );
     }
-    let line = |rock: &Pushed| format!("✔ pushed     {} to {server}   {}\n", rock.file, rock.sha256);
+    let line =
+        |rock: &Pushed| format!("✔ pushed     {} to {server}   {}\n", rock.file, rock.sha256);
     printer.text(&pushed.iter().map(line).collect::<String>())
 }

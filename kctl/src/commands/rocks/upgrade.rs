@@ -33,13 +33,21 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         if name.contains('/') {
             let message = format!("no plugin of group {group} was installed from the rock {name}");
             let hint = format!("kctl plugin list; or kctl plugin install {name} --group {group}");
-            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint(hint).into());
+            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
+                .hint(hint)
+                .into());
         }
         installed.push(get_plugin(ctx, &name, &group).await?);
     }
 
     let mut servers = Servers::open(&args.source.rocks.servers.rocks_servers, &Terminal)?;
-    let mut request = Request::new(Options { renews_lock: true, ..args.source.options() }, Vec::new());
+    let mut request = Request::new(
+        Options {
+            renews_lock: true,
+            ..args.source.options()
+        },
+        Vec::new(),
+    );
     let (mut plugins, mut current) = (Vec::new(), Vec::new());
     for (reference, plugin) in words(&args.source, &installed)? {
         let (Reference::Rock(named), Some(plugin)) = (&reference, plugin) else {
@@ -60,19 +68,30 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
                         server.label, file.version
                     ));
                     // Its rock stays in the command, because a lock covers it too.
-                    plugin.origin.as_ref().and_then(|own| RockVersion::parse(&own.version))
+                    plugin
+                        .origin
+                        .as_ref()
+                        .and_then(|own| RockVersion::parse(&own.version))
                 }
             },
         };
         let Some(version) = version else { continue };
         let choice = choice(ctx, &args.source, plugin, &version).await?;
-        request.add(Reference::Rock(Requirement::exactly(&origin.rock, version)), Some(choice));
+        request.add(
+            Reference::Rock(Requirement::exactly(&origin.rock, version)),
+            Some(choice),
+        );
         request.add_origin(origin);
     }
 
     if current.len() == plugins.len() {
-        let names: Vec<String> = plugins.iter().map(|plugin| format!("plugin/{}", plugin.name)).collect();
-        return ctx.printer.one(&None::<()>, &names.join("\n"), || current.concat());
+        let names: Vec<String> = plugins
+            .iter()
+            .map(|plugin| format!("plugin/{}", plugin.name))
+            .collect();
+        return ctx
+            .printer
+            .one(&None::<()>, &names.join("\n"), || current.concat());
     }
     if !args.target.all_nodes && args.target.nodes.is_empty() {
         args.target.nodes = common_nodes(&plugins)?;
@@ -82,15 +101,24 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
 }
 
 fn first_name(word: &Path) -> Result<String, Fault> {
-    Reference::rock(&word.to_string_lossy())?.map(|_| without_version(word)).ok_or_else(|| {
-        Fault::new(Code::NAME_INVALID, format!("{} is not the name of a plugin", word.display()))
+    Reference::rock(&word.to_string_lossy())?
+        .map(|_| without_version(word))
+        .ok_or_else(|| {
+            Fault::new(
+                Code::NAME_INVALID,
+                format!("{} is not the name of a plugin", word.display()),
+            )
             .hint("to upgrade from a path or a URL, use kctl plugin install")
-    })
+        })
 }
 
 /// Unlike the name of a rock, that of a plugin may have capitals.
 fn without_version(word: &Path) -> String {
-    word.to_string_lossy().split('@').next().unwrap_or_default().to_owned()
+    word.to_string_lossy()
+        .split('@')
+        .next()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// The sources of the command, each with the installed plugin that it names.
@@ -102,7 +130,11 @@ fn words<'a>(
     let references = Reference::parse_all(source.words(), |word| {
         let plugin = find_installed(installed, &without_version(word));
         plugins.push(plugin);
-        match plugin.map(|_| Reference::rock(&word.to_string_lossy())).transpose()?.flatten() {
+        match plugin
+            .map(|_| Reference::rock(&word.to_string_lossy()))
+            .transpose()?
+            .flatten()
+        {
             // The plugin's own directory may be here.
             Some(rock) => Ok(Reference::Rock(rock)),
             None => Reference::parse(word, Path::new("")),
@@ -118,7 +150,8 @@ async fn choice(
     plugin: &PluginView,
     version: &RockVersion,
 ) -> Result<PluginChoice, Fault> {
-    let changes = Changes::of(&release::download(&ctx.client, &plugin.digest, &plugin.version).await?);
+    let changes =
+        Changes::of(&release::download(&ctx.client, &plugin.digest, &plugin.version).await?);
     let own_version = match &plugin.origin {
         Some(origin) if origin.version == version.as_str() && !version.is_development() => {
             Some(plugin.version.clone())
@@ -135,11 +168,20 @@ async fn choice(
 
 /// The nodes that have the plugins; empty for all nodes.
 fn common_nodes(plugins: &[&PluginView]) -> Outcome<Vec<String>> {
-    match plugins.windows(2).find(|pair| pair[0].target_nodes != pair[1].target_nodes) {
-        None => Ok(plugins.first().map(|plugin| plugin.target_nodes.clone()).unwrap_or_default()),
+    match plugins
+        .windows(2)
+        .find(|pair| pair[0].target_nodes != pair[1].target_nodes)
+    {
+        None => Ok(plugins
+            .first()
+            .map(|plugin| plugin.target_nodes.clone())
+            .unwrap_or_default()),
         Some(pair) => Err(CliError::usage(
             Code::TARGET_REQUIRED,
-            format!("{} and {} are installed on different nodes", pair[0].name, pair[1].name),
+            format!(
+                "{} and {} are installed on different nodes",
+                pair[0].name, pair[1].name
+            ),
             "choose the nodes for both with --all-nodes or --node NODE",
         )),
     }

@@ -19,8 +19,9 @@ pub enum Host {
 }
 
 fn invalid(text: &str, why: &str) -> Fault {
-    Fault::new(Code::ADDRESS_INVALID, format!("{text:?} {why}"))
-        .hint("give --address an IP address or a host name of this machine, such as 10.0.0.1 or fd00::1")
+    Fault::new(Code::ADDRESS_INVALID, format!("{text:?} {why}")).hint(
+        "give --address an IP address or a host name of this machine, such as 10.0.0.1 or fd00::1",
+    )
 }
 
 fn has_port(text: &str) -> bool {
@@ -31,18 +32,23 @@ fn has_port(text: &str) -> bool {
 impl Host {
     /// Accepts a host name, or an IP address with or without brackets.
     pub fn parse(text: &str) -> Result<Self, Fault> {
-        let bracketed = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        let bracketed = text
+            .strip_prefix('[')
+            .and_then(|rest| rest.strip_suffix(']'));
         let ip = bracketed.map_or_else(|| text.parse(), |inner| inner.parse().map(IpAddr::V6));
 
         match ip.map(|ip| ip.to_canonical()) {
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {
                 Err(invalid(text, "is not the address of one machine"))
             }
-            Ok(IpAddr::V6(ip)) if ip.is_unicast_link_local() => {
-                Err(invalid(text, "is a link-local address, which a URL cannot name"))
-            }
+            Ok(IpAddr::V6(ip)) if ip.is_unicast_link_local() => Err(invalid(
+                text,
+                "is a link-local address, which a URL cannot name",
+            )),
             Ok(ip) => Ok(Self::Ip(ip)),
-            Err(_) if is_host(text) => Ok(Self::Name(text.trim_end_matches('.').to_ascii_lowercase())),
+            Err(_) if is_host(text) => {
+                Ok(Self::Name(text.trim_end_matches('.').to_ascii_lowercase()))
+            }
             Err(_) if text.contains("://") => Err(invalid(text, "is a URL; give only its host")),
             Err(_) if has_port(text) => Err(invalid(text, "has a port; give the port with --port")),
             Err(_) => Err(invalid(text, "is neither an IP address nor a host name")),
@@ -54,12 +60,17 @@ impl Host {
         for url in members {
             let connecting = TcpStream::connect((host_of(url)?, port_of(url).unwrap_or_default()));
             if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT, connecting).await {
-                let own = stream.local_addr().map_err(|e| Fault::new(Code::IO, e.to_string()))?;
+                let own = stream
+                    .local_addr()
+                    .map_err(|e| Fault::new(Code::IO, e.to_string()))?;
                 return Self::parse(&own.ip().to_string());
             }
         }
-        Err(Fault::new(Code::UNREACHABLE, format!("no member answers at {}", members.join(", ")))
-            .hint("check the network, then run this command again"))
+        Err(Fault::new(
+            Code::UNREACHABLE,
+            format!("no member answers at {}", members.join(", ")),
+        )
+        .hint("check the network, then run this command again"))
     }
 
     pub fn url(&self, port: u16) -> String {
@@ -81,14 +92,18 @@ impl Host {
         let text = self.to_string();
         let resolved = (text.as_str(), 0).to_socket_addrs();
         let resolved = resolved.map_err(|e| invalid(&text, &format!("does not resolve: {e}")))?;
-        let own: Vec<SocketAddr> = resolved.filter(|address| TcpListener::bind(address).is_ok()).collect();
+        let own: Vec<SocketAddr> = resolved
+            .filter(|address| TcpListener::bind(address).is_ok())
+            .collect();
 
         match self {
             _ if own.is_empty() => Err(invalid(&text, "is not an address of this machine")),
             Self::Ip(ip) => Ok(*ip),
             Self::Name(_) if self.is_loopback() => Ok(Ipv4Addr::LOCALHOST.into()),
             // Other machines may resolve the name differently: Debian maps the own host name to 127.0.1.1.
-            Self::Name(_) if own.iter().any(SocketAddr::is_ipv6) => Ok(Ipv6Addr::UNSPECIFIED.into()),
+            Self::Name(_) if own.iter().any(SocketAddr::is_ipv6) => {
+                Ok(Ipv6Addr::UNSPECIFIED.into())
+            }
             Self::Name(_) => Ok(Ipv4Addr::UNSPECIFIED.into()),
         }
     }
@@ -141,7 +156,10 @@ mod tests {
             ("a\"\nid = 2", "neither"),
         ] {
             let fault = Host::parse(text).unwrap_err();
-            assert!(fault.code == Code::ADDRESS_INVALID && fault.message.contains(why), "{text}: {fault}");
+            assert!(
+                fault.code == Code::ADDRESS_INVALID && fault.message.contains(why),
+                "{text}: {fault}"
+            );
         }
     }
 }

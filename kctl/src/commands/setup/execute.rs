@@ -37,14 +37,19 @@ pub trait Role {
 /// `timeout` limits each step that waits for the cluster.
 pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
     let late = |what: &Step| {
-        Fault::new(Code::UNREACHABLE, format!("could not {what} within {timeout:?}"))
-            .hint("check that a majority of the members runs, then run this command again")
+        Fault::new(
+            Code::UNREACHABLE,
+            format!("could not {what} within {timeout:?}"),
+        )
+        .hint("check that a majority of the members runs, then run this command again")
     };
     let mut spawned = None;
 
     for step in &plan.steps {
         match step {
-            Step::Join => tokio::time::timeout(timeout, role.join()).await.map_err(|_| late(step))??,
+            Step::Join => tokio::time::timeout(timeout, role.join())
+                .await
+                .map_err(|_| late(step))??,
             Step::CreateUser => create_user()?,
             Step::OwnDataDir(path) => {
                 let owner = ids(Account::Own)?;
@@ -56,7 +61,11 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                     .map_err(|e| not_written(to, &e))?;
             }
             Step::Link(path) => symlink("kctl", path).map_err(|e| not_written(path, &e))?,
-            Step::Write { path, text, readers } => {
+            Step::Write {
+                path,
+                text,
+                readers,
+            } => {
                 let (mode, group) = match readers {
                     Readers::Everyone => (0o644, None),
                     Readers::Member(account) => (0o640, Some(ids(*account)?.1)),
@@ -69,13 +78,28 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
             Step::ReloadUnits => systemctl(&["daemon-reload"])?,
             Step::Enable(service) => systemctl(&["enable", service.unit()])?,
             Step::Start(service) => systemctl(&["start", service.unit()])?,
-            Step::Spawn { service, program, account } => {
-                spawned = Some(service::spawn(*service, program, account.map(ids).transpose()?)?);
+            Step::Spawn {
+                service,
+                program,
+                account,
+            } => {
+                spawned = Some(service::spawn(
+                    *service,
+                    program,
+                    account.map(ids).transpose()?,
+                )?);
             }
             Step::Await(service) => {
-                Daemon { service: *service, spawned: spawned.take() }.watch(role.ready(), timeout).await?;
+                Daemon {
+                    service: *service,
+                    spawned: spawned.take(),
+                }
+                .watch(role.ready(), timeout)
+                .await?;
             }
-            Step::LogIn => tokio::time::timeout(timeout, role.log_in()).await.map_err(|_| late(step))??,
+            Step::LogIn => tokio::time::timeout(timeout, role.log_in())
+                .await
+                .map_err(|_| late(step))??,
         }
 
         match (step, &spawned) {
@@ -106,9 +130,23 @@ fn ids(account: Account) -> Result<(u32, u32), Fault> {
 /// `deploy/debian/postinst` creates the same user.
 fn create_user() -> Result<(), Fault> {
     let has_group = machine::run("getent", &["group", USER]).is_ok();
-    let group: &[&str] = if has_group { &["--gid", USER] } else { &["--user-group"] };
-    let no_login = ["--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin"];
-    machine::run("useradd", &[&["--system"][..], group, &no_login, &[USER]].concat()).map(drop)
+    let group: &[&str] = if has_group {
+        &["--gid", USER]
+    } else {
+        &["--user-group"]
+    };
+    let no_login = [
+        "--no-create-home",
+        "--home-dir",
+        "/nonexistent",
+        "--shell",
+        "/usr/sbin/nologin",
+    ];
+    machine::run(
+        "useradd",
+        &[&["--system"][..], group, &no_login, &[USER]].concat(),
+    )
+    .map(drop)
 }
 
 /// Gives a data directory without a store to its user, with the certificate that may be in it.

@@ -56,7 +56,11 @@ impl Service {
     }
 
     pub fn command_line(self, bin: &Path) -> String {
-        format!("{} {}", bin.join(self.program()).display(), self.arguments().join(" "))
+        format!(
+            "{} {}",
+            bin.join(self.program()).display(),
+            self.arguments().join(" ")
+        )
     }
 
     /// Where it logs without systemd.
@@ -83,12 +87,23 @@ pub fn drop_in_path(unit: &str) -> PathBuf {
 }
 
 /// `join`: the members to ask; none for the first member.
-pub fn member_config(id: u64, host: &Host, listen: IpAddr, port: u16, join: Option<&[String]>) -> String {
+pub fn member_config(
+    id: u64,
+    host: &Host,
+    listen: IpAddr,
+    port: u16,
+    join: Option<&[String]>,
+) -> String {
     let ports = [("grpc", port), ("http", port + 1), ("raft", port + 2)];
-    let listeners =
-        ports.map(|(key, port)| format!("{key} = \"{}\"\n", SocketAddr::new(listen, port))).concat();
-    let urls = ports.map(|(key, port)| format!("{key} = \"{}\"\n", host.url(port))).concat();
-    let join = join.map(|urls| format!("join = {}\n", urls.iter().collect::<Array>())).unwrap_or_default();
+    let listeners = ports
+        .map(|(key, port)| format!("{key} = \"{}\"\n", SocketAddr::new(listen, port)))
+        .concat();
+    let urls = ports
+        .map(|(key, port)| format!("{key} = \"{}\"\n", host.url(port)))
+        .concat();
+    let join = join
+        .map(|urls| format!("join = {}\n", urls.iter().collect::<Array>()))
+        .unwrap_or_default();
 
     format!(
         "# Written by `kctl cluster init`, which keeps your changes. Restart the member after a change.\n\
@@ -115,17 +130,30 @@ pub fn agent_config(
 ) -> String {
     let identity = match kind {
         NodeKind::Permanent(node) => format!("node = \"{node}\"\n"),
-        NodeKind::Ephemeral { token } => format!("ephemeral = true\njoin_token = {}\n", Value::from(token)),
+        NodeKind::Ephemeral { token } => {
+            format!("ephemeral = true\njoin_token = {}\n", Value::from(token))
+        }
     };
-    let paths = [("bin", Some(&kong.bin)), ("conf", Some(&kong.conf)), ("prefix", Some(&kong.prefix))];
-    let paths = paths.into_iter().chain([("nginx_conf", kong.nginx_conf.as_ref())]);
+    let paths = [
+        ("bin", Some(&kong.bin)),
+        ("conf", Some(&kong.conf)),
+        ("prefix", Some(&kong.prefix)),
+    ];
+    let paths = paths
+        .into_iter()
+        .chain([("nginx_conf", kong.nginx_conf.as_ref())]);
     let line = |(key, path): (&str, Option<&PathBuf>)| {
-        Some(format!("{key} = {}\n", Value::from(&*path?.to_string_lossy())))
+        Some(format!(
+            "{key} = {}\n",
+            Value::from(&*path?.to_string_lossy())
+        ))
     };
 
     let safe = local_lua_dir.and_then(|local| relocation::choose(local, &default_state_dir()));
-    let directories =
-        [("lua_dir", safe.as_ref().or(local_lua_dir)), ("former_lua_dir", safe.as_ref().and(local_lua_dir))];
+    let directories = [
+        ("lua_dir", safe.as_ref().or(local_lua_dir)),
+        ("former_lua_dir", safe.as_ref().and(local_lua_dir)),
+    ];
 
     format!(
         "# Written by `kctl node init`, which keeps your changes. Restart the agent after a change.\n\

@@ -27,9 +27,14 @@ const NODES: u32 = 100;
 /// A client with the token of a stored context that administers the member at `url`, which has `own` certificates.
 pub async fn administrator(url: &str, own: &Material) -> Outcome<Option<Client>> {
     let stored = context::file()?.contexts.into_values();
-    for known in stored.filter(|known| known.token.is_some() && known.endpoints.iter().any(|e| e == url)) {
-        let client =
-            Client::new(Context { endpoints: vec![url.into()], ca: Some(own.trusted.clone()), ..known })?;
+    for known in
+        stored.filter(|known| known.token.is_some() && known.endpoints.iter().any(|e| e == url))
+    {
+        let client = Client::new(Context {
+            endpoints: vec![url.into()],
+            ca: Some(own.trusted.clone()),
+            ..known
+        })?;
         if auth::who_am_i(&client)
             .await
             .is_ok_and(|caller| caller.role == Role::Admin && caller.group.is_empty())
@@ -46,8 +51,15 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
     loop {
         // An empty file asks the leader for a new token.
         let _exists = File::create_new(&path);
-        if let Ok(token) = fs::read_to_string(&path).unwrap_or_default().parse::<Token>() {
-            let args = LoginArgs { url: Some(url.into()), token: Some(token.to_string()), ca_file: None };
+        if let Ok(token) = fs::read_to_string(&path)
+            .unwrap_or_default()
+            .parse::<Token>()
+        {
+            let args = LoginArgs {
+                url: Some(url.into()),
+                token: Some(token.to_string()),
+                ca_file: None,
+            };
             match auth::login(global, args).await {
                 // The leader writes the file before it commits the token, and deletes a used one only later.
                 Err(CliError::Fault(fault)) if fault.code.is_about(Topic::Token) => {}
@@ -59,8 +71,13 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
 }
 
 pub fn not_logged_in(url: &str) -> Fault {
-    Fault::new(Code::CREDENTIALS_REQUIRED, "the member works, but you are not logged in and it does not lead")
-        .hint(format!("with an administrator's token: kctl auth login {url}"))
+    Fault::new(
+        Code::CREDENTIALS_REQUIRED,
+        "the member works, but you are not logged in and it does not lead",
+    )
+    .hint(format!(
+        "with an administrator's token: kctl auth login {url}"
+    ))
 }
 
 /// The commands for the other machines.
@@ -79,7 +96,9 @@ impl Invitations {
                 uses,
                 ..CreateTokenRequest::default()
             };
-            auth::create(client, request).await.map(|new| join_command(role, "", &new.token))
+            auth::create(client, request)
+                .await
+                .map(|new| join_command(role, "", &new.token))
         };
         Ok(Self {
             member_command: command(JoinRole::Member, MEMBERS).await?,

@@ -23,7 +23,10 @@ const PLACEHOLDER: &str = "kctl: placeholder";
 /// Checks that root calls, and waits for another `init` to end. The lock lasts until the file is dropped.
 pub fn claim(dry_run: bool) -> Outcome<Option<File>> {
     if !rustix::process::geteuid().is_root() {
-        let fault = Fault::new(Code::ROOT_REQUIRED, "setting up a machine needs root; nothing was changed");
+        let fault = Fault::new(
+            Code::ROOT_REQUIRED,
+            "setting up a machine needs root; nothing was changed",
+        );
         return Err(fault.hint("run the same command with sudo").into());
     }
     if dry_run {
@@ -48,11 +51,25 @@ pub fn claim(dry_run: bool) -> Outcome<Option<File>> {
 /// `kong_unit`: the unit that gets the boot gate, if any.
 pub fn survey(kong_unit: Option<&str>) -> Outcome<Machine> {
     let (bin, executable) = executable()?;
-    let links = SERVICES.map(Service::program).into_iter().filter(|name| exists(&bin.join(name))).collect();
-    let drop_ins = SERVICES.map(Service::unit).into_iter().chain(kong_unit).map(files::drop_in_path);
+    let links = SERVICES
+        .map(Service::program)
+        .into_iter()
+        .filter(|name| exists(&bin.join(name)))
+        .collect();
+    let drop_ins = SERVICES
+        .map(Service::unit)
+        .into_iter()
+        .chain(kong_unit)
+        .map(files::drop_in_path);
     let units = has_systemd().then(units).transpose()?;
 
-    Ok(Machine { bin, executable, links, units, drop_ins: drop_ins.filter(|path| exists(path)).collect() })
+    Ok(Machine {
+        bin,
+        executable,
+        links,
+        units,
+        drop_ins: drop_ins.filter(|path| exists(path)).collect(),
+    })
 }
 
 /// Whether anything is at this path; a dangling link counts.
@@ -75,18 +92,29 @@ fn executable() -> io::Result<(PathBuf, Executable)> {
         return Ok((LOCAL_BIN.into(), Executable::Missing(own)));
     };
     let is_same = fs::read(bin.join("kctl"))? == fs::read(own)?;
-    Ok((bin, if is_same { Executable::Installed } else { Executable::Different }))
+    Ok((
+        bin,
+        if is_same {
+            Executable::Installed
+        } else {
+            Executable::Different
+        },
+    ))
 }
 
 fn units() -> Result<BTreeMap<Service, Unit>, Fault> {
     let mut units = BTreeMap::new();
     for service in SERVICES {
         let show = |name| property(service.unit(), name);
-        let is_loaded = show("LoadState")? != "not-found" && !show("Description")?.starts_with(PLACEHOLDER);
+        let is_loaded =
+            show("LoadState")? != "not-found" && !show("Description")?.starts_with(PLACEHOLDER);
         if is_loaded || exists(&files::unit_path(service.unit())) {
             units.insert(
                 service,
-                Unit { is_enabled: show("UnitFileState")? == "enabled", user: show("User")? },
+                Unit {
+                    is_enabled: show("UnitFileState")? == "enabled",
+                    user: show("User")?,
+                },
             );
         }
     }
@@ -96,7 +124,10 @@ fn units() -> Result<BTreeMap<Service, Unit>, Fault> {
 pub fn property(unit: &str, name: &str) -> Result<String, Fault> {
     // Older versions of systemd have no --value.
     let line = run("systemctl", &["show", "--property", name, "--", unit])?;
-    Ok(line.split_once('=').map(|(_, value)| value.to_owned()).unwrap_or_default())
+    Ok(line
+        .split_once('=')
+        .map(|(_, value)| value.to_owned())
+        .unwrap_or_default())
 }
 
 /// The user id and group id of the members' system user, if it exists.
@@ -108,13 +139,20 @@ pub fn own_user() -> Option<(u32, u32)> {
 /// Runs a system command, and returns what it printed.
 pub fn run(program: &str, args: &[&str]) -> Result<String, Fault> {
     let failed = |why: &str| {
-        Fault::new(Code::SETUP_FAILED, format!("`{program} {}` failed: {why}", args.join(" ")))
-            .hint("fix the cause, then run this command again")
+        Fault::new(
+            Code::SETUP_FAILED,
+            format!("`{program} {}` failed: {why}", args.join(" ")),
+        )
+        .hint("fix the cause, then run this command again")
     };
-    let path =
-        std::env::var("PATH").map_or_else(|_| SYSTEM_PATH.into(), |own| format!("{own}:{SYSTEM_PATH}"));
+    let path = std::env::var("PATH")
+        .map_or_else(|_| SYSTEM_PATH.into(), |own| format!("{own}:{SYSTEM_PATH}"));
 
-    let ran = Command::new(program).args(args).env("PATH", path).stdin(Stdio::null()).output();
+    let ran = Command::new(program)
+        .args(args)
+        .env("PATH", path)
+        .stdin(Stdio::null())
+        .output();
     let ran = ran.map_err(|e| failed(&e.to_string()))?;
     if !ran.status.success() {
         return Err(failed(String::from_utf8_lossy(&ran.stderr).trim()));
@@ -123,6 +161,9 @@ pub fn run(program: &str, args: &[&str]) -> Result<String, Fault> {
 }
 
 pub fn not_written(path: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::SETUP_FAILED, format!("cannot write {}: {error}", path.display()))
-        .hint("fix the cause, then run this command again")
+    Fault::new(
+        Code::SETUP_FAILED,
+        format!("cannot write {}: {error}", path.display()),
+    )
+    .hint("fix the cause, then run this command again")
 }

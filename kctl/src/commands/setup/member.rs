@@ -56,18 +56,29 @@ struct Member<'a> {
 
 pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Outcome {
     let host = args.address.as_deref().map(Host::parse).transpose()?;
-    let token = args.join_token.as_deref().map(|text| JoinToken::parse(text, "kctl cluster token create"));
+    let token = args
+        .join_token
+        .as_deref()
+        .map(|text| JoinToken::parse(text, "kctl cluster token create"));
     let token = token.transpose()?;
     let _lock = machine::claim(args.run.dry_run)?;
 
     let (config, new_config) = if machine::exists(Path::new(MEMBER_CONFIG)) {
-        (existing_config(host.as_ref(), args.port, token.is_some())?, None)
+        (
+            existing_config(host.as_ref(), args.port, token.is_some())?,
+            None,
+        )
     } else {
         let (config, text) = new_config(host, args.port.unwrap_or(PORT), token.as_ref()).await?;
         (config, Some(text))
     };
     let address = config.address()?.encrypted();
-    let member = Member { global, config, url: address.grpc.clone(), token };
+    let member = Member {
+        global,
+        config,
+        url: address.grpc.clone(),
+        token,
+    };
     let facts = member.facts(new_config).await?;
     let plan = plan::member(&machine::survey(None)?, &facts);
 
@@ -84,7 +95,10 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
     }
 
     execute::run(&plan, &member, args.run.timeout).await?;
-    let mut done = format!("✔ member {id} votes at {}; dashboard: {}\n", report.address, report.dashboard);
+    let mut done = format!(
+        "✔ member {id} votes at {}; dashboard: {}\n",
+        report.address, report.dashboard
+    );
     if facts.is_first {
         let client = login::administrator(&member.url, &member.certificates()?).await?;
         let invitations =
@@ -96,12 +110,18 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
 }
 
 fn conflict(message: String, hint: &str) -> Fault {
-    Fault::new(Code::ALREADY_SET_UP, format!("{message}; nothing was changed")).hint(hint)
+    Fault::new(
+        Code::ALREADY_SET_UP,
+        format!("{message}; nothing was changed"),
+    )
+    .hint(hint)
 }
 
 fn start_over(config: &Config) -> String {
     let (id, data) = (config.id, config.data_dir.display());
-    format!("to start over: kctl cluster remove {id}, stop the member, delete {MEMBER_CONFIG} and {data}")
+    format!(
+        "to start over: kctl cluster remove {id}, stop the member, delete {MEMBER_CONFIG} and {data}"
+    )
 }
 
 /// The configuration that the machine has, if it agrees with the command line.
@@ -110,19 +130,20 @@ fn existing_config(host: Option<&Host>, port: Option<u16>, joins: bool) -> Resul
     let (id, url) = (config.id, config.address()?.grpc);
     let own = Host::parse(host_of(&url)?)?;
 
-    let differs =
-        if host.is_some_and(|host| *host != own) || port.is_some_and(|port| Some(port) != port_of(&url)) {
-            format!("this machine is member {id} with another address, {url}")
-        } else if !joins && config.join.is_some() {
-            format!("this machine has joined a cluster as member {id}, so it cannot start a new one")
-        } else if joins && config.join.is_none() && !identity::has_store(&config) {
-            format!("{MEMBER_CONFIG} starts a new cluster, so this machine cannot join one")
-        } else if !config.is_encrypted() && identity::stored(&config)?.chain.is_empty() {
-            let message = format!("this machine is member {id} of a cluster without encryption");
-            return Err(conflict(message, "encrypt it first: kctl cluster encrypt"));
-        } else {
-            return Ok(config);
-        };
+    let differs = if host.is_some_and(|host| *host != own)
+        || port.is_some_and(|port| Some(port) != port_of(&url))
+    {
+        format!("this machine is member {id} with another address, {url}")
+    } else if !joins && config.join.is_some() {
+        format!("this machine has joined a cluster as member {id}, so it cannot start a new one")
+    } else if joins && config.join.is_none() && !identity::has_store(&config) {
+        format!("{MEMBER_CONFIG} starts a new cluster, so this machine cannot join one")
+    } else if !config.is_encrypted() && identity::stored(&config)?.chain.is_empty() {
+        let message = format!("this machine is member {id} of a cluster without encryption");
+        return Err(conflict(message, "encrypt it first: kctl cluster encrypt"));
+    } else {
+        return Ok(config);
+    };
     Err(conflict(differs, &start_over(&config)))
 }
 
@@ -140,13 +161,16 @@ async fn new_config(
     let listen = host.listen_address()?;
     let with_id = |id| {
         let text = files::member_config(id, &host, listen, port, join);
-        let config = toml::from_str::<Config>(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()));
+        let config =
+            toml::from_str::<Config>(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()));
         config.map(|config| (config, text))
     };
 
     let (config, text) = with_id(1)?;
     // A run that failed half-way has left the certificate, and the id in it.
-    let certified = Keys::new(identity::stored(&config)?)?.holder().map(|holder| holder.subject);
+    let certified = Keys::new(identity::stored(&config)?)?
+        .holder()
+        .map(|holder| holder.subject);
     if identity::has_store(&config) || certified.is_some() && join.is_none() {
         let data = config.data_dir.display();
         let hint = format!("restore that file; or, to start over, delete {data}");
@@ -159,7 +183,9 @@ async fn new_config(
     match (join, certified) {
         (None, _) => Ok((config, text)),
         (Some(_), Some(Subject::Member(id))) => with_id(id),
-        (Some(_), _) => with_id(IDS.start + uuid::Uuid::new_v4().as_u64_pair().1 % (IDS.end - IDS.start)),
+        (Some(_), _) => {
+            with_id(IDS.start + uuid::Uuid::new_v4().as_u64_pair().1 % (IDS.end - IDS.start))
+        }
     }
 }
 
@@ -176,13 +202,16 @@ impl Member<'_> {
     async fn facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
         let (config, own) = (&self.config, self.certificates()?);
         let has_store = identity::has_store(config);
-        let is_certified = !own.chain.is_empty() && (has_store || CertificateNames::of(config)?.fit(&own));
+        let is_certified =
+            !own.chain.is_empty() && (has_store || CertificateNames::of(config)?.fit(&own));
 
         match &self.token {
             Some(token) if !is_certified => token.check().await?,
             Some(token) if !token.is_from_cluster_of(&own).await? => {
-                let message =
-                    format!("this machine is member {} of another cluster than the token's", config.id);
+                let message = format!(
+                    "this machine is member {} of another cluster than the token's",
+                    config.id
+                );
                 return Err(conflict(message, &start_over(config)).into());
             }
             Some(_) => {}
@@ -191,7 +220,11 @@ impl Member<'_> {
         }
 
         let user = machine::own_user();
-        let owner = config.data_dir.metadata().ok().map(|data| (data.uid(), data.gid()));
+        let owner = config
+            .data_dir
+            .metadata()
+            .ok()
+            .map(|data| (data.uid(), data.gid()));
         let account = match owner {
             Some((uid, gid)) if has_store && user.is_none_or(|(own, _)| own != uid) => {
                 Account::Owner { uid, gid }
@@ -215,25 +248,40 @@ impl Member<'_> {
     /// Whether this member has its ports. Fails if another process has one of them.
     async fn is_running(&self, is_configured: bool) -> Result<bool, Fault> {
         let listen = &self.config.listen;
-        let taken = |address| TcpListener::bind(address).err().map(|error| (address, error));
-        let Some((address, error)) = [listen.grpc, listen.http, listen.raft].into_iter().find_map(taken)
+        let taken = |address| {
+            TcpListener::bind(address)
+                .err()
+                .map(|error| (address, error))
+        };
+        let Some((address, error)) = [listen.grpc, listen.http, listen.raft]
+            .into_iter()
+            .find_map(taken)
         else {
             return Ok(false);
         };
 
-        let in_use = Fault::new(Code::ADDRESS_IN_USE, format!("cannot listen on {address}: {error}"));
+        let in_use = Fault::new(
+            Code::ADDRESS_IN_USE,
+            format!("cannot listen on {address}: {error}"),
+        );
         if !is_configured {
-            return Err(in_use.hint("stop the process that has the port, or choose three others with --port"));
+            return Err(in_use
+                .hint("stop the process that has the port, or choose three others with --port"));
         }
         // A member that starts has its ports before it answers.
         let unit = Service::Member.unit();
         if machine::has_systemd() && machine::property(unit, "SubState")? == "running" {
             return Ok(true);
         }
-        let identified = self.client()?.unary(ClusterApi::identify, IdentifyRequest {}).await;
+        let identified = self
+            .client()?
+            .unary(ClusterApi::identify, IdentifyRequest {})
+            .await;
         match identified.map(|answer| answer.member) {
             Ok(Some(member)) if member.id == self.config.id => Ok(true),
-            _ => Err(in_use.hint("stop the process that has the port, then run this command again")),
+            _ => {
+                Err(in_use.hint("stop the process that has the port, then run this command again"))
+            }
         }
     }
 
@@ -245,10 +293,22 @@ impl Member<'_> {
 
 impl Role for Member<'_> {
     async fn join(&self) -> Result<(), Fault> {
-        let Some(token) = &self.token else { return Ok(()) };
-        let (names, subject) = (CertificateNames::of(&self.config)?, Subject::Member(self.config.id));
+        let Some(token) = &self.token else {
+            return Ok(());
+        };
+        let (names, subject) = (
+            CertificateNames::of(&self.config)?,
+            Subject::Member(self.config.id),
+        );
 
-        let issued = tls::certify(Arc::new(Tcp), &token.token, &subject, names.all(), String::new()).await;
+        let issued = tls::certify(
+            Arc::new(Tcp),
+            &token.token,
+            &subject,
+            names.all(),
+            String::new(),
+        )
+        .await;
         let issued = issued.map_err(|fault| token.explain(fault))?;
         names.check(&issued)?;
 
@@ -271,7 +331,10 @@ impl Role for Member<'_> {
     }
 
     async fn log_in(&self) -> Outcome {
-        if login::administrator(&self.url, &self.certificates()?).await?.is_some() {
+        if login::administrator(&self.url, &self.certificates()?)
+            .await?
+            .is_some()
+        {
             eprintln!("✔ you are logged in already");
             return Ok(());
         }

@@ -79,13 +79,33 @@ pub async fn run(
     };
     let is_new = matches!(file, AgentConfig::Missing(_));
     let taken_over = config.former_lua_dir.as_ref().unwrap_or(&config.lua_dir);
-    let local = LocalPlugins::find(&kong.conf)?.filter(|local| local.directory.lua() == *taken_over);
-    let node = Node { config: Config { join_token: Some(secret), ..config }, token, is_new, local };
+    let local =
+        LocalPlugins::find(&kong.conf)?.filter(|local| local.directory.lua() == *taken_over);
+    let node = Node {
+        config: Config {
+            join_token: Some(secret),
+            ..config
+        },
+        token,
+        is_new,
+        local,
+    };
     let facts = node.facts(file, &kong).await?;
     let mut plan = plan::node(&machine::survey(kong.unit.as_deref())?, &facts);
 
-    let Config { node: id, group, ephemeral, .. } = &node.config;
-    let report = NodeReport { node: id, group, ephemeral: *ephemeral, config: AGENT_CONFIG, kong: &kong };
+    let Config {
+        node: id,
+        group,
+        ephemeral,
+        ..
+    } = &node.config;
+    let report = NodeReport {
+        node: id,
+        group,
+        ephemeral: *ephemeral,
+        config: AGENT_CONFIG,
+        kong: &kong,
+    };
     if printer.is_table() {
         let [bin, conf, prefix] = [&kong.bin, &kong.conf, &kong.prefix].map(|path| path.display());
         eprintln!("Node {id} in group {group}: {bin} with {conf}, in {prefix}");
@@ -96,20 +116,36 @@ pub async fn run(
 
     execute::run(&plan, &node, args.run.timeout).await?;
     if let Some(local) = &node.local {
-        let client = ctx().ok().map(|ctx| ctx.client).filter(|client| client.context.token.is_some());
+        let client = ctx()
+            .ok()
+            .map(|ctx| ctx.client)
+            .filter(|client| client.context.token.is_some());
         let adopted = match &client {
-            Some(client) => local.adopt(client, id).await.map_err(CliError::report).is_ok(),
+            Some(client) => local
+                .adopt(client, id)
+                .await
+                .map_err(CliError::report)
+                .is_ok(),
             None => false,
         };
-        plan.warnings.extend((!adopted).then(|| takeover::not_adopted(id)));
+        plan.warnings
+            .extend((!adopted).then(|| takeover::not_adopted(id)));
     }
-    let next = if kong.is_running { "" } else { "; Kong does not run yet, so start it" };
+    let next = if kong.is_running {
+        ""
+    } else {
+        "; Kong does not run yet, so start it"
+    };
     let done = format!("✔ node {id} is live in group {group}{next}\n");
     super::report(printer, &plan, report, &format!("node/{id}"), Some(done))
 }
 
 fn conflict(message: String, config: &Config) -> Fault {
-    Fault::new(Code::ALREADY_SET_UP, format!("{message}; nothing was changed")).hint(format!(
+    Fault::new(
+        Code::ALREADY_SET_UP,
+        format!("{message}; nothing was changed"),
+    )
+    .hint(format!(
         "to start over: kctl node decommission {}, stop the agent, delete {AGENT_CONFIG} and {}",
         config.node,
         config.state_dir.display()
@@ -121,8 +157,18 @@ impl Wanted {
         let invalid = |fault: Fault| fault.hint("correct --name or --group");
         let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
         Ok(Self {
-            name: args.name.as_deref().map(NodeId::parse).transpose().map_err(invalid)?,
-            group: args.group.as_deref().map(GroupName::parse).transpose().map_err(invalid)?,
+            name: args
+                .name
+                .as_deref()
+                .map(NodeId::parse)
+                .transpose()
+                .map_err(invalid)?,
+            group: args
+                .group
+                .as_deref()
+                .map(GroupName::parse)
+                .transpose()
+                .map_err(invalid)?,
             ephemeral: args.ephemeral,
             kong: KongSection {
                 bin: absolute(&args.kong)?,
@@ -139,25 +185,45 @@ impl Wanted {
         let (defaults, kong) = (parse("")?, discovery::kong(&self.kong).await?);
 
         // The cluster has accepted the machine under this name: a run failed half-way, or the file was deleted.
-        let accepted = Ledger::peek(&defaults.state_dir).ok().filter(|state| state.spec.is_some());
+        let accepted = Ledger::peek(&defaults.state_dir)
+            .ok()
+            .filter(|state| state.spec.is_some());
         let name = match (accepted.and_then(|state| state.node), &self.name) {
             (Some(accepted), Some(name)) if accepted != *name => {
-                let message = format!("{} has the state of node {accepted}", defaults.state_dir.display());
-                return Err(conflict(message, &Config { node: accepted, ..defaults }).into());
+                let message = format!(
+                    "{} has the state of node {accepted}",
+                    defaults.state_dir.display()
+                );
+                return Err(conflict(
+                    message,
+                    &Config {
+                        node: accepted,
+                        ..defaults
+                    },
+                )
+                .into());
             }
             (accepted, name) => accepted.or_else(|| name.clone()).unwrap_or(defaults.node),
         };
 
-        let kind = if self.ephemeral { NodeKind::Ephemeral { token } } else { NodeKind::Permanent(&name) };
+        let kind = if self.ephemeral {
+            NodeKind::Ephemeral { token }
+        } else {
+            NodeKind::Permanent(&name)
+        };
         let local = LocalPlugins::find(&kong.conf)?.map(|local| local.directory.lua());
         if self.ephemeral && local.is_some() {
-            let message =
-                "this Kong has plugins from --local, and an ephemeral node drops all that its group lacks";
-            let hint = "leave --ephemeral out, or remove them first: kctl plugin remove NAME --local";
+            let message = "this Kong has plugins from --local, and an ephemeral node drops all that its group lacks";
+            let hint =
+                "leave --ephemeral out, or remove them first: kctl plugin remove NAME --local";
             return Err(Fault::new(Code::ALREADY_SET_UP, message).hint(hint).into());
         }
-        let text =
-            files::agent_config(kind, self.group.as_ref().unwrap_or(&defaults.group), &kong, local.as_ref());
+        let text = files::agent_config(
+            kind,
+            self.group.as_ref().unwrap_or(&defaults.group),
+            &kong,
+            local.as_ref(),
+        );
         Ok((parse(&text)?, AgentConfig::Missing(text), kong))
     }
 
@@ -176,7 +242,8 @@ impl Wanted {
 
         let file = if config.ephemeral && config.join_token.as_deref() != Some(token) {
             let document = fs::read_to_string(AGENT_CONFIG)?.parse::<DocumentMut>();
-            let mut document = document.map_err(|e| Fault::new(Code::CONFIG_INVALID, e.to_string()))?;
+            let mut document =
+                document.map_err(|e| Fault::new(Code::CONFIG_INVALID, e.to_string()))?;
             document["join_token"] = value(token);
             AgentConfig::OtherToken(document.to_string())
         } else {
@@ -190,7 +257,11 @@ impl Wanted {
         if self.name.as_ref().is_some_and(|name| *name != config.node) {
             return Some(format!("this machine is node {}", config.node));
         }
-        if self.group.as_ref().is_some_and(|group| *group != config.group) {
+        if self
+            .group
+            .as_ref()
+            .is_some_and(|group| *group != config.group)
+        {
             return Some(format!("this node is in group {}", config.group));
         }
         if self.ephemeral && !config.ephemeral {
@@ -203,10 +274,13 @@ impl Wanted {
             ("prefix", &self.kong.prefix, &kong.prefix),
             ("nginx_conf", &self.kong.nginx_conf, &kong.nginx_conf),
         ];
-        let (key, _, has) = paths.into_iter().find(|(_, wanted, has)| wanted.is_some() && wanted != has)?;
+        let (key, _, has) = paths
+            .into_iter()
+            .find(|(_, wanted, has)| wanted.is_some() && wanted != has)?;
         Some(format!(
             "kong.{key} is {}",
-            has.as_ref().map_or("not set".into(), |path| path.to_string_lossy())
+            has.as_ref()
+                .map_or("not set".into(), |path| path.to_string_lossy())
         ))
     }
 }
@@ -220,15 +294,24 @@ impl Node {
         let (config, own) = (&self.config, self.certificates()?);
         let is_running = Ledger::is_locked(&config.state_dir);
         if is_running && self.is_new {
-            let message = format!("an agent with another configuration uses {}", config.state_dir.display());
+            let message = format!(
+                "an agent with another configuration uses {}",
+                config.state_dir.display()
+            );
             return Err(conflict(message, config).into());
         }
 
         let is_certified = !own.chain.is_empty();
-        let is_foreign =
-            if is_certified { !self.token.is_from_cluster_of(&own).await? } else { self.names_others() };
+        let is_foreign = if is_certified {
+            !self.token.is_from_cluster_of(&own).await?
+        } else {
+            self.names_others()
+        };
         if is_foreign {
-            let message = format!("this machine is node {} of another cluster than the token's", config.node);
+            let message = format!(
+                "this machine is node {} of another cluster than the token's",
+                config.node
+            );
             return Err(conflict(message, config).into());
         }
         // A node with a certificate needs no token, so the same line still works after the token has expired.
@@ -237,7 +320,11 @@ impl Node {
             self.token.check().await?;
         }
 
-        let requires = kong.unit.as_deref().map(|unit| machine::property(unit, "Requires")).transpose()?;
+        let requires = kong
+            .unit
+            .as_deref()
+            .map(|unit| machine::property(unit, "Requires"))
+            .transpose()?;
         let has_gate =
             requires.is_some_and(|units| units.split(' ').any(|unit| unit == Service::Gate.unit()));
         Ok(NodeFacts {
@@ -246,24 +333,45 @@ impl Node {
             is_kong_running: kong.is_running,
             kong_unit: kong.unit.clone(),
             has_gate,
-            local: self.local.as_ref().map(|local| local.directory.root().to_owned()),
+            local: self
+                .local
+                .as_ref()
+                .map(|local| local.directory.root().to_owned()),
         })
     }
 
     /// Whether agent.toml names members, and none of them is among the token's.
     fn names_others(&self) -> bool {
         let named = &self.config.control_plane;
-        let is_in_token = |url: &String| self.token.token.members.iter().any(|m| host_of(m) == host_of(url));
+        let is_in_token = |url: &String| {
+            self.token
+                .token
+                .members
+                .iter()
+                .any(|m| host_of(m) == host_of(url))
+        };
         !named.is_empty() && !named.iter().any(is_in_token)
     }
 
     async fn view(&self) -> Result<NodeView, Fault> {
         let own = self.certificates()?;
-        let known = self.config.control_plane.iter().chain(&self.token.token.members).chain(&own.members);
-        let members = known.map(|url| url.replacen("http://", "https://", 1)).collect();
+        let known = self
+            .config
+            .control_plane
+            .iter()
+            .chain(&self.token.token.members)
+            .chain(&own.members);
+        let members = known
+            .map(|url| url.replacen("http://", "https://", 1))
+            .collect();
 
-        let request = GetNodeRequest { id: self.config.node.to_string(), with_modules: false };
-        Client::of_machine(members, own)?.unary(NodeApi::get, request).await
+        let request = GetNodeRequest {
+            id: self.config.node.to_string(),
+            with_modules: false,
+        };
+        Client::of_machine(members, own)?
+            .unary(NodeApi::get, request)
+            .await
     }
 
     fn explain(&self, fault: Fault) -> Fault {
@@ -298,7 +406,9 @@ impl Role for Node {
     }
 
     fn take_over(&self) -> Result<(), Fault> {
-        self.local.iter().try_for_each(|local| local.hand_over(&self.config))
+        self.local
+            .iter()
+            .try_for_each(|local| local.hand_over(&self.config))
     }
 
     async fn prepare_kong(&self) {
@@ -310,16 +420,28 @@ impl Role for Node {
             then: NextStep::Exits,
         };
         match boot_gate::gate(&self.config, &options).await {
-            Ok(Prepared { sentence, untested: Some(why), .. }) => {
-                eprintln!("▲ Kong will start with {sentence}\n  the plugins were not tested: {why}");
+            Ok(Prepared {
+                sentence,
+                untested: Some(why),
+                ..
+            }) => {
+                eprintln!(
+                    "▲ Kong will start with {sentence}\n  the plugins were not tested: {why}"
+                );
             }
             Ok(report) => eprintln!("✔ Kong will start with {}", report.sentence),
             // The agent must start anyway: an install can repair a Kong that is down.
             Err(Obstacle::Other(fault)) => {
-                eprintln!("▲ the boot gate could not prepare Kong: {fault}\n  {}", fault.hint)
+                eprintln!(
+                    "▲ the boot gate could not prepare Kong: {fault}\n  {}",
+                    fault.hint
+                )
             }
             Err(Obstacle::Plugin(fault)) => {
-                eprintln!("▲ the boot gate would not let Kong start: {fault}\n  {}", fault.hint)
+                eprintln!(
+                    "▲ the boot gate would not let Kong start: {fault}\n  {}",
+                    fault.hint
+                )
             }
         }
     }
@@ -336,15 +458,19 @@ impl Role for Node {
         loop {
             match self.view().await {
                 Ok(view) if is_live(&view) => return Ok(()),
-                Err(fault) if matches!(fault.code, Code::CERTIFICATE_REVOKED | Code::CERTIFICATE_EXPIRED) => {
-                    return Err(
-                        fault.hint("stop the agent, then run a new line from: kctl node token create")
-                    );
+                Err(fault)
+                    if matches!(
+                        fault.code,
+                        Code::CERTIFICATE_REVOKED | Code::CERTIFICATE_EXPIRED
+                    ) =>
+                {
+                    return Err(fault
+                        .hint("stop the agent, then run a new line from: kctl node token create"));
                 }
                 Err(fault) if fault.code == Code::NOT_ALLOWED => {
-                    return Err(
-                        fault.hint("the members run an older kctl; check the node with: kctl node list")
-                    );
+                    return Err(fault.hint(
+                        "the members run an older kctl; check the node with: kctl node list",
+                    ));
                 }
                 _ => tokio::time::sleep(POLL).await,
             }

@@ -166,11 +166,17 @@ impl fmt::Display for Step {
             Self::Await(_) => write!(f, "wait until the node is live"),
             Self::CreateUser => write!(f, "create the system user {USER}"),
             Self::OwnDataDir(path) => write!(f, "give {} to the user {USER}", path.display()),
-            Self::CopyExecutable { from, to } => write!(f, "copy {} to {}", from.display(), to.display()),
+            Self::CopyExecutable { from, to } => {
+                write!(f, "copy {} to {}", from.display(), to.display())
+            }
             Self::Link(path) => write!(f, "link {} to kctl", path.display()),
             Self::Write { path, .. } => write!(f, "write {}", path.display()),
             Self::TakeOver(path) => {
-                write!(f, "take over the plugins in {}; Kong still loads them from there", path.display())
+                write!(
+                    f,
+                    "take over the plugins in {}; Kong still loads them from there",
+                    path.display()
+                )
             }
             Self::PrepareKong => write!(f, "prepare the group's plugins for Kong's start"),
             Self::ReloadUnits => write!(f, "reload systemd's units"),
@@ -178,7 +184,12 @@ impl fmt::Display for Step {
             Self::Start(service) => write!(f, "start {}", service.unit()),
             Self::Spawn { service, .. } => {
                 let log = service.log_file();
-                write!(f, "start {} in the background, with its log in {}", service.program(), log.display())
+                write!(
+                    f,
+                    "start {} in the background, with its log in {}",
+                    service.program(),
+                    log.display()
+                )
             }
             Self::LogIn => write!(f, "log in as administrator"),
         }
@@ -216,7 +227,11 @@ pub fn member(machine: &Machine, facts: &MemberFacts) -> Plan {
             None => account != Account::Own,
         };
         if needs_user {
-            plan.drop_in(machine, Service::Member.unit(), &format!("[Service]\nUser={account}\n"));
+            plan.drop_in(
+                machine,
+                Service::Member.unit(),
+                &format!("[Service]\nUser={account}\n"),
+            );
         }
     }
     plan.start(machine, Service::Member, facts.is_running, Some(account));
@@ -225,7 +240,8 @@ pub fn member(machine: &Machine, facts: &MemberFacts) -> Plan {
         plan.steps.push(Step::LogIn);
     }
     if facts.is_on_loopback {
-        plan.warnings.push("this member has a loopback address, so other machines cannot reach it".into());
+        plan.warnings
+            .push("this member has a loopback address, so other machines cannot reach it".into());
     }
     plan
 }
@@ -247,13 +263,20 @@ pub fn node(machine: &Machine, facts: &NodeFacts) -> Plan {
     }
 
     plan.install(machine, &[Service::Agent, Service::Gate]);
-    let kong_unit = facts.kong_unit.as_deref().filter(|_| machine.units.is_some());
+    let kong_unit = facts
+        .kong_unit
+        .as_deref()
+        .filter(|_| machine.units.is_some());
     if let Some(kong) = kong_unit.filter(|_| !facts.has_gate) {
         plan.drop_in(machine, kong, GATE_DROP_IN);
     }
     // The agent's unit knows only the usual name.
     if let Some(kong) = kong_unit.filter(|kong| *kong != "kong.service") {
-        plan.drop_in(machine, Service::Agent.unit(), &format!("[Unit]\nAfter={kong}\nPartOf={kong}\n"));
+        plan.drop_in(
+            machine,
+            Service::Agent.unit(),
+            &format!("[Unit]\nAfter={kong}\nPartOf={kong}\n"),
+        );
     }
     plan.start(machine, Service::Agent, facts.is_running, None);
 
@@ -269,7 +292,11 @@ pub fn node(machine: &Machine, facts: &NodeFacts) -> Plan {
 
 impl Plan {
     fn write(&mut self, path: impl AsRef<Path>, text: &str, readers: Readers) {
-        self.steps.push(Step::Write { path: path.as_ref().to_owned(), text: text.to_owned(), readers });
+        self.steps.push(Step::Write {
+            path: path.as_ref().to_owned(),
+            text: text.to_owned(),
+            readers,
+        });
     }
 
     fn drop_in(&mut self, machine: &Machine, unit: &str, text: &str) {
@@ -294,18 +321,40 @@ impl Plan {
         }
 
         let programs: BTreeSet<_> = services.iter().map(|service| service.program()).collect();
-        self.steps.extend(programs.difference(&machine.links).map(|name| Step::Link(machine.bin.join(name))));
+        self.steps.extend(
+            programs
+                .difference(&machine.links)
+                .map(|name| Step::Link(machine.bin.join(name))),
+        );
 
         let Some(units) = &machine.units else { return };
-        for service in services.iter().filter(|service| !units.contains_key(service)) {
-            self.write(files::unit_path(service.unit()), &service.unit_text(&machine.bin), Readers::Everyone);
+        for service in services
+            .iter()
+            .filter(|service| !units.contains_key(service))
+        {
+            self.write(
+                files::unit_path(service.unit()),
+                &service.unit_text(&machine.bin),
+                Readers::Everyone,
+            );
         }
     }
 
-    fn start(&mut self, machine: &Machine, service: Service, is_running: bool, account: Option<Account>) {
+    fn start(
+        &mut self,
+        machine: &Machine,
+        service: Service,
+        is_running: bool,
+        account: Option<Account>,
+    ) {
         if let Some(units) = &machine.units {
             // An earlier run may have failed between writing a unit and reloading.
-            if !is_running || self.steps.iter().any(|step| matches!(step, Step::Write { .. })) {
+            if !is_running
+                || self
+                    .steps
+                    .iter()
+                    .any(|step| matches!(step, Step::Write { .. }))
+            {
                 self.steps.push(Step::ReloadUnits);
             }
             if !units.get(&service).is_some_and(|unit| unit.is_enabled) {

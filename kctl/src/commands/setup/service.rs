@@ -25,12 +25,22 @@ const LAST_LINES: usize = 5;
 pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outcome<Child> {
     // The first member prints a token, so the log is private.
     let path = service.log_file();
-    let log = File::options().create(true).append(true).mode(0o600).open(&path);
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(&path);
     let log = log.map_err(|e| not_written(&path, &e))?;
 
     let mut command = Command::new(program);
-    command.args(service.arguments()).current_dir("/").process_group(0);
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    command
+        .args(service.arguments())
+        .current_dir("/")
+        .process_group(0);
+    command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log);
     match user {
         // Root's environment is not for another user to read.
         Some((uid, gid)) => command.uid(uid).gid(gid).env_clear(),
@@ -39,8 +49,11 @@ pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outc
     };
 
     let failed = |e| {
-        Fault::new(Code::SETUP_FAILED, format!("cannot start {}: {e}", program.display()))
-            .hint("make it executable for every user, then run this command again")
+        Fault::new(
+            Code::SETUP_FAILED,
+            format!("cannot start {}: {e}", program.display()),
+        )
+        .hint("make it executable for every user, then run this command again")
     };
     Ok(command.spawn().map_err(failed)?)
 }
@@ -82,7 +95,9 @@ impl Daemon {
         lines.iter().for_each(|line| eprintln!("  {line}"));
         if has_exited {
             let fault = Fault::new(Code::SETUP_FAILED, format!("{program} exited"));
-            return Err(fault.hint(format!("read its log, then run this command again: {log}")).into());
+            return Err(fault
+                .hint(format!("read its log, then run this command again: {log}"))
+                .into());
         }
         eprintln!("{program} keeps trying; to wait again, repeat this command. Its log: {log}");
         Err(CliError::Unfinished)
@@ -107,25 +122,43 @@ impl Daemon {
 
     fn last_lines(&self) -> Vec<String> {
         let text = if machine::has_systemd() {
-            let args = ["--unit", self.service.unit(), "--lines=20", "--output=cat", "--no-pager"];
+            let args = [
+                "--unit",
+                self.service.unit(),
+                "--lines=20",
+                "--output=cat",
+                "--no-pager",
+            ];
             machine::run("journalctl", &args).unwrap_or_default()
         } else {
             fs::read_to_string(self.service.log_file()).unwrap_or_default()
         };
         // systemd's own lines about the unit would push the daemon's error out.
-        let is_shown = |line: &&str| !line.contains("--token") && !line.starts_with(self.service.unit());
+        let is_shown =
+            |line: &&str| !line.contains("--token") && !line.starts_with(self.service.unit());
         let lines: Vec<&str> = text.lines().filter(is_shown).collect();
-        lines[lines.len().saturating_sub(LAST_LINES)..].iter().map(|line| (*line).to_owned()).collect()
+        lines[lines.len().saturating_sub(LAST_LINES)..]
+            .iter()
+            .map(|line| (*line).to_owned())
+            .collect()
     }
 }
 
 /// Reads the error with which a daemon ended: `PROGRAM: CODE: message`, and a line with the hint.
 fn final_error(program: &str, lines: &[String]) -> Option<Fault> {
-    let at = lines.iter().rposition(|line| line.starts_with(&format!("{program}: ")))?;
+    let at = lines
+        .iter()
+        .rposition(|line| line.starts_with(&format!("{program}: ")))?;
     let (code, message) = lines[at].split_once(": ")?.1.split_once(": ")?;
     let code = codes::find(code)?.code.clone();
 
-    let hint = lines.get(at + 1).map(|line| line.trim()).filter(|line| !line.is_empty());
-    let hint = format!("{}; then run this command again", hint.unwrap_or("fix the cause"));
+    let hint = lines
+        .get(at + 1)
+        .map(|line| line.trim())
+        .filter(|line| !line.is_empty());
+    let hint = format!(
+        "{}; then run this command again",
+        hint.unwrap_or("fix the cause")
+    );
     Some(Fault::new(code, format!("{program} exited: {message}")).hint(hint))
 }

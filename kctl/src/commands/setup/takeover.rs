@@ -38,15 +38,21 @@ impl LocalPlugins {
     /// The directory of `--local` from which the Kong of `conf` loads plugins, whichever user made it.
     pub fn find(conf: &Path) -> Result<Option<Self>, Fault> {
         let lua_dirs = directory::lua_dirs_in(conf);
-        let Some(root) = lua_dirs.iter().find_map(|dir| directory::around(dir)) else { return Ok(None) };
+        let Some(root) = lua_dirs.iter().find_map(|dir| directory::around(dir)) else {
+            return Ok(None);
+        };
         let directory = Directory::lock(root)?;
         let state = Ledger::peek(&directory.agent())?;
 
         let mut plugins = state.spec.iter().flat_map(|spec| &spec.plugins);
-        if let Some((plugin, _)) = plugins.find(|(_, spec)| !spec.operation.is_empty() || state.rollback_due)
+        if let Some((plugin, _)) =
+            plugins.find(|(_, spec)| !spec.operation.is_empty() || state.rollback_due)
         {
-            let message = format!("a change of {plugin} with --local is not finished; nothing was changed");
-            return Err(Fault::new(Code::PLUGIN_BUSY, message).hint("finish it first: kctl status --local"));
+            let message =
+                format!("a change of {plugin} with --local is not finished; nothing was changed");
+            return Err(
+                Fault::new(Code::PLUGIN_BUSY, message).hint("finish it first: kctl status --local")
+            );
         }
         check_trees(root, &state)?;
         Ok(Some(Self { directory, state }))
@@ -57,28 +63,56 @@ impl LocalPlugins {
     pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
         let mut ledger = Ledger::lock(agent)?;
         let (from, state) = (self.directory.agent(), self.directory.state());
-        AdapterStateFile::copy(&from, &agent.state_dir).map_err(|e| not_written(&agent.state_dir, &e))?;
-        ledger.update("ledger.managed", |record| record.take_over(self.state.clone()));
+        AdapterStateFile::copy(&from, &agent.state_dir)
+            .map_err(|e| not_written(&agent.state_dir, &e))?;
+        ledger.update("ledger.managed", |record| {
+            record.take_over(self.state.clone())
+        });
 
         let aside = format!("state.{}", jiff::Timestamp::now().as_second());
-        let put_aside =
-            |place: Place| durable::rename("takeover", &place.pinned(), &place.beside(aside).pinned());
-        Place::to_change(&state).and_then(put_aside).map_err(|e| not_written(&state, &e))
+        let put_aside = |place: Place| {
+            durable::rename("takeover", &place.pinned(), &place.beside(aside).pinned())
+        };
+        Place::to_change(&state)
+            .and_then(put_aside)
+            .map_err(|e| not_written(&state, &e))
     }
 
     /// Lets the cluster manage those of the plugins that its group does not have.
     pub async fn adopt(&self, client: &Client, node: &NodeId) -> Outcome {
-        let request = GetNodeRequest { id: node.to_string(), with_modules: false };
+        let request = GetNodeRequest {
+            id: node.to_string(),
+            with_modules: false,
+        };
         let view = tokio::time::timeout(ANSWER, client.unary(NodeApi::get, request)).await;
-        let view = view.map_err(|_| Fault::new(Code::UNREACHABLE, "no member of your context answers"))??;
+        let view =
+            view.map_err(|_| Fault::new(Code::UNREACHABLE, "no member of your context answers"))??;
 
-        let is_ours = |name: &str| self.state.proven.listed.keys().any(|plugin| plugin.as_str() == name);
-        for found in view.found.iter().filter(|found| !found.method.is_empty() && is_ours(&found.name)) {
+        let is_ours = |name: &str| {
+            self.state
+                .proven
+                .listed
+                .keys()
+                .any(|plugin| plugin.as_str() == name)
+        };
+        for found in view
+            .found
+            .iter()
+            .filter(|found| !found.method.is_empty() && is_ours(&found.name))
+        {
             let (_, accepted) =
                 adopt::start(client, node.as_str(), &found.name, &FlowArgs::default()).await?;
-            let Some(begun) = accepted.operation else { continue };
-            let ended =
-                progress::follow(client, &begun.id, ProgressStyle::None, None, progress::is_done).await?;
+            let Some(begun) = accepted.operation else {
+                continue;
+            };
+            let ended = progress::follow(
+                client,
+                &begun.id,
+                ProgressStyle::None,
+                None,
+                progress::is_done,
+            )
+            .await?;
             progress::verdict(client, &ended)?;
         }
         Ok(())
@@ -87,10 +121,16 @@ impl LocalPlugins {
 
 /// Another user's ledger must not make the agent install rocks into a tree of root.
 fn check_trees(root: &Path, state: &LedgerState) -> Result<(), Fault> {
-    let Some(author) = find_other_owner(root) else { return Ok(()) };
+    let Some(author) = find_other_owner(root) else {
+        return Ok(());
+    };
     for (plugin, release) in &state.proven.listed {
-        let Some(tree) = release.method.shared_tree() else { continue };
-        if find_other_owner(&tree.join("share/lua/5.1")).is_none_or(|owner| owner.user != author.user) {
+        let Some(tree) = release.method.shared_tree() else {
+            continue;
+        };
+        if find_other_owner(&tree.join("share/lua/5.1"))
+            .is_none_or(|owner| owner.user != author.user)
+        {
             let message = format!(
                 "{plugin} is in the tree {}, which does not belong to user {}; nothing was changed",
                 tree.display(),

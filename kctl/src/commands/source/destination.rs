@@ -28,20 +28,30 @@ impl kctl_source::Destination for Destination<'_> {
     }
 
     async fn plugins(&self) -> Result<Vec<PluginView>, Fault> {
-        let Some((ctx, group)) = self.cluster else { return Ok(Vec::new()) };
+        let Some((ctx, group)) = self.cluster else {
+            return Ok(Vec::new());
+        };
         group_plugins(ctx, group).await
     }
 
     async fn release(&self, plugin: &str, version: &str) -> Result<Option<Package>, Fault> {
-        let Some((ctx, _)) = self.cluster else { return Ok(None) };
-        let Some(same) = catalogue::with_version(ctx, plugin, version).await else { return Ok(None) };
-        release::download(&ctx.client, &same.digest, version).await.map(Some)
+        let Some((ctx, _)) = self.cluster else {
+            return Ok(None);
+        };
+        let Some(same) = catalogue::with_version(ctx, plugin, version).await else {
+            return Ok(None);
+        };
+        release::download(&ctx.client, &same.digest, version)
+            .await
+            .map(Some)
     }
 
     fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault> {
         let missing = missing.join(", ");
         let question = format!("The plugin depends on {missing}. Fetch from {PUBLIC}?");
-        if self.may_ask && consent::agrees(&question).map_err(|e| Fault::new(Code::IO, e.to_string()))? {
+        if self.may_ask
+            && consent::agrees(&question).map_err(|e| Fault::new(Code::IO, e.to_string()))?
+        {
             return Ok(true);
         }
         eprintln!("▲ not packed {missing}: the nodes must have it, or add --rocks-server {PUBLIC}");

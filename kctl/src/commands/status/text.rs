@@ -13,12 +13,18 @@ use crate::commands::{operation, read};
 use crate::output::{Printer, counts, lines, natural};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
-    let members =
-        view.cluster.as_ref().map(|c| printer.table(&read::member_table(c)) + "\n").unwrap_or_default();
+    let members = view
+        .cluster
+        .as_ref()
+        .map(|c| printer.table(&read::member_table(c)) + "\n")
+        .unwrap_or_default();
     let mut out = problems(&view.attention, printer.limit());
     out.push_str(&format!("{members}{}", nodes(printer, view)));
     if !view.plugins.is_empty() {
-        out.push_str(&format!("\n{}", printer.table(&read::plugin_table(&view.plugins, &view.nodes, false))));
+        out.push_str(&format!(
+            "\n{}",
+            printer.table(&read::plugin_table(&view.plugins, &view.nodes, false))
+        ));
     }
     out.push_str(&fallbacks(&view.nodes));
     let found = attention::by_hand(view);
@@ -30,9 +36,9 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     if !external.is_empty() {
         out.push_str("\nEXTERNAL PLUGINS\n");
         out.extend(
-            external
-                .into_iter()
-                .map(|mut plugin| format!("  · {}   a plugin server runs it\n", spread(&mut plugin))),
+            external.into_iter().map(|mut plugin| {
+                format!("  · {}   a plugin server runs it\n", spread(&mut plugin))
+            }),
         );
     }
 
@@ -51,13 +57,17 @@ fn problems(list: &[AttentionView], limit: usize) -> String {
 
     // Messages may differ on every node. One of each code comes first, so that a common problem does not hide a rare one.
     let mut codes = BTreeSet::new();
-    let (firsts, repeats): (Vec<_>, Vec<_>) = (0..list.len()).partition(|at| codes.insert(&list[*at].code));
+    let (firsts, repeats): (Vec<_>, Vec<_>) =
+        (0..list.len()).partition(|at| codes.insert(&list[*at].code));
     let shown: BTreeSet<_> = firsts.into_iter().chain(repeats).take(limit).collect();
 
     let mut out = "NEEDS ATTENTION\n".to_owned();
     out.extend(shown.iter().map(|at| problem(&list[*at], limit)));
     if list.len() > shown.len() {
-        out.push_str(&format!("  and {} more: kctl status -o wide\n", list.len() - shown.len()));
+        out.push_str(&format!(
+            "  and {} more: kctl status -o wide\n",
+            list.len() - shown.len()
+        ));
     }
     out + "\n"
 }
@@ -65,16 +75,26 @@ fn problems(list: &[AttentionView], limit: usize) -> String {
 fn problem(item: &AttentionView, limit: usize) -> String {
     let mark = if item.is_grave() { "✖" } else { "▲" };
     let nodes = natural(&item.nodes, |node| node);
-    let on = if nodes.is_empty() { String::new() } else { format!("{}: ", names(&nodes)) };
+    let on = if nodes.is_empty() {
+        String::new()
+    } else {
+        format!("{}: ", names(&nodes))
+    };
 
     // A command with only some of the names would look complete, so it gets none.
     let fix = match item.fix.strip_suffix(&item.nodes.join(" ")) {
         Some(command) if nodes.len() > limit => {
-            format!("{command}NODE…   with all {} names: kctl status -o wide", nodes.len())
+            format!(
+                "{command}NODE…   with all {} names: kctl status -o wide",
+                nodes.len()
+            )
         }
         _ => item.fix.clone(),
     };
-    format!("  {mark} {on}{}   {}\n      fix: {fix}\n", item.message, item.code)
+    format!(
+        "  {mark} {on}{}   {}\n      fix: {fix}\n",
+        item.message, item.code
+    )
 }
 
 fn nodes(printer: &Printer, view: &StatusView) -> String {
@@ -90,7 +110,10 @@ fn nodes(printer: &Printer, view: &StatusView) -> String {
         out.push_str(&printer.table(&read::node_table(exceptions.iter().copied().take(limit))));
     }
     if exceptions.len() > limit {
-        out.push_str(&format!("and {}; ", plural::count(exceptions.len() - limit, "more exception")));
+        out.push_str(&format!(
+            "and {}; ",
+            plural::count(exceptions.len() - limit, "more exception")
+        ));
     }
     out + "all nodes: kctl node list\n"
 }
@@ -111,7 +134,12 @@ fn exceptions<'a>(mut nodes: Vec<&'a NodeView>, problems: &[AttentionView]) -> V
     }
 
     nodes.retain(|node| ranks.contains_key(node.id.as_str()) || is_unusual(node));
-    nodes.sort_by_key(|node| ranks.get(node.id.as_str()).copied().unwrap_or((true, usize::MAX)));
+    nodes.sort_by_key(|node| {
+        ranks
+            .get(node.id.as_str())
+            .copied()
+            .unwrap_or((true, usize::MAX))
+    });
     nodes
 }
 
@@ -126,24 +154,49 @@ fn is_unusual(node: &NodeView) -> bool {
 fn fallbacks(nodes: &[NodeView]) -> String {
     let mut started: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
     for node in natural(nodes, |node| &node.id) {
-        for condition in node.conditions.iter().filter(|condition| condition.code == Code::FALLBACK_USED) {
-            started.entry(&condition.message).or_default().push(&node.id);
+        for condition in node
+            .conditions
+            .iter()
+            .filter(|condition| condition.code == Code::FALLBACK_USED)
+        {
+            started
+                .entry(&condition.message)
+                .or_default()
+                .push(&node.id);
         }
     }
 
-    let title = if started.is_empty() { "" } else { "\nSTARTED WITHOUT MEMBERS\n" };
+    let title = if started.is_empty() {
+        ""
+    } else {
+        "\nSTARTED WITHOUT MEMBERS\n"
+    };
     title.to_owned()
-        + &lines("  · ", started.iter().map(|(message, nodes)| format!("{}: {message}", names(nodes))))
+        + &lines(
+            "  · ",
+            started
+                .iter()
+                .map(|(message, nodes)| format!("{}: {message}", names(nodes))),
+        )
 }
 
 fn by_hand(mut plugin: UnmanagedPlugin<'_>) -> String {
-    format!("  ? {}   let kctl manage it: {}\n", spread(&mut plugin), plugin.adopt())
+    format!(
+        "  ? {}   let kctl manage it: {}\n",
+        spread(&mut plugin),
+        plugin.adopt()
+    )
 }
 
 /// Name and versions of the plugin, and its nodes, which this sorts.
 fn spread(plugin: &mut UnmanagedPlugin<'_>) -> String {
     alphanumeric_sort::sort_str_slice(&mut plugin.nodes);
-    let versions = plugin.versions.iter().copied().collect::<Vec<_>>().join(", ");
+    let versions = plugin
+        .versions
+        .iter()
+        .copied()
+        .collect::<Vec<_>>()
+        .join(", ");
     let release = format!("{} {versions}", plugin.name);
     format!(
         "{} on {}; loaded on {}/{}",
@@ -174,12 +227,21 @@ mod tests {
         };
         let mut nodes: Vec<_> = (1..=count).map(node).collect();
         nodes.sort_by(|a, b| a.id.cmp(&b.id));
-        StatusView { nodes, ..StatusView::default() }
+        StatusView {
+            nodes,
+            ..StatusView::default()
+        }
     }
 
     fn text(mut view: StatusView, format: Format) -> String {
         view.attention = attention::list(&view);
-        describe(&Printer { format, headers: true }, &view)
+        describe(
+            &Printer {
+                format,
+                headers: true,
+            },
+            &view,
+        )
     }
 
     fn rows(text: &str) -> Vec<&str> {
@@ -200,9 +262,19 @@ mod tests {
         let mut view = fleet(2);
         let (name, version, stage) = ("guard".to_owned(), "1.0.0".to_owned(), "Enabled".to_owned());
         for node in &mut view.nodes {
-            let (name, version, stage, state) =
-                (name.clone(), version.clone(), stage.clone(), "healthy".into());
-            node.plugins.push(NodePluginView { name, version, stage, state, ..NodePluginView::default() });
+            let (name, version, stage, state) = (
+                name.clone(),
+                version.clone(),
+                stage.clone(),
+                "healthy".into(),
+            );
+            node.plugins.push(NodePluginView {
+                name,
+                version,
+                stage,
+                state,
+                ..NodePluginView::default()
+            });
         }
         view.plugins.push(PluginView {
             name,
@@ -213,7 +285,10 @@ mod tests {
             ..PluginView::default()
         });
         let healthy = text(view.clone(), Format::Table);
-        assert!(healthy.contains("✔ Enabled  2/2") && !healthy.contains('✖'), "{healthy}");
+        assert!(
+            healthy.contains("✔ Enabled  2/2") && !healthy.contains('✖'),
+            "{healthy}"
+        );
 
         view.nodes[1].kong_state = "down".into();
         let shown = text(view, Format::Table);
@@ -225,13 +300,23 @@ mod tests {
     #[test]
     fn a_large_fleet_shows_counts_and_only_its_exceptions() {
         let mut view = fleet(10_000);
-        for node in view.nodes.iter_mut().filter(|node| ["kong-9", "kong-10"].contains(&node.id.as_str())) {
+        for node in view
+            .nodes
+            .iter_mut()
+            .filter(|node| ["kong-9", "kong-10"].contains(&node.id.as_str()))
+        {
             node.state = "Lost".into();
         }
 
         let summary = text(view.clone(), Format::Table);
-        assert!(summary.contains("10000 nodes: ✖ 2 Lost, ✔ 9998 Live\n"), "{summary}");
-        assert!(summary.contains("kong-9, kong-10: ") && summary.contains("kctl node list"), "{summary}");
+        assert!(
+            summary.contains("10000 nodes: ✖ 2 Lost, ✔ 9998 Live\n"),
+            "{summary}"
+        );
+        assert!(
+            summary.contains("kong-9, kong-10: ") && summary.contains("kctl node list"),
+            "{summary}"
+        );
         assert_eq!(rows(&summary), ["kong-9", "kong-10"]);
         assert_eq!(rows(&text(view, Format::Wide)).len(), 10_000);
     }
@@ -241,21 +326,44 @@ mod tests {
         let mut view = fleet(10_000);
         let (mut step, mut waiting_on) = (StepView::default(), Vec::new());
         for node in &mut view.nodes {
-            let code = if node.id == "kong-9999" { "KONG_DOWN" } else { "RESTART_WOULD_FAIL" };
-            node.conditions.push(Condition { code: code.into(), message: format!("see {}.log", node.id) });
+            let code = if node.id == "kong-9999" {
+                "KONG_DOWN"
+            } else {
+                "RESTART_WOULD_FAIL"
+            };
+            node.conditions.push(Condition {
+                code: code.into(),
+                message: format!("see {}.log", node.id),
+            });
             let (node, status) = (node.id.clone(), "pending".into());
             waiting_on.push(WaitingOn {
                 node: node.clone(),
                 reason: "NODE_HELD".into(),
                 ..WaitingOn::default()
             });
-            step.nodes.push(NodeStepView { node, status, ..NodeStepView::default() });
+            step.nodes.push(NodeStepView {
+                node,
+                status,
+                ..NodeStepView::default()
+            });
         }
-        view.operations.push(OperationView { steps: vec![step], waiting_on, ..OperationView::default() });
+        view.operations.push(OperationView {
+            steps: vec![step],
+            waiting_on,
+            ..OperationView::default()
+        });
 
         let summary = text(view, Format::Table);
-        assert!(summary.lines().count() < 80 && summary.lines().all(|line| line.len() < 250), "{summary}");
-        for part in ["KONG_DOWN", "kctl node unhold NODE…", "○ 10000 pending", "9988 more NODE_HELD"] {
+        assert!(
+            summary.lines().count() < 80 && summary.lines().all(|line| line.len() < 250),
+            "{summary}"
+        );
+        for part in [
+            "KONG_DOWN",
+            "kctl node unhold NODE…",
+            "○ 10000 pending",
+            "9988 more NODE_HELD",
+        ] {
             assert!(summary.contains(part), "{part} is not in {summary}");
         }
         assert_eq!(rows(&summary)[0], "kong-9999");

@@ -34,7 +34,9 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, Str
     }
     match ran {
         Ok(()) => {}
-        Err(mlua::Error::MemoryError(_)) => return Err(endless("running it takes too much memory")),
+        Err(mlua::Error::MemoryError(_)) => {
+            return Err(endless("running it takes too much memory"));
+        }
         Err(e) => return Err(invalid(first_line(&e.to_string()))),
     }
 
@@ -42,7 +44,8 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, Str
     let mut found = RockspecGlobals::default();
     for entry in globals.pairs::<LuaValue, LuaValue>() {
         let (key, value) = entry.map_err(internal)?;
-        let value = plain(&value, 0, &mut count).ok_or_else(|| endless("its values are too large"))?;
+        let value =
+            plain(&value, 0, &mut count).ok_or_else(|| endless("its values are too large"))?;
         if let LuaValue::String(key) = key {
             found.globals.push((key.to_string_lossy(), value));
         }
@@ -50,7 +53,9 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, Str
     found.globals.sort_by(|a, b| a.0.cmp(&b.0));
 
     for entry in undefined.pairs::<mlua::LuaString, bool>() {
-        found.undefined.push(entry.map_err(internal)?.0.to_string_lossy());
+        found
+            .undefined
+            .push(entry.map_err(internal)?.0.to_string_lossy());
     }
     found.undefined.sort();
     found.undefined.truncate(MOST_VALUES);
@@ -110,7 +115,9 @@ fn plain(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Value> {
 
 fn first_line(text: &str) -> String {
     let line = text.lines().next().unwrap_or(text);
-    line.strip_prefix("runtime error: ").unwrap_or(line).to_owned()
+    line.strip_prefix("runtime error: ")
+        .unwrap_or(line)
+        .to_owned()
 }
 
 #[cfg(test)]
@@ -126,12 +133,18 @@ mod tests {
             build = { modules = { ["kong.plugins." .. name .. ".handler"] = "h.lua", "listed" }, n = 1, yes = true }
         "#;
         let found = rockspec("x.rockspec", source).unwrap();
-        assert_eq!(found.get("package").and_then(Value::text), Some("kong-plugin-x"));
+        assert_eq!(
+            found.get("package").and_then(Value::text),
+            Some("kong-plugin-x")
+        );
         assert_eq!(found.get("version").and_then(Value::text), Some("1.0.0-1"));
         let modules = found.get("build").and_then(|b| b.get("modules")).unwrap();
         let first = (Key::Index(1), Value::Text("listed".into()));
         assert_eq!(modules.table().unwrap()[0], first);
-        assert_eq!(modules.get("kong.plugins.x.handler").and_then(Value::text), Some("h.lua"));
+        assert_eq!(
+            modules.get("kong.plugins.x.handler").and_then(Value::text),
+            Some("h.lua")
+        );
         assert_eq!(found.undefined, [""; 0]);
         assert_eq!(rockspec("x", b"x = os and 1").unwrap().undefined, ["os"]);
     }

@@ -12,7 +12,15 @@ const MEMORY: u64 = 384 << 20;
 /// # Errors
 /// Those of the kernel. Without limits, nothing may run.
 pub fn set() -> io::Result<()> {
-    let limit = |what, most: u64| setrlimit(what, Rlimit { current: Some(most), maximum: Some(most) });
+    let limit = |what, most: u64| {
+        setrlimit(
+            what,
+            Rlimit {
+                current: Some(most),
+                maximum: Some(most),
+            },
+        )
+    };
     limit(Resource::Core, 0)?;
     limit(Resource::Cpu, CPU)?;
     limit(Resource::As, present() + MEMORY)?;
@@ -27,6 +35,10 @@ pub fn set() -> io::Result<()> {
 /// Bytes of address space in use.
 fn present() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: u64 = pages.split(' ').next().and_then(|n| n.parse().ok()).unwrap_or(1 << 18);
+    let pages: u64 = pages
+        .split(' ')
+        .next()
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(1 << 18);
     pages * rustix::param::page_size() as u64
 }

@@ -45,7 +45,10 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
                 if raw.rule == Code::SYNTAX_ERROR_UNUSED && needed.contains(&raw.file) {
                     raw.rule = Code::SYNTAX_ERROR;
                 }
-                if let Some(module) = raw.message.strip_prefix("module '").and_then(|m| m.split('\'').next())
+                if let Some(module) = raw
+                    .message
+                    .strip_prefix("module '")
+                    .and_then(|m| m.split('\'').next())
                 {
                     missing.borrow_mut().insert(module.replace('/', "."));
                 }
@@ -61,7 +64,10 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
             // Loading has already reported these missing modules.
             let told = |raw: &RawFinding| {
                 matches!(raw.rule, Code::MODULE_NOT_PACKAGED | Code::MODULE_GONE)
-                    && missing.borrow().iter().any(|m| raw.message.starts_with(&format!("{m} ")))
+                    && missing
+                        .borrow()
+                        .iter()
+                        .any(|m| raw.message.starts_with(&format!("{m} ")))
             };
             sources
                 .findings(&listed, &ran)
@@ -100,12 +106,17 @@ fn run(
     let always_requires = move |_: &Lua, pair: (String, String)| Ok(unconditional.contains(&pair));
     host.set("always_requires", lua.create_function(always_requires)?)?;
 
-    let chunk = |source: &str, name: &str| lua.load(source).set_name(format!("={name}")).into_function();
+    let chunk = |source: &str, name: &str| {
+        lua.load(source)
+            .set_name(format!("={name}"))
+            .into_function()
+    };
     budget.renew(INSTRUCTIONS);
     let around: Table = chunk(BOOT, "boot")?.call(&host)?;
     let validators: LuaValue = prelude(&lua, "validators")?.call("validators")?;
     let version: Table = prelude(&lua, "version")?.call("version")?;
-    let meta: Table = chunk(META, "meta")?.call((&host, around.get::<Table>("doubt")?, validators))?;
+    let meta: Table =
+        chunk(META, "meta")?.call((&host, around.get::<Table>("doubt")?, validators))?;
 
     let renewed = Rc::clone(&budget);
     let loading = move |module: String| {
@@ -114,11 +125,19 @@ fn run(
     };
     host.set("loading", relay(&lua, say, loading)?)?;
 
-    let ended = chunk(script, "judge")?.call::<()>((&host, &around, meta, version.get::<Function>("clean")?));
+    let ended = chunk(script, "judge")?.call::<()>((
+        &host,
+        &around,
+        meta,
+        version.get::<Function>("clean")?,
+    ));
     if let Err(e) = ended {
         let message = first_line(&e);
-        let rule =
-            if matches!(e, mlua::Error::MemoryError(_)) { Code::LOAD_CRASHED } else { Code::LOAD_UNCERTAIN };
+        let rule = if matches!(e, mlua::Error::MemoryError(_)) {
+            Code::LOAD_CRASHED
+        } else {
+            Code::LOAD_UNCERTAIN
+        };
         say(found(rule, "", 0, format!("the linter failed: {message}")));
     }
 
@@ -135,16 +154,27 @@ fn facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     host.set("kong", kong)?;
     host.set("plugin", job.plugin.as_str())?;
     host.set("null", LuaValue::NULL)?;
-    let lua_files = job.files.iter().map(|f| f.key.as_str()).filter(|k| k.ends_with(".lua"));
+    let lua_files = job
+        .files
+        .iter()
+        .map(|f| f.key.as_str())
+        .filter(|k| k.ends_with(".lua"));
     host.set("files", lua_files.collect::<Vec<_>>())?;
     let known = job.known.clone();
-    host.set("provides", lua.create_function(move |_, name: String| Ok(known.has(&name)))?)?;
+    host.set(
+        "provides",
+        lua.create_function(move |_, name: String| Ok(known.has(&name)))?,
+    )?;
     let known = job.known.clone();
-    host.set("bundled", lua.create_function(move |_, name: String| Ok(known.bundles(&name)))?)?;
+    host.set(
+        "bundled",
+        lua.create_function(move |_, name: String| Ok(known.bundles(&name)))?,
+    )?;
     host.set(
         "json_decode",
         lua.create_function(|lua, text: String| {
-            let value: serde_json::Value = serde_json::from_str(&text).map_err(mlua::Error::external)?;
+            let value: serde_json::Value =
+                serde_json::from_str(&text).map_err(mlua::Error::external)?;
             kctl_sandbox::kong::prelude::json::to_lua(lua, &value)
         })?,
     )
@@ -160,33 +190,50 @@ fn sources(lua: &Lua, host: &Table, job: &PluginJob, files: &[Vec<u8>]) -> mlua:
         .files
         .iter()
         .zip(files)
-        .map(|(head, bytes)| Ok((head.key.clone(), (lua.create_string(bytes)?, chunk_name(head)))))
+        .map(|(head, bytes)| {
+            Ok((
+                head.key.clone(),
+                (lua.create_string(bytes)?, chunk_name(head)),
+            ))
+        })
         .collect::<mlua::Result<_>>()?;
-    host.set("file", lua.create_function(move |_, key: String| Ok(all.get(&key).cloned().unzip()))?)?;
-    host.set("prelude", lua.create_function(|lua, name: String| prelude(lua, &name))?)?;
+    host.set(
+        "file",
+        lua.create_function(move |_, key: String| Ok(all.get(&key).cloned().unzip()))?,
+    )?;
+    host.set(
+        "prelude",
+        lua.create_function(|lua, name: String| prelude(lua, &name))?,
+    )?;
 
     // Lua gets an error as nil and the message.
-    let compile =
-        |lua: &Lua, (text, name): (mlua::LuaString, String)| Ok(vm::compile(lua, &text.as_bytes(), &name));
+    let compile = |lua: &Lua, (text, name): (mlua::LuaString, String)| {
+        Ok(vm::compile(lua, &text.as_bytes(), &name))
+    };
     host.set("compile", lua.create_function(compile)?)
 }
 
 /// The name of a file for Lua, short enough that Lua's messages do not cut it.
 fn chunk_name(head: &super::super::job::FileHeader) -> String {
     const MOST: usize = 55;
-    let short =
-        if head.chunk.len() <= MOST { &head.chunk } else { head.key.rsplit('/').next().unwrap_or("") };
+    let short = if head.chunk.len() <= MOST {
+        &head.chunk
+    } else {
+        head.key.rsplit('/').next().unwrap_or("")
+    };
     format!("@{short}")
 }
 
 fn prelude(lua: &Lua, name: &str) -> mlua::Result<Function> {
     if let Some(own) = name.strip_prefix("own:") {
-        let (_, text) =
-            OWN.iter().find(|(n, _)| *n == own).ok_or_else(|| mlua::Error::runtime("no source"))?;
+        let (_, text) = OWN
+            .iter()
+            .find(|(n, _)| *n == own)
+            .ok_or_else(|| mlua::Error::runtime("no source"))?;
         return lua.load(*text).set_name(format!("={own}")).into_function();
     }
-    let (chunk, text) =
-        kctl_sandbox::kong::prelude::source(name).ok_or_else(|| mlua::Error::runtime("no source"))?;
+    let (chunk, text) = kctl_sandbox::kong::prelude::source(name)
+        .ok_or_else(|| mlua::Error::runtime("no source"))?;
     lua.load(text).set_name(chunk).into_function()
 }
 
@@ -196,14 +243,18 @@ fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua
     };
     host.set("found", relay(lua, say, finding)?)?;
 
-    let handler = |(priority, _version): (Option<f64>, Option<String>)| ChildMessage::Priority(priority);
+    let handler =
+        |(priority, _version): (Option<f64>, Option<String>)| ChildMessage::Priority(priority);
     host.set("handler", relay(lua, say, handler)?)?;
 
     let inspected = |json: mlua::LuaString| ChildMessage::Inspected(json.to_string_lossy());
     host.set("inspected", relay(lua, say, inspected)?)?;
 
     let watched = Rc::clone(budget);
-    host.set("exhausted", lua.create_function(move |_, ()| Ok(watched.spent()))?)?;
+    host.set(
+        "exhausted",
+        lua.create_function(move |_, ()| Ok(watched.spent()))?,
+    )?;
 
     let heard = Rc::clone(say);
     host.set(
@@ -216,8 +267,9 @@ fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua
         })?,
     )?;
 
-    let guarded =
-        lua.load("local pcall = pcall return function(...) return pcall(...) end").eval::<Function>()?;
+    let guarded = lua
+        .load("local pcall = pcall return function(...) return pcall(...) end")
+        .eval::<Function>()?;
     host.set("guarded", guarded)
 }
 
@@ -237,14 +289,33 @@ fn relay<A: FromLuaMulti>(
 fn found(rule: Code, file: &str, line: u32, message: String) -> ChildMessage {
     const MOST: usize = 600;
     let cut: String = message.chars().take(MOST).collect();
-    let message = if cut.len() < message.len() { format!("{cut}…") } else { cut };
-    ChildMessage::Found(RawFinding { rule, file: file.into(), line, message })
+    let message = if cut.len() < message.len() {
+        format!("{cut}…")
+    } else {
+        cut
+    };
+    ChildMessage::Found(RawFinding {
+        rule,
+        file: file.into(),
+        line,
+        message,
+    })
 }
 
 fn crashed(error: &mlua::Error) -> ChildMessage {
-    found(Code::LOAD_CRASHED, "", 0, format!("Lua failed: {}", first_line(error)))
+    found(
+        Code::LOAD_CRASHED,
+        "",
+        0,
+        format!("Lua failed: {}", first_line(error)),
+    )
 }
 
 fn first_line(error: &mlua::Error) -> String {
-    error.to_string().lines().next().unwrap_or_default().to_owned()
+    error
+        .to_string()
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .to_owned()
 }

@@ -45,29 +45,43 @@ pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
         Ok(_) | Err(mlua::Error::MemoryControlNotAvailable) => {}
         Err(error) => return Err(error),
     }
-    let budget = Rc::new(Budget { left: Cell::new(u64::MAX), spent: Cell::new(false) });
+    let budget = Rc::new(Budget {
+        left: Cell::new(u64::MAX),
+        spent: Cell::new(false),
+    });
     let watched = Rc::clone(&budget);
-    lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEP), move |_, _| {
-        let left = watched.left.get().saturating_sub(u64::from(STEP));
-        watched.left.set(left);
-        if left == 0 {
-            // Code that catches this error is stopped again at the next check, and in the end by the kernel.
-            watched.spent.set(true);
-            return Err(mlua::Error::runtime("it does not come to an end"));
-        }
-        Ok(VmState::Continue)
-    })?;
+    lua.set_global_hook(
+        HookTriggers::new().every_nth_instruction(STEP),
+        move |_, _| {
+            let left = watched.left.get().saturating_sub(u64::from(STEP));
+            watched.left.set(left);
+            if left == 0 {
+                // Code that catches this error is stopped again at the next check, and in the end by the kernel.
+                watched.spent.set(true);
+                return Err(mlua::Error::runtime("it does not come to an end"));
+            }
+            Ok(VmState::Continue)
+        },
+    )?;
     Ok((lua, budget))
 }
 
 /// Compiles source text, never bytecode; the error is Lua's own sentence.
 pub fn compile(lua: &Lua, source: &[u8], name: &str) -> Result<Function, String> {
     // Skip a first line that begins with `#`, as the interpreter does.
-    let shebang =
-        source.starts_with(b"#").then(|| source.iter().position(|b| *b == b'\n').unwrap_or(source.len()));
+    let shebang = source.starts_with(b"#").then(|| {
+        source
+            .iter()
+            .position(|b| *b == b'\n')
+            .unwrap_or(source.len())
+    });
     let source = &source[shebang.unwrap_or(0)..];
-    lua.load(source).set_mode(ChunkMode::Text).set_name(name).into_function().map_err(|e| match e {
-        mlua::Error::SyntaxError { message, .. } => message,
-        other => other.to_string(),
-    })
+    lua.load(source)
+        .set_mode(ChunkMode::Text)
+        .set_name(name)
+        .into_function()
+        .map_err(|e| match e {
+            mlua::Error::SyntaxError { message, .. } => message,
+            other => other.to_string(),
+        })
 }

@@ -22,17 +22,24 @@ impl Sources<'_> {
     }
 
     /// Finds requires of modules that this Kong lacks. Skips fallbacks for other versions of Kong.
-    pub(super) fn gone(&self, reachable: &BTreeSet<&str>, ran: &dyn Fn(&str) -> bool) -> Vec<RawFinding> {
+    pub(super) fn gone(
+        &self,
+        reachable: &BTreeSet<&str>,
+        ran: &dyn Fn(&str) -> bool,
+    ) -> Vec<RawFinding> {
         // Loading has decided whether to take a branch of a main chunk.
         let is_decided =
             |file: &str, require: &Require| ran(file) && require.conditional && !require.deferred;
-        let is_taken = |require: &Require| require.module.iter().filter_map(|m| self.file(m)).any(ran);
+        let is_taken =
+            |require: &Require| require.module.iter().filter_map(|m| self.file(m)).any(ran);
         let needed = self.reachable_by(|file, require| {
             is_taken(require) || !(require.optional || is_decided(file, require))
         });
         // A computed name may stand for any of the other files.
-        let mut requires =
-            needed.iter().filter_map(|file| self.scans.get(file)).flat_map(|scan| &scan.requires);
+        let mut requires = needed
+            .iter()
+            .filter_map(|file| self.scans.get(file))
+            .flat_map(|scan| &scan.requires);
         let is_dynamic = requires.any(|require| require.module.is_none() && !require.optional);
 
         let kong = self.job.kong;
@@ -41,7 +48,11 @@ impl Sources<'_> {
             let is_needed = needed.contains(file) || is_dynamic && !reachable.contains(file);
             let mut seen = BTreeSet::new();
             for require in &scan.requires {
-                let Some(module) = require.module.as_deref().filter(|module| self.is_gone(module)) else {
+                let Some(module) = require
+                    .module
+                    .as_deref()
+                    .filter(|module| self.is_gone(module))
+                else {
                     continue;
                 };
                 let (rule, message) = if self.is_fallback(require, module, scan) {
@@ -54,7 +65,10 @@ impl Sources<'_> {
                 } else if is_decided(file, require) {
                     continue;
                 } else if is_needed {
-                    (Code::MODULE_GONE, format!("{module} is required, but Kong {kong} does not have it"))
+                    (
+                        Code::MODULE_GONE,
+                        format!("{module} is required, but Kong {kong} does not have it"),
+                    )
                 } else {
                     (
                         Code::DEPENDENCY_OPTIONAL,
@@ -71,7 +85,8 @@ impl Sources<'_> {
 
     /// Whether the file can choose between the module and its replacement in this version.
     fn is_fallback(&self, require: &Require, module: &str, file: &Scan) -> bool {
-        let replaces = |other: &str| self.job.known.has(other) && KnownKong::succeeds(other, module);
+        let replaces =
+            |other: &str| self.job.known.has(other) && KnownKong::succeeds(other, module);
         (require.optional || require.conditional) && file.modules().any(replaces)
     }
 
@@ -85,8 +100,9 @@ impl Sources<'_> {
             let is_kongs = self.job.known.has(&module);
             let library: Vec<String> = module.split('.').take(2).map(str::to_owned).collect();
             if is_kongs && !module.starts_with(&self.own()) && libraries.insert(library) {
-                let message =
-                    format!("Kong {kong} has {module} too, and would load this copy instead of its own");
+                let message = format!(
+                    "Kong {kong} has {module} too, and would load this copy instead of its own"
+                );
                 found.push(raw(Code::MODULE_TAKEN, file, 0, message));
             }
         }

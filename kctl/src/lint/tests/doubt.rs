@@ -5,7 +5,11 @@ use super::{HANDLER, SCHEMA, Severity, codes, handler, lint, schema};
 const NONE: [&str; 0] = [];
 
 fn warnings(kong: &str, handler: &str, more: &[(&str, &str)]) -> Vec<String> {
-    codes(kong, &[&[("handler.lua", handler), ("schema.lua", SCHEMA)], more].concat(), Severity::Warning)
+    codes(
+        kong,
+        &[&[("handler.lua", handler), ("schema.lua", SCHEMA)], more].concat(),
+        Severity::Warning,
+    )
 }
 
 #[test]
@@ -36,8 +40,15 @@ fn what_follows_from_an_imitation_is_uncertain() {
         "do return require('pl.tablex').update({}, require 'acme.base').x and {} end",
     ] {
         let found = warnings("3.9", &format!("{text}\n{HANDLER}"), &[]);
-        assert!(found.contains(&"LOAD_UNCERTAIN".to_owned()), "{text}: {found:?}");
-        assert_eq!(handler("3.9", &format!("{text}\n{HANDLER}")), NONE, "{text}");
+        assert!(
+            found.contains(&"LOAD_UNCERTAIN".to_owned()),
+            "{text}: {found:?}"
+        );
+        assert_eq!(
+            handler("3.9", &format!("{text}\n{HANDLER}")),
+            NONE,
+            "{text}"
+        );
     }
 }
 
@@ -48,25 +59,53 @@ fn certain_faults_stay_errors_beside_imitations() {
             "local http, log = require 'resty.http', kong.log log.info('x') ngx.log(ngx.ERR, 'x') typo()",
             "LOAD_ERROR",
         ),
-        ("local json = require('cjson.safe').new() kong.request.get_path()", "LOAD_ERROR"),
-        ("local cache = require('resty.lrucache').new(10) return { VERSION = '1' }", "PRIORITY_INVALID"),
-        ("return { VERSION = require('kong.meta').version }", "PRIORITY_INVALID"),
-        ("local x = os.getenv('X') local Base = require 'kong.plugins.base_plugin'", "BASE_PLUGIN_GONE"),
-        ("local x = ngx.now() require 'kong.tools.responses'", "MODULE_NOT_FOUND"),
+        (
+            "local json = require('cjson.safe').new() kong.request.get_path()",
+            "LOAD_ERROR",
+        ),
+        (
+            "local cache = require('resty.lrucache').new(10) return { VERSION = '1' }",
+            "PRIORITY_INVALID",
+        ),
+        (
+            "return { VERSION = require('kong.meta').version }",
+            "PRIORITY_INVALID",
+        ),
+        (
+            "local x = os.getenv('X') local Base = require 'kong.plugins.base_plugin'",
+            "BASE_PLUGIN_GONE",
+        ),
+        (
+            "local x = ngx.now() require 'kong.tools.responses'",
+            "MODULE_NOT_FOUND",
+        ),
     ] {
         assert_eq!(handler("3.9", text), [expected], "{text}");
     }
     let guessing = format!("local started = ngx.now() {HANDLER}");
-    let files = [("handler.lua", guessing.as_str()), ("schema.lua", "return { name = 'p' }")];
+    let files = [
+        ("handler.lua", guessing.as_str()),
+        ("schema.lua", "return { name = 'p' }"),
+    ];
     assert_eq!(codes("3.9", &files, Severity::Error), ["SCHEMA_INVALID"]);
 }
 
 #[test]
 fn doubt_passes_to_every_user_of_a_module() {
     let uses = |text: &str| format!("local shared = require 'kong.plugins.p.shared' {text}");
-    let (first, second) = (uses(HANDLER), uses("return { name = shared.name, fields = {} }"));
-    for shared in ["return { name = os.getenv('NAME') }", "assert(ngx.re.find('a', 'a'))"] {
-        let files = [("handler.lua", first.as_str()), ("schema.lua", &second), ("shared.lua", shared)];
+    let (first, second) = (
+        uses(HANDLER),
+        uses("return { name = shared.name, fields = {} }"),
+    );
+    for shared in [
+        "return { name = os.getenv('NAME') }",
+        "assert(ngx.re.find('a', 'a'))",
+    ] {
+        let files = [
+            ("handler.lua", first.as_str()),
+            ("schema.lua", &second),
+            ("shared.lua", shared),
+        ];
         assert_eq!(codes("3.9", &files, Severity::Error), NONE, "{shared}");
     }
 }
@@ -101,9 +140,20 @@ fn plugins_find_their_own_files() {
         "assert(loadfile(package.searchpath('kong.plugins.p.answer', package.path))() == 42)",
         "package.preload['kong.singletons'] = function() return 1 end assert(require('kong.' .. 'singletons') == 1)",
     ] {
-        let text = format!("local here = debug.getinfo(1).source:match('^@(.*/)') {text} {HANDLER}");
-        let found = warnings("3.9", &text, &[("data/words.txt", "one\ntwo\n"), ("answer.lua", "return 42")]);
-        assert!(!found.iter().any(|rule| rule.starts_with("LOAD_")), "{text}: {found:?}");
+        let text =
+            format!("local here = debug.getinfo(1).source:match('^@(.*/)') {text} {HANDLER}");
+        let found = warnings(
+            "3.9",
+            &text,
+            &[
+                ("data/words.txt", "one\ntwo\n"),
+                ("answer.lua", "return 42"),
+            ],
+        );
+        assert!(
+            !found.iter().any(|rule| rule.starts_with("LOAD_")),
+            "{text}: {found:?}"
+        );
     }
 }
 
@@ -113,7 +163,10 @@ fn files_that_kong_does_not_need_cause_no_errors() {
         let absent = "error(string.format(\"module '%s' not found\", ...))";
         assert_eq!(warnings("3.9", HANDLER, &[(file, absent)]), NONE, "{file}");
     }
-    for text in ["pcall(require, NEW)", "if _VERSION == 'Lua 5.3' then require NEW end"] {
+    for text in [
+        "pcall(require, NEW)",
+        "if _VERSION == 'Lua 5.3' then require NEW end",
+    ] {
         let text = format!("{} {HANDLER}", text.replace("NEW", "'kong.plugins.p.bits'"));
         assert_eq!(
             warnings("3.9", &text, &[("bits.lua", "return 1 << 2")]),
@@ -151,7 +204,11 @@ fn entity_checks_must_name_fields_of_their_record() {
         "custom_entity_check = { field_sources = { A, B }, fn = print }",
     ];
     let places = [
-        ("fields = { { config = { RECORD } } }, CHECKS", "'route.id'", "config.b"),
+        (
+            "fields = { { config = { RECORD } } }, CHECKS",
+            "'route.id'",
+            "config.b",
+        ),
         ("fields = { { config = { RECORD, CHECKS } } }", "'a'", "b"),
         (
             "fields = { { config = { type = 'record', fields = { { list = { type = 'array', elements = { RECORD, CHECKS } } } } } } }",
@@ -159,9 +216,12 @@ fn entity_checks_must_name_fields_of_their_record() {
             "b",
         ),
     ];
-    let record = "type = 'record', fields = { { a = { type = 'string' } }, { b = { type = 'string' } } }";
+    let record =
+        "type = 'record', fields = { { a = { type = 'string' } }, { b = { type = 'string' } } }";
 
-    for (check, (place, first, second)) in checks.iter().flat_map(|check| places.map(|place| (check, place)))
+    for (check, (place, first, second)) in checks
+        .iter()
+        .flat_map(|check| places.map(|place| (check, place)))
     {
         for (name, count) in [(second, 0), ("config.c", 1), ("b.c", 1)] {
             let check = check.replace('A', first).replace('B', &format!("'{name}'"));
@@ -170,10 +230,18 @@ fn entity_checks_must_name_fields_of_their_record() {
                 .replace("CHECKS", &format!("entity_checks = {{ {{ {check} }} }}"));
             let found = lint(
                 "3.9",
-                &[("handler.lua", HANDLER), ("schema.lua", &format!("return {{ name = 'p', {body} }}"))],
+                &[
+                    ("handler.lua", HANDLER),
+                    ("schema.lua", &format!("return {{ name = 'p', {body} }}")),
+                ],
             );
             assert_eq!(found.len(), count, "{body}: {found:?}");
-            assert!(found.iter().all(|f| f.0 == "SCHEMA_CHECK_FIELD" && f.3.contains(name)), "{found:?}");
+            assert!(
+                found
+                    .iter()
+                    .all(|f| f.0 == "SCHEMA_CHECK_FIELD" && f.3.contains(name)),
+                "{found:?}"
+            );
         }
     }
 }

@@ -34,17 +34,45 @@ fn unsupported_versions_are_errors() {
         ("0.9.6", "KONG_VERSION_UNSUPPORTED"),
         ("Kong version: 0.4.2", "KONG_VERSION_UNSUPPORTED"),
     ] {
-        assert_eq!(Dialect::of(answer).map_err(|f| f.code), Err(Code::parse(code)), "{answer}");
+        assert_eq!(
+            Dialect::of(answer).map_err(|f| f.code),
+            Err(Code::parse(code)),
+            "{answer}"
+        );
     }
 }
 
 #[test]
 fn versions_map_to_their_features() {
     for (answer, key, takes, trials, armed) in [
-        ("0.5.4", "plugins_available", ReloadMethod::Restart, PreflightSupport::None, None),
-        ("0.8.3", "custom_plugins", ReloadMethod::Restart, PreflightSupport::None, None),
-        ("0.9.9", "custom_plugins", ReloadMethod::Restart, PreflightSupport::None, Some("kong.conf")),
-        ("0.10.4", "custom_plugins", ReloadMethod::Restart, PreflightSupport::None, Some(".kong_env")),
+        (
+            "0.5.4",
+            "plugins_available",
+            ReloadMethod::Restart,
+            PreflightSupport::None,
+            None,
+        ),
+        (
+            "0.8.3",
+            "custom_plugins",
+            ReloadMethod::Restart,
+            PreflightSupport::None,
+            None,
+        ),
+        (
+            "0.9.9",
+            "custom_plugins",
+            ReloadMethod::Restart,
+            PreflightSupport::None,
+            Some("kong.conf"),
+        ),
+        (
+            "0.10.4",
+            "custom_plugins",
+            ReloadMethod::Restart,
+            PreflightSupport::None,
+            Some(".kong_env"),
+        ),
         (
             "0.13.1",
             "custom_plugins",
@@ -52,13 +80,41 @@ fn versions_map_to_their_features() {
             PreflightSupport::BootOnDatabase,
             Some(".kong_env"),
         ),
-        ("0.14.1", "plugins", ReloadMethod::Reload, PreflightSupport::BootOnDatabase, Some(".kong_env")),
-        ("1.0.3", "plugins", ReloadMethod::Reload, PreflightSupport::BootOnDatabase, Some(".kong_env")),
-        ("1.5.1", "plugins", ReloadMethod::Reload, PreflightSupport::ParseAndBoot, Some(".kong_env")),
-        ("3.9.1", "plugins", ReloadMethod::Reload, PreflightSupport::ParseAndBoot, Some(".kong_env")),
+        (
+            "0.14.1",
+            "plugins",
+            ReloadMethod::Reload,
+            PreflightSupport::BootOnDatabase,
+            Some(".kong_env"),
+        ),
+        (
+            "1.0.3",
+            "plugins",
+            ReloadMethod::Reload,
+            PreflightSupport::BootOnDatabase,
+            Some(".kong_env"),
+        ),
+        (
+            "1.5.1",
+            "plugins",
+            ReloadMethod::Reload,
+            PreflightSupport::ParseAndBoot,
+            Some(".kong_env"),
+        ),
+        (
+            "3.9.1",
+            "plugins",
+            ReloadMethod::Reload,
+            PreflightSupport::ParseAndBoot,
+            Some(".kong_env"),
+        ),
     ] {
         let dialect = of(answer);
         assert_eq!(dialect.key(), key, "{answer}");
-        assert_eq!((dialect.takes, dialect.trials, dialect.armed), (takes, trials, armed), "{answer}");
+        assert_eq!(
+            (dialect.takes, dialect.trials, dialect.armed),
+            (takes, trials, armed),
+            "{answer}"
+        );
     }
 }

@@ -20,7 +20,12 @@ pub struct KongVersion {
 
 impl KongVersion {
     pub const fn new(major: u16, minor: u16, patch: u16) -> Self {
-        Self { major, minor, patch, build: None }
+        Self {
+            major,
+            minor,
+            patch,
+            build: None,
+        }
     }
 
     /// Major and minor number.
@@ -39,7 +44,12 @@ impl KongVersion {
     /// # Errors
     /// `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
     pub fn parse(answer: &str) -> Result<Self, Failure> {
-        let shown: String = answer.trim().chars().filter(|c| !c.is_control()).take(80).collect();
+        let shown: String = answer
+            .trim()
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(80)
+            .collect();
         let unknown = |why: &str| {
             Failure::new(
                 Code::KONG_VERSION_UNKNOWN,
@@ -50,25 +60,32 @@ impl KongVersion {
         let start = answer
             .char_indices()
             .find(|(i, c)| {
-                c.is_ascii_digit() && !answer[..*i].ends_with(|b: char| b.is_ascii_alphanumeric() || b == '.')
+                c.is_ascii_digit()
+                    && !answer[..*i].ends_with(|b: char| b.is_ascii_alphanumeric() || b == '.')
             })
             .map(|(i, _)| i)
             .ok_or_else(|| unknown("it has no number"))?;
 
-        let mut parts =
-            kong_numbers(&answer[start..]).trim_end_matches('.').split('.').map(str::parse::<u16>);
+        let mut parts = kong_numbers(&answer[start..])
+            .trim_end_matches('.')
+            .split('.')
+            .map(str::parse::<u16>);
         let mut part = |missing: Option<u16>| match parts.next() {
             Some(Ok(number)) => Ok(number),
             None if missing.is_some() => Ok(missing.unwrap_or_default()),
             _ => Err(unknown("it needs at least two numbers, as in 3.9")),
         };
         let core = Self::new(part(None)?, part(None)?, part(Some(0))?);
-        let version = Self { build: parts.next().and_then(Result::ok), ..core };
+        let version = Self {
+            build: parts.next().and_then(Result::ok),
+            ..core
+        };
 
         // Before it took Kong's own numbers, the Enterprise edition counted 0.29 to 0.36.
         if version.major == 0 && version.minor > 15 {
-            let message =
-                format!("{shown:?} is an Enterprise edition older than 1.3, which kctl does not support");
+            let message = format!(
+                "{shown:?} is an Enterprise edition older than 1.3, which kctl does not support"
+            );
             return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, message));
         }
         if version.major > NEWEST_MAJOR {

@@ -24,7 +24,10 @@ fn tokens(conf: &KongConf, entry: &Entry) -> Vec<Token> {
     let mut start = entry.raw.start;
     loop {
         let rest = &joined[start..entry.raw.end];
-        let end = rest.iter().position(|b| *b == b',').map_or(entry.raw.end, |i| start + i);
+        let end = rest
+            .iter()
+            .position(|b| *b == b',')
+            .map_or(entry.raw.end, |i| start + i);
         let text = grammar::trim(&joined[start..end]);
         let at = start + text.start..start + text.end;
         let name = String::from_utf8_lossy(&grammar::unescape(&joined[at.clone()])).into_owned();
@@ -43,7 +46,11 @@ fn effective(key: &str, tokens: &[Token]) -> Vec<String> {
         [] => Vec::new(),
         [only] if only.name.is_empty() => Vec::new(),
         [first, ..] if switched && first.name == "off" => Vec::new(),
-        all => all.iter().filter(|t| !(switched && t.name == "off")).map(|t| t.name.clone()).collect(),
+        all => all
+            .iter()
+            .filter(|t| !(switched && t.name == "off"))
+            .map(|t| t.name.clone())
+            .collect(),
     }
 }
 
@@ -90,17 +97,30 @@ pub(super) fn expected(conf: &KongConf, change: &ConfChange) -> Result<BTreeSet<
 /// Removes names from every key that lists plugins, and adds names to the one that is not deprecated.
 pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Failure> {
     let listed: BTreeSet<String> = conf.plugins().unwrap_or_default().into_iter().collect();
-    let add: BTreeSet<&str> =
-        change.add.iter().map(String::as_str).filter(|name| !listed.contains(*name)).collect();
+    let add: BTreeSet<&str> = change
+        .add
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !listed.contains(*name))
+        .collect();
     // A name in quotation marks also counts as listed when it is added or removed.
     let asked = |name: &String| change.add.contains(name) || change.remove.contains(name);
-    let mut misread = conf.style.lists.keys().iter().filter_map(|key| conf.misread(key));
+    let mut misread = conf
+        .style
+        .lists
+        .keys()
+        .iter()
+        .filter_map(|key| conf.misread(key));
     if let Some(list) = misread.find(|list| list.names.iter().any(asked)) {
         return Err(list.error());
     }
     let mut edited = conf.clone();
     for key in conf.style.lists.keys() {
-        let add = if *key == conf.style.lists.key() { &add } else { &BTreeSet::new() };
+        let add = if *key == conf.style.lists.key() {
+            &add
+        } else {
+            &BTreeSet::new()
+        };
         edited = edited.again(edit_key(&edited, key, add, &change.remove)?)?;
     }
     Ok(edited)
@@ -124,7 +144,9 @@ pub(super) fn edit_key(
         };
     };
     let tokens = tokens(conf, entry);
-    let kept: Vec<usize> = (0..tokens.len()).filter(|i| !remove.contains(&tokens[*i].name)).collect();
+    let kept: Vec<usize> = (0..tokens.len())
+        .filter(|i| !remove.contains(&tokens[*i].name))
+        .collect();
     if add.is_empty() && kept.len() == tokens.len() {
         return Ok(conf.text.clone());
     }
@@ -133,18 +155,29 @@ pub(super) fn edit_key(
         return Err(list.error());
     }
 
-    let nothing_own = kept.iter().all(|i| key == PLUGINS && tokens[*i].name == "bundled");
+    let nothing_own = kept
+        .iter()
+        .all(|i| key == PLUGINS && tokens[*i].name == "bundled");
     if add.is_empty() && nothing_own && conf.is_marked(entry) {
         return Ok(conf.without_line(entry));
     }
     let mut splices = Vec::new();
     let mut cut = |range: Range<usize>| {
-        splices.extend(entry.line.ranges(&conf.text, range).into_iter().map(|place| (place, Vec::new())));
+        splices.extend(
+            entry
+                .line
+                .ranges(&conf.text, range)
+                .into_iter()
+                .map(|place| (place, Vec::new())),
+        );
     };
     if kept.is_empty() && key != PLUGINS {
         // Also cut the blanks before the list. The first new name brings its own.
         let joined = entry.line.joined(&conf.text);
-        let equals = joined.iter().position(|b| *b == b'=').unwrap_or(entry.raw.start);
+        let equals = joined
+            .iter()
+            .position(|b| *b == b'=')
+            .unwrap_or(entry.raw.start);
         cut(equals + 1..entry.raw.end);
     } else {
         for i in (0..tokens.len()).filter(|i| !kept.contains(i)) {
@@ -152,7 +185,10 @@ pub(super) fn edit_key(
             cut(if kept.iter().any(|k| *k < i) {
                 tokens[i - 1].at.end..tokens[i].at.end
             } else {
-                tokens[i].at.start..tokens.get(i + 1).map_or(tokens[i].end, |next| next.at.start)
+                tokens[i].at.start
+                    ..tokens
+                        .get(i + 1)
+                        .map_or(tokens[i].end, |next| next.at.start)
             });
         }
     }

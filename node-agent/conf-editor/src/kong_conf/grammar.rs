@@ -19,8 +19,14 @@ pub(super) fn is_space(byte: u8) -> bool {
 }
 
 pub(super) fn trim(bytes: &[u8]) -> Range<usize> {
-    let start = bytes.iter().position(|b| !is_space(*b)).unwrap_or(bytes.len());
-    let end = bytes.iter().rposition(|b| !is_space(*b)).map_or(start, |i| i + 1);
+    let start = bytes
+        .iter()
+        .position(|b| !is_space(*b))
+        .unwrap_or(bytes.len());
+    let end = bytes
+        .iter()
+        .rposition(|b| !is_space(*b))
+        .map_or(start, |i| i + 1);
     start..end
 }
 
@@ -37,7 +43,11 @@ pub(super) struct Line {
 
 impl Line {
     pub fn joined(&self, text: &[u8]) -> Vec<u8> {
-        self.pieces.iter().flat_map(|piece| &text[piece.clone()]).copied().collect()
+        self.pieces
+            .iter()
+            .flat_map(|piece| &text[piece.clone()])
+            .copied()
+            .collect()
     }
 
     /// Place in the file of the `index`th joined byte; one past the last is the end of the last piece.
@@ -48,7 +58,9 @@ impl Line {
             }
             index -= piece.len();
         }
-        self.pieces.last().map_or(self.span.start, |piece| piece.end)
+        self.pieces
+            .last()
+            .map_or(self.span.start, |piece| piece.end)
     }
 
     /// File ranges that hold the joined bytes `range`. Breaks between lines inside it are included when nothing but the
@@ -73,7 +85,9 @@ impl Line {
 
 /// `\`, whitespace and exactly one newline.
 fn only_a_break(between: &[u8]) -> bool {
-    let Some(rest) = between.strip_prefix(b"\\") else { return between.is_empty() };
+    let Some(rest) = between.strip_prefix(b"\\") else {
+        return between.is_empty();
+    };
     rest.iter().all(|b| is_space(*b)) && rest.iter().filter(|b| **b == b'\n').count() == 1
 }
 
@@ -85,7 +99,10 @@ pub(super) fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
     let mut number = 0;
     while at < text.len() {
         number += 1;
-        let end = text[at..].iter().position(|b| *b == b'\n').map_or(text.len(), |i| at + i);
+        let end = text[at..]
+            .iter()
+            .position(|b| *b == b'\n')
+            .map_or(text.len(), |i| at + i);
         let after = (end + 1).min(text.len());
         let line = &text[at..end];
         let first = line.iter().find(|b| !is_space(**b));
@@ -100,9 +117,17 @@ pub(super) fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
                     open.numbers.end = number + 1;
                     open
                 }
-                None => Line { pieces: vec![piece], span: at..after, numbers: number..number + 1 },
+                None => Line {
+                    pieces: vec![piece],
+                    span: at..after,
+                    numbers: number..number + 1,
+                },
             };
-            if continued { pending = Some(joined) } else { lines.push(joined) }
+            if continued {
+                pending = Some(joined)
+            } else {
+                lines.push(joined)
+            }
         }
         at = after;
     }
@@ -133,14 +158,23 @@ pub(super) struct ParsedConf {
 
 pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failure> {
     let (lines, dangling) = lines(text);
-    let mut parsed = ParsedConf { entries: Vec::new(), sections: Vec::new(), insert_before: None };
+    let mut parsed = ParsedConf {
+        entries: Vec::new(),
+        sections: Vec::new(),
+        insert_before: None,
+    };
     for line in lines {
         let joined = line.joined(text);
         if joined.starts_with(b"[") {
             let name = section_name(&joined).ok_or_else(|| {
-                let number = text[..line.span.start].iter().filter(|b| **b == b'\n').count() + 1;
-                let message =
-                    format!("line {number} begins with `[` but names no section; Kong cannot read the file");
+                let number = text[..line.span.start]
+                    .iter()
+                    .filter(|b| **b == b'\n')
+                    .count()
+                    + 1;
+                let message = format!(
+                    "line {number} begins with `[` but names no section; Kong cannot read the file"
+                );
                 Failure::new(Code::CONF_UNPARSABLE, message)
             })?;
             parsed.insert_before.get_or_insert(line.span.start);
@@ -161,7 +195,10 @@ pub(super) fn after_comment(text: &[u8], key: &str) -> Option<usize> {
     let (lines, dangling) = lines(text);
     let (mut at, mut found) = (0, None);
     while at < text.len() {
-        let end = text[at..].iter().position(|b| *b == b'\n').map(|i| at + i + 1);
+        let end = text[at..]
+            .iter()
+            .position(|b| *b == b'\n')
+            .map(|i| at + i + 1);
         let line = &text[at..end.unwrap_or(text.len())];
         let after = end.unwrap_or(text.len());
         match found {
@@ -173,18 +210,25 @@ pub(super) fn after_comment(text: &[u8], key: &str) -> Option<usize> {
         at = after;
     }
     let at = found?;
-    let inside = lines.iter().any(|line| line.span.start < at && at < line.span.end);
+    let inside = lines
+        .iter()
+        .any(|line| line.span.start < at && at < line.span.end);
     let late = dangling.is_some_and(|start| start < at)
-        || lines.iter().any(|line| line.span.start < at && line.joined(text).starts_with(b"["));
+        || lines
+            .iter()
+            .any(|line| line.span.start < at && line.joined(text).starts_with(b"["));
     (!inside && !late).then_some(at)
 }
 
 /// `#key = …`
 fn comments_out(line: &[u8], key: &str) -> bool {
     let line = &line[trim(line)];
-    let Some(rest) = line.strip_prefix(b"#") else { return false };
+    let Some(rest) = line.strip_prefix(b"#") else {
+        return false;
+    };
     let rest = &rest[trim(rest)];
-    rest.strip_prefix(key.as_bytes()).is_some_and(|rest| rest[trim(rest)].starts_with(b"="))
+    rest.strip_prefix(key.as_bytes())
+        .is_some_and(|rest| rest[trim(rest)].starts_with(b"="))
 }
 
 /// An indented comment.
@@ -207,7 +251,16 @@ fn section_name(joined: &[u8]) -> Option<String> {
 
 /// Anything but a letter or digit becomes `_`.
 fn identifier(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| if b.is_ascii_alphanumeric() { char::from(*b) } else { '_' }).collect()
+    bytes
+        .iter()
+        .map(|b| {
+            if b.is_ascii_alphanumeric() {
+                char::from(*b)
+            } else {
+                '_'
+            }
+        })
+        .collect()
 }
 
 fn entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
@@ -215,7 +268,8 @@ fn entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
     let key = identifier(&joined[..equals][trim(&joined[..equals])]);
     let mut raw = trim(&joined[equals + 1..]);
     raw = raw.start + equals + 1..raw.end + equals + 1;
-    let transformed = is_transformed(&joined[raw.clone()]) || misread(&joined[raw.clone()], comments);
+    let transformed =
+        is_transformed(&joined[raw.clone()]) || misread(&joined[raw.clone()], comments);
     if let Some(comment) = comment_start(&joined[raw.clone()], comments) {
         raw.end = raw.start + comment;
         while raw.end > raw.start && is_space(joined[raw.end - 1]) {
@@ -229,7 +283,13 @@ fn entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
         Comments::Unescaped | Comments::WithCharacterBefore => unescape(&joined[raw.clone()]),
         Comments::First | Comments::FirstButNotInLists => joined[raw.clone()].to_vec(),
     };
-    Some(Entry { key, value, raw, line, transformed })
+    Some(Entry {
+        key,
+        value,
+        raw,
+        line,
+        transformed,
+    })
 }
 
 /// Where the value ends.
@@ -237,7 +297,9 @@ pub(super) fn comment_start(value: &[u8], comments: Comments) -> Option<usize> {
     let hashes = || (0..value.len()).filter(|i| value[*i] == b'#');
     match comments {
         Comments::Unescaped => hashes().find(|i| *i == 0 || value[i - 1] != b'\\'),
-        Comments::WithCharacterBefore => hashes().find(|i| *i > 0 && value[i - 1] != b'\\').map(|i| i - 1),
+        Comments::WithCharacterBefore => hashes()
+            .find(|i| *i > 0 && value[i - 1] != b'\\')
+            .map(|i| i - 1),
         Comments::FirstButNotInLists if value.contains(&b',') => None,
         Comments::First | Comments::FirstButNotInLists => hashes().next(),
     }
@@ -245,7 +307,9 @@ pub(super) fn comment_start(value: &[u8], comments: Comments) -> Option<usize> {
 
 /// Whether an older Kong reads something as a value that all other readers treat as a comment, or the reverse.
 fn misread(value: &[u8], comments: Comments) -> bool {
-    let Some(hash) = value.iter().position(|b| *b == b'#') else { return false };
+    let Some(hash) = value.iter().position(|b| *b == b'#') else {
+        return false;
+    };
     match comments {
         Comments::Unescaped => false,
         Comments::WithCharacterBefore => {
@@ -253,7 +317,9 @@ fn misread(value: &[u8], comments: Comments) -> bool {
             hash == 0 || eaten
         }
         Comments::First => hash > 0 && value[hash - 1] == b'\\',
-        Comments::FirstButNotInLists => value.contains(&b',') || (hash > 0 && value[hash - 1] == b'\\'),
+        Comments::FirstButNotInLists => {
+            value.contains(&b',') || (hash > 0 && value[hash - 1] == b'\\')
+        }
     }
 }
 
@@ -292,10 +358,13 @@ fn is_transformed(value: &[u8]) -> bool {
     }
     let number = value.strip_suffix(b" kB").unwrap_or(value);
     let plain = number.len() <= 15
-        && (number == b"0" || (number.first() != Some(&b'0') && number.iter().all(u8::is_ascii_digit)));
-    let numeric = number
-        .iter()
-        .all(|b| b.is_ascii_hexdigit() || matches!(b, b'x' | b'X' | b'p' | b'P' | b'+' | b'-' | b'.'));
-    let begins = number.first().is_some_and(|b| b.is_ascii_digit() || matches!(b, b'+' | b'-'));
+        && (number == b"0"
+            || (number.first() != Some(&b'0') && number.iter().all(u8::is_ascii_digit)));
+    let numeric = number.iter().all(|b| {
+        b.is_ascii_hexdigit() || matches!(b, b'x' | b'X' | b'p' | b'P' | b'+' | b'-' | b'.')
+    });
+    let begins = number
+        .first()
+        .is_some_and(|b| b.is_ascii_digit() || matches!(b, b'+' | b'-'));
     begins && numeric && (!plain || number.len() != value.len())
 }

@@ -17,7 +17,9 @@ pub enum NoKongConf {
 
 impl NoKongConf {
     pub fn of(text: &[u8]) -> Option<Self> {
-        utf16(text).map(Self::Utf16).or_else(|| is_nginx(text).then_some(Self::Nginx))
+        utf16(text)
+            .map(Self::Utf16)
+            .or_else(|| is_nginx(text).then_some(Self::Nginx))
     }
 
     pub fn error(self, path: &Path) -> Failure {
@@ -25,7 +27,9 @@ impl NoKongConf {
         match self {
             Self::Utf16(_) => Failure::new(
                 Code::CONF_UTF16,
-                format!("{path} is UTF-16 text, and Kong reads no settings from it; save it as UTF-8"),
+                format!(
+                    "{path} is UTF-16 text, and Kong reads no settings from it; save it as UTF-8"
+                ),
             ),
             Self::Nginx => Failure::new(
                 Code::CONF_IS_NGINX,
@@ -42,7 +46,13 @@ fn utf16(text: &[u8]) -> Option<&'static str> {
         return Some("UTF-16");
     }
     // Each character of ASCII has a zero on the same side. Zeros on both sides are a damaged file.
-    let zeros = |from| text.iter().skip(from).step_by(2).filter(|b| **b == 0).count();
+    let zeros = |from| {
+        text.iter()
+            .skip(from)
+            .step_by(2)
+            .filter(|b| **b == 0)
+            .count()
+    };
     let (even, odd) = (zeros(0), zeros(1));
     let many = 1 + text.len() / 8;
     if odd > many && odd > 8 * even {
@@ -79,7 +89,9 @@ fn is_nginx(text: &[u8]) -> bool {
 fn is_setting(line: &str) -> bool {
     let rest = line.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-');
     // `location = /status {` is nginx's.
-    rest.len() < line.len() && rest.trim_start().starts_with(['=', ':']) && !line.starts_with("location ")
+    rest.len() < line.len()
+        && rest.trim_start().starts_with(['=', ':'])
+        && !line.starts_with("location ")
 }
 
 #[cfg(test)]
@@ -88,7 +100,13 @@ mod tests {
 
     fn wide(text: &str, little: bool) -> Vec<u8> {
         text.encode_utf16()
-            .flat_map(|unit| if little { unit.to_le_bytes() } else { unit.to_be_bytes() })
+            .flat_map(|unit| {
+                if little {
+                    unit.to_le_bytes()
+                } else {
+                    unit.to_be_bytes()
+                }
+            })
             .collect()
     }
 
@@ -102,9 +120,19 @@ mod tests {
             (wide(text, false), "UTF-16BE"),
             (wide("plugins=a", true), "UTF-16LE"),
         ] {
-            assert_eq!(NoKongConf::of(&text), Some(NoKongConf::Utf16(encoding)), "{text:?}");
+            assert_eq!(
+                NoKongConf::of(&text),
+                Some(NoKongConf::Utf16(encoding)),
+                "{text:?}"
+            );
         }
-        for text in [text.as_bytes(), b"a = 1\n\0", b"a = 1\n\0\0\0\0\0\0\0\0\0\0\0\0", b"", b"\0"] {
+        for text in [
+            text.as_bytes(),
+            b"a = 1\n\0",
+            b"a = 1\n\0\0\0\0\0\0\0\0\0\0\0\0",
+            b"",
+            b"\0",
+        ] {
             assert_eq!(NoKongConf::of(text), None, "{text:?}");
         }
     }
@@ -119,7 +147,11 @@ mod tests {
             "http\n{\n  include 'nginx-kong.conf';\n}\n",
             "upstream backend {\n  server 127.0.0.1:9000;\n}\nlocation = /status {\n  return 200;\n}\n",
         ] {
-            assert_eq!(NoKongConf::of(text.as_bytes()), Some(NoKongConf::Nginx), "{text}");
+            assert_eq!(
+                NoKongConf::of(text.as_bytes()),
+                Some(NoKongConf::Nginx),
+                "{text}"
+            );
         }
         for text in [
             "plugins = bundled;\n",

@@ -23,7 +23,11 @@ impl KongConf {
     /// The first list of plugins that has quotes, brackets or separators other than commas, or that continues in a line
     /// that Kong does not add to it.
     pub fn misread_list(&self) -> Option<MisreadList> {
-        self.style.lists.keys().iter().find_map(|key| self.misread(key))
+        self.style
+            .lists
+            .keys()
+            .iter()
+            .find_map(|key| self.misread(key))
     }
 
     pub(super) fn misread(&self, key: &'static str) -> Option<MisreadList> {
@@ -36,7 +40,9 @@ impl KongConf {
             let empty = names.clone().any(str::is_empty) && names.next() != Some("off");
             (key == PLUGINS && !value.is_empty() && empty).then_some("")
         };
-        let taken = misread(&value).or_else(|| nameless().filter(|_| more.is_empty())).map(str::to_owned);
+        let taken = misread(&value)
+            .or_else(|| nameless().filter(|_| more.is_empty()))
+            .map(str::to_owned);
         if taken.is_none() && more.is_empty() {
             return None;
         }
@@ -45,7 +51,12 @@ impl KongConf {
         if names.is_empty() && key == PLUGINS {
             names.push("bundled".into());
         }
-        Some(MisreadList { key, lines, names, taken })
+        Some(MisreadList {
+            key,
+            lines,
+            names,
+            taken,
+        })
     }
 
     /// The text of the lines below a list that looks unfinished, up to the next setting, with the numbers of these
@@ -62,12 +73,16 @@ impl KongConf {
             return (more, numbers);
         }
         let (lines, _) = grammar::lines(&self.text);
-        for line in lines.iter().filter(|line| line.span.start >= entry.line.span.end) {
+        for line in lines
+            .iter()
+            .filter(|line| line.span.start >= entry.line.span.end)
+        {
             let text = line.joined(&self.text);
             if text.starts_with(b"[") || text.iter().any(|b| matches!(b, b'=' | b':')) {
                 break;
             }
-            let end = grammar::comment_start(&text, super::Comments::Unescaped).unwrap_or(text.len());
+            let end =
+                grammar::comment_start(&text, super::Comments::Unescaped).unwrap_or(text.len());
             more.push_str(&String::from_utf8_lossy(&text[..end]));
             more.push(' ');
             numbers.extend(line.numbers.clone());
@@ -83,8 +98,15 @@ impl MisreadList {
     }
 
     pub fn code(&self) -> Code {
-        let quoted = self.taken.as_ref().is_some_and(|name| name.contains(is_quote));
-        if quoted { Code::PLUGINS_QUOTED } else { Code::PLUGINS_MALFORMED }
+        let quoted = self
+            .taken
+            .as_ref()
+            .is_some_and(|name| name.contains(is_quote));
+        if quoted {
+            Code::PLUGINS_QUOTED
+        } else {
+            Code::PLUGINS_MALFORMED
+        }
     }
 
     /// How Kong misreads the list, as a sentence.
@@ -98,7 +120,9 @@ impl MisreadList {
                 )
             }
             Some(name) if name.is_empty() => {
-                format!("`{key}` (line {line}) has an extra comma, so Kong looks for a plugin without a name")
+                format!(
+                    "`{key}` (line {line}) has an extra comma, so Kong looks for a plugin without a name"
+                )
             }
             Some(name) => format!(
                 "`{key}` (line {line}) must separate names with commas; Kong looks for a plugin {}",
@@ -111,14 +135,25 @@ impl MisreadList {
     }
 
     pub fn error(&self) -> Failure {
-        Failure::new(self.code(), format!("{}; write `{}`", self.why(), self.line()))
+        Failure::new(
+            self.code(),
+            format!("{}; write `{}`", self.why(), self.line()),
+        )
     }
 }
 
 /// The name in backticks, with invisible characters escaped.
 fn shown(name: &str) -> String {
-    let escaped: String =
-        name.chars().flat_map(|c| if c.is_ascii() { vec![c] } else { c.escape_debug().collect() }).collect();
+    let escaped: String = name
+        .chars()
+        .flat_map(|c| {
+            if c.is_ascii() {
+                vec![c]
+            } else {
+                c.escape_debug().collect()
+            }
+        })
+        .collect();
     format!("`{escaped}`")
 }
 
@@ -130,14 +165,54 @@ mod tests {
     fn misread_lists_come_with_the_corrected_line() {
         let read = |text: &str| KongConf::parse(text.as_bytes()).unwrap().misread_list();
         for (text, code, line, lines) in [
-            ("plugins = \"bundled,my-auth\"", Code::PLUGINS_QUOTED, "bundled,my-auth", &[1][..]),
-            ("plugins = bundled,'my-auth' # c", Code::PLUGINS_QUOTED, "bundled,my-auth", &[1]),
-            ("plugins = [\"bundled\", \"my-auth\"]", Code::PLUGINS_QUOTED, "bundled,my-auth", &[1]),
-            ("plugins = bundled my-auth", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1]),
-            ("plugins = bundled;my-auth;", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1]),
-            ("plugins = bundled,\u{a0}my-auth", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1]),
-            ("plugins = bundled,,my-auth,", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1]),
-            ("plugins = (bundled)", Code::PLUGINS_MALFORMED, "bundled", &[1]),
+            (
+                "plugins = \"bundled,my-auth\"",
+                Code::PLUGINS_QUOTED,
+                "bundled,my-auth",
+                &[1][..],
+            ),
+            (
+                "plugins = bundled,'my-auth' # c",
+                Code::PLUGINS_QUOTED,
+                "bundled,my-auth",
+                &[1],
+            ),
+            (
+                "plugins = [\"bundled\", \"my-auth\"]",
+                Code::PLUGINS_QUOTED,
+                "bundled,my-auth",
+                &[1],
+            ),
+            (
+                "plugins = bundled my-auth",
+                Code::PLUGINS_MALFORMED,
+                "bundled,my-auth",
+                &[1],
+            ),
+            (
+                "plugins = bundled;my-auth;",
+                Code::PLUGINS_MALFORMED,
+                "bundled,my-auth",
+                &[1],
+            ),
+            (
+                "plugins = bundled,\u{a0}my-auth",
+                Code::PLUGINS_MALFORMED,
+                "bundled,my-auth",
+                &[1],
+            ),
+            (
+                "plugins = bundled,,my-auth,",
+                Code::PLUGINS_MALFORMED,
+                "bundled,my-auth",
+                &[1],
+            ),
+            (
+                "plugins = (bundled)",
+                Code::PLUGINS_MALFORMED,
+                "bundled",
+                &[1],
+            ),
             ("plugins = []", Code::PLUGINS_MALFORMED, "bundled", &[1]),
             (
                 "a = 1\nplugins = bundled,\n  # and\n  my-auth\nb = 2",
@@ -151,10 +226,19 @@ mod tests {
                 "bundled,my-auth",
                 &[1, 2, 3, 4],
             ),
-            ("plugins =\n  - bundled\n  - my-auth\n", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1, 2, 3]),
+            (
+                "plugins =\n  - bundled\n  - my-auth\n",
+                Code::PLUGINS_MALFORMED,
+                "bundled,my-auth",
+                &[1, 2, 3],
+            ),
         ] {
             let found = read(text).unwrap();
-            assert_eq!((found.error().code, found.line()), (code, format!("plugins = {line}")), "{text}");
+            assert_eq!(
+                (found.error().code, found.line()),
+                (code, format!("plugins = {line}")),
+                "{text}"
+            );
             assert_eq!(found.lines, lines, "{text}");
             assert!(found.error().message.contains(&found.line()), "{text}");
         }

@@ -22,36 +22,53 @@ pub struct ManagedLuaPath {
 
 impl ManagedLuaPath {
     pub fn new(lua_dir: &Path) -> Self {
-        Self { root: lua_dir.join("gen"), former_root: None }
+        Self {
+            root: lua_dir.join("gen"),
+            former_root: None,
+        }
     }
 
     /// Also recognizes the entries of a Lua directory that the agent has left.
     #[must_use]
     pub fn with_former(self, lua_dir: Option<&Path>) -> Self {
-        Self { former_root: lua_dir.map(|lua_dir| lua_dir.join("gen")), ..self }
+        Self {
+            former_root: lua_dir.map(|lua_dir| lua_dir.join("gen")),
+            ..self
+        }
     }
 
     fn has(&self, generation: &Path) -> bool {
-        generation.parent().is_some_and(|root| root == self.root || Some(root) == self.former_root.as_deref())
+        generation
+            .parent()
+            .is_some_and(|root| root == self.root || Some(root) == self.former_root.as_deref())
     }
 
     /// The generation directory, when `entry` is one of ours.
     fn generation_of(&self, entry: &str) -> Option<PathBuf> {
         let entry = entry.trim();
         // The longer template first.
-        let directory = TEMPLATES.iter().rev().find_map(|template| entry.strip_suffix(template))?;
+        let directory = TEMPLATES
+            .iter()
+            .rev()
+            .find_map(|template| entry.strip_suffix(template))?;
         let directory = Path::new(directory);
         self.has(directory).then(|| directory.to_path_buf())
     }
 
     /// The generation directory of the first entry of ours in a Lua path.
     pub fn generation_in(&self, lua_path: &str) -> Option<PathBuf> {
-        lua_path.split(';').find_map(|entry| self.generation_of(entry))
+        lua_path
+            .split(';')
+            .find_map(|entry| self.generation_of(entry))
     }
 
     /// A Lua path without our entries.
     pub fn without(&self, lua_path: &str) -> String {
-        lua_path.split(';').filter(|entry| self.generation_of(entry).is_none()).collect::<Vec<_>>().join(";")
+        lua_path
+            .split(';')
+            .filter(|entry| self.generation_of(entry).is_none())
+            .collect::<Vec<_>>()
+            .join(";")
     }
 
     /// Our two entries for `generation`, each with its semicolon.
@@ -66,7 +83,10 @@ impl ManagedLuaPath {
             );
             return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
         }
-        Ok(TEMPLATES.iter().map(|template| format!("{}{template};", generation.display())).collect())
+        Ok(TEMPLATES
+            .iter()
+            .map(|template| format!("{}{template};", generation.display()))
+            .collect())
     }
 }
 
@@ -75,7 +95,10 @@ pub(super) fn edit(
     generation: Option<&Path>,
     ours: &ManagedLuaPath,
 ) -> Result<Vec<u8>, Failure> {
-    let new = generation.map(|directory| ours.entries(directory)).transpose()?.unwrap_or_default();
+    let new = generation
+        .map(|directory| ours.entries(directory))
+        .transpose()?
+        .unwrap_or_default();
     let new = grammar::escape(new.as_bytes());
 
     let Some(entry) = conf.entry(KEY) else {
@@ -85,7 +108,11 @@ pub(super) fn edit(
         return Ok(conf.with_line(KEY, &[&new, conf.style.lua_path.as_bytes()].concat()));
     };
     if !conf.is_managed(KEY) {
-        return if new.is_empty() { Ok(conf.text.clone()) } else { Err(unmanaged(KEY)) };
+        return if new.is_empty() {
+            Ok(conf.text.clone())
+        } else {
+            Err(unmanaged(KEY))
+        };
     }
 
     let joined = entry.line.joined(&conf.text);
@@ -109,7 +136,13 @@ pub(super) fn edit(
 
     let mut splices: Vec<(Range<usize>, Vec<u8>)> = Vec::new();
     for range in old {
-        splices.extend(entry.line.ranges(&conf.text, range).into_iter().map(|place| (place, Vec::new())));
+        splices.extend(
+            entry
+                .line
+                .ranges(&conf.text, range)
+                .into_iter()
+                .map(|place| (place, Vec::new())),
+        );
     }
     if !new.is_empty() {
         let at = entry.line.place(entry.raw.start);
@@ -124,10 +157,17 @@ fn our_ranges(raw: &[u8], offset: usize, ours: &ManagedLuaPath) -> Vec<Range<usi
     let mut ranges: Vec<Range<usize>> = Vec::new();
     let mut start = 0;
     loop {
-        let end = raw[start..].iter().position(|b| *b == b';').map_or(raw.len(), |i| start + i);
+        let end = raw[start..]
+            .iter()
+            .position(|b| *b == b';')
+            .map_or(raw.len(), |i| start + i);
         let entry = String::from_utf8_lossy(&grammar::unescape(&raw[start..end])).into_owned();
         if ours.generation_of(&entry).is_some() {
-            let range = if end < raw.len() { start..end + 1 } else { start.saturating_sub(1)..end };
+            let range = if end < raw.len() {
+                start..end + 1
+            } else {
+                start.saturating_sub(1)..end
+            };
             match ranges.last_mut() {
                 Some(last) if last.end >= offset + range.start => last.end = offset + range.end,
                 _ => ranges.push(offset + range.start..offset + range.end),

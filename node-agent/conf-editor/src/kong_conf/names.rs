@@ -5,10 +5,13 @@
 
 /// Invisible characters in text that was copied from a web page or a document.
 const INVISIBLE: [char; 9] = [
-    '\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{200e}', '\u{200f}', '\u{2060}', '\u{feff}', '\u{180e}',
+    '\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{200e}', '\u{200f}', '\u{2060}', '\u{feff}',
+    '\u{180e}',
 ];
 /// Characters that word processors write instead of a hyphen.
-const DASHES: [char; 6] = ['\u{2010}', '\u{2011}', '\u{2012}', '\u{2013}', '\u{2014}', '\u{2212}'];
+const DASHES: [char; 6] = [
+    '\u{2010}', '\u{2011}', '\u{2012}', '\u{2013}', '\u{2014}', '\u{2212}',
+];
 
 /// The names in a list, however they are separated, quoted or bracketed; each once, in order.
 pub fn names_meant(list: &str) -> Vec<String> {
@@ -42,17 +45,34 @@ pub fn names_without_custom_plugins(plugins: Option<&str>, custom_plugins: &str)
 /// The first wrong name that Kong reads from the list: one with quotation marks, or else one with blanks or brackets.
 /// Skips lists with placeholders that another tool fills in, and lists that begin with `off`.
 pub(super) fn misread(list: &str) -> Option<&str> {
-    let off = list.split(',').next().is_some_and(|first| first.trim() == "off");
-    if off || ["$", "{{", "{%", "<%"].iter().any(|mark| list.contains(mark)) {
+    let off = list
+        .split(',')
+        .next()
+        .is_some_and(|first| first.trim() == "off");
+    if off
+        || ["$", "{{", "{%", "<%"]
+            .iter()
+            .any(|mark| list.contains(mark))
+    {
         return None;
     }
-    let names = list.split(',').map(|name| name.trim_matches([' ', '\t', '\n', '\r', '\x0b', '\x0c']));
-    let odd: Vec<&str> = names.filter(|name| !name.chars().all(is_of_a_name)).collect();
-    odd.iter().find(|name| name.contains(is_quote)).or(odd.first()).copied()
+    let names = list
+        .split(',')
+        .map(|name| name.trim_matches([' ', '\t', '\n', '\r', '\x0b', '\x0c']));
+    let odd: Vec<&str> = names
+        .filter(|name| !name.chars().all(is_of_a_name))
+        .collect();
+    odd.iter()
+        .find(|name| name.contains(is_quote))
+        .or(odd.first())
+        .copied()
 }
 
 pub(super) fn is_quote(c: char) -> bool {
-    matches!(c, '"' | '\'' | '`' | '\u{ab}' | '\u{bb}' | '\u{2018}'..='\u{201f}' | '\u{2039}' | '\u{203a}')
+    matches!(
+        c,
+        '"' | '\'' | '`' | '\u{ab}' | '\u{bb}' | '\u{2018}'..='\u{201f}' | '\u{2039}' | '\u{203a}'
+    )
 }
 
 /// Whether a plugin's name may contain the character. The name is part of a path and of a Lua module's name.
@@ -95,9 +115,14 @@ mod tests {
         ] {
             assert_eq!(misread(list), Some(name), "{list:?}");
         }
-        for list in
-            ["", "bundled , Stamp_2 ,\tacme.stamp", "bundled,größe", "${PLUGINS}", "{{ plugins }}", "a,,b"]
-        {
+        for list in [
+            "",
+            "bundled , Stamp_2 ,\tacme.stamp",
+            "bundled,größe",
+            "${PLUGINS}",
+            "{{ plugins }}",
+            "a,,b",
+        ] {
             assert_eq!(misread(list), None, "{list:?}");
         }
     }
@@ -108,10 +133,18 @@ mod tests {
             (None, "stamp", &["bundled", "stamp"][..]),
             (None, "stamp, audit", &["bundled", "stamp", "audit"]),
             (None, "", &["bundled"]),
-            (Some("bundled,audit"), "stamp,audit", &["bundled", "audit", "stamp"]),
+            (
+                Some("bundled,audit"),
+                "stamp,audit",
+                &["bundled", "audit", "stamp"],
+            ),
             (Some("key-auth"), "stamp", &["key-auth", "stamp"]),
         ] {
-            assert_eq!(names_without_custom_plugins(plugins, custom), expected, "{plugins:?} {custom:?}");
+            assert_eq!(
+                names_without_custom_plugins(plugins, custom),
+                expected,
+                "{plugins:?} {custom:?}"
+            );
         }
     }
 }

@@ -19,14 +19,26 @@ impl KongConf {
         let counts = |key: &str| {
             let last = self.entry(key)?;
             let users = users(self, key).filter(|_| is_own(self, last));
-            Some(users.filter(|users| !text(last).starts_with(&format!("{};", text(users)))).unwrap_or(last))
+            Some(
+                users
+                    .filter(|users| !text(last).starts_with(&format!("{};", text(users))))
+                    .unwrap_or(last),
+            )
         };
-        keys(self).into_iter().filter_map(counts).flat_map(of).collect()
+        keys(self)
+            .into_iter()
+            .filter_map(counts)
+            .flat_map(of)
+            .collect()
     }
 
     /// The nginx settings of the user's lines.
     pub fn users_nginx(&self) -> BTreeSet<NginxSetting> {
-        keys(self).into_iter().filter_map(|key| users(self, key)).flat_map(of).collect()
+        keys(self)
+            .into_iter()
+            .filter_map(|key| users(self, key))
+            .flat_map(of)
+            .collect()
     }
 
     /// Keys that kctl's own lines for nginx set.
@@ -42,11 +54,18 @@ pub(super) fn is_own(conf: &KongConf, entry: &Entry) -> bool {
 
 /// The user's line that would be in effect without ours.
 fn users<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
-    conf.parsed.entries.iter().rev().find(|e| e.key == key && !is_own(conf, e))
+    conf.parsed
+        .entries
+        .iter()
+        .rev()
+        .find(|e| e.key == key && !is_own(conf, e))
 }
 
 fn text(entry: &Entry) -> String {
-    String::from_utf8_lossy(&entry.value).trim().trim_end_matches([';', ' ', '\t']).to_owned()
+    String::from_utf8_lossy(&entry.value)
+        .trim()
+        .trim_end_matches([';', ' ', '\t'])
+        .to_owned()
 }
 
 fn of(entry: &Entry) -> BTreeSet<NginxSetting> {
@@ -63,17 +82,23 @@ fn keys(conf: &KongConf) -> BTreeSet<&str> {
 /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`.
 pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<KongConf, Failure> {
     let theirs = conf.users_nginx();
-    let clash = wanted.iter().find_map(|s| Some((s, theirs.iter().find(|t| t.contradicts(s))?)));
+    let clash = wanted
+        .iter()
+        .find_map(|s| Some((s, theirs.iter().find(|t| t.contradicts(s))?)));
     if let Some((ours, users)) = clash {
         let message = format!("a plugin needs `{ours}`, but this node's kong.conf has `{users}`");
         return Err(Failure::new(Code::NGINX_CONFLICT, message));
     }
     if let Some((one, other)) = contradiction(wanted.iter()) {
-        let message = format!("two plugins of this node contradict each other: `{one}` and `{other}`");
+        let message =
+            format!("two plugins of this node contradict each other: `{one}` and `{other}`");
         return Err(Failure::new(Code::NGINX_CONFLICT, message));
     }
-    let mut lines: BTreeMap<String, Vec<&NginxSetting>> =
-        conf.own_nginx_keys().into_iter().map(|key| (key, Vec::new())).collect();
+    let mut lines: BTreeMap<String, Vec<&NginxSetting>> = conf
+        .own_nginx_keys()
+        .into_iter()
+        .map(|key| (key, Vec::new()))
+        .collect();
     for setting in wanted.iter().filter(|s| !theirs.contains(s)) {
         lines.entry(setting.key.clone()).or_default().push(setting);
     }
@@ -103,7 +128,12 @@ fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, 
         }
     }
 
-    let own: Vec<&Entry> = conf.parsed.entries.iter().filter(|e| e.key == key && is_own(conf, e)).collect();
+    let own: Vec<&Entry> = conf
+        .parsed
+        .entries
+        .iter()
+        .filter(|e| e.key == key && is_own(conf, e))
+        .collect();
     let last = conf.entry(key);
     let kept = |e: &&Entry| last.is_some_and(|l| l.line.span == e.line.span) && text(e) == value;
     match own.as_slice() {
@@ -113,7 +143,12 @@ fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, 
     }
 
     let mut bare = conf.clone();
-    while let Some(entry) = bare.parsed.entries.iter().find(|e| e.key == key && is_own(&bare, e)) {
+    while let Some(entry) = bare
+        .parsed
+        .entries
+        .iter()
+        .find(|e| e.key == key && is_own(&bare, e))
+    {
         bare = bare.again(bare.without_line(entry))?;
     }
     if more.is_empty() {

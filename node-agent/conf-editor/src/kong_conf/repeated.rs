@@ -30,11 +30,22 @@ impl KongConf {
     pub fn repeated(&self) -> Vec<DuplicateKey> {
         let mut found: Vec<DuplicateKey> = Vec::new();
         let mut places: BTreeMap<&str, usize> = BTreeMap::new();
-        for entry in self.parsed.entries.iter().filter(|entry| !nginx::is_own(self, entry)) {
+        for entry in self
+            .parsed
+            .entries
+            .iter()
+            .filter(|entry| !nginx::is_own(self, entry))
+        {
             let value = String::from_utf8_lossy(&entry.value).into_owned();
-            let setting = Setting { lines: entry.line.numbers.clone(), value };
+            let setting = Setting {
+                lines: entry.line.numbers.clone(),
+                value,
+            };
             let place = *places.entry(&entry.key).or_insert_with(|| {
-                found.push(DuplicateKey { key: entry.key.clone(), settings: Vec::new() });
+                found.push(DuplicateKey {
+                    key: entry.key.clone(),
+                    settings: Vec::new(),
+                });
                 found.len() - 1
             });
             found[place].settings.push(setting);
@@ -47,7 +58,11 @@ impl KongConf {
 impl DuplicateKey {
     /// Numbers of the lines, such as `3, 7`.
     pub fn numbers(&self) -> String {
-        self.settings.iter().map(|s| s.lines.start.to_string()).collect::<Vec<_>>().join(", ")
+        self.settings
+            .iter()
+            .map(|s| s.lines.start.to_string())
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// The number of the line in effect.
@@ -101,12 +116,21 @@ fn names(values: &[&str]) -> String {
 /// All paths. Those that Lua searches now stay first.
 fn paths(values: &[&str]) -> String {
     let mut entries: Vec<&str> = Vec::new();
-    for entry in values.iter().rev().flat_map(|value| value.split(';')).map(str::trim) {
+    for entry in values
+        .iter()
+        .rev()
+        .flat_map(|value| value.split(';'))
+        .map(str::trim)
+    {
         if !entry.is_empty() && !entries.contains(&entry) {
             entries.push(entry);
         }
     }
-    let usual = if values.iter().any(|value| value.contains(";;")) { ";;" } else { "" };
+    let usual = if values.iter().any(|value| value.contains(";;")) {
+        ";;"
+    } else {
+        ""
+    };
     entries.join(";") + usual
 }
 
@@ -119,9 +143,12 @@ fn directives(key: &str, values: &[&str]) -> Option<String> {
             all.push(setting);
         }
     }
-    let repeatable = all.iter().all(|s| s.key == key && s.is_repeatable()) && contradiction(&all).is_none();
+    let repeatable =
+        all.iter().all(|s| s.key == key && s.is_repeatable()) && contradiction(&all).is_none();
     let (first, rest) = all.split_first().filter(|_| repeatable)?;
-    let rest = rest.iter().map(|s| format!("; {} {}", s.directive(), s.value));
+    let rest = rest
+        .iter()
+        .map(|s| format!("; {} {}", s.directive(), s.value));
     Some(first.value.clone() + &rest.collect::<String>())
 }
 
@@ -140,11 +167,23 @@ mod tests {
                 "nginx_http_lua_shared_dict = a 1m\nnginx_http_lua_shared_dict = b 2m",
                 Some("a 1m; lua_shared_dict b 2m"),
             ),
-            ("nginx_http_lua_shared_dict = a 1m\nnginx_http_lua_shared_dict = a 2m", None),
-            ("nginx_main_env = A\nnginx_main_env = B\nnginx_main_env = A", Some("A; env B")),
+            (
+                "nginx_http_lua_shared_dict = a 1m\nnginx_http_lua_shared_dict = a 2m",
+                None,
+            ),
+            (
+                "nginx_main_env = A\nnginx_main_env = B\nnginx_main_env = A",
+                Some("A; env B"),
+            ),
             ("nginx_http_etag = on\nnginx_http_etag = off", None),
-            ("lua-package-path = /a/?.lua;;\nlua_package_path = /b/?.lua;;", Some("/b/?.lua;/a/?.lua;;")),
-            ("lua_package_path = /a/?.lua\nlua_package_path = /b/?.lua;/a/?.lua", Some("/b/?.lua;/a/?.lua")),
+            (
+                "lua-package-path = /a/?.lua;;\nlua_package_path = /b/?.lua;;",
+                Some("/b/?.lua;/a/?.lua;;"),
+            ),
+            (
+                "lua_package_path = /a/?.lua\nlua_package_path = /b/?.lua;/a/?.lua",
+                Some("/b/?.lua;/a/?.lua"),
+            ),
         ] {
             let found = KongConf::parse(text.as_bytes()).unwrap().repeated();
             assert_eq!(found.len(), 1, "{text}");
@@ -160,9 +199,15 @@ mod tests {
             "a = 1\n[s]\na = 2",
             "nginx_http_lua_shared_dict = a 1m\nnginx_http_lua_shared_dict = a 1m; lua_shared_dict b 1m # added by kctl",
         ] {
-            assert_eq!(KongConf::parse(text.as_bytes()).unwrap().repeated(), [], "{text}");
+            assert_eq!(
+                KongConf::parse(text.as_bytes()).unwrap().repeated(),
+                [],
+                "{text}"
+            );
         }
-        let found = KongConf::parse(b"# c\na = 1,\\\n  2\n\na = 3\n").unwrap().repeated();
+        let found = KongConf::parse(b"# c\na = 1,\\\n  2\n\na = 3\n")
+            .unwrap()
+            .repeated();
         assert_eq!((found[0].numbers(), found[0].counts()), ("2, 5".into(), 5));
         assert_eq!(found[0].settings[0].lines, 2..4);
     }

@@ -28,7 +28,10 @@ pub struct ServerSettings {
 
 /// The key of a server's setting, such as `start_cmd`.
 pub fn key(server: &str, setting: &str) -> String {
-    format!("pluginserver_{}_{setting}", server.replace('-', "_").to_lowercase())
+    format!(
+        "pluginserver_{}_{setting}",
+        server.replace('-', "_").to_lowercase()
+    )
 }
 
 /// The name of kctl's server for a plugin.
@@ -47,22 +50,39 @@ pub fn is_own_key(key: &str) -> bool {
 impl KongConf {
     /// The names of all plugin servers.
     pub fn servers(&self) -> BTreeSet<String> {
-        directive::names_in(self, NAMES).unwrap_or_default().into_iter().collect()
+        directive::names_in(self, NAMES)
+            .unwrap_or_default()
+            .into_iter()
+            .collect()
     }
 
     /// The settings of kctl's servers that are listed, by the name of the server.
     pub fn own_servers(&self) -> BTreeMap<String, ServerSettings> {
         let settings = |server: String| {
             let [socket, query, start] = SETTINGS.map(|setting| self.get(&key(&server, setting)));
-            Some((server, ServerSettings { socket: socket?, query: query?, start }))
+            Some((
+                server,
+                ServerSettings {
+                    socket: socket?,
+                    query: query?,
+                    start,
+                },
+            ))
         };
-        self.servers().into_iter().filter(|server| is_own(server)).filter_map(settings).collect()
+        self.servers()
+            .into_iter()
+            .filter(|server| is_own(server))
+            .filter_map(settings)
+            .collect()
     }
 
     /// The user's servers that kctl's have replaced, by the name of kctl's.
     pub fn replaced_servers(&self) -> BTreeMap<String, String> {
         let replaced = |(key, value): (String, String)| {
-            let server = key.strip_prefix("pluginserver_")?.strip_suffix(REPLACES)?.strip_suffix('_')?;
+            let server = key
+                .strip_prefix("pluginserver_")?
+                .strip_suffix(REPLACES)?
+                .strip_suffix('_')?;
             is_own(server).then(|| (server.to_owned(), value))
         };
         self.to_map().into_iter().filter_map(replaced).collect()
@@ -71,14 +91,27 @@ impl KongConf {
     /// The user's server that runs `plugin`. go-pdk names the socket after the plugin, and Kong's default after the server.
     fn users_server(&self, plugin: &str) -> Option<String> {
         let runs_it = |server: &String| {
-            let socket = self.get(&key(server, "socket")).unwrap_or_else(|| format!("{server}.socket"));
-            socket.rsplit('/').next().and_then(|file| file.strip_suffix(".socket")) == Some(plugin)
+            let socket = self
+                .get(&key(server, "socket"))
+                .unwrap_or_else(|| format!("{server}.socket"));
+            socket
+                .rsplit('/')
+                .next()
+                .and_then(|file| file.strip_suffix(".socket"))
+                == Some(plugin)
         };
-        self.servers().into_iter().find(|server| !is_own(server) && runs_it(server))
+        self.servers()
+            .into_iter()
+            .find(|server| !is_own(server) && runs_it(server))
     }
 
     fn without_keys(mut self, is_dropped: impl Fn(&str) -> bool) -> Result<Self, Failure> {
-        while let Some(entry) = self.parsed.entries.iter().find(|entry| is_dropped(&entry.key)) {
+        while let Some(entry) = self
+            .parsed
+            .entries
+            .iter()
+            .find(|entry| is_dropped(&entry.key))
+        {
             self = self.again(self.without_line(entry))?;
         }
         Ok(self)
@@ -95,7 +128,11 @@ pub(super) fn edit(
     change: &ConfChange,
 ) -> Result<KongConf, Failure> {
     let before = conf.servers();
-    let own_lines: BTreeMap<_, _> = conf.to_map().into_iter().filter(|(key, _)| is_own_key(key)).collect();
+    let own_lines: BTreeMap<_, _> = conf
+        .to_map()
+        .into_iter()
+        .filter(|(key, _)| is_own_key(key))
+        .collect();
     let names: BTreeSet<String> = wanted.keys().map(|plugin| name(plugin)).collect();
     if names.len() < wanted.len() {
         let message = "two plugins in Go differ only in letter case, or in `-` and `_`; give one another name with --name";
@@ -104,15 +141,24 @@ pub(super) fn edit(
 
     // Decide on the user's servers. One returns only if kctl gives its plugin back.
     let mut replaced = conf.replaced_servers();
-    let is_ours =
-        |server: &String| change.add.iter().chain(&change.remove).any(|plugin| name(plugin) == *server);
+    let is_ours = |server: &String| {
+        change
+            .add
+            .iter()
+            .chain(&change.remove)
+            .any(|plugin| name(plugin) == *server)
+    };
     let (retired, returning): (BTreeMap<_, _>, BTreeMap<_, _>) = replaced
         .clone()
         .into_iter()
         .filter(|(server, _)| !names.contains(server))
         .partition(|(server, _)| is_ours(server));
     replaced.retain(|server, _| names.contains(server));
-    replaced.extend(wanted.keys().filter_map(|plugin| Some((name(plugin), conf.users_server(plugin)?))));
+    replaced.extend(
+        wanted
+            .keys()
+            .filter_map(|plugin| Some((name(plugin), conf.users_server(plugin)?))),
+    );
 
     let mut after = before.clone();
     after.retain(|server| !is_own(server) && !replaced.values().any(|users| users == server));
@@ -124,33 +170,60 @@ pub(super) fn edit(
 
     directive::names_in(&conf, NAMES)?;
     let added = after.difference(&before).map(String::as_str).collect();
-    let mut edited = conf.again(directive::edit_key(&conf, NAMES, &added, &(&before - &after))?)?;
+    let mut edited = conf.again(directive::edit_key(
+        &conf,
+        NAMES,
+        &added,
+        &(&before - &after),
+    )?)?;
     let is_retired = |line: &str| match line {
         NAMES => after.is_empty() && !retired.is_empty(),
-        _ => retired.values().any(|server| SETTINGS.iter().any(|setting| key(server, setting) == line)),
+        _ => retired
+            .values()
+            .any(|server| SETTINGS.iter().any(|setting| key(server, setting) == line)),
     };
     edited = edited.without_keys(|line| is_own_key(line) || is_retired(line))?;
 
     // Each line goes right below the list, so the last one comes first.
     for (key, value) in lines.iter().rev() {
         let below = edited.entry(NAMES).map(|list| list.line.span.end);
-        edited = edited.again(edited.with_line_at(below, key, &grammar::escape(value.as_bytes())))?;
+        edited =
+            edited.again(edited.with_line_at(below, key, &grammar::escape(value.as_bytes())))?;
     }
-    let is_read = lines.iter().all(|(key, value)| edited.get(key).as_ref() == Some(value));
-    if is_read && edited.servers() == after { Ok(edited) } else { Err(unmanaged(NAMES)) }
+    let is_read = lines
+        .iter()
+        .all(|(key, value)| edited.get(key).as_ref() == Some(value));
+    if is_read && edited.servers() == after {
+        Ok(edited)
+    } else {
+        Err(unmanaged(NAMES))
+    }
 }
 
 fn lines(
     wanted: &BTreeMap<String, ServerSettings>,
     replaced: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    let mut lines: BTreeMap<_, _> =
-        replaced.iter().map(|(server, users)| (key(server, REPLACES), users.clone())).collect();
-    for (plugin, ServerSettings { socket, query, start }) in wanted {
-        let values = SETTINGS.into_iter().zip([Some(socket), Some(query), start.as_ref()]);
-        lines.extend(
-            values.filter_map(|(setting, value)| Some((key(&name(plugin), setting), value?.clone()))),
-        );
+    let mut lines: BTreeMap<_, _> = replaced
+        .iter()
+        .map(|(server, users)| (key(server, REPLACES), users.clone()))
+        .collect();
+    for (
+        plugin,
+        ServerSettings {
+            socket,
+            query,
+            start,
+        },
+    ) in wanted
+    {
+        let values = SETTINGS
+            .into_iter()
+            .zip([Some(socket), Some(query), start.as_ref()]);
+        lines
+            .extend(values.filter_map(|(setting, value)| {
+                Some((key(&name(plugin), setting), value?.clone()))
+            }));
     }
     lines
 }

@@ -12,7 +12,11 @@ pub struct Style {
 impl Default for Style {
     /// The style of Kong 3.2 and later, and of `.kong_env`, which has nothing ambiguous in it.
     fn default() -> Self {
-        Self { lists: Lists::Plugins, comments: Comments::Unescaped, lua_path: "./?.lua;./?/init.lua;" }
+        Self {
+            lists: Lists::Plugins,
+            comments: Comments::Unescaped,
+            lua_path: "./?.lua;./?/init.lua;",
+        }
     }
 }
 

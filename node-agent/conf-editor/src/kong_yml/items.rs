@@ -7,21 +7,40 @@ use super::MARK;
 use super::lines::{Item, ListNotation};
 
 /// The text with `add` added to the list and `remove` removed from it.
-pub fn edit(text: &str, key: &str, place: &ListNotation, add: &[&str], remove: &BTreeSet<String>) -> String {
+pub fn edit(
+    text: &str,
+    key: &str,
+    place: &ListNotation,
+    add: &[&str],
+    remove: &BTreeSet<String>,
+) -> String {
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     match place {
-        ListNotation::Absent { .. } | ListNotation::Empty { .. } if add.is_empty() => text.to_owned(),
+        ListNotation::Absent { .. } | ListNotation::Empty { .. } if add.is_empty() => {
+            text.to_owned()
+        }
         ListNotation::Absent { at } => {
             let mut lines = vec![format!("{key}: {MARK}")];
             lines.extend(add.iter().map(|name| format!("  - {}", quoted(name))));
             inserted(text, *at, &lines, newline)
         }
         ListNotation::Empty { line_end } => {
-            let lines: Vec<String> = add.iter().map(|name| format!("  - {} {MARK}", quoted(name))).collect();
+            let lines: Vec<String> = add
+                .iter()
+                .map(|name| format!("  - {} {MARK}", quoted(name)))
+                .collect();
             inserted(text, *line_end, &lines, newline)
         }
-        ListNotation::Block { key_line, items, indent, marked } => {
-            let kept: Vec<&Item> = items.iter().filter(|item| !remove.contains(&item.name)).collect();
+        ListNotation::Block {
+            key_line,
+            items,
+            indent,
+            marked,
+        } => {
+            let kept: Vec<&Item> = items
+                .iter()
+                .filter(|item| !remove.contains(&item.name))
+                .collect();
             if kept.is_empty() && add.is_empty() {
                 return emptied(text, key, key_line, items, *marked);
             }
@@ -30,13 +49,22 @@ pub fn edit(text: &str, key: &str, place: &ListNotation, add: &[&str], remove: &
             // If kctl added all names to an empty list, mark the new ones too. Removing the last one then restores the
             // list.
             let ours = items.iter().all(|item| is_marked(text, item)) && !*marked;
-            let mark = if ours { format!(" {MARK}") } else { String::new() };
-            let lines: Vec<String> =
-                add.iter().map(|name| format!("{indent}- {}{mark}", quoted(name))).collect();
+            let mark = if ours {
+                format!(" {MARK}")
+            } else {
+                String::new()
+            };
+            let lines: Vec<String> = add
+                .iter()
+                .map(|name| format!("{indent}- {}{mark}", quoted(name)))
+                .collect();
             let grown = inserted(text, last, &lines, newline);
             without(
                 &grown,
-                items.iter().filter(|item| remove.contains(&item.name)).map(|item| item.line.clone()),
+                items
+                    .iter()
+                    .filter(|item| remove.contains(&item.name))
+                    .map(|item| item.line.clone()),
             )
         }
         ListNotation::Flow { inside, items } => flow(text, inside, items, add, remove),
@@ -69,16 +97,25 @@ fn flow(
     add: &[&str],
     remove: &BTreeSet<String>,
 ) -> String {
-    let kept: Vec<usize> = (0..items.len()).filter(|i| !remove.contains(&items[*i].name)).collect();
+    let kept: Vec<usize> = (0..items.len())
+        .filter(|i| !remove.contains(&items[*i].name))
+        .collect();
     let mut cuts: Vec<Range<usize>> = Vec::new();
     for i in (0..items.len()).filter(|i| !kept.contains(i)) {
         cuts.push(if kept.iter().any(|k| *k < i) {
             items[i - 1].at.end..items[i].at.end
         } else {
-            items[i].at.start..items.get(i + 1).map_or(items[i].at.end, |next| next.at.start)
+            items[i].at.start
+                ..items
+                    .get(i + 1)
+                    .map_or(items[i].at.end, |next| next.at.start)
         });
     }
-    let names = add.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ");
+    let names = add
+        .iter()
+        .map(|name| quoted(name))
+        .collect::<Vec<_>>()
+        .join(", ");
     let (at, names) = match items.last() {
         _ if add.is_empty() => (inside.end, String::new()),
         Some(last) if !kept.is_empty() => (last.at.end, format!(", {names}")),
@@ -102,7 +139,9 @@ fn without(text: &str, ranges: impl Iterator<Item = Range<usize>>) -> String {
     kept.push_str(&text[at..]);
     if cut_to_end {
         // The last line had no line break, so the new last line has none either.
-        let end = kept.strip_suffix('\n').map(|text| text.strip_suffix('\r').unwrap_or(text).len());
+        let end = kept
+            .strip_suffix('\n')
+            .map(|text| text.strip_suffix('\r').unwrap_or(text).len());
         kept.truncate(end.unwrap_or(kept.len()));
     }
     kept
@@ -125,7 +164,11 @@ fn inserted(text: &str, at: usize, lines: &[String], newline: &str) -> String {
 /// The name, in quotes if a YAML parser could read it as something other than text.
 fn quoted(name: &str) -> String {
     let words = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
-    let other =
-        name.starts_with(|c: char| c.is_ascii_digit()) || words.contains(&name.to_ascii_lowercase().as_str());
-    if other { format!("\"{name}\"") } else { name.to_owned() }
+    let other = name.starts_with(|c: char| c.is_ascii_digit())
+        || words.contains(&name.to_ascii_lowercase().as_str());
+    if other {
+        format!("\"{name}\"")
+    } else {
+        name.to_owned()
+    }
 }

@@ -24,9 +24,17 @@ pub enum ListNotation {
     /// `key:` and nothing after it. `line_end` is after its line break.
     Empty { line_end: usize },
     /// `- name` lines. `key_line` is the whole line of the key.
-    Block { key_line: Range<usize>, items: Vec<Item>, indent: String, marked: bool },
+    Block {
+        key_line: Range<usize>,
+        items: Vec<Item>,
+        indent: String,
+        marked: bool,
+    },
     /// `[a, b]`: the range between the brackets, and the items.
-    Flow { inside: Range<usize>, items: Vec<Item> },
+    Flow {
+        inside: Range<usize>,
+        items: Vec<Item>,
+    },
 }
 
 impl ListNotation {
@@ -63,7 +71,11 @@ fn lines(text: &str) -> Vec<Line<'_>> {
         if structure && opens_scalar(line) {
             scalar = Some(indent);
         }
-        found.push(Line { at: at..at + raw.len(), text: line, structure });
+        found.push(Line {
+            at: at..at + raw.len(),
+            text: line,
+            structure,
+        });
         at += raw.len();
     }
     found
@@ -72,11 +84,15 @@ fn lines(text: &str) -> Vec<Line<'_>> {
 /// `key: |`, `- >-`, with comments.
 fn opens_scalar(line: &str) -> bool {
     let line = without_comment(line).trim_end();
-    let Some(last) = line.rsplit([' ', '\t']).next() else { return false };
+    let Some(last) = line.rsplit([' ', '\t']).next() else {
+        return false;
+    };
     let mut chars = last.chars();
     matches!(chars.next(), Some('|' | '>'))
         && chars.all(|c| matches!(c, '+' | '-') || c.is_ascii_digit())
-        && line[..line.len() - last.len()].trim_end().ends_with([':', '-'])
+        && line[..line.len() - last.len()]
+            .trim_end()
+            .ends_with([':', '-'])
 }
 
 /// The line up to a `#` that begins a comment: at the beginning or after a blank, outside quotes.
@@ -108,12 +124,19 @@ pub fn check(text: &str) -> Result<(), Failure> {
     if text.starts_with('\u{feff}') {
         return Err(unsafe_yaml("the file begins with a byte order mark"));
     }
-    if text.contains(['\u{85}', '\u{2028}', '\u{2029}']) || text.replace("\r\n", "").contains('\r') {
-        return Err(unsafe_yaml("the file has line breaks that not every YAML parser recognizes"));
+    if text.contains(['\u{85}', '\u{2028}', '\u{2029}']) || text.replace("\r\n", "").contains('\r')
+    {
+        return Err(unsafe_yaml(
+            "the file has line breaks that not every YAML parser recognizes",
+        ));
     }
 
     let mut content = false;
-    for (number, line) in lines(text).iter().enumerate().filter(|(_, line)| line.structure) {
+    for (number, line) in lines(text)
+        .iter()
+        .enumerate()
+        .filter(|(_, line)| line.structure)
+    {
         let bare = without_comment(line.text).trim_end();
         let refuse = |what: &str| Err(unsafe_yaml(&format!("line {} has {what}", number + 1)));
         if bare.starts_with("%")
@@ -158,7 +181,9 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
     };
     let mut matching = lines.iter().enumerate().filter(|(_, line)| is_key(line));
     let Some((index, line)) = matching.next() else {
-        return Ok(ListNotation::Absent { at: absent(text, &lines, key) });
+        return Ok(ListNotation::Absent {
+            at: absent(text, &lines, key),
+        });
     };
     if matching.next().is_some() {
         return Err(unsafe_yaml(&format!("`{key}` occurs twice")));
@@ -170,7 +195,9 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
         return flow(text, open);
     }
     if !value.is_empty() {
-        return Err(unsafe_yaml(&format!("`{key}` has a value that is not written as a list")));
+        return Err(unsafe_yaml(&format!(
+            "`{key}` has a value that is not written as a list"
+        )));
     }
     block(&lines, index)
 }
@@ -188,7 +215,10 @@ fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, Failure> {
         }
 
         let spaces = &bare[..bare.len() - bare.trim_start_matches(' ').len()];
-        let Some(rest) = bare[spaces.len()..].strip_prefix('-').filter(|rest| rest.starts_with(' ')) else {
+        let Some(rest) = bare[spaces.len()..]
+            .strip_prefix('-')
+            .filter(|rest| rest.starts_with(' '))
+        else {
             // Another key ends the list. A deeper line belongs to it, but in an unsupported notation.
             if spaces.is_empty() && !bare.starts_with('-') {
                 break;
@@ -201,14 +231,25 @@ fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, Failure> {
 
         let text = rest.trim_start();
         let from = line.at.start + bare.len() - text.len();
-        let name =
-            scalar(text).ok_or_else(|| unsafe_yaml("the list has an item that is not a plain name"))?;
-        items.push(Item { name, at: from..from + text.len(), line: line.at.clone() });
+        let name = scalar(text)
+            .ok_or_else(|| unsafe_yaml("the list has an item that is not a plain name"))?;
+        items.push(Item {
+            name,
+            at: from..from + text.len(),
+            line: line.at.clone(),
+        });
     }
 
     Ok(match indent {
-        None => ListNotation::Empty { line_end: key_line.end },
-        Some(indent) => ListNotation::Block { key_line, items, indent: indent.to_owned(), marked },
+        None => ListNotation::Empty {
+            line_end: key_line.end,
+        },
+        Some(indent) => ListNotation::Block {
+            key_line,
+            items,
+            indent: indent.to_owned(),
+            marked,
+        },
     })
 }
 
@@ -216,7 +257,10 @@ fn flow(text: &str, open: usize) -> Result<ListNotation, Failure> {
     let line_end = text[open..].find('\n').map_or(text.len(), |i| open + i);
     let bare = without_comment(&text[open..line_end]).trim_end();
     let not_one_line = || unsafe_yaml("a list in brackets spans several lines");
-    let inner = bare.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).ok_or_else(not_one_line)?;
+    let inner = bare
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .ok_or_else(not_one_line)?;
     let inside = open + 1..open + 1 + inner.len();
     let mut items = Vec::new();
     let mut start = 0;
@@ -226,7 +270,11 @@ fn flow(text: &str, open: usize) -> Result<ListNotation, Failure> {
             let from = inside.start + start + (part.len() - part.trim_start().len());
             let name = scalar(trimmed)
                 .ok_or_else(|| unsafe_yaml("the list has an item that is not a plain name"))?;
-            items.push(Item { name, at: from..from + trimmed.len(), line: open..line_end });
+            items.push(Item {
+                name,
+                at: from..from + trimmed.len(),
+                line: open..line_end,
+            });
         }
         start += part.len() + 1;
     }
@@ -235,10 +283,14 @@ fn flow(text: &str, open: usize) -> Result<ListNotation, Failure> {
 
 /// A name, with or without quotes; `None` for anything else.
 fn scalar(text: &str) -> Option<String> {
-    let quoted = ['"', '\''].into_iter().find_map(|q| text.strip_prefix(q)?.strip_suffix(q));
+    let quoted = ['"', '\'']
+        .into_iter()
+        .find_map(|q| text.strip_prefix(q)?.strip_suffix(q));
     let name = quoted.unwrap_or(text);
     let plain = !name.is_empty()
-        && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+        && name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
     plain.then(|| name.to_owned())
 }
 
@@ -247,10 +299,17 @@ fn scalar(text: &str) -> Option<String> {
 fn absent(text: &str, lines: &[Line<'_>], key: &str) -> usize {
     let mut found = None;
     for line in lines.iter().filter(|line| line.structure) {
-        let comment =
-            line.text.trim_start().strip_prefix('#').map(|rest| rest.trim_start_matches(['#', ' ']));
+        let comment = line
+            .text
+            .trim_start()
+            .strip_prefix('#')
+            .map(|rest| rest.trim_start_matches(['#', ' ']));
         match (found, comment) {
-            (None, Some(rest)) if rest.strip_prefix(key).is_some_and(|r| r.trim_start().starts_with(':')) => {
+            (None, Some(rest))
+                if rest
+                    .strip_prefix(key)
+                    .is_some_and(|r| r.trim_start().starts_with(':')) =>
+            {
                 found = Some(line.at.end);
             }
             (Some(_), Some(rest)) if rest.starts_with("- ") => found = Some(line.at.end),
@@ -259,12 +318,20 @@ fn absent(text: &str, lines: &[Line<'_>], key: &str) -> usize {
         }
     }
     let first = || {
-        let documents =
-            lines.iter().take_while(|line| line.text.trim_end() == "---" || line.text.starts_with('#'));
-        documents.filter(|line| line.text.trim_end() == "---").last().map_or(0, |line| line.at.end)
+        let documents = lines
+            .iter()
+            .take_while(|line| line.text.trim_end() == "---" || line.text.starts_with('#'));
+        documents
+            .filter(|line| line.text.trim_end() == "---")
+            .last()
+            .map_or(0, |line| line.at.end)
     };
     found.unwrap_or_else(|| {
         let closed = text.ends_with('\n') && lines.last().is_none_or(|line| line.structure);
-        if closed || text.is_empty() { text.len() } else { first() }
+        if closed || text.is_empty() {
+            text.len()
+        } else {
+            first()
+        }
     })
 }

@@ -16,12 +16,17 @@ fn values(text: &str) -> Vec<Range<usize>> {
     let mut at = 0;
     for line in text.split_inclusive('\n') {
         let trimmed = line.trim_start();
-        let value = trimmed.strip_prefix(DIRECTIVE).filter(|rest| rest.starts_with([' ', '\t']));
+        let value = trimmed
+            .strip_prefix(DIRECTIVE)
+            .filter(|rest| rest.starts_with([' ', '\t']));
         if let Some(rest) = value {
             let rest = rest.trim_start();
             let from = at + line.len() - rest.len() + 1;
-            let close =
-                rest.chars().next().filter(|q| matches!(q, '\'' | '"')).and_then(|q| rest[1..].find(q));
+            let close = rest
+                .chars()
+                .next()
+                .filter(|q| matches!(q, '\'' | '"'))
+                .and_then(|q| rest[1..].find(q));
             if let Some(length) = close
                 && rest[length + 2..].trim_start().starts_with(';')
             {
@@ -54,11 +59,17 @@ pub fn without_lua_path(nginx: &str) -> String {
 ///
 /// # Errors
 /// `LUA_PATH_NOT_FOUND`, `LUA_DIR_UNUSABLE`.
-pub fn edit(text: &str, generation: Option<&Path>, ours: &ManagedLuaPath) -> Result<String, Failure> {
+pub fn edit(
+    text: &str,
+    generation: Option<&Path>,
+    ours: &ManagedLuaPath,
+) -> Result<String, Failure> {
     let places = values(text);
     let [place] = places.as_slice() else {
         if generation.is_none()
-            && places.iter().all(|place| ours.generation_in(&text[place.clone()]).is_none())
+            && places
+                .iter()
+                .all(|place| ours.generation_in(&text[place.clone()]).is_none())
         {
             return Ok(text.to_owned());
         }
@@ -72,6 +83,14 @@ pub fn edit(text: &str, generation: Option<&Path>, ours: &ManagedLuaPath) -> Res
     if ours.generation_in(old).as_deref() == generation {
         return Ok(text.to_owned());
     }
-    let entries = generation.map(|directory| ours.entries(directory)).transpose()?.unwrap_or_default();
-    Ok(format!("{}{entries}{}{}", &text[..place.start], ours.without(old), &text[place.end..]))
+    let entries = generation
+        .map(|directory| ours.entries(directory))
+        .transpose()?
+        .unwrap_or_default();
+    Ok(format!(
+        "{}{entries}{}{}",
+        &text[..place.start],
+        ours.without(old),
+        &text[place.end..]
+    ))
 }

@@ -21,7 +21,9 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
                     "pass the file that Kong is started with: --conf FILE".into()
                 }
                 Code::CONF_EMPTY => {
-                    format!("restore {path}; the agent keeps copies under backup/ in its state directory")
+                    format!(
+                        "restore {path}; the agent keeps copies under backup/ in its state directory"
+                    )
                 }
                 Code::CONF_UNREADABLE => "run this as root".into(),
                 Code::CONF_UTF16 => format!("save {path} as UTF-8, then run the doctor again"),
@@ -50,14 +52,26 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
 /// Keys below a `[section]`, which Kong does not see.
 fn section(facts: &Facts, conf: &Conf) -> Option<Finding> {
-    let headers: Vec<&Line> = conf.lines.iter().filter(|l| l.key.is_empty() && l.section.is_some()).collect();
+    let headers: Vec<&Line> = conf
+        .lines
+        .iter()
+        .filter(|l| l.key.is_empty() && l.section.is_some())
+        .collect();
     let first = headers.first()?;
-    let lost: Vec<&Line> = conf.lines.iter().filter(|l| !l.key.is_empty() && l.section.is_some()).collect();
+    let lost: Vec<&Line> = conf
+        .lines
+        .iter()
+        .filter(|l| !l.key.is_empty() && l.section.is_some())
+        .collect();
     if lost.is_empty() {
         return None;
     }
     let path = facts.conf_path.display();
-    let keys = lost.iter().map(|l| format!("{} (line {})", l.key, l.number)).collect::<Vec<_>>().join(", ");
+    let keys = lost
+        .iter()
+        .map(|l| format!("{} (line {})", l.key, l.number))
+        .collect::<Vec<_>>()
+        .join(", ");
     let message = format!(
         "line {} of {path} starts a section, [{}], and Kong ignores all keys below it: {keys}",
         first.number,
@@ -65,7 +79,9 @@ fn section(facts: &Facts, conf: &Conf) -> Option<Finding> {
     );
     let mut finding = Finding::warning(Code::CONF_SECTION, message)
         .fix(facts.then_load(&format!("delete line {} of {path}", first.number)))
-        .repair_if_allowed(Repair::Lines(headers.iter().map(|l| (l.number, None)).collect()));
+        .repair_if_allowed(Repair::Lines(
+            headers.iter().map(|l| (l.number, None)).collect(),
+        ));
     for line in lost.iter().filter(|l| l.key == facts.key()) {
         finding = finding.detail(format!("this includes `{} = {}`", facts.key(), line.value));
     }
@@ -75,18 +91,32 @@ fn section(facts: &Facts, conf: &Conf) -> Option<Finding> {
 /// Keys that Kong does not know.
 fn unknown(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     // These have a finding already.
-    let told: Vec<usize> =
-        conf.text.iter().flat_map(KongConf::ignored).flat_map(|ignored| ignored.lines).collect();
-    let lines = conf.lines.iter().filter(|l| l.section.is_none() && !told.contains(&l.number));
+    let told: Vec<usize> = conf
+        .text
+        .iter()
+        .flat_map(KongConf::ignored)
+        .flat_map(|ignored| ignored.lines)
+        .collect();
+    let lines = conf
+        .lines
+        .iter()
+        .filter(|l| l.section.is_none() && !told.contains(&l.number));
 
     let Some(known) = facts.rendered().map(|r| &r.known) else {
         // Without a rendered configuration, report only keys that almost equal the key of the plugin list.
         let near = lines.filter(|l| distance(&l.key, facts.key()) == 1);
-        return near.map(|l| misspelt(facts, conf, l, Some(facts.key().into()))).collect();
+        return near
+            .map(|l| misspelt(facts, conf, l, Some(facts.key().into())))
+            .collect();
     };
 
     lines
-        .filter(|l| !l.key.is_empty() && !l.value.is_empty() && !known.contains(&l.key) && !is_family(&l.key))
+        .filter(|l| {
+            !l.key.is_empty()
+                && !l.value.is_empty()
+                && !known.contains(&l.key)
+                && !is_family(&l.key)
+        })
         .map(|line| {
             let ours = [facts.key().to_owned(), "lua_package_path".into()];
             let candidates = known.iter().chain(&ours);
@@ -104,15 +134,23 @@ fn unknown(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 
 /// Whether Kong accepts any key with this prefix.
 fn is_family(key: &str) -> bool {
-    ["nginx_", "pluginserver_", "vault_"].iter().any(|family| key.starts_with(family))
+    ["nginx_", "pluginserver_", "vault_"]
+        .iter()
+        .any(|family| key.starts_with(family))
 }
 
 fn misspelt(facts: &Facts, conf: &Conf, line: &Line, near: Option<String>) -> Finding {
     let path = facts.conf_path.display();
-    let message =
-        format!("Kong does not know the key `{}` (line {} of {path}) and ignores it", line.key, line.number);
+    let message = format!(
+        "Kong does not know the key `{}` (line {} of {path}) and ignores it",
+        line.key, line.number
+    );
     // A value may be a secret, unless it is the list of plugins.
-    let shown = if near.as_deref() == Some(facts.key()) { &line.value } else { "…" };
+    let shown = if near.as_deref() == Some(facts.key()) {
+        &line.value
+    } else {
+        "…"
+    };
     let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
         .about(&line.key)
         .detail(format!("`{} = {shown}` has no effect", line.key));
@@ -122,15 +160,25 @@ fn misspelt(facts: &Facts, conf: &Conf, line: &Line, near: Option<String>) -> Fi
     if near == facts.key() {
         return super::listed::with_correction(facts, conf, line, finding);
     }
-    let repair = Repair::Lines(vec![(line.number, Some(format!("{near} = {}", line.value)))]);
-    let finding = finding.fix(facts.then_load(&format!("write `{near}` in line {} of {path}", line.number)));
+    let repair = Repair::Lines(vec![(
+        line.number,
+        Some(format!("{near} = {}", line.value)),
+    )]);
+    let finding =
+        finding.fix(facts.then_load(&format!("write `{near}` in line {} of {path}", line.number)));
     // If the right key is set too, the user has to say which of the two counts.
-    if conf.values.contains_key(&near) { finding.repair_if_allowed(repair) } else { finding.repair(repair) }
+    if conf.values.contains_key(&near) {
+        finding.repair_if_allowed(repair)
+    } else {
+        finding.repair(repair)
+    }
 }
 
 /// Checks the effective value of the plugin list.
 fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
-    let line = conf.line(facts.key()).filter(|_| conf.unmanaged.is_none())?;
+    let line = conf
+        .line(facts.key())
+        .filter(|_| conf.unmanaged.is_none())?;
     if let Some(list) = conf.text.as_ref().and_then(KongConf::misread_list) {
         return Some(ignored_lines::list(facts, conf, &list));
     }
@@ -143,7 +191,14 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
     let place = format!("line {} of {}", line.number, facts.conf_path.display());
     if line.value.is_empty() {
         let mut names: Vec<String> = vec!["bundled".into()];
-        names.extend(facts.in_use().into_iter().flatten().filter(|name| !facts.dialect.has(name)).cloned());
+        names.extend(
+            facts
+                .in_use()
+                .into_iter()
+                .flatten()
+                .filter(|name| !facts.dialect.has(name))
+                .cloned(),
+        );
         let text = format!("plugins = {}", names.join(","));
         let message = format!("`plugins =` in {place} disables all plugins, even the bundled ones");
         return Some(
@@ -155,6 +210,7 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
 
     (line.names().first()? == "off").then(|| {
         let message = format!("`plugins` in {place} begins with `off`, so Kong loads no plugins");
-        Finding::warning(Code::PLUGINS_OFF, message).fix(facts.then_load("remove `off` to load plugins"))
+        Finding::warning(Code::PLUGINS_OFF, message)
+            .fix(facts.then_load("remove `off` to load plugins"))
     })
 }

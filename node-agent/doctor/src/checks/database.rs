@@ -5,25 +5,39 @@ use kctl_shared::codes::Code;
 use crate::{Facts, Finding, Repair};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let Some(failure) = &facts.database.trouble else { return Vec::new() };
+    let Some(failure) = &facts.database.trouble else {
+        return Vec::new();
+    };
     let conf = facts.conf_flag();
     let error = |message: &str| Finding::error(failure.code.clone(), message);
     let finding = match failure.code {
-        Code::MIGRATIONS_UNFINISHED => {
-            Finding::warning(failure.code.clone(), "the database migrations were started but not finished")
-                .fix(format!("once every node runs the new version: kong migrations finish{conf}"))
+        Code::MIGRATIONS_UNFINISHED => Finding::warning(
+            failure.code.clone(),
+            "the database migrations were started but not finished",
+        )
+        .fix(format!(
+            "once every node runs the new version: kong migrations finish{conf}"
+        )),
+        Code::MIGRATIONS_PENDING => {
+            error("the enabled plugins need database migrations that have not run")
+                .detail("until they run, Kong refuses to start or reload with these plugins")
+                .fix(format!(
+                    "run once for the whole group: kong migrations up{conf}"
+                ))
+                .repair_if_allowed(Repair::Migrate)
         }
-        Code::MIGRATIONS_PENDING => error("the enabled plugins need database migrations that have not run")
-            .detail("until they run, Kong refuses to start or reload with these plugins")
-            .fix(format!("run once for the whole group: kong migrations up{conf}"))
-            .repair_if_allowed(Repair::Migrate),
-        Code::DATABASE_NEEDS_BOOTSTRAP => error("the database has no Kong tables")
-            .fix(format!("check pg_database; for a new database: kong migrations bootstrap{conf}")),
+        Code::DATABASE_NEEDS_BOOTSTRAP => error("the database has no Kong tables").fix(format!(
+            "check pg_database; for a new database: kong migrations bootstrap{conf}"
+        )),
         Code::DATABASE_UNREACHABLE => error("Kong cannot reach its database")
             .detail("a reload would fail now and leave the node not ready")
             .fix("start the database, or correct pg_host, pg_port, pg_user and pg_password"),
         _ => error("Kong could not list the migrations of its database")
             .fix(format!("kong migrations list{conf}")),
     };
-    vec![if finding.message == failure.message { finding } else { finding.because(failure) }]
+    vec![if finding.message == failure.message {
+        finding
+    } else {
+        finding.because(failure)
+    }]
 }

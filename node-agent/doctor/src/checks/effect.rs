@@ -25,13 +25,17 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 fn refused(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(Err(failure)) = facts.rendered.as_ref().filter(|_| facts.conf().is_some()) {
-        let injected = failure.message.contains("[emerg]") || failure.message.contains("unknown directive");
+        let injected =
+            failure.message.contains("[emerg]") || failure.message.contains("unknown directive");
         let code = if injected && failure.code == Code::CONF_REFUSED {
             Code::NGINX_DIRECTIVE_INVALID
         } else {
             failure.code.clone()
         };
-        if !matches!(code, Code::KONG_NOT_FOUND | Code::KONG_NOT_RUNNABLE | Code::KONG_HANGS) {
+        if !matches!(
+            code,
+            Code::KONG_NOT_FOUND | Code::KONG_NOT_RUNNABLE | Code::KONG_HANGS
+        ) {
             found.push(
                 Finding::error(code, format!("Kong rejects {}", facts.conf_name()))
                     .because(failure)
@@ -60,21 +64,34 @@ fn wrong(facts: &Facts, difference: &Difference, other: Option<&std::path::Path>
     let path = facts.conf_name();
     let message = match other {
         Some(other) => {
-            format!("Kong in {} runs with {}, not with {path}", facts.prefix.display(), other.display())
+            format!(
+                "Kong in {} runs with {}, not with {path}",
+                facts.prefix.display(),
+                other.display()
+            )
         }
-        None => format!("Kong in {} was not prepared from {path}", facts.prefix.display()),
+        None => format!(
+            "Kong in {} was not prepared from {path}",
+            facts.prefix.display()
+        ),
     };
     let finding = Finding::error(Code::WRONG_CONF, message);
     let finding = match difference.keys() {
         keys if keys.is_empty() => finding.detail("the file sets another `prefix`"),
-        keys => finding.detail(format!("settings that differ from the running ones: {}", keys.join(", "))),
+        keys => finding.detail(format!(
+            "settings that differ from the running ones: {}",
+            keys.join(", ")
+        )),
     };
     let name_it = match other {
         Some(other) => format!("kctl doctor --local --conf {}", other.display()),
         None => "pass the file that Kong was started with (--conf FILE)".to_owned(),
     };
     finding
-        .fix(format!("{name_it}; or, if {path} is the right one: {}", facts.load_command()))
+        .fix(format!(
+            "{name_it}; or, if {path} is the right one: {}",
+            facts.load_command()
+        ))
         .repair_if_allowed(Repair::Load)
 }
 
@@ -93,12 +110,20 @@ fn unloaded(facts: &Facts, difference: &Difference) -> Finding {
     }
     let ours_only = difference.contradicted.is_empty();
     // Loading the file would also change other settings, such as ports or the database. Ask first.
-    if ours_only { finding.repair(Repair::Load) } else { finding.repair_if_allowed(Repair::Load) }
+    if ours_only {
+        finding.repair(Repair::Load)
+    } else {
+        finding.repair_if_allowed(Repair::Load)
+    }
 }
 
 /// Adds the `names` that `others` lacks as a detail.
 fn only_in(finding: Finding, what: &str, names: &[String], others: &[String]) -> Finding {
-    let names: BTreeSet<&str> = names.iter().filter(|n| !others.contains(n)).map(String::as_str).collect();
+    let names: BTreeSet<&str> = names
+        .iter()
+        .filter(|n| !others.contains(n))
+        .map(String::as_str)
+        .collect();
     if names.is_empty() {
         return finding;
     }
@@ -107,11 +132,18 @@ fn only_in(finding: Finding, what: &str, names: &[String], others: &[String]) ->
 
 fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
     if difference.plugins || difference.lua_path {
-        let key = if difference.plugins { "KONG_PLUGINS" } else { "KONG_LUA_PACKAGE_PATH" };
+        let key = if difference.plugins {
+            "KONG_PLUGINS"
+        } else {
+            "KONG_LUA_PACKAGE_PATH"
+        };
         let (conf, armed) = (facts.conf()?, facts.armed()?);
         let mut finding = Finding::error(
             Code::ENV_OVERRIDES_CONF,
-            format!("{key} in Kong's environment overrides {}", facts.conf_name()),
+            format!(
+                "{key} in Kong's environment overrides {}",
+                facts.conf_name()
+            ),
         );
         if difference.plugins {
             finding = finding.detail(format!(
@@ -133,9 +165,17 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
         )));
     }
 
-    let keys = difference.contradicted.iter().cloned().collect::<Vec<_>>().join(", ");
+    let keys = difference
+        .contradicted
+        .iter()
+        .cloned()
+        .collect::<Vec<_>>()
+        .join(", ");
     (!keys.is_empty()).then(|| {
-        let message = format!("Kong runs with other values than {} sets: {keys}", facts.conf_name());
+        let message = format!(
+            "Kong runs with other values than {} sets: {keys}",
+            facts.conf_name()
+        );
         Finding::warning(Code::CONF_NOT_IN_EFFECT, message)
             .detail("environment variables override them where Kong is started")
             .fix("change the variables there, or remove the lines from the file")
@@ -169,7 +209,9 @@ fn leaked(facts: &Facts) -> Option<Finding> {
             Code::LUA_PATH_LEAKED,
             "Kong's Lua path contains the LUA_PATH of a shell that ran a `kong` command",
         )
-        .detail(format!("it adds {tail}; the next `kong` command without that LUA_PATH removes it again"))
+        .detail(format!(
+            "it adds {tail}; the next `kong` command without that LUA_PATH removes it again"
+        ))
         .fix(format!(
             "add the entries you need to lua_package_path, then without LUA_PATH: {}",
             facts.load_command()
@@ -180,14 +222,26 @@ fn leaked(facts: &Facts) -> Option<Finding> {
 
 /// A plugin that the next start will not find, because only the stray `LUA_PATH` leads to its files; and their folder.
 fn only_there<'a>(facts: &'a Facts, tail: &str) -> Option<(&'a str, String)> {
-    let refused = facts.refused.iter().flatten().filter(|r| r.failure.code == Code::NO_HANDLER);
+    let refused = facts
+        .refused
+        .iter()
+        .flatten()
+        .filter(|r| r.failure.code == Code::NO_HANDLER);
     let file = |name: &str| facts.plugins.get(name)?.handlers.first().cloned();
-    let roots: Vec<&str> = tail.split(';').filter_map(|e| e.split_once('?')).map(|(root, _)| root).collect();
-    refused.filter_map(|r| r.plugin.as_deref()).find_map(|name| {
-        let file = file(name)?;
-        let through = roots.iter().any(|root| !root.is_empty() && file.starts_with(root));
-        through.then(|| (name, file.parent().unwrap_or(&file).display().to_string()))
-    })
+    let roots: Vec<&str> = tail
+        .split(';')
+        .filter_map(|e| e.split_once('?'))
+        .map(|(root, _)| root)
+        .collect();
+    refused
+        .filter_map(|r| r.plugin.as_deref())
+        .find_map(|name| {
+            let file = file(name)?;
+            let through = roots
+                .iter()
+                .any(|root| !root.is_empty() && file.starts_with(root));
+            through.then(|| (name, file.parent().unwrap_or(&file).display().to_string()))
+        })
 }
 
 /// Finds a configuration that was prepared but never reloaded.
@@ -197,10 +251,16 @@ fn waiting(facts: &Facts) -> Option<Finding> {
         return None;
     }
     let asked = root.and_then(|root| {
-        let plugins =
-            facts.told().map(|names| facts.dialect.expanded(&names) != facts.dialect.expanded(&armed.names));
-        let path = root.lua_package_path.as_ref().map(|path| *path != armed.lua_path);
-        plugins.or(path).map(|_| plugins == Some(true) || path == Some(true))
+        let plugins = facts
+            .told()
+            .map(|names| facts.dialect.expanded(&names) != facts.dialect.expanded(&armed.names));
+        let path = root
+            .lua_package_path
+            .as_ref()
+            .map(|path| *path != armed.lua_path);
+        plugins
+            .or(path)
+            .map(|_| plugins == Some(true) || path == Some(true))
     });
     let differs = asked.unwrap_or(facts.processes.older_than_armed);
     if !differs {

@@ -8,16 +8,25 @@ use crate::facts::Files;
 use crate::{Facts, Finding, Repair};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let mut found: Vec<Finding> =
-        facts.plugins.iter().flat_map(|(name, files)| of(facts, name, files)).collect();
+    let mut found: Vec<Finding> = facts
+        .plugins
+        .iter()
+        .flat_map(|(name, files)| of(facts, name, files))
+        .collect();
     for (name, copy) in &facts.shadowed {
         found.push(
             Finding::warning(
                 Code::FILES_SHADOWED,
-                format!("{} comes before Kong's own {name} on the Lua path and replaces it", copy.display()),
+                format!(
+                    "{} comes before Kong's own {name} on the Lua path and replaces it",
+                    copy.display()
+                ),
             )
             .about(name)
-            .fix(format!("if that is not intended, move {} away, then reload", parent(copy).display())),
+            .fix(format!(
+                "if that is not intended, move {} away, then reload",
+                parent(copy).display()
+            )),
         );
     }
     found
@@ -27,13 +36,18 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(link) = files.dangling.first() {
         found.push(
-            Finding::error(Code::LINK_DANGLING, format!("{} is a dangling symbolic link", link.display()))
-                .about(name)
-                .detail(format!("Kong cannot load {name} through it after the next reload"))
-                .fix(format!(
-                    "restore the target, or remove the link and remove {name} from `{}`",
-                    facts.key()
-                )),
+            Finding::error(
+                Code::LINK_DANGLING,
+                format!("{} is a dangling symbolic link", link.display()),
+            )
+            .about(name)
+            .detail(format!(
+                "Kong cannot load {name} through it after the next reload"
+            ))
+            .fix(format!(
+                "restore the target, or remove the link and remove {name} from `{}`",
+                facts.key()
+            )),
         );
     }
 
@@ -61,29 +75,43 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
 }
 
 fn closed(facts: &Facts, name: &str, files: &Files) -> Finding {
-    let paths = files.closed.iter().map(|path| path.display().to_string()).collect::<Vec<_>>();
-    let message = format!("Kong's workers (user {}) cannot read the files of {name}", files.reader);
+    let paths = files
+        .closed
+        .iter()
+        .map(|path| path.display().to_string())
+        .collect::<Vec<_>>();
+    let message = format!(
+        "Kong's workers (user {}) cannot read the files of {name}",
+        files.reader
+    );
     let finding = Finding::error(Code::FILES_UNREADABLE, message)
         .about(name)
         .detail(format!("not readable for that user: {}", paths.join(", ")))
         .detail("the master reads them as root, so a reload seems to work, but workers fail when they load a file later")
         .fix(format!("chmod a+rX {} && kong reload -p {}", paths.join(" "), facts.prefix.display()));
     // Kong's user writes the Lua path, which can name any file as a handler.
-    let is_plugins = |file: &PathBuf| root_of(file, name).is_some() && file.iter().all(|part| part != "..");
+    let is_plugins =
+        |file: &PathBuf| root_of(file, name).is_some() && file.iter().all(|part| part != "..");
     if !files.handlers.iter().chain(&files.schemas).all(is_plugins) {
         return finding;
     }
     let repair = Repair::Readable(files.closed.clone());
     // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on purpose.
     let own = |path: &PathBuf| {
-        let mut roots = files.handlers.iter().chain(&files.schemas).filter_map(|file| root_of(file, name));
+        let mut roots = files
+            .handlers
+            .iter()
+            .chain(&files.schemas)
+            .filter_map(|file| root_of(file, name));
         roots.any(|root| path.starts_with(root))
     };
     let home = |path: &PathBuf| path.starts_with("/root") || path.starts_with("/home");
     if files.closed.iter().all(own) {
         finding.repair(repair)
     } else if files.closed.iter().any(home) {
-        finding.detail("do not keep plugins in a home directory: move them, and correct lua_package_path")
+        finding.detail(
+            "do not keep plugins in a home directory: move them, and correct lua_package_path",
+        )
     } else {
         finding.repair_if_allowed(repair)
     }
@@ -91,7 +119,9 @@ fn closed(facts: &Facts, name: &str, files: &Files) -> Finding {
 
 /// The `kong` directory above `kong/plugins/NAME`.
 fn root_of(file: &std::path::Path, name: &str) -> Option<PathBuf> {
-    let plugin = file.ancestors().find(|a| a.ends_with(format!("kong/plugins/{name}")))?;
+    let plugin = file
+        .ancestors()
+        .find(|a| a.ends_with(format!("kong/plugins/{name}")))?;
     plugin.parent()?.parent().map(std::path::Path::to_path_buf)
 }
 
@@ -109,7 +139,9 @@ fn copies(name: &str, files: &Files) -> Option<Finding> {
         return Some(
             Finding::error(Code::FILES_SHADOWED, message)
                 .about(name)
-                .fix(format!("keep one complete copy of {name} on lua_package_path, then reload")),
+                .fix(format!(
+                    "keep one complete copy of {name} on lua_package_path, then reload"
+                )),
         );
     }
 
@@ -117,7 +149,11 @@ fn copies(name: &str, files: &Files) -> Option<Finding> {
     if others.is_empty() {
         return None;
     }
-    let list = others.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(", ");
+    let list = others
+        .iter()
+        .map(|p| p.display().to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
     Some(
         Finding::warning(
             Code::FILES_SHADOWED,

@@ -16,7 +16,10 @@ pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding
     // One of the two lists is switched off on purpose, so the user has to decide.
     let off = conf.names.is_empty() || written.first().is_none_or(|name| name == "off");
     if conf.unmanaged.is_some() || off {
-        return finding.fix(format!("delete line {} of {path}, or add its names to `{key}`", line.number));
+        return finding.fix(format!(
+            "delete line {} of {path}, or add its names to `{key}`",
+            line.number
+        ));
     }
     let mut names = names_without_custom_plugins(Some(&conf.names.join(",")), &line.value);
     if key != "plugins" {
@@ -27,7 +30,10 @@ pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding
     let load = facts.load_command();
     match conf.line(key) {
         None => finding
-            .fix(format!("write `{text}` in line {} of {path}, then: {load}", line.number))
+            .fix(format!(
+                "write `{text}` in line {} of {path}, then: {load}",
+                line.number
+            ))
             .repair(Repair::Lines(vec![(line.number, Some(text))])),
         // The names in the ignored line may be obsolete, so ask first.
         Some(present) => finding
@@ -35,6 +41,9 @@ pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding
                 "write `{text}` in line {} of {path} and delete line {}, then: {load}",
                 present.number, line.number
             ))
-            .repair_if_allowed(Repair::Lines(vec![(line.number, None), (present.number, Some(text))])),
+            .repair_if_allowed(Repair::Lines(vec![
+                (line.number, None),
+                (present.number, Some(text)),
+            ])),
     }
 }

@@ -29,10 +29,17 @@ fn are_whole(files: &Files) -> bool {
 }
 
 fn folder(name: &str, files: &Files) -> Finding {
-    let paths: Vec<String> = files.folders.iter().map(|path| path.display().to_string()).collect();
+    let paths: Vec<String> = files
+        .folders
+        .iter()
+        .map(|path| path.display().to_string())
+        .collect();
     let message = match paths.as_slice() {
         [one] => format!("{one} is a folder, but {name} needs a file there"),
-        all => format!("{} are folders, but {name} needs files there", all.join(", ")),
+        all => format!(
+            "{} are folders, but {name} needs files there",
+            all.join(", ")
+        ),
     };
     Finding::error(Code::FILE_IS_FOLDER, message)
         .about(name)
@@ -43,33 +50,49 @@ fn folder(name: &str, files: &Files) -> Finding {
 fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
     let alike = files.alike.as_ref().filter(|alike| alike.same)?;
     let (right, key) = (&alike.name, facts.key());
-    let message = format!("there is no plugin `{name}`, which `{key}` lists, but `{right}` is installed");
+    let message =
+        format!("there is no plugin `{name}`, which `{key}` lists, but `{right}` is installed");
     let finding = Finding::error(Code::PLUGIN_MISNAMED, message)
         .about(name)
         .detail("the list must contain the exact name of the plugin's folder in kong/plugins");
 
-    let listed = facts.conf().filter(|conf| conf.unmanaged.is_none() && conf.names.iter().any(|n| n == name));
+    let listed = facts
+        .conf()
+        .filter(|conf| conf.unmanaged.is_none() && conf.names.iter().any(|n| n == name));
     let Some(conf) = listed else {
-        return Some(
-            finding.fix(format!("replace `{name}` with `{right}` where the list is set, then restart Kong")),
-        );
+        return Some(finding.fix(format!(
+            "replace `{name}` with `{right}` where the list is set, then restart Kong"
+        )));
     };
 
     let covered = facts.dialect.expanded(&conf.names).contains(right);
-    let add = if covered { Vec::new() } else { vec![right.clone()] };
-    let corrected = conf.names.iter().filter_map(|n| if n == name { add.first() } else { Some(n) });
+    let add = if covered {
+        Vec::new()
+    } else {
+        vec![right.clone()]
+    };
+    let corrected = conf
+        .names
+        .iter()
+        .filter_map(|n| if n == name { add.first() } else { Some(n) });
     let mut names: Vec<&str> = corrected.map(String::as_str).collect();
     if key != "plugins" {
         names.retain(|name| *name != "bundled");
     }
 
     let finding = finding.fix(facts.set(key, &names.join(",")));
-    Some(finding.repair(Repair::List { add, remove: vec![name.to_owned()] }))
+    Some(finding.repair(Repair::List {
+        add,
+        remove: vec![name.to_owned()],
+    }))
 }
 
 fn elsewhere(facts: &Facts, listed: &str, there: &Path) -> Finding {
     // The list may contain the name of the rock, and the folder have the plugin's own name.
-    let folder = there.file_name().and_then(|name| name.to_str()).unwrap_or(listed);
+    let folder = there
+        .file_name()
+        .and_then(|name| name.to_str())
+        .unwrap_or(listed);
     let is_rock = folder.len() < listed.len() && is_folder_of(folder, listed);
     let name = if is_rock { folder } else { listed };
     let path = lua_path::mended(origin::lua_path(facts));
@@ -78,7 +101,10 @@ fn elsewhere(facts: &Facts, listed: &str, there: &Path) -> Finding {
 
     let message = match &wanted {
         Some(wanted) if wanted != there => {
-            format!("the files of {listed} are in {place}, but Kong looks for them in {}", wanted.display())
+            format!(
+                "the files of {listed} are in {place}, but Kong looks for them in {}",
+                wanted.display()
+            )
         }
         _ => {
             format!(
@@ -90,10 +116,15 @@ fn elsewhere(facts: &Facts, listed: &str, there: &Path) -> Finding {
 
     let mut cure = cure(facts, &path, name, there, wanted.as_deref());
     if is_rock {
-        cure = format!("replace `{listed}` with `{name}` in `{}`; {cure}", facts.key());
+        cure = format!(
+            "replace `{listed}` with `{name}` in `{}`; {cure}",
+            facts.key()
+        );
     }
 
-    let finding = Finding::error(Code::PLUGIN_ELSEWHERE, message).about(listed).fix(cure);
+    let finding = Finding::error(Code::PLUGIN_ELSEWHERE, message)
+        .about(listed)
+        .fix(cure);
     if !path.split(';').any(|entry| entry.starts_with('.')) {
         return finding;
     }
@@ -107,11 +138,20 @@ fn elsewhere(facts: &Facts, listed: &str, there: &Path) -> Finding {
 /// `kong/plugins/NAME` below the entry of the Lua path that is nearest to the files. Ignores the entries for kctl's own
 /// releases, and Kong's default entries below `/`.
 fn looked_in(path: &str, directory: &Path, name: &str, there: &Path) -> Option<PathBuf> {
-    let common = |root: &Path| root.components().zip(there.components()).take_while(|(a, b)| a == b).count();
+    let common = |root: &Path| {
+        root.components()
+            .zip(there.components())
+            .take_while(|(a, b)| a == b)
+            .count()
+    };
     let roots = path.split(';').filter_map(|entry| {
-        let root = entry.strip_suffix("?.lua").filter(|root| !root.contains('?'))?;
+        let root = entry
+            .strip_suffix("?.lua")
+            .filter(|root| !root.contains('?'))?;
         let folder = directory.join(root.trim_start_matches("./"));
-        let is_own = folder.parent().is_some_and(|parent| parent.ends_with("gen"));
+        let is_own = folder
+            .parent()
+            .is_some_and(|parent| parent.ends_with("gen"));
         (!is_own && (root.starts_with('/') || common(&folder) > 1)).then_some(folder)
     });
     let nearest = roots.max_by_key(|root| common(root))?;
@@ -132,7 +172,10 @@ fn cure(facts: &Facts, path: &str, name: &str, there: &Path, wanted: Option<&Pat
         let (from, to) = (there.display(), folder.display());
         format!("mkdir -p {to} && mv {from}/* {to}/")
     };
-    let root = there.ancestors().nth(3).filter(|root| there == root.join("kong/plugins").join(name));
+    let root = there
+        .ancestors()
+        .nth(3)
+        .filter(|root| there == root.join("kong/plugins").join(name));
     if let Some(root) = root {
         return lua_path::write(facts, &with(root));
     }

@@ -38,11 +38,20 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             )
             .detail("because of it, `kong start` reports that Kong is already running, and `kong health` that it is healthy"),
         };
-        found.push(finding.fix(format!("rm {}", file.display())).repair(Repair::RemoveFile(file.clone())));
+        found.push(
+            finding
+                .fix(format!("rm {}", file.display()))
+                .repair(Repair::RemoveFile(file.clone())),
+        );
     }
 
     if !processes.orphans.is_empty() {
-        let pids = processes.orphans.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+        let pids = processes
+            .orphans
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(" ");
         found.push(
             Finding::error(
                 Code::ORPHAN_WORKERS,
@@ -55,7 +64,13 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     }
 
     let lingering = processes.youngest >= TURNOVER_SECONDS;
-    if let Some(oldest) = processes.draining.iter().map(|(_, age)| *age).max().filter(|_| lingering) {
+    if let Some(oldest) = processes
+        .draining
+        .iter()
+        .map(|(_, age)| *age)
+        .max()
+        .filter(|_| lingering)
+    {
         let count = processes.draining.len();
         let (workers, serve) = (plural::count(count, "worker"), plural::verb(count, "serve"));
         let message = format!(
@@ -71,10 +86,16 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 fn down(facts: &Facts) -> Finding {
-    let finding = Finding::error(Code::KONG_DOWN, format!("no Kong runs in {}", facts.prefix.display()));
+    let finding = Finding::error(
+        Code::KONG_DOWN,
+        format!("no Kong runs in {}", facts.prefix.display()),
+    );
     let finding = match facts.log.refused.as_ref().or(facts.log.emergency.as_ref()) {
         Some(words) => finding.detail("the last error in its log:").says(words),
         None => finding,
     };
-    finding.fix(format!("start it with its supervisor, or: kong start {}", facts.flags()))
+    finding.fix(format!(
+        "start it with its supervisor, or: kong start {}",
+        facts.flags()
+    ))
 }

@@ -20,10 +20,21 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     found.extend(crashes(facts));
     // Without its database Kong fails all other checks, whatever its plugins do.
     let root_failure = facts.api.root.as_ref().and_then(|root| root.as_ref().err());
-    let running_failure =
-        if facts.api.root.is_some() { root_failure } else { facts.database.trouble.as_ref() };
-    if let Some(outage) = running_failure.filter(|failure| failure.code == Code::DATABASE_UNREACHABLE) {
-        found.extend(facts.database.trouble.is_none().then(|| Finding::of(outage)));
+    let running_failure = if facts.api.root.is_some() {
+        root_failure
+    } else {
+        facts.database.trouble.as_ref()
+    };
+    if let Some(outage) =
+        running_failure.filter(|failure| failure.code == Code::DATABASE_UNREACHABLE)
+    {
+        found.extend(
+            facts
+                .database
+                .trouble
+                .is_none()
+                .then(|| Finding::of(outage)),
+        );
         return found;
     }
     found.extend(stale(facts));
@@ -34,7 +45,11 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 fn reload(facts: &Facts) -> Option<Finding> {
-    let words = facts.log.refused.as_ref().or(facts.log.emergency.as_ref())?;
+    let words = facts
+        .log
+        .refused
+        .as_ref()
+        .or(facts.log.emergency.as_ref())?;
     let code = kong_messages::load_failure_code(words, Code::RELOAD_NOT_TAKEN);
     let mut finding = Finding::error(
         Code::RELOAD_NOT_TAKEN,
@@ -58,13 +73,19 @@ fn workers(facts: &Facts) -> Option<Finding> {
             "a plugin is in use but not enabled, so all workers started with errors",
         );
         return Some(
-            Finding { subject: name.clone(), ..finding }
-                .says(words)
-                .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.key()))))
-                .repair(match name {
-                    Some(name) => Repair::List { add: vec![name], remove: Vec::new() },
-                    None => Repair::Load,
-                }),
+            Finding {
+                subject: name.clone(),
+                ..finding
+            }
+            .says(words)
+            .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.key()))))
+            .repair(match name {
+                Some(name) => Repair::List {
+                    add: vec![name],
+                    remove: Vec::new(),
+                },
+                None => Repair::Load,
+            }),
         );
     }
 
@@ -73,9 +94,19 @@ fn workers(facts: &Facts) -> Option<Finding> {
         "init_worker of a plugin failed, so all workers started with errors",
     )
     .says(words)
-    .fix(format!("fix the plugin that Kong names and reload, or remove it from `{}`", facts.key()));
-    let finding = if loads_now(facts) { finding.repair(Repair::Load) } else { finding };
-    Some(Finding { subject: subject(words), ..finding })
+    .fix(format!(
+        "fix the plugin that Kong names and reload, or remove it from `{}`",
+        facts.key()
+    ));
+    let finding = if loads_now(facts) {
+        finding.repair(Repair::Load)
+    } else {
+        finding
+    };
+    Some(Finding {
+        subject: subject(words),
+        ..finding
+    })
 }
 
 /// Whether the files on disk load by now, so that a reload is enough.
@@ -87,12 +118,20 @@ fn loads_now(facts: &Facts) -> bool {
 fn stale(facts: &Facts) -> Option<Finding> {
     let root = facts.root();
     let missing: Vec<&str> = root.map_or_else(Vec::new, |root| {
-        root.enabled.iter().filter(|name| !root.available.contains_key(*name)).map(String::as_str).collect()
+        root.enabled
+            .iter()
+            .filter(|name| !root.available.contains_key(*name))
+            .map(String::as_str)
+            .collect()
     });
     if missing.is_empty() && (facts.log.stale.is_none() || root.is_some()) {
         return None;
     }
-    let what = if missing.is_empty() { "a plugin".to_owned() } else { missing.join(", ") };
+    let what = if missing.is_empty() {
+        "a plugin".to_owned()
+    } else {
+        missing.join(", ")
+    };
     let finding = Finding::error(
         Code::STALE_ITERATOR,
         format!(
@@ -102,9 +141,16 @@ fn stale(facts: &Facts) -> Option<Finding> {
     .says(facts.log.stale.clone().unwrap_or_default())
     .detail("new or changed configurations of any plugin have no effect on this node")
     .fix(format!("enable {what} on this node, or delete the configurations that use it"));
-    let listed = |name: &&str| facts.conf().is_some_and(|conf| conf.names.iter().any(|n| n == name));
-    let finding =
-        if loads_now(facts) && missing.iter().all(listed) { finding.repair(Repair::Load) } else { finding };
+    let listed = |name: &&str| {
+        facts
+            .conf()
+            .is_some_and(|conf| conf.names.iter().any(|n| n == name))
+    };
+    let finding = if loads_now(facts) && missing.iter().all(listed) {
+        finding.repair(Repair::Load)
+    } else {
+        finding
+    };
     Some(match missing.as_slice() {
         [one] => finding.about(*one),
         _ => finding,
@@ -112,9 +158,19 @@ fn stale(facts: &Facts) -> Option<Finding> {
 }
 
 fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) -> Finding {
-    let UncaughtError { plugin, file, line, words, .. } = latest;
+    let UncaughtError {
+        plugin,
+        file,
+        line,
+        words,
+        ..
+    } = latest;
     let errors = plural::count(count, "Lua error");
-    let place = if file.is_empty() { String::new() } else { format!("{file}:{line}: ") };
+    let place = if file.is_empty() {
+        String::new()
+    } else {
+        format!("{file}:{line}: ")
+    };
     Finding::error(Code::PLUGIN_THROWS, format!("{plugin} threw {errors} in the last minute"))
         .about(plugin)
         .says(format!("{place}{words}"))
@@ -126,7 +182,10 @@ fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) ->
 fn crashes(facts: &Facts) -> Option<Finding> {
     let last = facts.crashes.last()?;
     let workers = plural::count(facts.crashes.len(), "worker");
-    let finding = Finding::error(Code::WORKERS_CRASH, format!("{workers} crashed in the last minute"));
+    let finding = Finding::error(
+        Code::WORKERS_CRASH,
+        format!("{workers} crashed in the last minute"),
+    );
     Some(
         finding
             .says(format!("worker process {} exited {}", last.pid, last.how))
@@ -135,8 +194,12 @@ fn crashes(facts: &Facts) -> Option<Finding> {
 }
 
 fn admin(facts: &Facts) -> Option<Finding> {
-    let failure =
-        facts.api.root.as_ref().and_then(|root| root.as_ref().err()).or(facts.api.status_failure.as_ref())?;
+    let failure = facts
+        .api
+        .root
+        .as_ref()
+        .and_then(|root| root.as_ref().err())
+        .or(facts.api.status_failure.as_ref())?;
 
     let mut finding = match failure.code {
         Code::ADMIN_API_BROKEN => {
@@ -158,11 +221,23 @@ fn admin(facts: &Facts) -> Option<Finding> {
     };
 
     if failure.code == Code::ADMIN_API_BROKEN {
-        let words = facts.log.runtime.clone().unwrap_or_else(|| failure.message.clone());
-        let tried = facts.refused.iter().flatten().find(|refused| refused.failure.code == failure.code);
+        let words = facts
+            .log
+            .runtime
+            .clone()
+            .unwrap_or_else(|| failure.message.clone());
+        let tried = facts
+            .refused
+            .iter()
+            .flatten()
+            .find(|refused| refused.failure.code == failure.code);
         let name = tried.and_then(|refused| refused.plugin.clone());
         finding.subject = name.or_else(|| subject(&words));
-        finding = if facts.log.runtime.is_some() { finding.says(words) } else { finding.because(failure) };
+        finding = if facts.log.runtime.is_some() {
+            finding.says(words)
+        } else {
+            finding.because(failure)
+        };
         if loads_now(facts) {
             finding = finding.repair(Repair::Load);
         }
@@ -171,7 +246,9 @@ fn admin(facts: &Facts) -> Option<Finding> {
 }
 
 fn ready(facts: &Facts) -> Option<Finding> {
-    let Some(Readiness::NotReady(reason)) = &facts.api.readiness else { return None };
+    let Some(Readiness::NotReady(reason)) = &facts.api.readiness else {
+        return None;
+    };
     if reason.contains("draining") {
         return Some(
             Finding::warning(

@@ -16,12 +16,21 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             facts.reload_command()
         ))
     });
-    let broken = facts.servers.broken.iter().map(|BrokenPluginServer { name, key, why }| {
-        let message = format!("Kong cannot run the plugin server `{name}`: {why}");
-        Finding::warning(Code::PLUGIN_SERVER_MISSING, message)
-            .about(name)
-            .detail(format!("`{key}` sets its command; without the server Kong does not know its plugins"))
-            .fix(facts.then_load(&format!("install the server, or correct `{key}` in {}", facts.conf_name())))
-    });
+    let broken = facts
+        .servers
+        .broken
+        .iter()
+        .map(|BrokenPluginServer { name, key, why }| {
+            let message = format!("Kong cannot run the plugin server `{name}`: {why}");
+            Finding::warning(Code::PLUGIN_SERVER_MISSING, message)
+                .about(name)
+                .detail(format!(
+                    "`{key}` sets its command; without the server Kong does not know its plugins"
+                ))
+                .fix(facts.then_load(&format!(
+                    "install the server, or correct `{key}` in {}",
+                    facts.conf_name()
+                )))
+        });
     broken.chain(down).collect()
 }

@@ -9,7 +9,9 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(Err(failure)) = &facts.version {
         let fix = match failure.code {
-            Code::KONG_NOT_FOUND => "pass the path of Kong's executable: --kong /usr/local/bin/kong",
+            Code::KONG_NOT_FOUND => {
+                "pass the path of Kong's executable: --kong /usr/local/bin/kong"
+            }
             Code::KONG_VERSION_UNSUPPORTED => "upgrade Kong; `kctl conf` still edits its file",
             Code::KONG_VERSION_UNKNOWN => {
                 "pass the path of Kong's own executable with --kong, or upgrade kctl"
@@ -25,7 +27,9 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     }
 
     if let Some(full) = &facts.disk_full {
-        found.push(Finding::error(Code::DISK_FULL, full).fix(format!("df -h {}", facts.prefix.display())));
+        found.push(
+            Finding::error(Code::DISK_FULL, full).fix(format!("df -h {}", facts.prefix.display())),
+        );
     }
     if let Some(closed) = &facts.prefix_closed {
         let prefix = facts.prefix.display();

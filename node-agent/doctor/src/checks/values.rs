@@ -9,14 +9,21 @@ use crate::lines::{Line, is_secret};
 use crate::{Facts, Finding, Repair};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let Some(conf) = facts.conf() else { return Vec::new() };
+    let Some(conf) = facts.conf() else {
+        return Vec::new();
+    };
     let counts = |line: &&Line| {
         conf.line(&line.key) == Some(*line) && !facts.environment.contains_key(&variable(&line.key))
     };
     // What looks like a comment may be the rest of a password. Only a failed login suggests that.
-    let is_suspect = |line: &Line| line.has_comment && line.key == "pg_password" && is_login_rejected(facts);
+    let is_suspect =
+        |line: &Line| line.has_comment && line.key == "pg_password" && is_login_rejected(facts);
 
-    let cut = conf.lines.iter().filter(|line| line.uncut.is_some() || is_suspect(line)).filter(counts);
+    let cut = conf
+        .lines
+        .iter()
+        .filter(|line| line.uncut.is_some() || is_suspect(line))
+        .filter(counts);
     cut.filter_map(|line| {
         let read = conf.values.get(&line.key).unwrap_or(&line.value);
         // Before 3.2, Kong keeps a `#` at the start of a value.
@@ -28,7 +35,11 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
 /// Whether the database may have rejected Kong's settings. A server that is down proves nothing about them.
 fn is_login_rejected(facts: &Facts) -> bool {
-    let trouble = facts.database.trouble.as_ref().filter(|f| f.code == Code::DATABASE_UNREACHABLE);
+    let trouble = facts
+        .database
+        .trouble
+        .as_ref()
+        .filter(|f| f.code == Code::DATABASE_UNREACHABLE);
     trouble.is_some_and(|f| !f.message.contains("connection refused"))
 }
 
@@ -40,10 +51,14 @@ fn of(facts: &Facts, line: &Line, read: &str) -> Finding {
         (count, true) => format!("only the first {count} characters"),
         (_, false) => format!("only `{read}`"),
     };
-    let message = format!("Kong reads {read} of `{key}` in line {number} of {path}: `#` starts a comment");
+    let message =
+        format!("Kong reads {read} of `{key}` in line {number} of {path}: `#` starts a comment");
     let finding = Finding::warning(Code::CONF_VALUE_CUT, message).about(key);
     let escapes = match facts.dialect.grammar {
-        Grammar::Conf(style) => matches!(style.comments, Comments::Unescaped | Comments::WithCharacterBefore),
+        Grammar::Conf(style) => matches!(
+            style.comments,
+            Comments::Unescaped | Comments::WithCharacterBefore
+        ),
         Grammar::Yml(_) => false,
     };
     if !escapes {
@@ -52,13 +67,17 @@ fn of(facts: &Facts, line: &Line, read: &str) -> Finding {
             key.to_uppercase()
         ));
     }
-    let finding = finding.fix(facts.then_load(&format!("write `\\#` for `#` in line {number} of {path}")));
+    let finding =
+        finding.fix(facts.then_load(&format!("write `\\#` for `#` in line {number} of {path}")));
     // Repair only if the database rejects the value that Kong reads. A working value may have been adapted to the cut.
     if let Some(uncut) = &line.uncut
         && key.starts_with("pg_")
         && is_login_rejected(facts)
     {
-        return finding.repair(Repair::Lines(vec![(number, Some(format!("{key} = {uncut}")))]));
+        return finding.repair(Repair::Lines(vec![(
+            number,
+            Some(format!("{key} = {uncut}")),
+        )]));
     }
     finding
 }

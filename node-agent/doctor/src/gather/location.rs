@@ -60,17 +60,33 @@ pub(super) struct Settings {
 
 impl KongLocation {
     /// The Kong that this process would start, or the one of the `run` in its container. The caller may override each field.
-    pub fn here(conf: Option<PathBuf>, bin: PathBuf, credentials: Credentials, limit: Duration) -> Self {
-        let run =
-            container::running().filter(|(kong, _)| conf.as_ref().is_none_or(|conf| *conf == kong.conf));
+    pub fn here(
+        conf: Option<PathBuf>,
+        bin: PathBuf,
+        credentials: Credentials,
+        limit: Duration,
+    ) -> Self {
+        let run = container::running()
+            .filter(|(kong, _)| conf.as_ref().is_none_or(|conf| *conf == kong.conf));
         let (kong, stderr_copy) = run.unzip();
-        let surroundings =
-            Surroundings { variables: start_environment::own(), may_lack_conf: conf.is_none(), stderr_copy };
+        let surroundings = Surroundings {
+            variables: start_environment::own(),
+            may_lack_conf: conf.is_none(),
+            stderr_copy,
+        };
         let (conf, prefix, bin, nginx_conf) = match kong {
             Some(kong) => (kong.conf, Some(kong.prefix), kong.bin, kong.nginx_conf),
             None => (conf.unwrap_or_else(locate::conf), None, bin, None),
         };
-        Self { conf, prefix, bin, nginx_conf, credentials, limit, surroundings }
+        Self {
+            conf,
+            prefix,
+            bin,
+            nginx_conf,
+            credentials,
+            limit,
+            surroundings,
+        }
     }
 
     /// The file, with the variables that override it as further lines.
@@ -82,10 +98,16 @@ impl KongLocation {
         is_running: bool,
         cli: &Cli,
     ) -> Result<Settings, Failure> {
-        let Surroundings { variables, may_lack_conf, stderr_copy } = &self.surroundings;
+        let Surroundings {
+            variables,
+            may_lack_conf,
+            stderr_copy,
+        } = &self.surroundings;
         let is_copy = stderr_copy.is_some();
         let mut file = match ConfFile::read_named(&self.conf, grammar) {
-            Err(error) if error.code == Code::CONF_MISSING && *may_lack_conf && !variables.is_empty() => {
+            Err(error)
+                if error.code == Code::CONF_MISSING && *may_lack_conf && !variables.is_empty() =>
+            {
                 ConfFile::read_or_begin(&self.conf, grammar)?
             }
             file => file?,
@@ -93,13 +115,28 @@ impl KongLocation {
         file.check_open_to(|| cli.identity.clone())?;
         // A container that has no file takes its settings from the variables of every process in it.
         let is_container = is_copy || (file.is_new && cli.identity.source == Source::Guess);
-        let variables = if is_container { variables.clone() } else { cli.identity.without_roots(variables) };
-        let mut source = if file.is_new || is_copy { ConfSource::Environment } else { ConfSource::File };
-        let written = if source == ConfSource::File { file.text.clone() } else { Vec::new() };
+        let variables = if is_container {
+            variables.clone()
+        } else {
+            cli.identity.without_roots(variables)
+        };
+        let mut source = if file.is_new || is_copy {
+            ConfSource::Environment
+        } else {
+            ConfSource::File
+        };
+        let written = if source == ConfSource::File {
+            file.text.clone()
+        } else {
+            Vec::new()
+        };
 
         let counts = |_: &KongConf| source == ConfSource::Environment || !is_running;
         if let Some(mut conf) = file.conf.as_conf().cloned().filter(counts) {
-            for (name, value) in variables.iter().filter(|(_, value)| !value.trim().is_empty()) {
+            for (name, value) in variables
+                .iter()
+                .filter(|(_, value)| !value.trim().is_empty())
+            {
                 let key = name.trim_start_matches("KONG_").to_lowercase();
                 let is_list = EDITED.contains(&key.as_str());
                 // The copy has these with kctl's additions.
@@ -109,32 +146,61 @@ impl KongLocation {
                 if is_list && source == ConfSource::File {
                     source = ConfSource::Both;
                 }
-                let value: String =
-                    if is_list { value.lines().map(str::trim).collect() } else { value.clone() };
+                let value: String = if is_list {
+                    value.lines().map(str::trim).collect()
+                } else {
+                    value.clone()
+                };
                 conf = conf.with_value(&key, &value).unwrap_or(conf);
             }
             (file.text, file.conf) = (conf.text().to_vec(), NodeConf::Conf(conf));
         }
-        Ok(Settings { file, written, source })
+        Ok(Settings {
+            file,
+            written,
+            source,
+        })
     }
 
     pub(crate) fn identity(&self, prefix: &Path) -> Arc<Identity> {
-        let clues = Clues { bin: &self.bin, conf: &self.conf, prefix, state_dir: &default_state_dir() };
+        let clues = Clues {
+            bin: &self.bin,
+            conf: &self.conf,
+            prefix,
+            state_dir: &default_state_dir(),
+        };
         Identity::find(clues, ProcessTree::of(prefix).as_ref()).into()
     }
 
     pub(crate) fn cli(&self, prefix: &Path) -> Cli {
         let tree = ProcessTree::of(prefix);
-        let path = self.nginx_conf.clone().or_else(|| start_command::template(prefix, tree.as_ref()));
-        let template = path.map(|path| Template { path, prefix: prefix.to_owned() });
-        Cli { template, node: Some(prefix.to_owned()), ..Cli::new(&self.bin, self.identity(prefix)) }
+        let path = self
+            .nginx_conf
+            .clone()
+            .or_else(|| start_command::template(prefix, tree.as_ref()));
+        let template = path.map(|path| Template {
+            path,
+            prefix: prefix.to_owned(),
+        });
+        Cli {
+            template,
+            node: Some(prefix.to_owned()),
+            ..Cli::new(&self.bin, self.identity(prefix))
+        }
     }
 
     pub fn prefix(&self, grammar: Grammar) -> PathBuf {
         let written = || {
             let conf = ConfFile::read(&self.conf, grammar).ok()?;
-            let key = if matches!(grammar, Grammar::Yml(_)) { "nginx_working_dir" } else { "prefix" };
-            conf.conf.get(key).filter(|p| p.starts_with('/')).map(PathBuf::from)
+            let key = if matches!(grammar, Grammar::Yml(_)) {
+                "nginx_working_dir"
+            } else {
+                "prefix"
+            };
+            conf.conf
+                .get(key)
+                .filter(|p| p.starts_with('/'))
+                .map(PathBuf::from)
         };
         let variable = self
             .surroundings

@@ -12,16 +12,30 @@ use crate::facts::RecentLuaErrors;
 use crate::log;
 
 /// The errors by plugin.
-pub fn read(logs: &[PathBuf], env: &KongEnv, tree: &ProcessTree) -> BTreeMap<String, RecentLuaErrors> {
-    let handler = |plugin: String| Module { path: format!("kong/plugins/{plugin}/handler.lua"), plugin };
-    let handlers: Vec<_> = env.plugins().unwrap_or_default().into_iter().map(handler).collect();
+pub fn read(
+    logs: &[PathBuf],
+    env: &KongEnv,
+    tree: &ProcessTree,
+) -> BTreeMap<String, RecentLuaErrors> {
+    let handler = |plugin: String| Module {
+        path: format!("kong/plugins/{plugin}/handler.lua"),
+        plugin,
+    };
+    let handlers: Vec<_> = env
+        .plugins()
+        .unwrap_or_default()
+        .into_iter()
+        .map(handler)
+        .collect();
 
     let mut found = BTreeMap::<String, RecentLuaErrors>::new();
     for path in logs {
         let (text, idle) = error_log::tail(path, log::TAIL);
         let errors = error_log::recent(&text, idle)
             .filter_map(|entry| uncaught::parse(&entry, env.dialect.version, &handlers))
-            .filter(|error| !error.plugin.is_empty() && tree.serving().any(|worker| worker.pid == error.pid));
+            .filter(|error| {
+                !error.plugin.is_empty() && tree.serving().any(|worker| worker.pid == error.pid)
+            });
         for latest in errors {
             let count = found.get(&latest.plugin).map_or(0, |thrown| thrown.count) + 1;
             found.insert(latest.plugin.clone(), RecentLuaErrors { latest, count });
@@ -39,7 +53,11 @@ pub fn crashes(logs: &[PathBuf], master: i32) -> Vec<Crash> {
             .rsplit(|entry| entry.pid == master && error_log::starts_workers(entry))
             .next()
             .unwrap_or_default();
-        found.extend(since_reload.iter().filter_map(|entry| error_log::crash(entry, master)));
+        found.extend(
+            since_reload
+                .iter()
+                .filter_map(|entry| error_log::crash(entry, master)),
+        );
     }
     found
 }

@@ -26,7 +26,9 @@ const OTHER_LUAS: [&str; 2] = ["/usr/local/share/lua", "/usr/share/lua"];
 
 /// The `kong/plugins` of each entry of the Lua path.
 fn shelves(lua_path: &str, directory: &Path) -> impl Iterator<Item = PathBuf> {
-    let roots = lua_path.split(';').filter_map(|entry| entry.strip_suffix("?.lua"));
+    let roots = lua_path
+        .split(';')
+        .filter_map(|entry| entry.strip_suffix("?.lua"));
     roots.map(|root| directory.join(root).join("kong/plugins"))
 }
 
@@ -34,15 +36,23 @@ fn shelves(lua_path: &str, directory: &Path) -> impl Iterator<Item = PathBuf> {
 pub fn installed(lua_path: &str, directory: &Path) -> BTreeSet<String> {
     let folders = shelves(lua_path, directory).flat_map(|shelf| below(&shelf));
     let whole = folders.filter(|folder| folder.join("handler.lua").is_file());
-    whole.filter_map(|folder| Some(folder.file_name()?.to_str()?.to_owned())).collect()
+    whole
+        .filter_map(|folder| Some(folder.file_name()?.to_str()?.to_owned()))
+        .collect()
 }
 
 /// The folder in which Lua looks for the handler of plugin `name`, and the names of the files in it.
-pub fn without_handler(name: &str, lua_path: &str, directory: &Path) -> Option<(PathBuf, Vec<String>)> {
+pub fn without_handler(
+    name: &str,
+    lua_path: &str,
+    directory: &Path,
+) -> Option<(PathBuf, Vec<String>)> {
     let mut folders = shelves(lua_path, directory).map(|shelf| shelf.join(name));
     let folder = folders.find(|folder| folder.is_dir())?;
     let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
-    let mut names: Vec<String> = entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
+    let mut names: Vec<String> = entries
+        .map(|e| e.file_name().to_string_lossy().into_owned())
+        .collect();
     names.sort();
     Some((folder, names))
 }
@@ -98,12 +108,18 @@ pub fn find(name: &str, begin: &[PathBuf]) -> Option<PathBuf> {
     }
 
     let of_trees = |tree: PathBuf| tree.join("kong/plugins").join(name);
-    other_trees().into_iter().map(of_trees).find(|folder| is_plugin(folder, name))
+    other_trees()
+        .into_iter()
+        .map(of_trees)
+        .find(|folder| is_plugin(folder, name))
 }
 
 fn is_plugin(folder: &Path, name: &str) -> bool {
     let has = |file: &str| folder.join(file).is_file();
-    let called = folder.file_name().and_then(|n| n.to_str()).unwrap_or_default();
+    let called = folder
+        .file_name()
+        .and_then(|n| n.to_str())
+        .unwrap_or_default();
     (has("handler.lua") || has("handler/init.lua"))
         && (is_folder_of(called, name) || says(&folder.join("schema.lua"), name))
 }
@@ -111,30 +127,45 @@ fn is_plugin(folder: &Path, name: &str) -> bool {
 /// Whether a schema names the plugin, whose folder may have any name.
 fn says(schema: &Path, name: &str) -> bool {
     let small = fs::metadata(schema).is_ok_and(|m| m.len() <= MOST_BYTES);
-    let text = small.then(|| guarded::read_to_string(schema).ok()).flatten().unwrap_or_default();
+    let text = small
+        .then(|| guarded::read_to_string(schema).ok())
+        .flatten()
+        .unwrap_or_default();
     let flat: String = text.chars().filter(|c| !c.is_whitespace()).collect();
     // The plugin's own name comes first in its schema.
     flat.split_once("name=").is_some_and(|(_, rest)| {
         let rest = rest.trim_start_matches(['"', '\'']);
-        rest.strip_prefix(name).is_some_and(|rest| rest.starts_with(['"', '\'']))
+        rest.strip_prefix(name)
+            .is_some_and(|rest| rest.starts_with(['"', '\'']))
     })
 }
 
 /// Subfolders that may contain plugins, without the releases that kctl manages.
 fn below(folder: &Path) -> Vec<PathBuf> {
-    if ["gen", "store", "staging"].iter().all(|own| folder.join(own).is_dir()) {
+    if ["gen", "store", "staging"]
+        .iter()
+        .all(|own| folder.join(own).is_dir())
+    {
         return Vec::new();
     }
-    let is_hidden =
-        |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
-    sorted_entries(folder).into_iter().filter(|path| !is_hidden(path) && path.is_dir()).collect()
+    let is_hidden = |path: &Path| {
+        path.file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with('.'))
+    };
+    sorted_entries(folder)
+        .into_iter()
+        .filter(|path| !is_hidden(path) && path.is_dir())
+        .collect()
 }
 
 /// Trees that LuaRocks installs into for another Lua, or with `--local`.
 fn other_trees() -> Vec<PathBuf> {
     let luas = OTHER_LUAS.iter().flat_map(|place| below(Path::new(place)));
-    let homes = below(Path::new("/home")).into_iter().chain(["/root".into()]);
-    luas.chain(homes.map(|home: PathBuf| home.join(".luarocks/share/lua/5.1"))).collect()
+    let homes = below(Path::new("/home"))
+        .into_iter()
+        .chain(["/root".into()]);
+    luas.chain(homes.map(|home: PathBuf| home.join(".luarocks/share/lua/5.1")))
+        .collect()
 }
 
 #[cfg(test)]
@@ -145,7 +176,11 @@ mod tests {
         let folder = root.join(folder);
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("handler.lua"), "return {}").unwrap();
-        fs::write(folder.join("schema.lua"), "return { name = \"stamp\", fields = {} }").unwrap();
+        fs::write(
+            folder.join("schema.lua"),
+            "return { name = \"stamp\", fields = {} }",
+        )
+        .unwrap();
         folder
     }
 
@@ -167,22 +202,32 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let there = place(dir.path(), folder);
             place(dir.path(), "kong-plugin-other");
-            fs::write(dir.path().join("kong-plugin-other/schema.lua"), "return { name = \"other\" }")
-                .unwrap();
+            fs::write(
+                dir.path().join("kong-plugin-other/schema.lua"),
+                "return { name = \"other\" }",
+            )
+            .unwrap();
             let path = format!("{}/{entry};;", dir.path().display());
             assert_eq!(
                 find("stamp", &around(&path, Path::new("/"), Path::new("/"))),
                 Some(there),
                 "{entry} {folder}"
             );
-            assert_eq!(find("ghost", &around(&path, Path::new("/"), Path::new("/"))), None, "{entry}");
+            assert_eq!(
+                find("ghost", &around(&path, Path::new("/"), Path::new("/"))),
+                None,
+                "{entry}"
+            );
         }
     }
 
     #[test]
     fn the_copy_nearest_to_the_lua_path_is_found() {
         for (near, far) in [
-            ("gateway/lua/kong/plugins/stamp/kong/plugins/stamp", "another/stamp"),
+            (
+                "gateway/lua/kong/plugins/stamp/kong/plugins/stamp",
+                "another/stamp",
+            ),
             ("gateway/src/kong/plugins/stamp", "another/plugins/stamp"),
             ("gateway/lua/plugins/stamp", "gateway/stamp"),
             ("gateway/plugins/stamp", "etc/of/kong/stamp"),

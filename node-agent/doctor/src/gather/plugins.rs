@@ -39,16 +39,25 @@ pub fn reader(
     env: Option<&KongEnv>,
 ) -> WorkerUser {
     let key = ["nginx_main_user", "nginx_user"];
-    let set = key
-        .iter()
-        .find_map(|k| facts.conf()?.values.get(*k).cloned().or_else(|| env?.get(k).map(str::to_owned)));
+    let set = key.iter().find_map(|k| {
+        facts
+            .conf()?
+            .values
+            .get(*k)
+            .cloned()
+            .or_else(|| env?.get(k).map(str::to_owned))
+    });
     with_groups(
-        tree.and_then(ProcessTree::workers_rights).unwrap_or_else(|| identity.workers(set.as_deref())),
+        tree.and_then(ProcessTree::workers_rights)
+            .unwrap_or_else(|| identity.workers(set.as_deref())),
     )
 }
 
 fn with_groups(rights: Rights) -> WorkerUser {
-    (rights.user, rights.groups.into_iter().chain([rights.group]).collect())
+    (
+        rights.user,
+        rights.groups.into_iter().chain([rights.group]).collect(),
+    )
 }
 
 /// Whether the user has the `needed` permission.
@@ -61,26 +70,47 @@ pub fn may(user: u32, needed: u32, path: &Path) -> bool {
 pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let listed = facts.conf().map(|c| c.names.clone()).unwrap_or_default();
     let armed = facts.armed().map(|a| a.names.clone()).unwrap_or_default();
-    let is_custom = |name: &&String| *name != "bundled" && !facts.dialect.has(name) && !name.contains("://");
-    let names = listed.iter().chain(&armed).chain(facts.in_use().into_iter().flatten());
+    let is_custom =
+        |name: &&String| *name != "bundled" && !facts.dialect.has(name) && !name.contains("://");
+    let names = listed
+        .iter()
+        .chain(&armed)
+        .chain(facts.in_use().into_iter().flatten());
     let names: BTreeSet<&String> = names.filter(is_custom).collect();
 
     let own = lua_path(facts).to_owned();
-    let leaked = facts.armed().map(|a| a.leaked.join(";")).unwrap_or_default();
+    let leaked = facts
+        .armed()
+        .map(|a| a.leaked.join(";"))
+        .unwrap_or_default();
     let path = format!("{own};{leaked};{}", usual(bin));
     let directory = facts.directory.clone();
-    let place = LuaSearch { path: &path, directory: &directory, reader, modern: facts.dialect.is_modern() };
-    let mut found: BTreeMap<String, Files> =
-        names.into_iter().map(|name| (name.clone(), place.files(name))).collect();
+    let place = LuaSearch {
+        path: &path,
+        directory: &directory,
+        reader,
+        modern: facts.dialect.is_modern(),
+    };
+    let mut found: BTreeMap<String, Files> = names
+        .into_iter()
+        .map(|name| (name.clone(), place.files(name)))
+        .collect();
 
     let missing = |files: &Files| files.folders.is_empty() && files.handlers.is_empty();
     if facts.servers.are_used {
-        let is_refused =
-            |name: &String| facts.refused.iter().flatten().any(|r| r.plugin.as_ref() == Some(name));
-        let loads =
-            |name: &String| facts.is_loaded(name) || (listed.contains(name) && facts.refused.is_some());
-        let external =
-            found.iter().filter(|(name, files)| missing(files) && loads(name) && !is_refused(name));
+        let is_refused = |name: &String| {
+            facts
+                .refused
+                .iter()
+                .flatten()
+                .any(|r| r.plugin.as_ref() == Some(name))
+        };
+        let loads = |name: &String| {
+            facts.is_loaded(name) || (listed.contains(name) && facts.refused.is_some())
+        };
+        let external = found
+            .iter()
+            .filter(|(name, files)| missing(files) && loads(name) && !is_refused(name));
         facts.servers.plugins = external.map(|(name, _)| name.clone()).collect();
         found.retain(|name, _| !facts.servers.plugins.contains(name));
     }
@@ -101,7 +131,11 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
 
     let shadows = |name: String| {
         let module = format!("kong.plugins.{name}.handler");
-        let own: String = own.split(';').filter(|e| e.starts_with('/')).collect::<Vec<_>>().join(";");
+        let own: String = own
+            .split(';')
+            .filter(|e| e.starts_with('/'))
+            .collect::<Vec<_>>()
+            .join(";");
         let found = resolve::resolve(&own, &directory, &module)?;
         // The path may contain Kong's own tree on purpose.
         let core = found
@@ -110,24 +144,42 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
             .is_some_and(|kong| kong.join("init.lua").is_file() && kong.join("cmd").is_dir());
         (!core).then_some((name, found))
     };
-    facts.shadowed = facts.dialect.bundled.iter().cloned().filter_map(shadows).collect();
+    facts.shadowed = facts
+        .dialect
+        .bundled
+        .iter()
+        .cloned()
+        .filter_map(shadows)
+        .collect();
 }
 
 /// The default places of Kong's packages and LuaRocks for Lua files, which `;;` appends to the path.
 fn usual(bin: &Path) -> String {
-    let root = fs::canonicalize(bin).ok().and_then(|bin| Some(bin.parent()?.parent()?.to_path_buf()));
-    let near = root
-        .into_iter()
-        .flat_map(|root| [root.join("share/lua/5.1"), root.join("openresty/luajit/share/lua/5.1")]);
-    let fixed =
-        ["/usr/local/openresty/luajit/share/lua/5.1", "/usr/local/share/lua/5.1", "/usr/share/lua/5.1"];
+    let root = fs::canonicalize(bin)
+        .ok()
+        .and_then(|bin| Some(bin.parent()?.parent()?.to_path_buf()));
+    let near = root.into_iter().flat_map(|root| {
+        [
+            root.join("share/lua/5.1"),
+            root.join("openresty/luajit/share/lua/5.1"),
+        ]
+    });
+    let fixed = [
+        "/usr/local/openresty/luajit/share/lua/5.1",
+        "/usr/local/share/lua/5.1",
+        "/usr/share/lua/5.1",
+    ];
     let mut places: Vec<PathBuf> = Vec::new();
     for place in near.chain(fixed.map(PathBuf::from)) {
         if !places.contains(&place) {
             places.push(place);
         }
     }
-    places.iter().map(|p| format!("{0}/?.lua;{0}/?/init.lua", p.display())).collect::<Vec<_>>().join(";")
+    places
+        .iter()
+        .map(|p| format!("{0}/?.lua;{0}/?/init.lua", p.display()))
+        .collect::<Vec<_>>()
+        .join(";")
 }
 
 /// Where Lua searches, and the user that must be able to read the files.
@@ -140,7 +192,11 @@ struct LuaSearch<'a> {
 
 impl LuaSearch<'_> {
     /// Each entry of the path with the file that it yields for a module of the plugin.
-    fn candidates(&self, name: &str, part: &str) -> impl Iterator<Item = (&str, PathBuf)> + use<'_> {
+    fn candidates(
+        &self,
+        name: &str,
+        part: &str,
+    ) -> impl Iterator<Item = (&str, PathBuf)> + use<'_> {
         let module = format!("kong/plugins/{name}/{part}");
         let entries = self.path.split(';').filter(|entry| !entry.is_empty());
         entries.map(move |entry| (entry, self.directory.join(entry.replace('?', &module))))
@@ -149,7 +205,10 @@ impl LuaSearch<'_> {
     fn files(&self, name: &str) -> Files {
         let hits = |part: &str| -> Vec<PathBuf> {
             let mut seen = BTreeSet::new();
-            let all = self.candidates(name, part).map(|(_, path)| path).filter(|path| path.is_file());
+            let all = self
+                .candidates(name, part)
+                .map(|(_, path)| path)
+                .filter(|path| path.is_file());
             all.filter(|path| seen.insert(real(path))).collect()
         };
 
@@ -160,29 +219,49 @@ impl LuaSearch<'_> {
             reader: reader.0,
             ..Files::default()
         };
-        let first = self.candidates(name, "handler").find(|(_, path)| path.is_file());
-        files.relative =
-            first.filter(|(entry, _)| !entry.starts_with('/')).map(|(entry, _)| entry.to_owned());
+        let first = self
+            .candidates(name, "handler")
+            .find(|(_, path)| path.is_file());
+        files.relative = first
+            .filter(|(entry, _)| !entry.starts_with('/'))
+            .map(|(entry, _)| entry.to_owned());
 
         for part in ["handler", "schema"] {
-            let links = self.candidates(name, part).filter_map(|(_, path)| dangling(&path));
+            let links = self
+                .candidates(name, part)
+                .filter_map(|(_, path)| dangling(&path));
             files.dangling.extend(links);
             // Lua takes a folder for the file and stops searching.
-            let before = self.candidates(name, part).take_while(|(_, path)| !path.is_file());
-            files.folders.extend(before.map(|(_, path)| path).filter(|path| is_folder(path)));
+            let before = self
+                .candidates(name, part)
+                .take_while(|(_, path)| !path.is_file());
+            files
+                .folders
+                .extend(before.map(|(_, path)| path).filter(|path| is_folder(path)));
         }
         files.dangling.sort();
         files.dangling.dedup();
 
-        let directory = files.handlers.first().or(files.schemas.first()).and_then(|file| file.parent());
-        let Some(directory) = directory.map(Path::to_path_buf) else { return files };
+        let directory = files
+            .handlers
+            .first()
+            .or(files.schemas.first())
+            .and_then(|file| file.parent());
+        let Some(directory) = directory.map(Path::to_path_buf) else {
+            return files;
+        };
         let mut tree = Vec::new();
         walk(&directory, MOST_DEPTH, &mut tree);
-        files.folders.extend(tree.iter().filter(|path| is_folder(path)).cloned());
+        files
+            .folders
+            .extend(tree.iter().filter(|path| is_folder(path)).cloned());
         files.folders.sort();
         files.folders.dedup();
 
-        let closed: BTreeSet<PathBuf> = tree.iter().flat_map(|file| closed_steps(file, reader)).collect();
+        let closed: BTreeSet<PathBuf> = tree
+            .iter()
+            .flat_map(|file| closed_steps(file, reader))
+            .collect();
         files.closed = closed.into_iter().collect();
         files.changed = changed(&directory, name);
         if self.modern {
@@ -221,15 +300,22 @@ fn walk(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
 /// Files and folders on the way to `path` that the reader may not read or enter.
 fn closed_steps(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
     let is_closed = |step: &&Path| {
-        fs::metadata(step).is_ok_and(|m| !resolve::permits(&m, if m.is_dir() { ENTER } else { READ }, reader))
+        fs::metadata(step)
+            .is_ok_and(|m| !resolve::permits(&m, if m.is_dir() { ENTER } else { READ }, reader))
     };
     // A repair opens these to all users, so another user's link must not choose them.
     let resolve = |step: &Path| match Place::of(step) {
         Ok(place) => place.check_writable().is_ok().then(|| place.real_path()),
         Err(_) => Some(step.to_owned()),
     };
-    let Some(real) = resolve(path) else { return Vec::new() };
-    path.ancestors().chain(real.ancestors()).filter(is_closed).filter_map(resolve).collect()
+    let Some(real) = resolve(path) else {
+        return Vec::new();
+    };
+    path.ancestors()
+        .chain(real.ancestors())
+        .filter(is_closed)
+        .filter_map(resolve)
+        .collect()
 }
 
 /// The path without links, if it exists.
@@ -242,8 +328,8 @@ fn changed(directory: &Path, name: &str) -> Option<String> {
     let real = fs::canonicalize(directory).ok()?;
     let release = real.ancestors().nth(3)?;
     let hex = release.file_name()?.to_str()?;
-    let stored =
-        release.parent()?.file_name()? == name && release.parent()?.parent()?.file_name()? == "store";
+    let stored = release.parent()?.file_name()? == name
+        && release.parent()?.parent()?.file_name()? == "store";
     let digest: Digest = format!("sha256:{hex}").parse().ok().filter(|_| stored)?;
     let plugin = PluginName::parse(name).ok()?;
     match hash_tree(&real, &plugin) {
@@ -262,15 +348,22 @@ fn old_style(file: &Path, directory: &Path) -> Option<String> {
     }
     let text = guarded::read_to_string(file).ok()?;
     let shown = file.strip_prefix(directory).unwrap_or(file).display();
-    let code = text.lines().map(|line| line.split("--").next().unwrap_or_default());
+    let code = text
+        .lines()
+        .map(|line| line.split("--").next().unwrap_or_default());
     for line in code.clone() {
         let line = line.replace([' ', '\t', '(', ')', '"', '\''], "");
         if line.contains("requirekong.plugins.base_plugin") {
-            return Some(format!("{shown} requires kong.plugins.base_plugin, which Kong 3 no longer has"));
+            return Some(format!(
+                "{shown} requires kong.plugins.base_plugin, which Kong 3 no longer has"
+            ));
         }
     }
-    let schema = file.file_name().is_some_and(|n| n == "schema.lua") && file.parent() == Some(directory);
-    let flat: String = code.flat_map(|line| line.chars().filter(|c| !c.is_whitespace())).collect();
+    let schema =
+        file.file_name().is_some_and(|n| n == "schema.lua") && file.parent() == Some(directory);
+    let flat: String = code
+        .flat_map(|line| line.chars().filter(|c| !c.is_whitespace()))
+        .collect();
     let old = flat.contains("no_consumer=") || flat.contains("self_check=");
     // `fields = { key = {` where the new form has `fields = { { key = {`.
     let map = flat.split_once("fields={").is_some_and(|(before, rest)| {
@@ -292,14 +385,26 @@ mod tests {
             fs::write(&path, text).unwrap();
             old_style(&path, dir.path()).is_some()
         };
-        assert!(sign("handler.lua", "local Base = require(\"kong.plugins.base_plugin\")\n"));
-        assert!(sign("handler.lua", "local Base = require 'kong.plugins.base_plugin'\n"));
-        assert!(!sign("handler.lua", "-- require 'kong.plugins.base_plugin'\nreturn {}\n"));
+        assert!(sign(
+            "handler.lua",
+            "local Base = require(\"kong.plugins.base_plugin\")\n"
+        ));
+        assert!(sign(
+            "handler.lua",
+            "local Base = require 'kong.plugins.base_plugin'\n"
+        ));
+        assert!(!sign(
+            "handler.lua",
+            "-- require 'kong.plugins.base_plugin'\nreturn {}\n"
+        ));
         assert!(sign(
             "schema.lua",
             "return {\n  no_consumer = true,\n  fields = { key = { type = \"string\" } } }\n"
         ));
-        assert!(sign("schema.lua", "return { fields = { key = { type = \"string\" } } }\n"));
+        assert!(sign(
+            "schema.lua",
+            "return { fields = { key = { type = \"string\" } } }\n"
+        ));
         assert!(!sign(
             "schema.lua",
             "return { name = \"x\", fields = { { config = { type = \"record\", fields = {} } } } }\n"

@@ -37,8 +37,13 @@ const LISTS: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
 pub async fn version(place: &KongLocation) -> Result<(String, Dialect), Failure> {
-    let cli = Cli::new(&place.bin, place.identity(&place.prefix(Dialect::default().grammar)));
-    let ended = cli.run(&["version"], &Environment::new(), place.limit).await?;
+    let cli = Cli::new(
+        &place.bin,
+        place.identity(&place.prefix(Dialect::default().grammar)),
+    );
+    let ended = cli
+        .run(&["version"], &Environment::new(), place.limit)
+        .await?;
     if !ended.succeeded() {
         return Err(Failure::new(
             Code::KONG_NOT_RUNNABLE,
@@ -46,13 +51,23 @@ pub async fn version(place: &KongLocation) -> Result<(String, Dialect), Failure>
         ));
     }
     let mut dialect = Dialect::of(&ended.stdout)?;
-    if let Some(own) = Distribution::ask(&cli, &place.prefix(dialect.grammar), &dialect, place.limit).await {
+    if let Some(own) =
+        Distribution::ask(&cli, &place.prefix(dialect.grammar), &dialect, place.limit).await
+    {
         dialect.bundled = own.bundled;
     }
 
     let text = ended.stdout.trim();
-    let text = text.strip_prefix("Kong").map_or(text, |rest| rest.trim_start_matches([':', ' ']));
-    Ok((text.strip_prefix("version:").unwrap_or(text).trim().to_owned(), dialect))
+    let text = text
+        .strip_prefix("Kong")
+        .map_or(text, |rest| rest.trim_start_matches([':', ' ']));
+    Ok((
+        text.strip_prefix("version:")
+            .unwrap_or(text)
+            .trim()
+            .to_owned(),
+        dialect,
+    ))
 }
 
 pub struct Trials<'a> {
@@ -76,8 +91,11 @@ impl Trials<'_> {
             if let Some(Err(failure)) = &facts.rendered {
                 facts.untested = (failure.code == Code::KONG_HANGS).then(|| failure.clone());
                 // Kong's real user may have the rights that the guessed one lacks.
-                if let Some(doubt) =
-                    self.cli.identity.doubt().filter(|_| kong_messages::may_lack_rights(&failure.message))
+                if let Some(doubt) = self
+                    .cli
+                    .identity
+                    .doubt()
+                    .filter(|_| kong_messages::may_lack_rights(&failure.message))
                 {
                     facts.untested = Some(Failure::new(
                         Code::NO_PREFLIGHT,
@@ -108,10 +126,14 @@ impl Trials<'_> {
 
     /// If the scratch Kong could not reach the node's database, its errors say nothing about plugins.
     fn without_database(&self, facts: &mut Facts) {
-        let about =
-            |r: &LoadFailure| r.plugin.is_none() && kong_messages::is_about_database(&r.failure.message);
+        let about = |r: &LoadFailure| {
+            r.plugin.is_none() && kong_messages::is_about_database(&r.failure.message)
+        };
         if let Some(refused) = facts.refused.iter().flatten().find(|r| about(r)) {
-            facts.database.trouble = Some(Failure::new(Code::DATABASE_UNREACHABLE, &refused.failure.message));
+            facts.database.trouble = Some(Failure::new(
+                Code::DATABASE_UNREACHABLE,
+                &refused.failure.message,
+            ));
             facts.refused = None;
         }
     }
@@ -124,9 +146,19 @@ impl Trials<'_> {
     async fn prepare(&self, facts: &Facts, text: &[u8]) -> Result<(Scratch, KongEnv), Failure> {
         let scratch = self.scratch(facts)?;
         let there = scratch.prefix();
-        let ended = scratch.run(self.cli, &["prepare"], text, &Environment::new(), self.place.limit).await?;
+        let ended = scratch
+            .run(
+                self.cli,
+                &["prepare"],
+                text,
+                &Environment::new(),
+                self.place.limit,
+            )
+            .await?;
         if !ended.succeeded() {
-            let words = ended.quoted().replace(&*there.to_string_lossy(), &facts.prefix.to_string_lossy());
+            let words = ended
+                .quoted()
+                .replace(&*there.to_string_lossy(), &facts.prefix.to_string_lossy());
             return Err(Failure::new(Code::CONF_REFUSED, words));
         }
         let env = KongEnv::read(&there, &facts.dialect)?;
@@ -152,17 +184,30 @@ impl Trials<'_> {
 
     /// Checks that Kong can render `.kong_env` again, as a reload does.
     async fn rendered_again(&self, facts: &mut Facts) {
-        let Some(Ok(rendered)) = &facts.rendered else { return };
-        let injected = rendered.differing.iter().any(|key| key.starts_with("nginx_"));
-        let Some(env) = self.env.filter(|_| injected) else { return };
-        let Ok(text) = guarded::read(KongEnv::path(&facts.prefix, &facts.dialect)) else { return };
+        let Some(Ok(rendered)) = &facts.rendered else {
+            return;
+        };
+        let injected = rendered
+            .differing
+            .iter()
+            .any(|key| key.starts_with("nginx_"));
+        let Some(env) = self.env.filter(|_| injected) else {
+            return;
+        };
+        let Ok(text) = guarded::read(KongEnv::path(&facts.prefix, &facts.dialect)) else {
+            return;
+        };
         let refused = self
             .prepare(facts, &text)
             .await
             .err()
             .filter(|f| f.code == Code::CONF_REFUSED)
             .map(|f| f.message.replacen(SAID, "", 1));
-        tracing::debug!(owner = env.owner.0, ?refused, "rendered the prepared configuration again");
+        tracing::debug!(
+            owner = env.owner.0,
+            ?refused,
+            "rendered the prepared configuration again"
+        );
         if let Some(Ok(armed)) = &mut facts.armed {
             armed.refused = refused;
         }
@@ -170,8 +215,16 @@ impl Trials<'_> {
 
     /// The environment of the next start of this node, as far as it is known.
     fn environment(&self, facts: &Facts) -> Environment {
-        let outside = self.env.map(|env| env.as_environment(&from_outside(facts))).unwrap_or_default();
-        resolve::spelled_out(&outside, &self.file.text, facts.dialect.grammar, &facts.directory)
+        let outside = self
+            .env
+            .map(|env| env.as_environment(&from_outside(facts)))
+            .unwrap_or_default();
+        resolve::spelled_out(
+            &outside,
+            &self.file.text,
+            facts.dialect.grammar,
+            &facts.directory,
+        )
     }
 
     /// Returns [`Facts::refused`] and [`Facts::untested`].
@@ -180,7 +233,9 @@ impl Trials<'_> {
         facts: &Facts,
         environment: &Environment,
     ) -> (Option<Vec<LoadFailure>>, Option<Failure>) {
-        let Some(conf) = facts.conf() else { return (None, None) };
+        let Some(conf) = facts.conf() else {
+            return (None, None);
+        };
         let mut refused = Vec::new();
         if conf.unmanaged.is_some()
             || (conf.names.is_empty() && LISTS.iter().all(|l| !environment.contains_key(*l)))
@@ -200,9 +255,13 @@ impl Trials<'_> {
 
             let plugin = subject(&failure.message);
             // Leave this plugin out and try the others, which may fail too.
-            let rest =
-                plugin.as_deref().and_then(|name| without(&environment, &text, name, facts.dialect.grammar));
-            refused.push(LoadFailure { plugin: plugin.filter(|_| rest.is_some()), failure });
+            let rest = plugin
+                .as_deref()
+                .and_then(|name| without(&environment, &text, name, facts.dialect.grammar));
+            refused.push(LoadFailure {
+                plugin: plugin.filter(|_| rest.is_some()),
+                failure,
+            });
             let Some(rest) = rest else { break };
             (environment, text) = rest;
         }
@@ -216,11 +275,22 @@ impl Trials<'_> {
         args: &[&str],
         environment: &Environment,
     ) -> Result<CommandOutput, Failure> {
-        self.scratch(facts)?.run(self.cli, args, &self.file.text, environment, self.place.limit).await
+        self.scratch(facts)?
+            .run(
+                self.cli,
+                args,
+                &self.file.text,
+                environment,
+                self.place.limit,
+            )
+            .await
     }
 
     async fn database(&self, facts: &mut Facts, environment: &Environment) {
-        if let Some(api) = self.env.filter(|_| facts.is_running()).and_then(|env| self.place.admin_api(env))
+        if let Some(api) = self
+            .env
+            .filter(|_| facts.is_running())
+            .and_then(|env| self.place.admin_api(env))
             && let Err(outage) = api.check_database().await
             && outage.code == Code::DATABASE_UNREACHABLE
         {
@@ -232,7 +302,10 @@ impl Trials<'_> {
             return;
         }
 
-        facts.database.trouble = match self.on_conf(facts, &["migrations", "list"], environment).await {
+        facts.database.trouble = match self
+            .on_conf(facts, &["migrations", "list"], environment)
+            .await
+        {
             Ok(ended) => migration_trouble(&ended),
             Err(failure) if failure.code == Code::KONG_HANGS => {
                 Some(Failure::new(Code::DATABASE_UNREACHABLE, failure.message))
@@ -244,7 +317,11 @@ impl Trials<'_> {
         };
 
         let asked = facts.root().is_some()
-            || facts.database.trouble.as_ref().is_some_and(|f| DATABASE.contains(&f.code));
+            || facts
+                .database
+                .trouble
+                .as_ref()
+                .is_some_and(|f| DATABASE.contains(&f.code));
         if !asked {
             facts.database.in_use = self.in_use(facts, environment).await;
         }
@@ -268,18 +345,29 @@ impl Trials<'_> {
 
     async fn declarative(&self, facts: &Facts, environment: &Environment) -> Option<Failure> {
         let conf = facts.conf()?;
-        let file =
-            environment.get("KONG_DECLARATIVE_CONFIG").or_else(|| conf.values.get("declarative_config"))?;
-        if facts.database.used || file.is_empty() || facts.refused.as_ref().is_some_and(|r| !r.is_empty()) {
+        let file = environment
+            .get("KONG_DECLARATIVE_CONFIG")
+            .or_else(|| conf.values.get("declarative_config"))?;
+        if facts.database.used
+            || file.is_empty()
+            || facts.refused.as_ref().is_some_and(|r| !r.is_empty())
+        {
             return None;
         }
         let file = &facts.directory.join(file).to_string_lossy().into_owned();
         if !Path::new(file).is_file() {
-            return Some(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, format!("{file} does not exist")));
+            return Some(Failure::new(
+                Code::DECLARATIVE_CONFIG_INVALID,
+                format!("{file} does not exist"),
+            ));
         }
-        let ended = self.on_conf(facts, &["config", "parse", file], environment).await.ok()?;
-        let is_about_file =
-            ["declarative", "not enabled", "parsing"].iter().any(|w| ended.words().contains(w));
+        let ended = self
+            .on_conf(facts, &["config", "parse", file], environment)
+            .await
+            .ok()?;
+        let is_about_file = ["declarative", "not enabled", "parsing"]
+            .iter()
+            .any(|w| ended.words().contains(w));
         (!ended.succeeded() && is_about_file)
             .then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, ended.quoted()))
     }
@@ -334,11 +422,18 @@ fn without(
     if names.iter().all(|n| n != name) {
         return None;
     }
-    match (remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl"))), grammar) {
+    match (
+        remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl"))),
+        grammar,
+    ) {
         (Ok(rest), _) => Some((environment, rest)),
         // The file cannot be edited automatically, or this was its only plugin.
         (Err(_), Grammar::Conf(style)) if style.lists == Lists::Plugins => {
-            let rest: Vec<&str> = names.iter().map(String::as_str).filter(|n| *n != name).collect();
+            let rest: Vec<&str> = names
+                .iter()
+                .map(String::as_str)
+                .filter(|n| *n != name)
+                .collect();
             environment.insert(LISTS[0].into(), list_of(&rest));
             Some((environment, text.to_vec()))
         }
@@ -347,9 +442,20 @@ fn without(
 }
 
 /// The text of `conf` without `name` in its list.
-pub fn remove_plugin(conf: &NodeConf, name: &str, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
+pub fn remove_plugin(
+    conf: &NodeConf,
+    name: &str,
+    ours: &ManagedLuaPath,
+) -> Result<Vec<u8>, Failure> {
     let generation = conf.generation(ours);
-    conf.edit(&ConfChange { remove: [name.to_owned()].into(), generation, ..ConfChange::default() }, ours)
+    conf.edit(
+        &ConfChange {
+            remove: [name.to_owned()].into(),
+            generation,
+            ..ConfChange::default()
+        },
+        ours,
+    )
 }
 
 /// What `kong migrations list` found wrong with the database.
@@ -358,7 +464,9 @@ fn migration_trouble(ended: &CommandOutput) -> Option<Failure> {
     let (code, text) = match ended.code {
         Some(0) => return None,
         Some(3) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.as_str()),
-        Some(4) if !DueMigrations::parse(&ended.stdout).has_new() => (Code::MIGRATIONS_UNFINISHED, left),
+        Some(4) if !DueMigrations::parse(&ended.stdout).has_new() => {
+            (Code::MIGRATIONS_UNFINISHED, left)
+        }
         Some(4 | 5) => (Code::MIGRATIONS_PENDING, left),
         _ if kong_messages::is_about_database(&words) => {
             return Some(Failure::new(Code::DATABASE_UNREACHABLE, quote(&words)));
@@ -370,18 +478,30 @@ fn migration_trouble(ended: &CommandOutput) -> Option<Failure> {
         }
     };
 
-    let lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with("prefix directory"));
-    Some(Failure::new(code, quote(&lines.take(6).collect::<Vec<_>>().join(" "))))
+    let lines = text
+        .lines()
+        .filter(|line| !line.trim().is_empty() && !line.starts_with("prefix directory"));
+    Some(Failure::new(
+        code,
+        quote(&lines.take(6).collect::<Vec<_>>().join(" ")),
+    ))
 }
 
 /// The part of `kong migrations list` about migrations that are left to run.
 fn left_to_do(text: &str) -> &str {
-    let at = ["New migrations", "Pending migrations"].iter().filter_map(|mark| text.find(mark)).min();
+    let at = ["New migrations", "Pending migrations"]
+        .iter()
+        .filter_map(|mark| text.find(mark))
+        .min();
     at.map_or(text, |at| &text[at..])
 }
 
 fn list_of(names: &[&str]) -> String {
-    if names.is_empty() { "off".to_owned() } else { names.join(",") }
+    if names.is_empty() {
+        "off".to_owned()
+    } else {
+        names.join(",")
+    }
 }
 
 fn tag(prefix: &Path) -> std::path::PathBuf {
@@ -411,7 +531,10 @@ mod tests {
     #[test]
     fn only_outstanding_migrations_are_shown() {
         let text = "Executed migrations:\n  core: 000_base\n\nNew migrations available:\n  foo: 000_base\n";
-        assert_eq!(left_to_do(text), "New migrations available:\n  foo: 000_base\n");
+        assert_eq!(
+            left_to_do(text),
+            "New migrations available:\n  foo: 000_base\n"
+        );
         assert_eq!(left_to_do("other words"), "other words");
     }
 

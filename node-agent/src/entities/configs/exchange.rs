@@ -33,7 +33,11 @@ pub trait Exchange: Send + Sync {
 
 impl LeaderClient {
     fn work_on(&self, task: &ConfigTask) -> ConfigWork {
-        ConfigWork { node: self.node.to_string(), grant: Some(task.grant.into()), ..ConfigWork::default() }
+        ConfigWork {
+            node: self.node.to_string(),
+            grant: Some(task.grant.into()),
+            ..ConfigWork::default()
+        }
     }
 
     async fn open_configs(&self, work: ConfigWork) -> Result<Streaming<EntityChunk>, Fault> {
@@ -59,11 +63,22 @@ impl Exchange for LeaderClient {
     }
 
     async fn confirm(&self, task: &ConfigTask) -> Result<(), Failure> {
-        Ok(self.open_configs(ConfigWork { confirm: true, ..self.work_on(task) }).await.map(drop)?)
+        Ok(self
+            .open_configs(ConfigWork {
+                confirm: true,
+                ..self.work_on(task)
+            })
+            .await
+            .map(drop)?)
     }
 
     async fn question(&self, id: u64) -> Result<Question, Failure> {
-        let work = ConfigWork { node: self.node.to_string(), grant: None, question: id, confirm: false };
+        let work = ConfigWork {
+            node: self.node.to_string(),
+            grant: None,
+            question: id,
+            confirm: false,
+        };
         Ok(self.fetch_configs(work).await?)
     }
 
@@ -71,16 +86,31 @@ impl Exchange for LeaderClient {
         let (failure, bytes) = match answer {
             Ok(answer) => {
                 let bytes = serde_json::to_vec(&answer);
-                (None, bytes.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?)
+                (
+                    None,
+                    bytes.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?,
+                )
             }
             Err(why) => (Some((&why).into()), Vec::new()),
         };
-        let header = ConfigAnswerHeader { node: self.node.to_string(), question, failure };
+        let header = ConfigAnswerHeader {
+            node: self.node.to_string(),
+            question,
+            failure,
+        };
         let bytes = bytes.into();
         let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
-        let parts: Vec<_> = std::iter::once(Part::Header(header)).chain(chunks).collect();
-        let messages = parts.into_iter().map(|part| ConfigAnswerMessage { part: Some(part) });
-        let sent = self.client().await?.answer_configs(tokio_stream::iter(messages)).await;
+        let parts: Vec<_> = std::iter::once(Part::Header(header))
+            .chain(chunks)
+            .collect();
+        let messages = parts
+            .into_iter()
+            .map(|part| ConfigAnswerMessage { part: Some(part) });
+        let sent = self
+            .client()
+            .await?
+            .answer_configs(tokio_stream::iter(messages))
+            .await;
         Ok(sent.map(drop).map_err(leader::fault)?)
     }
 }

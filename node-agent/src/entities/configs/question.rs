@@ -35,12 +35,21 @@ pub struct Questions {
 
 impl Questions {
     pub fn new(gateway: Arc<dyn Configurations>, exchange: Arc<dyn Exchange>) -> Self {
-        Self { gateway, exchange, turn: Arc::new(Semaphore::new(1)) }
+        Self {
+            gateway,
+            exchange,
+            turn: Arc::new(Semaphore::new(1)),
+        }
     }
 
     pub async fn answer(&self, id: u64) {
-        let late = Failure::new(Code::ADMIN_API_UNREACHABLE, format!("Kong did not answer within {LIMIT:?}"));
-        let answer = tokio::time::timeout(LIMIT, self.find(id)).await.unwrap_or(Err(late));
+        let late = Failure::new(
+            Code::ADMIN_API_UNREACHABLE,
+            format!("Kong did not answer within {LIMIT:?}"),
+        );
+        let answer = tokio::time::timeout(LIMIT, self.find(id))
+            .await
+            .unwrap_or(Err(late));
         if let Err(failure) = self.exchange.answer(id, answer).await {
             tracing::warn!(%failure, "cannot send the comparison of plugin configurations");
         }
@@ -61,20 +70,31 @@ impl Questions {
 
         // Kong's verdict on a body can depend on the secrets that replace its masks.
         let is_masked = |entry: &Entry| contains_mask(&entry.config.to_value());
-        let unchecked: Vec<bool> =
-            question.request.entries.iter().map(|e| question.blind && is_masked(e)).collect();
+        let unchecked: Vec<bool> = question
+            .request
+            .entries
+            .iter()
+            .map(|e| question.blind && is_masked(e))
+            .collect();
         let edits_file = question.in_files && question.list.is_none() && !unchecked.contains(&true);
         let mut answer = question.answer(&kong);
         // On nodes without a database, the digest also covers what differs between nodes.
         answer.digest = if kong.declarative { 0 } else { kong.digest };
 
         // Run Kong's own checks only if the comparison found no problem.
-        if edits_file && answer.comparison.problems.is_empty() && !answer.comparison.changes.is_empty() {
-            let edit = answer.set.edit(&kong, &BTreeSet::new(), |id| !answer.unusable.contains(id));
+        if edits_file
+            && answer.comparison.problems.is_empty()
+            && !answer.comparison.changes.is_empty()
+        {
+            let edit = answer
+                .set
+                .edit(&kong, &BTreeSet::new(), |id| !answer.unusable.contains(id));
             self.gateway.can_declare(&edit).await?;
         }
         if answer.comparison.problems.is_empty() {
-            answer.comparison.problems = self.verdicts(&answer.comparison, &kong.schemas, &unchecked).await?;
+            answer.comparison.problems = self
+                .verdicts(&answer.comparison, &kong.schemas, &unchecked)
+                .await?;
         }
         Ok(answer)
     }
@@ -88,8 +108,17 @@ impl Questions {
     ) -> Result<Vec<EntryProblem>, Failure> {
         let mut bodies = Vec::new();
         let is_checked = |entry: usize| unchecked.get(entry) != Some(&true);
-        for change in comparison.changes.iter().filter(|change| change.entry.is_none_or(is_checked)) {
-            bodies.extend(change.body.clone().map(|body| (change.entry.unwrap_or_default(), body)));
+        for change in comparison
+            .changes
+            .iter()
+            .filter(|change| change.entry.is_none_or(is_checked))
+        {
+            bodies.extend(
+                change
+                    .body
+                    .clone()
+                    .map(|body| (change.entry.unwrap_or_default(), body)),
+            );
         }
 
         let verdicts = bodies.into_iter().map(|(entry, body)| {
@@ -100,12 +129,27 @@ impl Questions {
             async move {
                 let problem = |(field, text): (String, String)| {
                     let message = secrets.scrub(&body, &text);
-                    EntryProblem { code: Code::CONFIG_REJECTED, entry, other: None, field, message }
+                    EntryProblem {
+                        code: Code::CONFIG_REJECTED,
+                        entry,
+                        other: None,
+                        field,
+                        message,
+                    }
                 };
-                gateway.validate(&body).await.map(|found| found.into_iter().map(problem).collect::<Vec<_>>())
+                gateway
+                    .validate(&body)
+                    .await
+                    .map(|found| found.into_iter().map(problem).collect::<Vec<_>>())
             }
         });
-        let verdicts: Vec<_> = stream::iter(verdicts).buffered(VALIDATED_AT_ONCE).collect().await;
-        Ok(verdicts.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+        let verdicts: Vec<_> = stream::iter(verdicts)
+            .buffered(VALIDATED_AT_ONCE)
+            .collect()
+            .await;
+        Ok(verdicts
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?
+            .concat())
     }
 }

@@ -69,8 +69,20 @@ struct LastInSync {
 }
 
 impl ConfigWorker {
-    pub fn new(gateway: Arc<dyn Configurations>, exchange: Arc<dyn Exchange>, lease: Lease) -> Self {
-        Self { gateway, exchange, lease, fetched: None, settled: None, done: None, refused_at: None }
+    pub fn new(
+        gateway: Arc<dyn Configurations>,
+        exchange: Arc<dyn Exchange>,
+        lease: Lease,
+    ) -> Self {
+        Self {
+            gateway,
+            exchange,
+            lease,
+            fetched: None,
+            settled: None,
+            done: None,
+            refused_at: None,
+        }
     }
 
     pub fn forget(&mut self) {
@@ -88,7 +100,10 @@ impl ConfigWorker {
 
         // Read before the comparison, so that a change during the comparison is found in the next round.
         let digest = self.gateway.configuration_digest().await?;
-        let settled = self.settled.as_ref().filter(|s| s.task == *task && s.digest == digest);
+        let settled = self
+            .settled
+            .as_ref()
+            .filter(|s| s.task == *task && s.digest == digest);
         if settled.is_some_and(|s| s.since.elapsed() < COMPLETE_EVERY) {
             report.late = self.late(task, spec).await?;
             return Ok(false);
@@ -103,13 +118,27 @@ impl ConfigWorker {
         if let Some((_, set)) = self.fetched.as_mut().filter(|_| !task.write) {
             set.settle(|id| task.refused.contains_key(id) || report.refused.contains_key(id));
         }
-        let Some((_, set)) = &self.fetched else { return Ok(false) };
+        let Some((_, set)) = &self.fetched else {
+            return Ok(false);
+        };
 
         // Compare. Entries that Kong rejected a short time ago are not tried again yet.
-        let tried = self.refused_at.is_some_and(|at| at.elapsed() < TRY_REFUSED_EVERY);
-        let before = if tried { report.refused.clone() } else { BTreeMap::new() };
-        let RoundDiff { changes, conflicts, due, mut refused, edit, secrets } =
-            self.compare(task, set, spec, &before).await?;
+        let tried = self
+            .refused_at
+            .is_some_and(|at| at.elapsed() < TRY_REFUSED_EVERY);
+        let before = if tried {
+            report.refused.clone()
+        } else {
+            BTreeMap::new()
+        };
+        let RoundDiff {
+            changes,
+            conflicts,
+            due,
+            mut refused,
+            edit,
+            secrets,
+        } = self.compare(task, set, spec, &before).await?;
         let open = order(&due);
         let wrote = !open.is_empty() && !task.held;
         report.pending = u32::try_from(open.len()).unwrap_or(u32::MAX);
@@ -126,8 +155,13 @@ impl ConfigWorker {
             for (id, why) in self.gateway.declare(&edit, wrote).await? {
                 let entry = edit.put.iter().find(|entry| entry.id.as_ref() == Some(&id));
                 let body = entry.map(|entry| json!({ "name": entry.name, "config": entry.config }));
-                let subject = entry.map(|entry| entry.scope.subject(&entry.name)).unwrap_or_default();
-                refused.insert(id, rejected(&secrets, &subject, &body.unwrap_or_default(), &why));
+                let subject = entry
+                    .map(|entry| entry.scope.subject(&entry.name))
+                    .unwrap_or_default();
+                refused.insert(
+                    id,
+                    rejected(&secrets, &subject, &body.unwrap_or_default(), &why),
+                );
             }
         } else if wrote {
             self.gateway.remember_planes().await?;
@@ -140,8 +174,9 @@ impl ConfigWorker {
         }
 
         // Report. A write counts as healing only if Kong accepted it and the revision did not ask for it.
-        let is_healed =
-            |c: &&Change| !(refused.contains_key(&c.id) || task.write && set.changed.contains(&c.id));
+        let is_healed = |c: &&Change| {
+            !(refused.contains_key(&c.id) || task.write && set.changed.contains(&c.id))
+        };
         let what: Vec<String> = due
             .iter()
             .filter(|_| wrote)
@@ -150,16 +185,26 @@ impl ConfigWorker {
             .map(|c| describe(c, DIFFERED))
             .collect();
         if !what.is_empty() {
-            report.healed = Some(HealReport { at: Timestamp::now(), what });
+            report.healed = Some(HealReport {
+                at: Timestamp::now(),
+                what,
+            });
         }
         let differing = changes.iter().filter(|c| !refused.contains_key(&c.id));
         report.differing = u32::try_from(changes.len() + conflicts.len()).unwrap_or(u32::MAX);
-        report.first =
-            conflicts.into_iter().chain(differing.map(|c| describe(c, DIFFERS))).take(DESCRIBED).collect();
-        let awaited = set.entries.iter().filter(|entry| spec.finishing.contains_key(&entry.name));
+        report.first = conflicts
+            .into_iter()
+            .chain(differing.map(|c| describe(c, DIFFERS)))
+            .take(DESCRIBED)
+            .collect();
+        let awaited = set
+            .entries
+            .iter()
+            .filter(|entry| spec.finishing.contains_key(&entry.name));
         let awaited = awaited.filter_map(|entry| Some((entry.id.clone()?, entry.name.clone())));
-        report.lacking =
-            awaited.filter(|(id, _)| refused.contains_key(id) && !task.refused.contains_key(id)).collect();
+        report.lacking = awaited
+            .filter(|(id, _)| refused.contains_key(id) && !task.refused.contains_key(id))
+            .collect();
         report.refused = refused;
         report.except.clone_from(&task.except);
         report.scans += 1;
@@ -167,10 +212,17 @@ impl ConfigWorker {
 
         // Only a round that wrote nothing shows that Kong matches. The next round checks what this one wrote.
         if !wrote && report.pending == 0 {
-            self.done = Some(FinishedTask { task: asked.clone(), refused: report.refused.clone() });
+            self.done = Some(FinishedTask {
+                task: asked.clone(),
+                refused: report.refused.clone(),
+            });
         }
         if !wrote && report.refused.is_empty() {
-            self.settled = Some(LastInSync { task: asked.clone(), digest, since: Instant::now() });
+            self.settled = Some(LastInSync {
+                task: asked.clone(),
+                digest,
+                since: Instant::now(),
+            });
             self.fetched = None;
         }
         Ok(wrote)
@@ -193,7 +245,11 @@ impl ConfigWorker {
         spec: &NodeSpec,
         before: &BTreeMap<String, Failure>,
     ) -> Result<RoundDiff, Failure> {
-        let needs = set.entries.iter().filter(|e| !task.except.contains(&e.name)).collect();
+        let needs = set
+            .entries
+            .iter()
+            .filter(|e| !task.except.contains(&e.name))
+            .collect();
         let mut kong = self.gateway.configuration(&needs).await?;
         kong.mark_secret(&spec.secrets);
         kong.rows.retain(|row| !task.except.contains(&row.plugin));
@@ -203,10 +259,16 @@ impl ConfigWorker {
         for entry in &mut fitted {
             entry.fit(&kong.schemas);
         }
-        let wanted = fitted.iter().enumerate().filter(|(_, e)| !task.except.contains(&e.name)).collect();
+        let wanted = fitted
+            .iter()
+            .enumerate()
+            .filter(|(_, e)| !task.except.contains(&e.name))
+            .collect();
         let (mut comparison, unusable) = compare_usable(wanted, 0, &set.owned, &kong, false);
         // An adoption writes the tag. After that, it does not count.
-        comparison.changes.retain(|change| !change.only_adds_tag() || set.changed.contains(&change.id));
+        comparison
+            .changes
+            .retain(|change| !change.only_adds_tag() || set.changed.contains(&change.id));
 
         let regained = self.find_regained(spec, &comparison.changes);
         let is_due = |id: &str| super::is_due(task, &set.changed, id) || regained.contains(id);
@@ -224,20 +286,38 @@ impl ConfigWorker {
             }
         }
         for Change { id, .. } in &comparison.changes {
-            if let Some(why) = before.get(id).filter(|_| is_due(id)).or(task.refused.get(id)) {
+            if let Some(why) = before
+                .get(id)
+                .filter(|_| is_due(id))
+                .or(task.refused.get(id))
+            {
                 refused.insert(id.clone(), why.clone());
             }
         }
 
         let changes = comparison.changes;
-        let due: Vec<Change> =
-            changes.iter().filter(|c| is_due(&c.id) && !refused.contains_key(&c.id)).cloned().collect();
+        let due: Vec<Change> = changes
+            .iter()
+            .filter(|c| is_due(&c.id) && !refused.contains_key(&c.id))
+            .cloned()
+            .collect();
         let usable: BTreeSet<&str> = comparison.ids.values().map(String::as_str).collect();
         let is_usable = |id: &str| usable.contains(id) && !refused.contains_key(id);
-        let edit = kong.declarative.then(|| set.edit(&kong, &task.except, is_usable));
-        let secrets =
-            kong.schemas.iter().map(|(plugin, schema)| (plugin.clone(), Secrets::new(Some(schema))));
-        Ok(RoundDiff { due, changes, conflicts, refused, edit, secrets: secrets.collect() })
+        let edit = kong
+            .declarative
+            .then(|| set.edit(&kong, &task.except, is_usable));
+        let secrets = kong
+            .schemas
+            .iter()
+            .map(|(plugin, schema)| (plugin.clone(), Secrets::new(Some(schema))));
+        Ok(RoundDiff {
+            due,
+            changes,
+            conflicts,
+            refused,
+            edit,
+            secrets: secrets.collect(),
+        })
     }
 
     /// The ids of the entities that differ only in fields which their plugin has just gained. That is no drift: kctl has kept
@@ -245,10 +325,13 @@ impl ConfigWorker {
     fn find_regained(&self, spec: &NodeSpec, changes: &[Change]) -> BTreeSet<String> {
         let mut ids = BTreeSet::new();
         for (plugin, release) in &spec.finishing {
-            let Some(former) = self.gateway.schema_of(release) else { continue };
+            let Some(former) = self.gateway.schema_of(release) else {
+                continue;
+            };
             let is_new = |path: &str| path.starts_with("config.") && !former.has(path);
-            let updates =
-                changes.iter().filter(|change| change.plugin == *plugin && change.action == Action::Update);
+            let updates = changes
+                .iter()
+                .filter(|change| change.plugin == *plugin && change.action == Action::Update);
             ids.extend(
                 updates
                     .filter(|change| change.fields.iter().all(|field| is_new(&field.path)))
@@ -286,9 +369,16 @@ impl ConfigWorker {
             }
             Ok(None)
         });
-        let answers: Vec<_> =
-            stream::iter(Vec::from_iter(requests)).buffer_unordered(WRITTEN_AT_ONCE).collect().await;
-        Ok(answers.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+        let answers: Vec<_> = stream::iter(Vec::from_iter(requests))
+            .buffer_unordered(WRITTEN_AT_ONCE)
+            .collect()
+            .await;
+        Ok(answers
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?
+            .into_iter()
+            .flatten()
+            .collect())
     }
 }
 
@@ -302,7 +392,10 @@ struct WriteWindow<'a> {
 impl<'a> WriteWindow<'a> {
     /// Call it before the leader is asked to confirm the task.
     fn new(lease: &'a Lease) -> Self {
-        Self { lease, until: Mutex::new(*lease.borrow()) }
+        Self {
+            lease,
+            until: Mutex::new(*lease.borrow()),
+        }
     }
 
     fn goes_on(&self) -> Result<(), Failure> {
@@ -333,13 +426,25 @@ fn batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [Write]> {
 
 fn entity(body: &Value) -> Entity {
     let id = body["id"].as_str().unwrap_or_default().to_owned();
-    Entity { id, body: body.to_string(), ..Entity::default() }
+    Entity {
+        id,
+        body: body.to_string(),
+        ..Entity::default()
+    }
 }
 
 /// Kong's message without the secrets that it quotes from the configuration.
-fn rejected(secrets: &BTreeMap<String, Secrets>, subject: &str, body: &Value, why: &Failure) -> Failure {
+fn rejected(
+    secrets: &BTreeMap<String, Secrets>,
+    subject: &str,
+    body: &Value,
+    why: &Failure,
+) -> Failure {
     let all = Secrets::all();
-    let secrets = body["name"].as_str().and_then(|plugin| secrets.get(plugin)).unwrap_or(&all);
+    let secrets = body["name"]
+        .as_str()
+        .and_then(|plugin| secrets.get(plugin))
+        .unwrap_or(&all);
     let message = secrets.scrub(body, &why.message);
     Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {message}"))
 }

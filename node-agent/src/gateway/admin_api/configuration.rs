@@ -25,7 +25,8 @@ impl AdminApi {
         let base = self.default_workspace().await?;
         let mut kong = KongSnapshot::default();
         self.add_schemas(&base, &mut kong, plugins.clone()).await?;
-        let paths = ["plugins", "services", "routes", "consumer_groups"].map(|kind| format!("{base}/{kind}"));
+        let paths = ["plugins", "services", "routes", "consumer_groups"]
+            .map(|kind| format!("{base}/{kind}"));
         let [plugins_path, services, routes, groups] = &paths;
         // Kong's workers and its database share the work.
         let ((), services, routes, consumer_groups) = tokio::try_join!(
@@ -38,9 +39,17 @@ impl AdminApi {
         let attached = kong.rows.iter().flat_map(|row| &row.scope.consumer);
         let references = attached.chain(&needs.consumers).cloned().collect();
         let consumers = self.consumers(&base, references).await?;
-        kong.objects = Objects { services, routes, consumers, consumer_groups };
+        kong.objects = Objects {
+            services,
+            routes,
+            consumers,
+            consumer_groups,
+        };
         let configured = kong.rows.iter().map(|row| &row.plugin);
-        let others = configured.filter(|plugin| !plugins.contains(*plugin)).cloned().collect();
+        let others = configured
+            .filter(|plugin| !plugins.contains(*plugin))
+            .cloned()
+            .collect();
         self.add_schemas(&base, &mut kong, others).await?;
         Ok(kong)
     }
@@ -79,14 +88,20 @@ impl AdminApi {
     pub async fn configuration_digest(&self) -> Result<u64, Failure> {
         let mut sum = 0_u64;
         let base = self.default_workspace().await?;
-        self.each_row(&format!("{base}/plugins"), |_, row| sum = sum.wrapping_add(row_digest(row))).await?;
+        self.each_row(&format!("{base}/plugins"), |_, row| {
+            sum = sum.wrapping_add(row_digest(row))
+        })
+        .await?;
         Ok(sum)
     }
 
     /// The path before all requests to the default workspace.
     async fn default_workspace(&self) -> Result<String, Failure> {
         let workspaces = self.workspaces().await?;
-        let workspace = workspaces.iter().find(|name| *name == DEFAULT_WORKSPACE).or(workspaces.first());
+        let workspace = workspaces
+            .iter()
+            .find(|name| *name == DEFAULT_WORKSPACE)
+            .or(workspaces.first());
         Ok(prefix(workspace.map(String::as_str).unwrap_or_default()))
     }
 
@@ -108,7 +123,9 @@ impl AdminApi {
         let mut unreadable = None;
         self.each_row(path, |id, row| match T::deserialize(row) {
             Ok(object) => objects.push(object),
-            Err(error) => unreadable = Some(bad(&format!("{path} has an unreadable row {id}: {error}"))),
+            Err(error) => {
+                unreadable = Some(bad(&format!("{path} has an unreadable row {id}: {error}")))
+            }
         })
         .await?;
         unreadable.map_or(Ok(objects), Err)
@@ -117,8 +134,12 @@ impl AdminApi {
     /// `None`: the plugin is not enabled.
     pub async fn schema(&self, base: &str, plugin: &str) -> Result<Option<Schema>, Failure> {
         let path = format!("{base}/schemas/plugins/{}", encoded(plugin));
-        let Some(value) = self.row(&path).await? else { return Ok(None) };
-        Schema::parse(&value).map(Some).map_err(|e| bad(&format!("{path}: {e}")))
+        let Some(value) = self.row(&path).await? else {
+            return Ok(None);
+        };
+        Schema::parse(&value)
+            .map(Some)
+            .map_err(|e| bad(&format!("{path}: {e}")))
     }
 
     /// What Kong's validator has against the body of a plugin entity: messages by the path of the field.
@@ -127,7 +148,9 @@ impl AdminApi {
     /// As [`Self::root`].
     pub async fn validate(&self, body: &Value) -> Result<BTreeMap<String, String>, Failure> {
         const PATH: &str = "/schemas/plugins/validate";
-        let (status, answered) = self.send(Method::POST, PATH, Some(&body.to_string())).await?;
+        let (status, answered) = self
+            .send(Method::POST, PATH, Some(&body.to_string()))
+            .await?;
         match status {
             StatusCode::BAD_REQUEST => {
                 let value: Value = serde_json::from_slice(&answered).unwrap_or_default();
@@ -155,7 +178,9 @@ fn collect(found: &mut BTreeMap<String, String>, path: &str, value: &Value) {
     };
     match value {
         Value::Null => {}
-        Value::Object(fields) => fields.iter().for_each(|(part, inner)| collect(found, &below(part), inner)),
+        Value::Object(fields) => fields
+            .iter()
+            .for_each(|(part, inner)| collect(found, &below(part), inner)),
         Value::Array(items) if items.iter().all(Value::is_string) => {
             let texts: Vec<_> = items.iter().filter_map(Value::as_str).collect();
             found.insert(path.to_owned(), texts.join("; "));

@@ -23,16 +23,28 @@ struct Search {
 
 impl Search {
     fn offer(&mut self, row: &Value) {
-        let Ok(consumer) = Object::deserialize(row) else { return };
+        let Ok(consumer) = Object::deserialize(row) else {
+            return;
+        };
         let names = [
             Some(consumer.id.clone()),
             Some(consumer.id.to_ascii_uppercase()),
             consumer.name.clone(),
             consumer.custom_id.as_deref().map(by_custom_id),
         ];
-        let is_named = names.iter().flatten().filter(|name| self.open.remove(*name)).count() > 0;
+        let is_named = names
+            .iter()
+            .flatten()
+            .filter(|name| self.open.remove(*name))
+            .count()
+            > 0;
         // A bare custom id stays open, because a username comes first.
-        if is_named || consumer.custom_id.as_ref().is_some_and(|id| self.open.contains(id)) {
+        if is_named
+            || consumer
+                .custom_id
+                .as_ref()
+                .is_some_and(|id| self.open.contains(id))
+        {
             self.found.insert(consumer.id.clone(), consumer);
         }
     }
@@ -46,20 +58,37 @@ impl AdminApi {
         references: BTreeSet<String>,
     ) -> Result<Vec<Object>, Failure> {
         let path = &format!("{base}/consumers");
-        let mut search = Search { open: references, found: BTreeMap::new() };
+        let mut search = Search {
+            open: references,
+            found: BTreeMap::new(),
+        };
 
         // Pages, until they have cost as much as looking up the rest would.
         let (mut pages, mut offset) = (1, String::new());
         while pages * LOOKUPS_PER_PAGE < search.open.len() {
-            let page = self.json(&format!("{path}?size={PAGE_SIZE}{offset}")).await?;
-            page["data"].as_array().into_iter().flatten().for_each(|row| search.offer(row));
-            let Some(next) = page["offset"].as_str() else { return Ok(search.found.into_values().collect()) };
+            let page = self
+                .json(&format!("{path}?size={PAGE_SIZE}{offset}"))
+                .await?;
+            page["data"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .for_each(|row| search.offer(row));
+            let Some(next) = page["offset"].as_str() else {
+                return Ok(search.found.into_values().collect());
+            };
             (pages, offset) = (pages + 1, format!("&offset={}", encoded(next)));
         }
 
-        let lookups =
-            search.open.clone().into_iter().map(|text| async move { self.consumer(path, &text).await });
-        let rows: Vec<Value> = stream::iter(lookups).buffer_unordered(LOOKUPS_AT_ONCE).try_collect().await?;
+        let lookups = search
+            .open
+            .clone()
+            .into_iter()
+            .map(|text| async move { self.consumer(path, &text).await });
+        let rows: Vec<Value> = stream::iter(lookups)
+            .buffer_unordered(LOOKUPS_AT_ONCE)
+            .try_collect()
+            .await?;
         rows.iter().for_each(|row| search.offer(row));
 
         // In a path, Kong takes a username that looks like an id for an id.
@@ -77,8 +106,14 @@ impl AdminApi {
         {
             return Ok(row);
         }
-        let custom_id = text.strip_prefix(CUSTOM_ID).filter(|id| !id.is_empty()).unwrap_or(text);
-        Ok(self.json(&format!("{path}?custom_id={}", encoded(custom_id))).await?["data"][0].clone())
+        let custom_id = text
+            .strip_prefix(CUSTOM_ID)
+            .filter(|id| !id.is_empty())
+            .unwrap_or(text);
+        Ok(self
+            .json(&format!("{path}?custom_id={}", encoded(custom_id)))
+            .await?["data"][0]
+            .clone())
     }
 }
 

@@ -20,20 +20,37 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    pub fn new(token_file: Option<PathBuf>, cert_file: Option<PathBuf>, key_file: Option<PathBuf>) -> Self {
-        let certificate =
-            cert_file.zip(key_file).map(|(cert_file, key_file)| ClientCertificate { cert_file, key_file });
-        Self { token_file, certificate }
+    pub fn new(
+        token_file: Option<PathBuf>,
+        cert_file: Option<PathBuf>,
+        key_file: Option<PathBuf>,
+    ) -> Self {
+        let certificate = cert_file
+            .zip(key_file)
+            .map(|(cert_file, key_file)| ClientCertificate {
+                cert_file,
+                key_file,
+            });
+        Self {
+            token_file,
+            certificate,
+        }
     }
 
     pub(super) fn token(&self) -> Result<Option<HeaderValue>, Failure> {
-        let Some(path) = &self.token_file else { return Ok(None) };
+        let Some(path) = &self.token_file else {
+            return Ok(None);
+        };
         let unusable = |why: &dyn std::fmt::Display| {
-            Failure::new(Code::ADMIN_TOKEN_UNREADABLE, format!("{}: {why}", path.display()))
+            Failure::new(
+                Code::ADMIN_TOKEN_UNREADABLE,
+                format!("{}: {why}", path.display()),
+            )
         };
 
         let text = guarded::read_to_string(path).map_err(|e| unusable(&e))?;
-        let mut value = HeaderValue::from_str(text.trim()).map_err(|_| unusable(&"not a valid token"))?;
+        let mut value =
+            HeaderValue::from_str(text.trim()).map_err(|_| unusable(&"not a valid token"))?;
         value.set_sensitive(true);
         Ok(Some(value))
     }
@@ -47,7 +64,10 @@ impl Credentials {
         }
 
         let message = match &self.certificate {
-            Some(own) => format!("{url} rejects the client certificate {}", own.cert_file.display()),
+            Some(own) => format!(
+                "{url} rejects the client certificate {}",
+                own.cert_file.display()
+            ),
             None => format!(
                 "{url} requires a client certificate; the agent takes it from kong.admin_cert_file and kong.admin_key_file"
             ),
@@ -62,8 +82,11 @@ impl AdminApi {
     /// # Errors
     /// `ADMIN_API_UNTRUSTED`, `ADMIN_API_REFUSED`, `CERTIFICATE_INVALID`.
     pub async fn check_certificates(&self) -> Result<(), Failure> {
-        const CODES: [Code; 3] =
-            [Code::ADMIN_API_UNTRUSTED, Code::ADMIN_API_REFUSED, Code::CERTIFICATE_INVALID];
+        const CODES: [Code; 3] = [
+            Code::ADMIN_API_UNTRUSTED,
+            Code::ADMIN_API_REFUSED,
+            Code::CERTIFICATE_INVALID,
+        ];
         if !self.endpoint.is_encrypted() {
             return Ok(());
         }

@@ -80,7 +80,10 @@ impl LastOutage {
     fn ongoing_or(&self, still_counts: impl Fn(Instant, Loss) -> bool) -> Option<Failure> {
         let last = self.0.lock();
         let outage = last.as_ref()?;
-        outage.ended_at.is_none_or(|at| still_counts(at, outage.loss)).then(|| outage.failure.clone())
+        outage
+            .ended_at
+            .is_none_or(|at| still_counts(at, outage.loss))
+            .then(|| outage.failure.clone())
     }
 }
 
@@ -97,19 +100,33 @@ impl Database {
             return None;
         }
         let address = match (armed.database(), armed.get("pg_host")) {
-            ("postgres", Some(host)) => Some(format!("{host}:{}", armed.get("pg_port").unwrap_or("5432"))),
+            ("postgres", Some(host)) => {
+                Some(format!("{host}:{}", armed.get("pg_port").unwrap_or("5432")))
+            }
             _ => None,
         };
-        Some(Self { address, last_outage: LastOutage::default() })
+        Some(Self {
+            address,
+            last_outage: LastOutage::default(),
+        })
     }
 
     /// The failure is the same on all nodes of the database, so that they have one problem.
     pub fn record(&self, loss: Loss) -> Failure {
-        let name =
-            self.address.as_ref().map(|address| format!(", Postgres at {address}")).unwrap_or_default();
-        let failure =
-            Failure::new(Code::DATABASE_UNREACHABLE, format!("Kong cannot reach its database{name}"));
-        *self.last_outage.0.lock() = Some(Outage { failure: failure.clone(), loss, ended_at: None });
+        let name = self
+            .address
+            .as_ref()
+            .map(|address| format!(", Postgres at {address}"))
+            .unwrap_or_default();
+        let failure = Failure::new(
+            Code::DATABASE_UNREACHABLE,
+            format!("Kong cannot reach its database{name}"),
+        );
+        *self.last_outage.0.lock() = Some(Outage {
+            failure: failure.clone(),
+            loss,
+            ended_at: None,
+        });
         failure
     }
 }
@@ -129,7 +146,9 @@ impl AdminApi {
     /// # Errors
     /// `DATABASE_UNREACHABLE`; the others of [`Self::root`] if Kong does not tell.
     pub async fn check_database(&self) -> Result<(), Failure> {
-        let Some(database) = &self.database else { return Ok(()) };
+        let Some(database) = &self.database else {
+            return Ok(());
+        };
         // Both only read, so they can be dropped.
         tokio::select! {
             biased;
@@ -147,7 +166,10 @@ impl AdminApi {
             stream.write_all(&GREETING).await?;
             stream.read_u8().await
         };
-        timeout(GREETING_LIMIT, greeting).await.is_err().then(|| database.record(Loss::Hangs))
+        timeout(GREETING_LIMIT, greeting)
+            .await
+            .is_err()
+            .then(|| database.record(Loss::Hangs))
     }
 
     /// Awaits the answer to a request, and names the database if it is why Kong fails.
@@ -156,7 +178,9 @@ impl AdminApi {
         method: &Method,
         answering: impl Future<Output = Result<(StatusCode, Vec<u8>), Failure>>,
     ) -> Result<(StatusCode, Vec<u8>), Failure> {
-        let Some(database) = &self.database else { return answering.await };
+        let Some(database) = &self.database else {
+            return answering.await;
+        };
         let asked_at = Instant::now();
         let hang = async {
             // A connection from Kong's pool passes its check, even if it hangs. Each check uses one up.

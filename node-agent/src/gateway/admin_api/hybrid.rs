@@ -45,7 +45,9 @@ impl AdminApi {
         if matches!(status, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
             return Ok(Vec::new());
         }
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
         let mut found = Vec::new();
         self.each_row(PATH, |id, row| {
             let text = |key: &str| plain(row.get(key).and_then(Value::as_str).unwrap_or_default());
@@ -53,9 +55,11 @@ impl AdminApi {
                 id: id.to_owned(),
                 name: format!("{} ({})", text("hostname"), text("ip")),
                 config_hash: text("config_hash"),
-                silent_for: now
-                    .saturating_sub(Duration::from_secs(row["last_seen"].as_u64().unwrap_or_default())),
-                incompatible: Some(text("sync_status")).filter(|status| status.ends_with("_incompatible")),
+                silent_for: now.saturating_sub(Duration::from_secs(
+                    row["last_seen"].as_u64().unwrap_or_default(),
+                )),
+                incompatible: Some(text("sync_status"))
+                    .filter(|status| status.ends_with("_incompatible")),
             });
         })
         .await?;
@@ -75,8 +79,9 @@ impl AdminApi {
                     continue;
                 }
                 self.each_row(&format!("{}/{kind}", prefix(&workspace)), |id, row| {
-                    let mut parents =
-                        ["service", "route"].into_iter().filter_map(|kind| row[kind]["id"].as_str());
+                    let mut parents = ["service", "route"]
+                        .into_iter()
+                        .filter_map(|kind| row[kind]["id"].as_str());
                     if row["enabled"] == false || parents.any(|parent| left_out.contains(parent)) {
                         left_out.insert(id.to_owned());
                     } else if kind == "plugins" {
@@ -88,7 +93,12 @@ impl AdminApi {
                 .await?;
             }
         }
-        Ok(hex::encode(hashes.iter().fold(Sha256::new(), Sha256::chain_update).finalize()))
+        Ok(hex::encode(
+            hashes
+                .iter()
+                .fold(Sha256::new(), Sha256::chain_update)
+                .finalize(),
+        ))
     }
 
     /// `None`: Kong has no such entity.

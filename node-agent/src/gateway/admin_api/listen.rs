@@ -29,18 +29,31 @@ impl Server {
     /// The files of its certificates. Kong writes generated ones and those given as content into its prefix.
     /// `.kong_env` has their paths, but keeps a vault reference as it is.
     fn certificates<'a>(self, setting: impl Fn(&str) -> Option<&'a str>) -> Vec<PathBuf> {
-        let (name, prefix) = (self.as_str(), Path::new(setting("prefix").unwrap_or_default()));
+        let (name, prefix) = (
+            self.as_str(),
+            Path::new(setting("prefix").unwrap_or_default()),
+        );
         let listed = match self {
             Self::Proxy => setting("ssl_cert"),
             Self::Admin | Self::Status => setting(&format!("{name}_ssl_cert")),
         };
 
-        let items = listed.into_iter().flat_map(|list| list.split(',')).map(str::trim);
+        let items = listed
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            .map(str::trim);
         let files = items.zip(1..).map(|(item, number)| {
-            if item.starts_with("{vault://") { format!("ssl/{name}-{number}.crt") } else { item.to_owned() }
+            if item.starts_with("{vault://") {
+                format!("ssl/{name}-{number}.crt")
+            } else {
+                item.to_owned()
+            }
         });
         let injected = setting(&format!("nginx_{name}_ssl_certificate")).map(str::to_owned);
-        files.chain(injected).map(|file| prefix.join(file)).collect()
+        files
+            .chain(injected)
+            .map(|file| prefix.join(file))
+            .collect()
     }
 }
 
@@ -57,15 +70,26 @@ pub enum Listener {
 impl Listener {
     /// Chooses from a list like `127.0.0.1:8001 reuseport, 127.0.0.1:8444 http2 ssl`. `setting` reads `.kong_env`.
     pub fn of<'a>(server: Server, setting: impl Fn(&str) -> Option<&'a str>) -> Self {
-        let list = setting(&format!("{server}_listen")).unwrap_or_default().trim();
+        let list = setting(&format!("{server}_listen"))
+            .unwrap_or_default()
+            .trim();
         if list.is_empty() || list == "off" {
             return Self::Off;
         }
 
-        match list.split(',').filter_map(parse).min_by_key(|(protocol, _)| *protocol) {
+        match list
+            .split(',')
+            .filter_map(parse)
+            .min_by_key(|(protocol, _)| *protocol)
+        {
             Some((protocol, address)) => {
-                let certificates = (protocol == Protocol::Tls).then(|| server.certificates(setting));
-                Self::Open(Endpoint { address, certificates, server_name: None })
+                let certificates =
+                    (protocol == Protocol::Tls).then(|| server.certificates(setting));
+                Self::Open(Endpoint {
+                    address,
+                    certificates,
+                    server_name: None,
+                })
             }
             None => Self::Unusable,
         }
@@ -121,7 +145,11 @@ pub struct Endpoint {
 
 impl Endpoint {
     pub fn plain(address: SocketAddr) -> Self {
-        Self { address, certificates: None, server_name: None }
+        Self {
+            address,
+            certificates: None,
+            server_name: None,
+        }
     }
 
     pub fn is_encrypted(&self) -> bool {
@@ -132,8 +160,13 @@ impl Endpoint {
     /// chooses among its certificate entities, which the agent does not know, so the client accepts any certificate.
     #[must_use]
     pub fn for_host(self, host: &str) -> Self {
-        let url = Url::parse(&format!("https://{host}")).ok().filter(|_| self.is_encrypted());
-        Self { server_name: url.as_ref().and_then(Url::domain).map(str::to_owned), ..self }
+        let url = Url::parse(&format!("https://{host}"))
+            .ok()
+            .filter(|_| self.is_encrypted());
+        Self {
+            server_name: url.as_ref().and_then(Url::domain).map(str::to_owned),
+            ..self
+        }
     }
 
     /// Scheme, host and port, without a trailing slash. Only for [`Self::client`].
@@ -150,16 +183,28 @@ impl Endpoint {
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID` if `own` cannot be used.
-    pub fn client(&self, limit: Duration, own: Option<&ClientCertificate>) -> Result<Client, Failure> {
-        let mut builder = http::direct().pool_max_idle_per_host(0).timeout(limit).redirect(Policy::none());
+    pub fn client(
+        &self,
+        limit: Duration,
+        own: Option<&ClientCertificate>,
+    ) -> Result<Client, Failure> {
+        let mut builder = http::direct()
+            .pool_max_idle_per_host(0)
+            .timeout(limit)
+            .redirect(Policy::none());
         if let Some(name) = &self.server_name {
             builder = builder.resolve(name, self.address);
         }
         if self.is_encrypted() {
-            let files = self.certificates.as_deref().filter(|_| self.server_name.is_none());
+            let files = self
+                .certificates
+                .as_deref()
+                .filter(|_| self.server_name.is_none());
             builder = builder.tls_backend_preconfigured(tls::config(self.address, files, own)?);
         }
-        builder.build().map_err(|e| Failure::new(Code::INTERNAL, http::reason(&e)))
+        builder
+            .build()
+            .map_err(|e| Failure::new(Code::INTERNAL, http::reason(&e)))
     }
 
     /// Explains a request that failed because of the listener's certificate.
@@ -173,29 +218,48 @@ mod tests {
     use super::*;
 
     fn listener(server: Server, settings: &[(&str, &str)]) -> Listener {
-        Listener::of(server, |key| settings.iter().find(|(k, _)| *k == key).map(|(_, value)| *value))
+        Listener::of(server, |key| {
+            settings
+                .iter()
+                .find(|(k, _)| *k == key)
+                .map(|(_, value)| *value)
+        })
     }
 
     #[test]
     fn a_plain_listener_is_preferred_to_one_with_tls() {
         let admin = |list| listener(Server::Admin, &[("admin_listen", list)]);
         for (list, url) in [
-            ("127.0.0.1:8001 reuseport backlog=16384, 127.0.0.1:8002", "http://127.0.0.1:8001"),
+            (
+                "127.0.0.1:8001 reuseport backlog=16384, 127.0.0.1:8002",
+                "http://127.0.0.1:8001",
+            ),
             ("0.0.0.0:8444 ssl, 0.0.0.0:8001", "http://127.0.0.1:8001"),
             ("localhost:8444 http2 ssl", "https://127.0.0.1:8444"),
             ("[::]:8001 http2, [::]:8444 ssl", "https://[::1]:8444"),
-            ("0.0.0.0:8001 proxy_protocol, 0.0.0.0:8444 ssl", "https://127.0.0.1:8444"),
+            (
+                "0.0.0.0:8001 proxy_protocol, 0.0.0.0:8444 ssl",
+                "https://127.0.0.1:8444",
+            ),
         ] {
             assert_eq!(admin(list).endpoint().unwrap().url(), url, "{list}");
         }
         assert_eq!(admin("unix:/x/admin.sock"), Listener::Unusable);
-        assert_eq!((admin("off"), listener(Server::Status, &[])), (Listener::Off, Listener::Off));
+        assert_eq!(
+            (admin("off"), listener(Server::Status, &[])),
+            (Listener::Off, Listener::Off)
+        );
     }
 
     #[test]
     fn a_host_changes_neither_address_nor_port() {
-        let proxy = listener(Server::Proxy, &[("proxy_listen", "0.0.0.0:8443 ssl")]).endpoint().unwrap();
-        assert_eq!(proxy.clone().for_host("API.example:99").url(), "https://api.example:8443");
+        let proxy = listener(Server::Proxy, &[("proxy_listen", "0.0.0.0:8443 ssl")])
+            .endpoint()
+            .unwrap();
+        assert_eq!(
+            proxy.clone().for_host("API.example:99").url(),
+            "https://api.example:8443"
+        );
         for host in ["", "192.0.2.1", "0xc0000201", "[2001:db8::1]:99"] {
             assert_eq!(proxy.clone().for_host(host), proxy, "{host}");
         }
@@ -211,8 +275,20 @@ mod tests {
             ("admin_ssl_cert", "/admin.crt"),
             ("nginx_admin_ssl_certificate", "more.crt"),
         ];
-        let files = |server| listener(server, &settings).endpoint().unwrap().certificates.unwrap();
-        assert_eq!(files(Server::Proxy), ["/rsa.crt", "/p/ssl/proxy-2.crt"].map(PathBuf::from));
-        assert_eq!(files(Server::Admin), ["/admin.crt", "/p/more.crt"].map(PathBuf::from));
+        let files = |server| {
+            listener(server, &settings)
+                .endpoint()
+                .unwrap()
+                .certificates
+                .unwrap()
+        };
+        assert_eq!(
+            files(Server::Proxy),
+            ["/rsa.crt", "/p/ssl/proxy-2.crt"].map(PathBuf::from)
+        );
+        assert_eq!(
+            files(Server::Admin),
+            ["/admin.crt", "/p/more.crt"].map(PathBuf::from)
+        );
     }
 }

@@ -41,7 +41,9 @@ impl AdminApi {
 
     /// Whether a worker answers at all. The path does not exist, so Kong needs no database for it.
     pub async fn is_answering(&self) -> bool {
-        self.answer_to(Method::GET, "/status/none", None).await.is_ok()
+        self.answer_to(Method::GET, "/status/none", None)
+            .await
+            .is_ok()
     }
 
     /// Requests that Kong answered since its start; `None` when it does not count them by status code.

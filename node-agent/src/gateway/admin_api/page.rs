@@ -24,11 +24,16 @@ impl Page<'_> {
         let rows: Vec<&RawValue> = match serde_json::from_str(text) {
             Ok(rows) => rows,
             // A Kong with LuaRocks' cjson in place of OpenResty's writes an empty list as `{}`.
-            Err(_) if serde_json::from_str::<Map<_, _>>(text).is_ok_and(|fields| fields.is_empty()) => {
+            Err(_)
+                if serde_json::from_str::<Map<_, _>>(text)
+                    .is_ok_and(|fields| fields.is_empty()) =>
+            {
                 Vec::new()
             }
             Err(_) => return Err(bad(&format!("a page of {path} has no data"))),
         };
-        Ok(rows.into_iter().map(|row| serde_json::from_str(row.get()).unwrap_or_default()))
+        Ok(rows
+            .into_iter()
+            .map(|row| serde_json::from_str(row.get()).unwrap_or_default()))
     }
 }

@@ -44,19 +44,25 @@ impl Scrape {
         if self.skipped {
             return;
         }
-        self.line.extend_from_slice(&bytes[..bytes.len().min(MAX_LINE + 1 - self.line.len())]);
+        self.line
+            .extend_from_slice(&bytes[..bytes.len().min(MAX_LINE + 1 - self.line.len())]);
         let begins = |counter: &[u8]| {
             let known = self.line.len().min(counter.len());
             self.line[..known] == counter[..known]
         };
-        self.skipped =
-            self.line.len() > MAX_LINE || ![COUNTERS[0], COUNTERS[1], ALWAYS].into_iter().any(begins);
+        self.skipped = self.line.len() > MAX_LINE
+            || ![COUNTERS[0], COUNTERS[1], ALWAYS].into_iter().any(begins);
     }
 
     fn end_line(&mut self) {
         self.answers |= !self.skipped && self.line.starts_with(ALWAYS);
-        if let Some((code, count)) = Some(&self.line).filter(|_| !self.skipped).and_then(|l| counter(l)) {
-            self.counted.get_or_insert_default().add_answers(code.unwrap_or_default(), count);
+        if let Some((code, count)) = Some(&self.line)
+            .filter(|_| !self.skipped)
+            .and_then(|l| counter(l))
+        {
+            self.counted
+                .get_or_insert_default()
+                .add_answers(code.unwrap_or_default(), count);
         }
         self.line.clear();
         self.skipped = false;
@@ -65,7 +71,9 @@ impl Scrape {
 
 /// The first digit of the status code, and the counter's value.
 fn counter(line: &[u8]) -> Option<(Option<u8>, u64)> {
-    let start = COUNTERS.into_iter().find_map(|name| line.strip_prefix(name))?;
+    let start = COUNTERS
+        .into_iter()
+        .find_map(|name| line.strip_prefix(name))?;
     let (mut rest, mut code) = (start, None);
     loop {
         rest = match rest {
@@ -77,7 +85,9 @@ fn counter(line: &[u8]) -> Option<(Option<u8>, u64)> {
             continue;
         }
         let at = rest.iter().position(|b| *b == b'=')?;
-        let (name, [b'=', b'"', after @ ..]) = rest.split_at(at) else { return None };
+        let (name, [b'=', b'"', after @ ..]) = rest.split_at(at) else {
+            return None;
+        };
         if name == b"code" {
             code = after.first().copied();
         }

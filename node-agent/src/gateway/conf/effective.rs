@@ -28,7 +28,11 @@ use crate::gateway::process::{ProcessId, supervised};
 use crate::gateway::scratch::Scratch;
 
 /// Settings that `kong start` of older versions, such as 2.8 and 3.4, overwrites with its `--db-timeout`.
-const SET_BY_START: [&str; 3] = ["pg_timeout", "cassandra_timeout", "cassandra_schema_consensus_timeout"];
+const SET_BY_START: [&str; 3] = [
+    "pg_timeout",
+    "cassandra_timeout",
+    "cassandra_schema_consensus_timeout",
+];
 
 /// Environment of Kong's commands beyond PATH and HOME.
 pub type Environment = BTreeMap<String, String>;
@@ -69,8 +73,15 @@ impl EnvironmentCache {
     /// Compares the inferred settings with the visible variables of Kong's start environment.
     pub fn compare(&self, started: &Variables) {
         let mut known = self.known.lock();
-        let seen = known.keys.iter().any(|key| started.contains_key(&variable(key)));
-        known.hidden = !seen && known.keys.iter().any(|key| !SET_BY_START.contains(&key.as_str()));
+        let seen = known
+            .keys
+            .iter()
+            .any(|key| started.contains_key(&variable(key)));
+        known.hidden = !seen
+            && known
+                .keys
+                .iter()
+                .any(|key| !SET_BY_START.contains(&key.as_str()));
     }
 
     /// Whether Kong is started with variables that the agent cannot see. KONG_PLUGINS may be one of them.
@@ -98,7 +109,10 @@ impl EnvironmentCache {
         let conf = NodeConf::parse(text, armed.dialect.grammar)?;
         let fingerprint = fingerprint(&conf, armed, renderer.cli);
 
-        if let Some(key) = armed.secret_from_environment().filter(|_| !supervised::is_supervised()) {
+        if let Some(key) = armed
+            .secret_from_environment()
+            .filter(|_| !supervised::is_supervised())
+        {
             let message = format!(
                 "{key} refers to an environment variable that only Kong's supervisor has, so a reload by the agent would lose its value; \
                  reload Kong through the supervisor, or keep the value in kong.conf or another vault"
@@ -110,7 +124,10 @@ impl EnvironmentCache {
         let mut keys = {
             let mut known = self.known.lock();
             if known.master != master {
-                *known = InferredEnvironment { master, ..InferredEnvironment::default() };
+                *known = InferredEnvironment {
+                    master,
+                    ..InferredEnvironment::default()
+                };
             }
             if known.fingerprint == Some(fingerprint) {
                 return Ok(armed.as_environment(&known.keys));
@@ -118,7 +135,8 @@ impl EnvironmentCache {
             &known.keys - renderer.ours
         };
 
-        let compare = async |environment: &Environment| renderer.render(text, environment, armed).await;
+        let compare =
+            async |environment: &Environment| renderer.render(text, environment, armed).await;
         let (mut left, mut rendered) = compare(&armed.as_environment(&keys)).await?;
         if !left.is_empty() {
             if !keys.is_empty() {
@@ -141,7 +159,10 @@ impl EnvironmentCache {
         let mut known = self.known.lock();
         known.overridden = keys
             .iter()
-            .filter(|k| conf.get(k).is_some_and(|v| Some(v.as_str()) != armed.get(k)))
+            .filter(|k| {
+                conf.get(k)
+                    .is_some_and(|v| Some(v.as_str()) != armed.get(k))
+            })
             .cloned()
             .collect();
         known.keys = keys;
@@ -184,14 +205,23 @@ impl Renderer<'_> {
         environment: &Environment,
         armed: &KongEnv,
     ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
-        let Self { cli, prefix, limit, ours } = *self;
+        let Self {
+            cli,
+            prefix,
+            limit,
+            ours,
+        } = *self;
         let scratch = Scratch::for_nginx(prefix, cli)?;
         let there = scratch.prefix();
-        let ended = scratch.run(cli, &["prepare"], text, environment, limit).await?;
+        let ended = scratch
+            .run(cli, &["prepare"], text, environment, limit)
+            .await?;
         if !ended.succeeded() {
             return Err(Failure::new(
                 Code::CONF_REFUSED,
-                ended.quoted().replace(&*there.to_string_lossy(), &prefix.to_string_lossy()),
+                ended
+                    .quoted()
+                    .replace(&*there.to_string_lossy(), &prefix.to_string_lossy()),
             ));
         }
         let here = armed.get("prefix").map_or(prefix, Path::new);
@@ -200,7 +230,10 @@ impl Renderer<'_> {
         differences.retain(|key| !ours.contains(key));
         // `LUA_PATH` shows only in nginx's configuration. Entries that Kong's command itself adds are in both.
         let brought = kong_env::stray_lua_path(&there, rendered.lua_path());
-        if kong_env::stray_lua_path(prefix, armed.lua_path()).iter().any(|entry| !brought.contains(entry)) {
+        if kong_env::stray_lua_path(prefix, armed.lua_path())
+            .iter()
+            .any(|entry| !brought.contains(entry))
+        {
             differences.insert("LUA_PATH (environment)".into());
         }
 
@@ -229,9 +262,20 @@ pub fn check_directives(
     let expanded = |names: Vec<String>| armed.dialect.expanded(&names);
     let running = expanded(armed.plugins()?);
     let written = expanded(conf.conf.plugins()?);
-    let lost: Vec<&String> = running.difference(&written).filter(|name| !ours.contains(*name)).collect();
-    let gained: Vec<&String> = written.difference(&running).filter(|name| !ours.contains(*name)).collect();
-    let names = |list: &[&String]| list.iter().map(|n| n.as_str()).collect::<Vec<_>>().join(", ");
+    let lost: Vec<&String> = running
+        .difference(&written)
+        .filter(|name| !ours.contains(*name))
+        .collect();
+    let gained: Vec<&String> = written
+        .difference(&running)
+        .filter(|name| !ours.contains(*name))
+        .collect();
+    let names = |list: &[&String]| {
+        list.iter()
+            .map(|n| n.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
 
     if !lost.is_empty() && younger {
         let message = format!(
@@ -243,7 +287,11 @@ pub fn check_directives(
 
     // A newer file may list more plugins, because the next reload loads them.
     if !lost.is_empty() || (!gained.is_empty() && !younger) {
-        let (what, list) = if lost.is_empty() { ("lacks", names(&gained)) } else { ("has", names(&lost)) };
+        let (what, list) = if lost.is_empty() {
+            ("lacks", names(&gained))
+        } else {
+            ("has", names(&lost))
+        };
         let message = format!(
             "the running Kong {what} {list}, unlike its kong.conf: KONG_PLUGINS is set in Kong's start environment, so editing the file \
              would have no effect; unset it there"
@@ -275,21 +323,37 @@ pub fn check_directives(
 ///
 /// # Errors
 /// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
-pub fn check_servers(file: &ConfFile, armed: &KongEnv, wanted: &WantedPlugins) -> Result<(), Failure> {
-    let (Some(written), Some(running)) = (file.conf.as_conf(), armed.conf.as_conf()) else { return Ok(()) };
+pub fn check_servers(
+    file: &ConfFile,
+    armed: &KongEnv,
+    wanted: &WantedPlugins,
+) -> Result<(), Failure> {
+    let (Some(written), Some(running)) = (file.conf.as_conf(), armed.conf.as_conf()) else {
+        return Ok(());
+    };
     let only_in = |one: &KongConf, other: &KongConf| {
-        let known: BTreeSet<_> =
-            other.servers().into_iter().chain(other.replaced_servers().into_values()).collect();
-        one.servers().into_iter().find(|server| !servers::is_own(server) && !known.contains(server))
+        let known: BTreeSet<_> = other
+            .servers()
+            .into_iter()
+            .chain(other.replaced_servers().into_values())
+            .collect();
+        one.servers()
+            .into_iter()
+            .find(|server| !servers::is_own(server) && !known.contains(server))
     };
     let is_edited = wanted.in_go().next().is_some() || !written.own_servers().is_empty();
-    let Some(server) = only_in(running, written).or_else(|| only_in(written, running)).filter(|_| is_edited)
+    let Some(server) = only_in(running, written)
+        .or_else(|| only_in(written, running))
+        .filter(|_| is_edited)
     else {
         return Ok(());
     };
 
     let (code, why) = if file.modified > armed.modified {
-        (Code::EFFECTIVE_CONFIG_DIFFERS, "the file was edited after Kong last read it; reload Kong by hand")
+        (
+            Code::EFFECTIVE_CONFIG_DIFFERS,
+            "the file was edited after Kong last read it; reload Kong by hand",
+        )
     } else {
         (
             Code::ENV_OVERRIDES_CONF,
@@ -310,12 +374,24 @@ pub fn check_servers(file: &ConfFile, armed: &KongEnv, wanted: &WantedPlugins) -
 ///
 /// # Errors
 /// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
-pub fn check_nginx(conf: &ConfFile, armed: &KongEnv, ours: &BTreeSet<NginxSetting>) -> Result<(), Failure> {
-    let keys: BTreeSet<&str> = ours.iter().filter(|s| s.is_repeatable()).map(|s| s.key.as_str()).collect();
+pub fn check_nginx(
+    conf: &ConfFile,
+    armed: &KongEnv,
+    ours: &BTreeSet<NginxSetting>,
+) -> Result<(), Failure> {
+    let keys: BTreeSet<&str> = ours
+        .iter()
+        .filter(|s| s.is_repeatable())
+        .map(|s| s.key.as_str())
+        .collect();
     let explained = &conf.conf.users_nginx() | ours;
     let running = armed.conf.nginx();
-    let foreign = running.iter().find(|s| keys.contains(s.key.as_str()) && !explained.contains(*s));
-    let Some(setting) = foreign else { return Ok(()) };
+    let foreign = running
+        .iter()
+        .find(|s| keys.contains(s.key.as_str()) && !explained.contains(*s));
+    let Some(setting) = foreign else {
+        return Ok(());
+    };
     let key = &setting.key;
     let (code, why) = if conf.modified > armed.modified {
         (
@@ -324,9 +400,15 @@ pub fn check_nginx(conf: &ConfFile, armed: &KongEnv, ours: &BTreeSet<NginxSettin
         )
     } else {
         let variable = variable(key);
-        (Code::ENV_OVERRIDES_CONF, format!("{variable} is set in Kong's start environment; unset it there"))
+        (
+            Code::ENV_OVERRIDES_CONF,
+            format!("{variable} is set in Kong's start environment; unset it there"),
+        )
     };
-    Err(Failure::new(code, format!("the running Kong has `{setting}`, which is not in kong.conf: {why}")))
+    Err(Failure::new(
+        code,
+        format!("the running Kong has `{setting}`, which is not in kong.conf: {why}"),
+    ))
 }
 
 #[cfg(test)]

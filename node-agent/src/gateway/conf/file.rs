@@ -61,8 +61,13 @@ impl ConfFile {
         let place = Place::of(path).map_err(|e| trouble(path, &e))?;
         let metadata = place.metadata().map_err(|e| trouble(path, &e))?;
         if !metadata.is_file() {
-            let what = if metadata.is_dir() { "a directory" } else { "not a regular file" };
-            let message = format!("{shown} is {what}; name the kong.conf that this node was started with");
+            let what = if metadata.is_dir() {
+                "a directory"
+            } else {
+                "not a regular file"
+            };
+            let message =
+                format!("{shown} is {what}; name the kong.conf that this node was started with");
             return Err(Failure::new(Code::CONF_NOT_A_FILE, message));
         }
         if metadata.len() > MAX_BYTES as u64 {
@@ -71,7 +76,9 @@ impl ConfFile {
         let mut text = Vec::new();
         let file = place.open().map_err(|e| trouble(path, &e))?;
         let metadata = file.metadata().map_err(|e| trouble(path, &e))?;
-        file.take(MAX_BYTES as u64 + 1).read_to_end(&mut text).map_err(|e| trouble(path, &e))?;
+        file.take(MAX_BYTES as u64 + 1)
+            .read_to_end(&mut text)
+            .map_err(|e| trouble(path, &e))?;
         if text.is_empty() {
             let message = format!(
                 "{shown} is empty, as after an interrupted write; restore it (a comment is enough for a node without settings)"
@@ -92,7 +99,8 @@ impl ConfFile {
 
     /// Whether its name or its settings show that it is a kong.conf. Almost any text parses as one.
     pub fn is_clearly_kongs(&self) -> bool {
-        self.target.ends_with("kong.conf") || TYPICAL_KEYS.iter().any(|key| self.conf.get(key).is_some())
+        self.target.ends_with("kong.conf")
+            || TYPICAL_KEYS.iter().any(|key| self.conf.get(key).is_some())
     }
 
     pub fn place(&self) -> Option<&Place> {
@@ -104,9 +112,13 @@ impl ConfFile {
     /// # Errors
     /// `CONF_UNREADABLE`.
     pub fn check_open_to(&self, kong: impl FnOnce() -> Arc<Identity>) -> Result<(), Failure> {
-        let exposed =
-            self.origin.as_ref().filter(|(place, _)| place.exposure().is_some() || place.has_foreign_link());
-        let Some((place, metadata)) = exposed else { return Ok(()) };
+        let exposed = self
+            .origin
+            .as_ref()
+            .filter(|(place, _)| place.exposure().is_some() || place.has_foreign_link());
+        let Some((place, metadata)) = exposed else {
+            return Ok(());
+        };
         let kong = kong();
         // The boot gate must edit a file that only root reads, even if it cannot test it.
         if kong.source == Source::Guess && !place.has_foreign_link() {
@@ -126,7 +138,8 @@ impl ConfFile {
     /// Also `CONF_UTF16` and `CONF_IS_NGINX`.
     pub fn read_named(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let file = Self::read(path, grammar)?;
-        file.is_other().map_or(Ok(file), |kind| Err(kind.error(path)))
+        file.is_other()
+            .map_or(Ok(file), |kind| Err(kind.error(path)))
     }
 
     /// The kind of the file, if it is not a kong.conf.
@@ -163,15 +176,26 @@ impl ConfFile {
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub fn backup(&self, backups: &Path) -> io::Result<Option<PathBuf>> {
         durable::make_directories(backups)?;
-        let mut kept: Vec<PathBuf> =
-            fs::read_dir(backups)?.filter_map(|e| e.ok().map(|e| e.path())).collect();
+        let mut kept: Vec<PathBuf> = fs::read_dir(backups)?
+            .filter_map(|e| e.ok().map(|e| e.path()))
+            .collect();
         kept.sort();
-        if kept.last().and_then(|newest| guarded::read(newest).ok()).as_ref() == Some(&self.text) {
+        if kept
+            .last()
+            .and_then(|newest| guarded::read(newest).ok())
+            .as_ref()
+            == Some(&self.text)
+        {
             return Ok(None);
         }
         let surplus = (kept.len() + 1).saturating_sub(BACKUPS);
-        kept.iter().take(surplus).for_each(|old| drop(guarded::remove_file(old)));
-        let stamp = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
+        kept.iter()
+            .take(surplus)
+            .for_each(|old| drop(guarded::remove_file(old)));
+        let stamp = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis();
         Ok(Some(backups.join(format!("kong.conf.{stamp:015}"))))
     }
 
@@ -181,7 +205,9 @@ impl ConfFile {
     /// As [`Self::replace`].
     pub fn replace_keeping(&self, text: &[u8], backups: &Path) -> Result<(), Failure> {
         let copy = self.backup(backups).map_err(|e| self.not_written(&e))?;
-        let kept = copy.map_or(Ok(()), |copy| durable::replace("conf.backup", &copy, &self.text));
+        let kept = copy.map_or(Ok(()), |copy| {
+            durable::replace("conf.backup", &copy, &self.text)
+        });
         kept.map_err(|e| self.not_written(&e))?;
         self.replace(text)
     }
@@ -208,7 +234,9 @@ impl ConfFile {
             durable::sync_directory(&place.pinned_directory())?;
             pass(STEP, "done")
         };
-        let written = self.write_beside(&temporary, text).and_then(|()| self.unchanged(&place));
+        let written = self
+            .write_beside(&temporary, text)
+            .and_then(|()| self.unchanged(&place));
         let done = written.and_then(|()| renamed().map_err(|e| self.not_written(&e)));
 
         if done.is_err() {
@@ -221,12 +249,19 @@ impl ConfFile {
     fn place_to_write(&self) -> Result<Place, Failure> {
         let Some(place) = self.place() else {
             tracing::info!(path = %self.target.display(), "created, because this node had no kong.conf");
-            let made = self.target.parent().map_or(Ok(()), durable::make_directories);
-            return made.and_then(|()| Place::to_change(&self.target)).map_err(|e| self.not_written(&e));
+            let made = self
+                .target
+                .parent()
+                .map_or(Ok(()), durable::make_directories);
+            return made
+                .and_then(|()| Place::to_change(&self.target))
+                .map_err(|e| self.not_written(&e));
         };
         // Kong's package gives root's links to Kong's user. That user cannot make another file of root look like a kong.conf.
         if !self.is_clearly_kongs() {
-            place.check_writable().map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
+            place
+                .check_writable()
+                .map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
         }
         Ok(place.clone())
     }
@@ -251,7 +286,8 @@ impl ConfFile {
                 Failure::new(Code::CONF_OWNER, message)
             })?;
         }
-        file.set_permissions(fs::Permissions::from_mode(self.mode)).map_err(failed)?;
+        file.set_permissions(fs::Permissions::from_mode(self.mode))
+            .map_err(failed)?;
         faults::written(temporary);
         pass(STEP, "written").map_err(failed)?;
         durable::sync(&file);
@@ -267,7 +303,10 @@ impl ConfFile {
         if same {
             return Ok(());
         }
-        let message = format!("another program changed {} at the same moment", self.target.display());
+        let message = format!(
+            "another program changed {} at the same moment",
+            self.target.display()
+        );
         Err(Failure::new(Code::CONF_CHANGED, message))
     }
 
@@ -277,16 +316,20 @@ impl ConfFile {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 (Code::DISK_FULL, "make room on its file system")
             }
-            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {
-                (Code::CONF_READ_ONLY, "give the agent write access to it and its directory")
-            }
+            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => (
+                Code::CONF_READ_ONLY,
+                "give the agent write access to it and its directory",
+            ),
             io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => (
                 Code::CONF_NOT_REPLACEABLE,
                 "mount its directory instead of the single file, so that it can be replaced as a whole",
             ),
             _ => (Code::CONF_NOT_WRITTEN, "check its file system"),
         };
-        Failure::new(code, format!("{path} could not be written ({error}); {hint}"))
+        Failure::new(
+            code,
+            format!("{path} could not be written ({error}); {hint}"),
+        )
     }
 }
 

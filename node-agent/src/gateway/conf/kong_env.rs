@@ -70,14 +70,18 @@ impl KongEnv {
                 );
                 Failure::new(Code::NOT_PREPARED, message)
             }
-            _ => {
-                Failure::new(Code::PREFIX_UNREADABLE, format!("{} cannot be read ({error})", path.display()))
-            }
+            _ => Failure::new(
+                Code::PREFIX_UNREADABLE,
+                format!("{} cannot be read ({error})", path.display()),
+            ),
         };
         let metadata = fs::metadata(path).map_err(failed)?;
         // Kong writes no comments after these values, whatever its rules for comments in kong.conf are.
         let grammar = match dialect.grammar {
-            Grammar::Conf(style) => Grammar::Conf(Style { comments: Comments::Unescaped, ..style }),
+            Grammar::Conf(style) => Grammar::Conf(Style {
+                comments: Comments::Unescaped,
+                ..style
+            }),
             Grammar::Yml(key) => Grammar::Yml(key),
         };
         let conf = NodeConf::parse(&guarded::read(path).map_err(failed)?, grammar)?;
@@ -86,7 +90,13 @@ impl KongEnv {
         }
         let modified = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
         let owner = (metadata.uid(), metadata.gid());
-        Ok(Self { values: conf.to_map(), conf, dialect: dialect.clone(), modified, owner })
+        Ok(Self {
+            values: conf.to_map(),
+            conf,
+            dialect: dialect.clone(),
+            modified,
+            owner,
+        })
     }
 
     /// The settings in the node's own file for a Kong before 0.9, under the names of later versions.
@@ -95,7 +105,9 @@ impl KongEnv {
     /// `PREFIX_DIFFERS` when the file names another directory.
     pub fn of(file: &ConfFile, prefix: &Path, dialect: Dialect) -> Result<Self, Failure> {
         let conf = &file.conf;
-        let there = conf.get("nginx_working_dir").unwrap_or_else(|| "/usr/local/kong/".into());
+        let there = conf
+            .get("nginx_working_dir")
+            .unwrap_or_else(|| "/usr/local/kong/".into());
         if !process::is_same(Path::new(&there), prefix) {
             let message = format!(
                 "the file's nginx_working_dir is {there}, but the configured prefix is {}; make them equal",
@@ -104,16 +116,31 @@ impl KongEnv {
             return Err(Failure::new(Code::PREFIX_DIFFERS, message));
         }
         let admin = conf.get("admin_api_listen").unwrap_or_else(|| {
-            format!("0.0.0.0:{}", conf.get("admin_api_port").unwrap_or_else(|| "8001".into()))
+            format!(
+                "0.0.0.0:{}",
+                conf.get("admin_api_port").unwrap_or_else(|| "8001".into())
+            )
         });
         let values = BTreeMap::from([
             ("prefix".to_owned(), there),
             ("admin_listen".to_owned(), admin),
-            ("database".to_owned(), conf.get("database").unwrap_or_else(|| "cassandra".into())),
-            ("lua_package_path".to_owned(), rendered_lua_path(prefix).unwrap_or_default()),
+            (
+                "database".to_owned(),
+                conf.get("database").unwrap_or_else(|| "cassandra".into()),
+            ),
+            (
+                "lua_package_path".to_owned(),
+                rendered_lua_path(prefix).unwrap_or_default(),
+            ),
         ]);
         let owner = fs::metadata(prefix).map_or(file.owner, |m| (m.uid(), m.gid()));
-        Ok(Self { values, conf: conf.clone(), dialect, modified: file.modified, owner })
+        Ok(Self {
+            values,
+            conf: conf.clone(),
+            dialect,
+            modified: file.modified,
+            owner,
+        })
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
@@ -125,7 +152,9 @@ impl KongEnv {
     }
 
     pub fn seconds(&self, key: &str, default: f64) -> f64 {
-        self.get(key).and_then(|v| v.parse().ok()).unwrap_or(default)
+        self.get(key)
+            .and_then(|v| v.parse().ok())
+            .unwrap_or(default)
     }
 
     /// Names in `plugins`, as the next HUP reads them.
@@ -138,13 +167,16 @@ impl KongEnv {
     }
 
     pub fn role(&self) -> KongRole {
-        self.get("role").map_or(KongRole::Traditional, KongRole::parse)
+        self.get("role")
+            .map_or(KongRole::Traditional, KongRole::parse)
     }
 
     /// Where a server answers. A data plane has no Admin API and a control plane no proxy, whatever the settings say.
     pub fn listener(&self, server: Server) -> Listener {
         match (server, self.role()) {
-            (Server::Admin, KongRole::DataPlane) | (Server::Proxy, KongRole::ControlPlane) => Listener::Off,
+            (Server::Admin, KongRole::DataPlane) | (Server::Proxy, KongRole::ControlPlane) => {
+                Listener::Off
+            }
             _ => Listener::of(server, |key| self.get(key)),
         }
     }
@@ -162,8 +194,12 @@ impl KongEnv {
         if self.home() != ConfigHome::Database {
             return String::new();
         }
-        let defaults =
-            [("pg_host", "127.0.0.1"), ("pg_port", "5432"), ("pg_database", "kong"), ("pg_schema", "")];
+        let defaults = [
+            ("pg_host", "127.0.0.1"),
+            ("pg_port", "5432"),
+            ("pg_database", "kong"),
+            ("pg_schema", ""),
+        ];
         let parts = defaults.map(|(key, default)| self.get(key).unwrap_or(default));
         hex::encode(Sha256::digest(parts.join("\n")))
     }
@@ -174,10 +210,18 @@ impl KongEnv {
         if self.role() == KongRole::Traditional {
             return String::new();
         }
-        let key = if self.get("cluster_mtls") == Some("shared") { "cluster_cert" } else { "cluster_ca_cert" };
-        let Some(value) = self.get(key) else { return String::new() };
+        let key = if self.get("cluster_mtls") == Some("shared") {
+            "cluster_cert"
+        } else {
+            "cluster_ca_cert"
+        };
+        let Some(value) = self.get(key) else {
+            return String::new();
+        };
         // Either a file or the certificate itself. Only its hash leaves this function.
-        let text = Rights::own().read(Path::new(value)).unwrap_or_else(|_| value.into());
+        let text = Rights::own()
+            .read(Path::new(value))
+            .unwrap_or_else(|_| value.into());
         hex::encode(Sha256::digest(text.trim_ascii()))
     }
 
@@ -206,7 +250,8 @@ impl KongEnv {
         if self.home() != ConfigHome::Database || self.role() == KongRole::ControlPlane {
             return 0;
         }
-        let seconds = self.seconds("db_update_frequency", 5.0) + self.seconds("db_update_propagation", 0.0);
+        let seconds =
+            self.seconds("db_update_frequency", 5.0) + self.seconds("db_update_propagation", 0.0);
         (seconds * 1000.0) as u64
     }
 
@@ -217,7 +262,9 @@ impl KongEnv {
         if self.role() == KongRole::ControlPlane {
             return 0;
         }
-        self.config_delay_ms().saturating_sub(self.poll_ms()).saturating_add(MARGIN_MS)
+        self.config_delay_ms()
+            .saturating_sub(self.poll_ms())
+            .saturating_add(MARGIN_MS)
     }
 
     /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in a file.
@@ -226,26 +273,32 @@ impl KongEnv {
             return String::new();
         }
         let kept = || guarded::read_to_string(prefix.join("kong.id")).unwrap_or_default();
-        self.get("node_id").map_or_else(kept, str::to_owned).trim().to_owned()
+        self.get("node_id")
+            .map_or_else(kept, str::to_owned)
+            .trim()
+            .to_owned()
     }
 
     /// How long a change may take from the database of a control plane to its data planes. Other control planes poll
     /// the database, and each waits as long again after a push.
     pub fn push_time(&self) -> Duration {
-        let seconds =
-            2.0 * self.seconds("db_update_frequency", 5.0) + self.seconds("db_update_propagation", 0.0);
+        let seconds = 2.0 * self.seconds("db_update_frequency", 5.0)
+            + self.seconds("db_update_propagation", 0.0);
         Duration::from_secs_f64((seconds + 1.0).clamp(1.0, 3600.0))
     }
 
     /// Number of workers, when it is written as a number.
     pub fn worker_processes(&self) -> Option<usize> {
-        self.get("nginx_main_worker_processes").or_else(|| self.get("nginx_worker_processes"))?.parse().ok()
+        self.get("nginx_main_worker_processes")
+            .or_else(|| self.get("nginx_worker_processes"))?
+            .parse()
+            .ok()
     }
 
     /// Log files of the main and the Admin API server that can be read back.
     pub fn error_logs(&self, prefix: &Path) -> Vec<PathBuf> {
-        let configured =
-            ["proxy_error_log", "admin_error_log"].map(|key| self.get(key).unwrap_or("logs/error.log"));
+        let configured = ["proxy_error_log", "admin_error_log"]
+            .map(|key| self.get(key).unwrap_or("logs/error.log"));
         let mut paths: Vec<PathBuf> = Vec::new();
         for value in configured {
             // `path level`; `syslog:…` and `stderr` are not files.
@@ -263,7 +316,12 @@ impl KongEnv {
     }
 
     /// Keys whose value differs in `other`, which was rendered into `others_prefix`, except those that kctl may change.
-    pub fn differences(&self, prefix: &Path, other: &Self, others_prefix: &Path) -> BTreeSet<String> {
+    pub fn differences(
+        &self,
+        prefix: &Path,
+        other: &Self,
+        others_prefix: &Path,
+    ) -> BTreeSet<String> {
         let (here, there) = (prefix.to_string_lossy(), others_prefix.to_string_lossy());
         let keys: BTreeSet<&String> = self.values.keys().chain(other.values.keys()).collect();
         let differs = |key: &&&String| {
@@ -274,35 +332,49 @@ impl KongEnv {
             };
             !is_ours(key) && !same
         };
-        keys.iter().filter(differs).map(|key| (**key).clone()).collect()
+        keys.iter()
+            .filter(differs)
+            .map(|key| (**key).clone())
+            .collect()
     }
 
     /// A key whose value is kept in an environment variable; its text is not in the file.
     pub fn secret_from_environment(&self) -> Option<&str> {
-        self.values.iter().find(|(_, value)| value.contains("{vault://env/")).map(|(key, _)| key.as_str())
+        self.values
+            .iter()
+            .find(|(_, value)| value.contains("{vault://env/"))
+            .map(|(key, _)| key.as_str())
     }
 
     /// Whether a value is in a vault. Kong keeps such values beside this file, encrypted with the file's hash.
     pub fn has_references(&self) -> bool {
-        self.values.values().any(|value| value.contains("{vault://"))
+        self.values
+            .values()
+            .any(|value| value.contains("{vault://"))
     }
 
     /// Whether the files that the settings name, such as certificates, are as Kong found them when it prepared `prefix`. Kong
     /// also names files of its own in the prefix that it has not needed.
     pub fn has_same_files(&self, prefix: &Path) -> bool {
         let is_input = |key: &str| {
-            !["_log", "_logs", "kong_env", "lua_package_", "_cmd"].iter().any(|w| key.contains(w))
+            !["_log", "_logs", "kong_env", "lua_package_", "_cmd"]
+                .iter()
+                .any(|w| key.contains(w))
         };
-        let named =
-            self.values.iter().filter(|(key, _)| is_input(key)).flat_map(|(_, value)| value.split(','));
+        let named = self
+            .values
+            .iter()
+            .filter(|(key, _)| is_input(key))
+            .flat_map(|(_, value)| value.split(','));
         let prefix = self.get("prefix").map_or(prefix, Path::new);
 
-        named.map(|item| Path::new(item.trim())).filter(|path| path.is_absolute()).all(|path| {
-            match fs::metadata(path) {
+        named
+            .map(|item| Path::new(item.trim()))
+            .filter(|path| path.is_absolute())
+            .all(|path| match fs::metadata(path) {
                 Ok(file) => !file.is_file() || changed_at(&file) <= self.modified,
                 Err(_) => path.starts_with(prefix),
-            }
-        })
+            })
     }
 
     /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`. A key that is
@@ -318,7 +390,10 @@ impl KongEnv {
             return value.to_owned();
         }
         let added = [self.get("cluster_cert"), self.get("cluster_ca_cert")];
-        let given = value.split(',').map(str::trim).filter(|item| !added.contains(&Some(item)));
+        let given = value
+            .split(',')
+            .map(str::trim)
+            .filter(|item| !added.contains(&Some(item)));
         given.collect::<Vec<_>>().join(",")
     }
 }
@@ -326,20 +401,32 @@ impl KongEnv {
 /// When the content, owner or mode of a file last changed. Unlike the time of modification, no tool can set it back.
 pub(crate) fn changed_at(file: &fs::Metadata) -> SystemTime {
     SystemTime::UNIX_EPOCH
-        + Duration::new(file.ctime().unsigned_abs(), file.ctime_nsec().try_into().unwrap_or(0))
+        + Duration::new(
+            file.ctime().unsigned_abs(),
+            file.ctime_nsec().try_into().unwrap_or(0),
+        )
 }
 
 fn set(list: Option<&str>) -> BTreeSet<&str> {
-    list.into_iter().flat_map(|list| list.split(',')).map(str::trim).filter(|item| !item.is_empty()).collect()
+    list.into_iter()
+        .flat_map(|list| list.split(','))
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .collect()
 }
 
 /// `lua_package_path` as nginx got it: `<conf value>;<LUA_PATH of the command>;;`.
 pub fn rendered_lua_path(prefix: &Path) -> Option<String> {
     let files = ["nginx-kong.conf", "nginx.conf"].map(|name| prefix.join(name));
-    let text = files.iter().find_map(|path| guarded::read_to_string(path).ok())?;
-    let line = text
-        .lines()
-        .find_map(|line| line.trim().strip_prefix("lua_package_path")?.trim().strip_suffix(';'))?;
+    let text = files
+        .iter()
+        .find_map(|path| guarded::read_to_string(path).ok())?;
+    let line = text.lines().find_map(|line| {
+        line.trim()
+            .strip_prefix("lua_package_path")?
+            .trim()
+            .strip_suffix(';')
+    })?;
     Some(line.trim().trim_matches('\'').to_owned())
 }
 
@@ -348,5 +435,8 @@ pub fn rendered_lua_path(prefix: &Path) -> Option<String> {
 pub fn stray_lua_path(prefix: &Path, lua_path: &str) -> Vec<String> {
     let rendered = rendered_lua_path(prefix).unwrap_or_default();
     let tail = rendered.strip_prefix(lua_path).unwrap_or_default();
-    tail.split(';').filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
+    tail.split(';')
+        .filter(|entry| !entry.is_empty())
+        .map(str::to_owned)
+        .collect()
 }

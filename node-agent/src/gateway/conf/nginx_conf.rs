@@ -44,7 +44,12 @@ pub fn parse(text: &str) -> Vec<Directive> {
                     context.push(name.clone());
                 }
                 let args = std::mem::take(&mut words);
-                found.push(Directive { context: around, name, args, span: start..at });
+                found.push(Directive {
+                    context: around,
+                    name,
+                    args,
+                    span: start..at,
+                });
             }
             _ if byte.is_ascii_whitespace() => {}
             _ => {
@@ -52,8 +57,17 @@ pub fn parse(text: &str) -> Vec<Directive> {
                     start = at - 1;
                 }
                 let quote = matches!(byte, b'"' | b'\'').then_some(char::from(byte));
-                let word = &rest[..if quote.is_some() { quoted(rest) } else { bare(rest) }];
-                words.push(quote.and_then(|quote| word[1..].strip_suffix(quote)).unwrap_or(word).to_owned());
+                let word = &rest[..if quote.is_some() {
+                    quoted(rest)
+                } else {
+                    bare(rest)
+                }];
+                words.push(
+                    quote
+                        .and_then(|quote| word[1..].strip_suffix(quote))
+                        .unwrap_or(word)
+                        .to_owned(),
+                );
                 at += word.len() - 1;
             }
         }
@@ -87,7 +101,10 @@ fn bare(text: &str) -> usize {
         [_, next] => next.is_ascii_whitespace() || b";{".contains(next),
         _ => false,
     };
-    text.as_bytes().windows(2).position(ends).map_or(text.len(), |at| at + 1)
+    text.as_bytes()
+        .windows(2)
+        .position(ends)
+        .map_or(text.len(), |at| at + 1)
 }
 
 /// Length of the `{ … }` that `text` begins with. Braces in Lua's strings and comments do not count.
@@ -97,7 +114,9 @@ fn lua_block(text: &str) -> usize {
         let rest = &text[at..];
         depth += i32::from(next == '{') - i32::from(next == '}');
         at += match (next, rest.strip_prefix("--")) {
-            (_, Some(comment)) => 2 + long_bracket(comment).unwrap_or_else(|| through(comment, "\n")),
+            (_, Some(comment)) => {
+                2 + long_bracket(comment).unwrap_or_else(|| through(comment, "\n"))
+            }
             ('"' | '\'', _) => quoted(rest),
             _ => long_bracket(rest).unwrap_or(next.len_utf8()),
         };
@@ -112,7 +131,9 @@ fn lua_block(text: &str) -> usize {
 fn long_bracket(text: &str) -> Option<usize> {
     let inner = text.strip_prefix('[')?;
     let level = inner.bytes().take_while(|byte| *byte == b'=').count();
-    inner[level..].starts_with('[').then(|| through(text, &format!("]{}]", &inner[..level])))
+    inner[level..]
+        .starts_with('[')
+        .then(|| through(text, &format!("]{}]", &inner[..level])))
 }
 
 #[cfg(test)]
@@ -126,9 +147,20 @@ mod tests {
         let text = "http { # listen 1;\n server { set $a ${b}c; return 200 'a;}';\n\
                     content_by_lua_block { local n = #t -- it's }\n x = { [=[}]=], \"}\" } }\n listen 2; } }\npid p;";
         let found = parse(text);
-        let names: Vec<_> = found.iter().map(|d| (d.context.len(), d.name.as_str())).collect();
-        let inner = [(2, "set"), (2, "return"), (2, "content_by_lua_block"), (2, "listen")];
-        assert_eq!(names, [&[(0, "http"), (1, "server")], &inner[..], &[(0, "pid")]].concat());
+        let names: Vec<_> = found
+            .iter()
+            .map(|d| (d.context.len(), d.name.as_str()))
+            .collect();
+        let inner = [
+            (2, "set"),
+            (2, "return"),
+            (2, "content_by_lua_block"),
+            (2, "listen"),
+        ];
+        assert_eq!(
+            names,
+            [&[(0, "http"), (1, "server")], &inner[..], &[(0, "pid")]].concat()
+        );
         assert_eq!(found[3].args, ["200", "a;}"]);
         assert_eq!(&text[found[5].span.clone()], "listen 2;");
     }

@@ -41,16 +41,23 @@ impl NginxFiles {
         let names = fs::read_dir(scratch).into_iter().flatten().flatten();
         let names = names.filter_map(|entry| entry.file_name().into_string().ok());
         let (there, here) = (scratch.to_string_lossy(), prefix.to_string_lossy());
-        let files = names
-            .filter(|name| is_kongs(name))
-            .filter_map(|name| Some((name.clone(), read(&scratch.join(name))?.replace(&*there, &here))));
-        Self { files: files.collect(), planned: Vec::new() }
+        let files = names.filter(|name| is_kongs(name)).filter_map(|name| {
+            Some((
+                name.clone(),
+                read(&scratch.join(name))?.replace(&*there, &here),
+            ))
+        });
+        Self {
+            files: files.collect(),
+            planned: Vec::new(),
+        }
     }
 
     /// Permits a difference in the directives of the setting `nginx_<block>_<directive> = value`.
     pub fn permit(&mut self, key: &str, value: &str) {
         let directive = key.splitn(3, '_').nth(2).unwrap_or_default();
-        self.planned.extend(nginx_conf::parse(&format!("{directive} {value};")));
+        self.planned
+            .extend(nginx_conf::parse(&format!("{directive} {value};")));
     }
 
     /// Keeps only the file that comes from the template.
@@ -65,11 +72,18 @@ impl NginxFiles {
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
-    pub fn check(&self, prefix: &Path, template: Option<&Path>, option: &str) -> Result<(), Failure> {
+    pub fn check(
+        &self,
+        prefix: &Path,
+        template: Option<&Path>,
+        option: &str,
+    ) -> Result<(), Failure> {
         // nginx.conf is last in the map. Its remedy comes first.
         for (name, rendered) in self.files.iter().rev() {
             let path = prefix.join(name);
-            let Some(difference) = read(&path).and_then(|running| self.difference(&running, rendered)) else {
+            let Some(difference) =
+                read(&path).and_then(|running| self.difference(&running, rendered))
+            else {
                 continue;
             };
             let cure = match (name.as_str(), template) {
@@ -82,8 +96,10 @@ impl NginxFiles {
                 ),
                 _ => "move the difference into kong.conf and reload Kong by hand".to_owned(),
             };
-            let message =
-                format!("kctl cannot reproduce {}: a reload would {difference}; {cure}", path.display());
+            let message = format!(
+                "kctl cannot reproduce {}: a reload would {difference}; {cure}",
+                path.display()
+            );
             return Err(Failure::new(Code::NGINX_CONF_DIFFERS, message));
         }
         Ok(())
@@ -93,14 +109,22 @@ impl NginxFiles {
     fn difference(&self, running: &str, rendered: &str) -> Option<String> {
         let (mut lost, mut added) = (self.compared(running), self.compared(rendered));
         lost.retain(|old| {
-            let twin = added.iter().position(|new| is_same(old, new) && old.context == new.context);
+            let twin = added
+                .iter()
+                .position(|new| is_same(old, new) && old.context == new.context);
             twin.map(|at| added.remove(at)).is_none()
         });
 
         let line = |d: &Directive| running[..d.span.start].matches('\n').count() + 1;
-        let lost = lost.iter().map(|d| format!("`{}` (line {})", shown(d), line(d))).collect();
+        let lost = lost
+            .iter()
+            .map(|d| format!("`{}` (line {})", shown(d), line(d)))
+            .collect();
         let added = added.iter().map(|d| format!("`{}`", shown(d))).collect();
-        let parts: Vec<String> = [listed("lose", lost), listed("add", added)].into_iter().flatten().collect();
+        let parts: Vec<String> = [listed("lose", lost), listed("add", added)]
+            .into_iter()
+            .flatten()
+            .collect();
         (!parts.is_empty()).then(|| parts.join(", and "))
     }
 
@@ -111,7 +135,9 @@ impl NginxFiles {
                 || (d.name == "lua_shared_dict" && d.first().ends_with("prometheus_metrics"))
         };
         let mut all = nginx_conf::parse(text);
-        all.retain(|d| !follows_plugins(d) && !self.planned.iter().any(|planned| is_same(planned, d)));
+        all.retain(|d| {
+            !follows_plugins(d) && !self.planned.iter().any(|planned| is_same(planned, d))
+        });
         all
     }
 }
@@ -124,13 +150,21 @@ pub fn is_kongs(name: &str) -> bool {
 
 /// The text of a file, even if a comment in it is not UTF-8.
 pub fn read(path: &Path) -> Option<String> {
-    guarded::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    guarded::read(path)
+        .ok()
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn is_same(a: &Directive, b: &Directive) -> bool {
     // A script around Kong may repeat entries that its caller has set already.
-    let entries = |d: &Directive| d.first().split(';').map(str::to_owned).collect::<BTreeSet<_>>();
-    a.name == b.name && (a.args == b.args || (a.name == "lua_package_cpath" && entries(a) == entries(b)))
+    let entries = |d: &Directive| {
+        d.first()
+            .split(';')
+            .map(str::to_owned)
+            .collect::<BTreeSet<_>>()
+    };
+    a.name == b.name
+        && (a.args == b.args || (a.name == "lua_package_cpath" && entries(a) == entries(b)))
 }
 
 fn shown(directive: &Directive) -> String {
@@ -162,7 +196,10 @@ mod tests {
         let mut rendered = NginxFiles::default();
         rendered.permit("nginx_http_lua_shared_dict", "a 1m; lua_shared_dict b 1m");
         let new = "http { gzip on; lua_shared_dict b 1m; lua_package_path '/gen/2'; etag off; }";
-        assert_eq!(rendered.difference("# mine\nhttp {\n etag  'off';\n gzip on;\n}", new), None);
+        assert_eq!(
+            rendered.difference("# mine\nhttp {\n etag  'off';\n gzip on;\n}", new),
+            None
+        );
 
         let running = "env TOKEN=hunter2;\nhttp { gzip on;\n lua_shared_dict c 1m; }";
         assert_eq!(

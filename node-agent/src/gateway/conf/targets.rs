@@ -22,7 +22,10 @@ pub struct KnownTargets {
 impl KnownTargets {
     pub fn open(state_dir: &Path) -> Self {
         let file = state_dir.join("targets.json");
-        Self { targets: Mutex::new(read_json(&file).unwrap_or_default()), file }
+        Self {
+            targets: Mutex::new(read_json(&file).unwrap_or_default()),
+            file,
+        }
     }
 
     /// Records that `path` leads to `place`.
@@ -40,7 +43,10 @@ impl KnownTargets {
             None => {}
         }
         targets.insert(path.to_owned(), target);
-        if let Err(error) = write_private(&self.file, &serde_json::to_vec(&*targets).unwrap_or_default()) {
+        if let Err(error) = write_private(
+            &self.file,
+            &serde_json::to_vec(&*targets).unwrap_or_default(),
+        ) {
             tracing::warn!(%error, path = %path.display(), "cannot record where a file of Kong is");
         }
         Ok(())

@@ -35,27 +35,38 @@ pub struct ConfigCache {
 impl ConfigCache {
     /// The plugins that have entities; empty if the node is no data plane.
     pub fn names(&self, prefix: &Path, armed: &KongEnv) -> BTreeSet<String> {
-        let Some(path) = file(prefix, armed) else { return BTreeSet::new() };
+        let Some(path) = file(prefix, armed) else {
+            return BTreeSet::new();
+        };
         let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
 
         let mut known = self.names.lock();
         if known.as_ref().map(|(version, _)| *version) != version {
             let name = |row: &Value| row["name"].as_str().map(str::to_owned);
-            *known = rows(&path).map(|(version, rows)| (version, rows.values().filter_map(name).collect()));
+            *known = rows(&path)
+                .map(|(version, rows)| (version, rows.values().filter_map(name).collect()));
         }
-        known.as_ref().map(|(_, names)| names.clone()).unwrap_or_default()
+        known
+            .as_ref()
+            .map(|(_, names)| names.clone())
+            .unwrap_or_default()
     }
 }
 
 /// The entities of `plugin`; empty if the node is no data plane.
 pub fn entities(prefix: &Path, armed: &KongEnv, plugin: &str) -> Vec<Entity> {
-    let (_, rows) = file(prefix, armed).and_then(|path| rows(&path)).unwrap_or_default();
+    let (_, rows) = file(prefix, armed)
+        .and_then(|path| rows(&path))
+        .unwrap_or_default();
     let own = rows.iter().filter(|(_, row)| row["name"] == plugin);
-    own.map(|(id, row)| admin_api::entity(id, row, "")).collect()
+    own.map(|(id, row)| admin_api::entity(id, row, ""))
+        .collect()
 }
 
 fn file(prefix: &Path, armed: &KongEnv) -> Option<PathBuf> {
-    let directory = armed.get("lmdb_environment_path").filter(|_| armed.role() == KongRole::DataPlane)?;
+    let directory = armed
+        .get("lmdb_environment_path")
+        .filter(|_| armed.role() == KongRole::DataPlane)?;
     Some(prefix.join(directory).join("data.mdb"))
 }
 
@@ -73,7 +84,9 @@ fn rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
 
 /// `None` for the indexes that Kong keeps under similar keys.
 fn row(value: &[u8]) -> Option<(String, Value)> {
-    let Value::Object(mut row) = lua_value::decode(value)? else { return None };
+    let Value::Object(mut row) = lua_value::decode(value)? else {
+        return None;
+    };
     let scopes = ScopeKind::ALL.map(ScopeKind::as_str);
     row.retain(|field, _| FIELDS.contains(&field.as_str()) || scopes.contains(&field.as_str()));
     Some((row.get("id")?.as_str()?.to_owned(), row.into()))

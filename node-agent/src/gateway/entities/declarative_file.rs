@@ -39,12 +39,21 @@ impl DeclarativeFile {
     /// `DECLARATIVE_CONFIG_INVALID`, also for a file that cannot be replaced.
     pub fn open(path: PathBuf, kong: &Rights, known: &KnownTargets) -> Result<Self, Failure> {
         let target = Place::of(&path).map_err(|e| invalid(path.display(), e))?;
-        known.accept(&path, &target).map_err(|e| invalid(path.display(), e))?;
+        known
+            .accept(&path, &target)
+            .map_err(|e| invalid(path.display(), e))?;
         let opened = target.open().map_err(|e| unreadable(&path, e))?;
         let metadata = opened.metadata().map_err(|e| unreadable(&path, e))?;
-        target.check_readable(&metadata, kong).map_err(|e| unreadable(&path, e))?;
+        target
+            .check_readable(&metadata, kong)
+            .map_err(|e| unreadable(&path, e))?;
 
-        let file = Self { text: text_of(&opened, &path)?, path, target, metadata };
+        let file = Self {
+            text: text_of(&opened, &path)?,
+            path,
+            target,
+            metadata,
+        };
         // Kong's user can name any YAML file of root in Kong's settings.
         if !file.text.contains("_format_version") {
             return Err(invalid(
@@ -57,14 +66,19 @@ impl DeclarativeFile {
             let why = "it has other hard links, which would keep the old content; use symbolic links instead";
             return Err(invalid(file.place(), why));
         }
-        access(file.target.pinned_directory(), Access::WRITE_OK).map_err(|e| file.not_written(&e.into()))?;
+        access(file.target.pinned_directory(), Access::WRITE_OK)
+            .map_err(|e| file.not_written(&e.into()))?;
         Ok(file)
     }
 
     /// For messages.
     pub fn place(&self) -> String {
         if self.path.is_symlink() {
-            format!("{} (a link to {})", self.path.display(), self.target.real_path().display())
+            format!(
+                "{} (a link to {})",
+                self.path.display(),
+                self.target.real_path().display()
+            )
         } else {
             self.path.display().to_string()
         }
@@ -72,8 +86,13 @@ impl DeclarativeFile {
 
     /// Does everything for a replacement that can fail for lack of room or rights.
     pub fn stage(&self, text: &str) -> Result<StagedFile<'_>, Failure> {
-        let staged = StagedFile { file: self, temporary: temporary_beside(&self.target) };
-        let first = self.target.beside(format!("{}.before-kctl", self.target.name().display()));
+        let staged = StagedFile {
+            file: self,
+            temporary: temporary_beside(&self.target),
+        };
+        let first = self
+            .target
+            .beside(format!("{}.before-kctl", self.target.name().display()));
 
         let written = || -> io::Result<()> {
             // The copy has the same mode, because the file can have keys in it.
@@ -87,15 +106,21 @@ impl DeclarativeFile {
             }
             // A killed agent can have left one.
             let _ = staged.temporary.remove();
-            durable::write_like(STEP, &staged.temporary.pinned(), text.as_bytes(), &self.metadata)
+            durable::write_like(
+                STEP,
+                &staged.temporary.pinned(),
+                text.as_bytes(),
+                &self.metadata,
+            )
         };
         written().map_err(|e| self.not_written(&e))?;
         Ok(staged)
     }
 
     fn not_written(&self, error: &io::Error) -> Failure {
-        let why =
-            format!("cannot replace it ({error}); the agent needs room and write access in its directory");
+        let why = format!(
+            "cannot replace it ({error}); the agent needs room and write access in its directory"
+        );
         invalid(self.place(), why)
     }
 }
@@ -104,8 +129,9 @@ impl StagedFile<'_> {
     /// Replaces the file, unless it has changed since it was read.
     pub fn commit(self) -> Result<(), Failure> {
         let file = self.file;
-        let now =
-            Place::of(&file.path).and_then(|place| place.open()).map_err(|e| unreadable(&file.path, e))?;
+        let now = Place::of(&file.path)
+            .and_then(|place| place.open())
+            .map_err(|e| unreadable(&file.path, e))?;
         if text_of(&now, &file.path)? != file.text {
             return Err(invalid(
                 file.place(),

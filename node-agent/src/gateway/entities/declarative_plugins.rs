@@ -38,9 +38,15 @@ impl DeclarativePlugins {
     pub fn parse(text: String, place: String) -> Result<Self, Failure> {
         let root = declarative::read(&text).map_err(|why| invalid(&place, why))?;
         let all = Entities::new(&root);
-        let plugins =
-            all.plugins().filter_map(|row| Some((row.name()?.to_owned(), entity(&all, row)))).collect();
-        Ok(Self { place, text, plugins })
+        let plugins = all
+            .plugins()
+            .filter_map(|row| Some((row.name()?.to_owned(), entity(&all, row))))
+            .collect();
+        Ok(Self {
+            place,
+            text,
+            plugins,
+        })
     }
 
     pub fn names(&self) -> BTreeSet<String> {
@@ -71,14 +77,22 @@ pub(super) fn text_of(file: &File, path: &Path) -> Result<String, Failure> {
 }
 
 pub(super) fn unreadable(path: &Path, why: impl Display) -> Failure {
-    invalid(path.display(), format!("this node's declarative configuration cannot be read: {why}"))
+    invalid(
+        path.display(),
+        format!("this node's declarative configuration cannot be read: {why}"),
+    )
 }
 
 fn entity(all: &Entities, row: &declarative::Entity) -> Entity {
     let parts = all.scope(row);
     let (scope, target) = attachment(|kind| parts.get(kind));
     Entity {
-        id: row.fields.get("id").and_then(|id| id.as_str()).unwrap_or_default().to_owned(),
+        id: row
+            .fields
+            .get("id")
+            .and_then(|id| id.as_str())
+            .unwrap_or_default()
+            .to_owned(),
         scope,
         target,
         body: serde_json::json!({ "tags": row.fields.get("tags") }).to_string(),
@@ -97,13 +111,27 @@ mod tests {
             consumers:\n- username: c\n  plugins:\n  - name: hello\n    route: r\n\
             plugins:\n- name: hello\n- name: cors\n  service: {id: some-id}\n";
         let declared = DeclarativePlugins::parse(text.into(), String::new()).unwrap();
-        assert_eq!(declared.names(), ["cors", "hello"].map(str::to_owned).into());
+        assert_eq!(
+            declared.names(),
+            ["cors", "hello"].map(str::to_owned).into()
+        );
         let hello = declared.of("hello");
         let targets: Vec<&str> = hello.iter().map(|entity| entity.target.as_str()).collect();
         assert_eq!(targets, ["service=s", "route=r", "route=r,consumer=c", ""]);
         assert_eq!(hello[2].scope, "route+consumer");
-        assert!(DeclarativePlugins::parse(String::new(), String::new()).unwrap().names().is_empty());
+        assert!(
+            DeclarativePlugins::parse(String::new(), String::new())
+                .unwrap()
+                .names()
+                .is_empty()
+        );
         let json = r#"{"plugins": [{"name": "hello", "route": "r"}]}"#;
-        assert_eq!(DeclarativePlugins::parse(json.into(), String::new()).unwrap().names().len(), 1);
+        assert_eq!(
+            DeclarativePlugins::parse(json.into(), String::new())
+                .unwrap()
+                .names()
+                .len(),
+            1
+        );
     }
 }

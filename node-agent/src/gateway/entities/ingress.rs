@@ -22,16 +22,25 @@ pub fn owns(row: &Value) -> bool {
 pub fn delete_command(row: &Value) -> Option<String> {
     let name = |key| value(row, key).filter(|name| is_name(name));
     match value(row, "k8s-kind:")? {
-        "KongPlugin" => {
-            Some(format!("kubectl delete kongplugin {} -n {}", name("k8s-name:")?, name("k8s-namespace:")?))
-        }
-        "KongClusterPlugin" => Some(format!("kubectl delete kongclusterplugin {}", name("k8s-name:")?)),
+        "KongPlugin" => Some(format!(
+            "kubectl delete kongplugin {} -n {}",
+            name("k8s-name:")?,
+            name("k8s-namespace:")?
+        )),
+        "KongClusterPlugin" => Some(format!(
+            "kubectl delete kongclusterplugin {}",
+            name("k8s-name:")?
+        )),
         _ => None,
     }
 }
 
 fn tags(row: &Value) -> impl Iterator<Item = &str> {
-    row["tags"].as_array().into_iter().flatten().filter_map(Value::as_str)
+    row["tags"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
 }
 
 /// An annotation can add any tag. So a key with two values names nothing: one of them would be another team's object.
@@ -79,12 +88,20 @@ impl Objects {
             return self.has_unnamed.then(|| search.to_owned());
         }
 
-        let commands: Vec<&str> = self.commands.iter().take(NAMED).map(String::as_str).collect();
+        let commands: Vec<&str> = self
+            .commands
+            .iter()
+            .take(NAMED)
+            .map(String::as_str)
+            .collect();
         let part = match self.commands.len() {
             all if all > NAMED => format!(" ({NAMED} of {all})"),
             _ => String::new(),
         };
-        Some(format!("kctl continues after you delete its Kubernetes objects{part}: {}", commands.join("; ")))
+        Some(format!(
+            "kctl continues after you delete its Kubernetes objects{part}: {}",
+            commands.join("; ")
+        ))
     }
 }
 
@@ -96,17 +113,37 @@ mod tests {
 
     fn advice(rows: impl IntoIterator<Item = Value>) -> Option<String> {
         let mut objects = Objects::default();
-        rows.into_iter().for_each(|tags| objects.add(&json!({ "tags": tags })));
+        rows.into_iter()
+            .for_each(|tags| objects.add(&json!({ "tags": tags })));
         objects.advice()
     }
 
     #[test]
     fn only_one_valid_name_becomes_a_command() {
-        let plugin =
-            |name: &str| json!(["k8s-kind:KongPlugin", "k8s-namespace:a", format!("k8s-name:{name}")]);
-        assert!(advice([plugin("v1.x-y")]).unwrap().ends_with(": kubectl delete kongplugin v1.x-y -n a"));
+        let plugin = |name: &str| {
+            json!([
+                "k8s-kind:KongPlugin",
+                "k8s-namespace:a",
+                format!("k8s-name:{name}")
+            ])
+        };
+        assert!(
+            advice([plugin("v1.x-y")])
+                .unwrap()
+                .ends_with(": kubectl delete kongplugin v1.x-y -n a")
+        );
 
-        let bad = ["", "--all", "a b", "a;b", "$(a)", "a\nb", "A", &"a".repeat(254)].map(plugin);
+        let bad = [
+            "",
+            "--all",
+            "a b",
+            "a;b",
+            "$(a)",
+            "a\nb",
+            "A",
+            &"a".repeat(254),
+        ]
+        .map(plugin);
         let unclear = [
             json!(["k8s-kind:KongClusterPlugin", "k8s-name:a", "k8s-name:b"]),
             json!(["k8s-kind:KongPlugin", "k8s-name:a"]),
@@ -114,16 +151,25 @@ mod tests {
             json!([MANAGED]),
         ];
         for tags in bad.into_iter().chain(unclear) {
-            assert!(advice([tags.clone()]).unwrap().ends_with("kongclusterplugins -A"), "{tags}");
+            assert!(
+                advice([tags.clone()])
+                    .unwrap()
+                    .ends_with("kongclusterplugins -A"),
+                "{tags}"
+            );
         }
         assert_eq!(advice([json!(null), json!({}), json!(["team-a", 7])]), None);
     }
 
     #[test]
     fn objects_are_named_once_and_the_list_is_bounded() {
-        let rows = (0..50).map(|n| json!(["k8s-kind:KongClusterPlugin", format!("k8s-name:p{}", n / 2)]));
+        let rows =
+            (0..50).map(|n| json!(["k8s-kind:KongClusterPlugin", format!("k8s-name:p{}", n / 2)]));
         let text = advice(rows).unwrap();
-        assert!(text.contains("(10 of 25): kubectl delete kongclusterplugin p0; "), "{text}");
+        assert!(
+            text.contains("(10 of 25): kubectl delete kongclusterplugin p0; "),
+            "{text}"
+        );
         assert_eq!(text.matches("kubectl").count(), NAMED);
     }
 }

@@ -23,7 +23,9 @@ struct Baseline {
 
 impl PlaneBaselines {
     fn baseline(&self, plane: &DataPlane) -> Option<&Baseline> {
-        self.0.get(&plane.id).filter(|baseline| baseline.config_hash == plane.config_hash)
+        self.0
+            .get(&plane.id)
+            .filter(|baseline| baseline.config_hash == plane.config_hash)
     }
 
     /// Whether [`Self::before_write`] would learn nothing about the data plane.
@@ -41,17 +43,30 @@ impl PlaneBaselines {
                 entities: plane.incompatible.is_none().then(|| entities.clone()),
             },
         };
-        Self(planes.iter().map(|plane| (plane.id.clone(), baseline(plane))).collect())
+        Self(
+            planes
+                .iter()
+                .map(|plane| (plane.id.clone(), baseline(plane)))
+                .collect(),
+        )
     }
 
     /// The data planes that do not run `entities`. Those that are not connected can still serve requests.
     pub fn late(&self, mut planes: Vec<DataPlane>, entities: String) -> Vec<LatePlane> {
-        planes.retain(|plane| match self.baseline(plane).and_then(|baseline| baseline.entities.as_ref()) {
-            Some(running) => *running != entities,
-            None => !follows(plane),
+        planes.retain(|plane| {
+            match self
+                .baseline(plane)
+                .and_then(|baseline| baseline.entities.as_ref())
+            {
+                Some(running) => *running != entities,
+                None => !follows(plane),
+            }
         });
-        let late =
-            |plane: DataPlane| LatePlane { connected: plane.is_connected(), id: plane.id, name: plane.name };
+        let late = |plane: DataPlane| LatePlane {
+            connected: plane.is_connected(),
+            id: plane.id,
+            name: plane.name,
+        };
         planes.into_iter().map(late).collect()
     }
 }
@@ -71,7 +86,13 @@ mod tests {
 
     fn plane(hash: &str) -> DataPlane {
         let (id, name, silent_for, incompatible) = Default::default();
-        DataPlane { id, name, config_hash: hash.to_owned(), silent_for, incompatible }
+        DataPlane {
+            id,
+            name,
+            config_hash: hash.to_owned(),
+            silent_for,
+            incompatible,
+        }
     }
 
     fn is_late(known: &PlaneBaselines, plane: DataPlane, entities: &str) -> bool {
@@ -91,13 +112,20 @@ mod tests {
 
     #[test]
     fn without_a_record_the_status_decides() {
-        let refusing = DataPlane { incompatible: Some("plugin_set_incompatible".into()), ..plane("1") };
-        let cut_off = DataPlane { silent_for: Duration::from_secs(75), ..plane("1") };
+        let refusing = DataPlane {
+            incompatible: Some("plugin_set_incompatible".into()),
+            ..plane("1")
+        };
+        let cut_off = DataPlane {
+            silent_for: Duration::from_secs(75),
+            ..plane("1")
+        };
         for behind in [refusing.clone(), cut_off, plane("000")] {
             assert!(is_late(&PlaneBaselines::default(), behind, "new"));
         }
 
-        let known = PlaneBaselines::default().before_write(std::slice::from_ref(&refusing), "new".into());
+        let known =
+            PlaneBaselines::default().before_write(std::slice::from_ref(&refusing), "new".into());
         assert!(is_late(&known, refusing, "old"));
         assert!(!is_late(&known, plane("1"), "old"));
     }

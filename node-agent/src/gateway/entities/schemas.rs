@@ -28,11 +28,15 @@ pub struct SchemaStore {
 
 impl SchemaStore {
     pub fn new(state_dir: &Path, kong_version: String) -> Self {
-        Self { directory: state_dir.join("schemas"), kong_version }
+        Self {
+            directory: state_dir.join("schemas"),
+            kong_version,
+        }
     }
 
     fn path(&self, release: &Digest) -> PathBuf {
-        self.directory.join(format!("{}-{}.json", release.hex(), self.kong_version))
+        self.directory
+            .join(format!("{}-{}.json", release.hex(), self.kong_version))
     }
 
     pub fn get(&self, release: &Digest) -> Option<Schema> {
@@ -49,7 +53,11 @@ impl SchemaStore {
     }
 
     pub fn count_unknown(&self, plugins: &WantedPlugins) -> usize {
-        plugins.listed.values().filter(|release| self.get(&release.digest).is_none()).count()
+        plugins
+            .listed
+            .values()
+            .filter(|release| self.get(&release.digest).is_none())
+            .count()
     }
 
     /// Asks a Kong that has loaded `plugins` for the unknown schemas.
@@ -68,8 +76,9 @@ impl SchemaStore {
         fs::create_dir_all(&self.directory)?;
         let files: Vec<_> = fs::read_dir(&self.directory)?.flatten().collect();
         if files.len() >= KEPT
-            && let Some(oldest) =
-                files.iter().min_by_key(|file| file.metadata().and_then(|m| m.modified()).ok())
+            && let Some(oldest) = files
+                .iter()
+                .min_by_key(|file| file.metadata().and_then(|m| m.modified()).ok())
         {
             fs::remove_file(oldest.path())?;
         }

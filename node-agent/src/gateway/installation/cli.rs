@@ -28,7 +28,8 @@ const MAX_OUTPUT: u64 = 256 << 10;
 /// How long a finished command's streams may stay open. A daemon that inherited them must not block the agent.
 const STREAM_GRACE: Duration = Duration::from_secs(1);
 
-pub(crate) const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(crate) const DEFAULT_PATH: &str =
+    "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Commands that write nginx.conf.
 const RENDERING: [&str; 4] = ["prepare", "reload", "restart", "start"];
@@ -74,7 +75,11 @@ impl CommandOutput {
     /// Kong's own error message; empty if it printed none.
     pub fn words(&self) -> String {
         let words = kong_messages::sentence(&self.stderr);
-        if words.is_empty() { kong_messages::sentence(&self.stdout) } else { words }
+        if words.is_empty() {
+            kong_messages::sentence(&self.stdout)
+        } else {
+            words
+        }
     }
 
     /// Why the command failed, for the end of a message.
@@ -105,7 +110,9 @@ impl Cli {
     }
 
     pub fn template_path(&self) -> Option<&Path> {
-        self.template.as_ref().map(|template| template.path.as_path())
+        self.template
+            .as_ref()
+            .map(|template| template.path.as_path())
     }
 
     /// Checks that Kong's user may read the node's kong.conf, of which scratch prefixes get a copy.
@@ -120,7 +127,10 @@ impl Cli {
             .identity
             .doubt()
             .unwrap_or_else(|| format!("Kong runs as user {}", self.identity.rights.user));
-        Err(Failure::new(Code::CONF_UNREADABLE, format!("{who}, who may not read {}", conf.display())))
+        Err(Failure::new(
+            Code::CONF_UNREADABLE,
+            format!("{who}, who may not read {}", conf.display()),
+        ))
     }
 
     /// Runs `kong ARGS…` with PATH, HOME, its variables and `environment`, and nothing else. Under `run`, it also gets
@@ -134,7 +144,8 @@ impl Cli {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        self.run_in(usual_directory(), args, environment, limit).await
+        self.run_in(usual_directory(), args, environment, limit)
+            .await
     }
 
     /// As [`Self::run`], but in `directory`, or in `/` if the user may not enter it. A Kong that the command starts
@@ -151,13 +162,15 @@ impl Cli {
     ) -> Result<CommandOutput, Failure> {
         let mut command = self.command(&self.bin, directory)?;
         command.args(args).envs(environment);
-        if let Some(path) =
-            self.template_path().filter(|_| args.first().is_some_and(|verb| RENDERING.contains(verb)))
+        if let Some(path) = self
+            .template_path()
+            .filter(|_| args.first().is_some_and(|verb| RENDERING.contains(verb)))
         {
             command.arg(TEMPLATE).arg(path);
         }
 
-        let (child, group) = ProcessGroup::spawn(&mut command).map_err(|error| self.not_started(&error))?;
+        let (child, group) =
+            ProcessGroup::spawn(&mut command).map_err(|error| self.not_started(&error))?;
         if self.gives_way {
             group.give_way();
         }
@@ -182,11 +195,19 @@ impl Cli {
     pub async fn nginx_accepts(&self, tree: &ProcessTree, prefix: &Path, limit: Duration) -> bool {
         let tested = async {
             let mut command = self.command(&tree.executable()?, usual_directory()).ok()?;
-            command.arg0("nginx").args(["-t", "-c", "nginx.conf", "-p"]).arg(prefix);
-            let (child, _group) = ProcessGroup::spawn(command.env("KONG_NGINX_CONF_CHECK", "true")).ok()?;
+            command
+                .arg0("nginx")
+                .args(["-t", "-c", "nginx.conf", "-p"])
+                .arg(prefix);
+            let (child, _group) =
+                ProcessGroup::spawn(command.env("KONG_NGINX_CONF_CHECK", "true")).ok()?;
             wait(child).await.ok()
         };
-        tokio::time::timeout(limit, tested).await.ok().flatten().is_some_and(|ended| ended.succeeded())
+        tokio::time::timeout(limit, tested)
+            .await
+            .ok()
+            .flatten()
+            .is_some_and(|ended| ended.succeeded())
     }
 
     /// `program` with the user, limits and variables of Kong's commands.
@@ -206,7 +227,9 @@ impl Cli {
 
     /// Sets the agent's own soft limit, which commands inherit. Raising it up to the hard limit is harmless.
     fn raise_open_files(&self) -> Result<(), Failure> {
-        let Some(wanted) = self.open_files else { return Ok(()) };
+        let Some(wanted) = self.open_files else {
+            return Ok(());
+        };
         let Rlimit { current, maximum } = rustix::process::getrlimit(Resource::Nofile);
         if current == Some(wanted) {
             return Ok(());
@@ -229,7 +252,10 @@ impl Cli {
                     "{bin} was not found; set the path of Kong's executable in the agent's configuration"
                 ),
             ),
-            _ => Failure::new(Code::KONG_NOT_RUNNABLE, format!("{bin} could not be run ({error})")),
+            _ => Failure::new(
+                Code::KONG_NOT_RUNNABLE,
+                format!("{bin} could not be run ({error})"),
+            ),
         }
     }
 }
@@ -241,14 +267,22 @@ fn loosen_umask() {
 }
 
 fn usual_directory() -> &'static Path {
-    Path::new(if supervised::is_supervised() { "." } else { "/" })
+    Path::new(if supervised::is_supervised() {
+        "."
+    } else {
+        "/"
+    })
 }
 
 async fn wait(mut child: Child) -> io::Result<CommandOutput> {
     let stdout = tokio::spawn(read(child.stdout.take()));
     let stderr = tokio::spawn(read(child.stderr.take()));
     let status = child.wait().await?;
-    Ok(CommandOutput { code: status.code(), stdout: settle(stdout).await, stderr: settle(stderr).await })
+    Ok(CommandOutput {
+        code: status.code(),
+        stdout: settle(stdout).await,
+        stderr: settle(stderr).await,
+    })
 }
 
 async fn settle(mut reader: tokio::task::JoinHandle<String>) -> String {
@@ -258,9 +292,16 @@ async fn settle(mut reader: tokio::task::JoinHandle<String>) -> String {
 }
 
 async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {
-    let Some(mut stream) = stream else { return String::new() };
+    let Some(mut stream) = stream else {
+        return String::new();
+    };
     let mut kept = Vec::new();
-    if (&mut stream).take(MAX_OUTPUT).read_to_end(&mut kept).await.is_ok() {
+    if (&mut stream)
+        .take(MAX_OUTPUT)
+        .read_to_end(&mut kept)
+        .await
+        .is_ok()
+    {
         let _broken = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
     }
     String::from_utf8_lossy(&kept).into_owned()

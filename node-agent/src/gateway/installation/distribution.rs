@@ -50,22 +50,37 @@ impl Distribution {
 async fn answer(cli: &Cli, prefix: &Path, limit: Duration) -> Result<Distribution, Failure> {
     let scratch = Scratch::new(prefix, cli)?;
     // Depending on its version, Kong loads the schema or the handler first.
-    let schema = scratch.write(&format!("kong/plugins/{PLUGIN}/schema.lua"), QUESTION.as_bytes())?;
-    scratch.write(&format!("kong/plugins/{PLUGIN}/handler.lua"), QUESTION.as_bytes())?;
-    let own_path = scratch.prefix().with_file_name("?.lua").to_string_lossy().into_owned();
+    let schema = scratch.write(
+        &format!("kong/plugins/{PLUGIN}/schema.lua"),
+        QUESTION.as_bytes(),
+    )?;
+    scratch.write(
+        &format!("kong/plugins/{PLUGIN}/handler.lua"),
+        QUESTION.as_bytes(),
+    )?;
+    let own_path = scratch
+        .prefix()
+        .with_file_name("?.lua")
+        .to_string_lossy()
+        .into_owned();
     let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {own_path}\n");
 
     // The node's settings would replace those of the question.
     let mut cli = cli.clone();
-    cli.variables.retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
+    cli.variables
+        .retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
     let command = ["config", "parse", &*schema.to_string_lossy()];
-    let ended = scratch.run(&cli, &command, conf.as_bytes(), &Environment::new(), limit).await?;
+    let ended = scratch
+        .run(&cli, &command, conf.as_bytes(), &Environment::new(), limit)
+        .await?;
 
     let list = |key: &str, separator: char| {
         let line = ended.stdout.lines().find_map(|line| line.strip_prefix(key));
         let line = line.ok_or_else(|| Failure::new(Code::KONG_NOT_RUNNABLE, ended.quoted()))?;
         Ok::<_, Failure>(
-            line.split(separator).filter(|item| !item.is_empty() && *item != own_path).map(str::to_owned),
+            line.split(separator)
+                .filter(|item| !item.is_empty() && *item != own_path)
+                .map(str::to_owned),
         )
     };
     Ok(Distribution {

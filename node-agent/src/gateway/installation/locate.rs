@@ -24,7 +24,10 @@ pub fn prefix() -> Result<PathBuf, Fault> {
         [] if Path::new(PREFIX).is_dir() => return Ok(PREFIX.into()),
         [] => format!("no Kong runs on this machine, and {PREFIX} does not exist"),
         several => {
-            let all: Vec<_> = several.iter().map(|prefix| prefix.display().to_string()).collect();
+            let all: Vec<_> = several
+                .iter()
+                .map(|prefix| prefix.display().to_string())
+                .collect();
             format!("several Kongs run on this machine, in {}", all.join(", "))
         }
     };
@@ -35,7 +38,11 @@ pub fn prefix() -> Result<PathBuf, Fault> {
 /// the agent then creates one at the first default path.
 pub fn conf() -> PathBuf {
     let [first, second] = usual_confs();
-    if !first.exists() && second.exists() { second } else { first }
+    if !first.exists() && second.exists() {
+        second
+    } else {
+        first
+    }
 }
 
 /// Where Kong itself looks for its configuration, in its order. Tests put another directory in place of the machine's.
@@ -68,6 +75,7 @@ pub(super) fn home() -> Option<OsString> {
 }
 
 fn not_located(why: String, key: &str) -> Fault {
-    Fault::new(Code::KONG_NOT_LOCATED, why)
-        .hint(format!("set {key} = \"…\" below [kong] in the agent's configuration"))
+    Fault::new(Code::KONG_NOT_LOCATED, why).hint(format!(
+        "set {key} = \"…\" below [kong] in the agent's configuration"
+    ))
 }

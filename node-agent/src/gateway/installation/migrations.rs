@@ -37,12 +37,22 @@ impl DueMigrations {
     /// Reads the text, because the exit code hides new migrations if there are pending ones too.
     pub fn parse(listed: &str) -> Self {
         let section = |title: &str| {
-            let lines = listed.lines().skip_while(|line| !line.to_lowercase().starts_with(title)).skip(1);
-            let rows =
-                lines.map_while(|line| line.trim().split_once(": ").filter(|(name, _)| !name.contains(' ')));
-            rows.map(|(subsystem, names)| (subsystem.to_owned(), names.to_owned())).collect()
+            let lines = listed
+                .lines()
+                .skip_while(|line| !line.to_lowercase().starts_with(title))
+                .skip(1);
+            let rows = lines.map_while(|line| {
+                line.trim()
+                    .split_once(": ")
+                    .filter(|(name, _)| !name.contains(' '))
+            });
+            rows.map(|(subsystem, names)| (subsystem.to_owned(), names.to_owned()))
+                .collect()
         };
-        Self { new: section("new migrations"), pending: section("pending migrations") }
+        Self {
+            new: section("new migrations"),
+            pending: section("pending migrations"),
+        }
     }
 
     pub fn has_new(&self) -> bool {
@@ -53,14 +63,20 @@ impl DueMigrations {
 /// `core (024_380_to_390), acl (005_next)`; `None` if no subsystem is chosen.
 fn named(names: &Names, chosen: impl Fn(&String) -> bool) -> Option<String> {
     let rows = names.iter().filter(|(subsystem, _)| chosen(subsystem));
-    let rows: Vec<String> = rows.map(|(subsystem, names)| format!("{subsystem} ({names})")).collect();
+    let rows: Vec<String> = rows
+        .map(|(subsystem, names)| format!("{subsystem} ({names})"))
+        .collect();
     (!rows.is_empty()).then(|| rows.join(", "))
 }
 
 /// The plugins in the kong.conf `conf` that do not come with Kong.
 pub fn custom_plugins(conf: &[u8], dialect: &Dialect) -> Result<BTreeSet<String>, Failure> {
-    let names = NodeConf::parse(conf, dialect.grammar)?.plugins()?.into_iter();
-    Ok(names.filter(|name| !matches!(name.as_str(), "bundled" | "core") && !dialect.has(name)).collect())
+    let names = NodeConf::parse(conf, dialect.grammar)?
+        .plugins()?
+        .into_iter();
+    Ok(names
+        .filter(|name| !matches!(name.as_str(), "bundled" | "core") && !dialect.has(name))
+        .collect())
 }
 
 #[derive(Debug)]
@@ -127,14 +143,25 @@ impl Migrations<'_> {
 
         self.kong_is_migrated(&left)?;
         let ended = self.run("finish", &self.only_planned()).await?;
-        if ended.succeeded() { Ok(!ended.stdout.contains("another node")) } else { Err(failed(&ended)) }
+        if ended.succeeded() {
+            Ok(!ended.stdout.contains("another node"))
+        } else {
+            Err(failed(&ended))
+        }
     }
 
     /// Returns an error in the middle of an upgrade of Kong.
     fn kong_is_migrated(&self, left: &DueMigrations) -> Result<(), Failure> {
         let custom = custom_plugins(self.conf, &self.dialect)?;
-        let kongs = |names, verb| Some(not_ours(&named(names, |name| !custom.contains(name))?, verb));
-        kongs(&left.pending, "finish").or_else(|| kongs(&left.new, "up")).map_or(Ok(()), Err)
+        let kongs = |names, verb| {
+            Some(not_ours(
+                &named(names, |name| !custom.contains(name))?,
+                verb,
+            ))
+        };
+        kongs(&left.pending, "finish")
+            .or_else(|| kongs(&left.new, "up"))
+            .map_or(Ok(()), Err)
     }
 
     async fn list(&self) -> Result<DueMigrations, Failure> {
@@ -157,7 +184,15 @@ impl Migrations<'_> {
     /// Uses a scratch prefix. In the real one, Kong would read the rendered settings instead of the file.
     async fn run(&self, verb: &str, environment: &Environment) -> Result<CommandOutput, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli)?;
-        scratch.run(self.cli, &["migrations", verb], self.conf, environment, self.limit).await
+        scratch
+            .run(
+                self.cli,
+                &["migrations", verb],
+                self.conf,
+                environment,
+                self.limit,
+            )
+            .await
     }
 }
 
@@ -175,7 +210,11 @@ fn failed(ended: &CommandOutput) -> Failure {
     let is_unreachable =
         kong_messages::is_about_database(&words) && !words.contains("failed to run migration");
     Failure::new(
-        if is_unreachable { Code::DATABASE_UNREACHABLE } else { Code::MIGRATIONS_FAILED },
+        if is_unreachable {
+            Code::DATABASE_UNREACHABLE
+        } else {
+            Code::MIGRATIONS_FAILED
+        },
         ended.quoted(),
     )
 }

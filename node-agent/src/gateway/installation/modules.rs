@@ -13,14 +13,25 @@ const EXTENSIONS: [&str; 3] = ["lua", "ljbc", "so"];
 /// One file of C may have several modules.
 const IN_LIBRARY: [(&str, &[&str]); 3] = [
     ("cjson", &["cjson.safe"]),
-    ("pb", &["pb.buffer", "pb.conv", "pb.io", "pb.slice", "pb.unsafe"]),
-    ("ssl", &["ssl.config", "ssl.context", "ssl.core", "ssl.x509"]),
+    (
+        "pb",
+        &["pb.buffer", "pb.conv", "pb.io", "pb.slice", "pb.unsafe"],
+    ),
+    (
+        "ssl",
+        &["ssl.config", "ssl.context", "ssl.core", "ssl.x509"],
+    ),
 ];
 
 /// The directories of the absolute templates.
 pub fn roots(search_path: &[String]) -> BTreeSet<&Path> {
-    let roots = search_path.iter().filter_map(|template| template.split_once("/?"));
-    roots.map(|(root, _)| Path::new(root)).filter(|root| root.is_absolute()).collect()
+    let roots = search_path
+        .iter()
+        .filter_map(|template| template.split_once("/?"));
+    roots
+        .map(|(root, _)| Path::new(root))
+        .filter(|root| root.is_absolute())
+        .collect()
 }
 
 /// The modules in a directory.
@@ -68,7 +79,9 @@ pub fn of_kong(
             .filter(|plugin| root.contains(&handler(plugin)) && !dialect.has(plugin))
             .collect();
         // Where people copy plugins by hand, they copy libraries too.
-        let has_copies = custom.iter().any(|plugin| !owned.contains_key(handler(plugin).as_str()));
+        let has_copies = custom
+            .iter()
+            .any(|plugin| !owned.contains_key(handler(plugin).as_str()));
 
         let is_kongs = |module: &&String| match plugin_of(module) {
             Some(plugin) if dialect.has(plugin) => true,
@@ -83,7 +96,11 @@ pub fn of_kong(
             modules.extend(parts.iter().map(|part| (*part).to_owned()));
         }
     }
-    if modules.contains("kong.meta") { modules } else { BTreeSet::new() }
+    if modules.contains("kong.meta") {
+        modules
+    } else {
+        BTreeSet::new()
+    }
 }
 
 /// The plugin that a module is a part of.

@@ -23,8 +23,12 @@ const MODULES: [&str; 2] = ["handler", "schema"];
 pub const BUILTIN: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
 
 /// The errors of [`check`].
-pub const FAILURES: [Code; 4] =
-    [Code::FILES_MISSING, Code::FILES_SHADOWED, Code::FILES_CHANGED, Code::FILES_UNREADABLE];
+pub const FAILURES: [Code; 4] = [
+    Code::FILES_MISSING,
+    Code::FILES_SHADOWED,
+    Code::FILES_CHANGED,
+    Code::FILES_UNREADABLE,
+];
 
 /// Overrides the line in kong.conf.
 const LUA_PATH: &str = "KONG_LUA_PACKAGE_PATH";
@@ -37,14 +41,20 @@ pub type WorkerUser = (u32, Vec<u32>);
 pub fn resolve(lua_path: &str, directory: &Path, module: &str) -> Option<PathBuf> {
     let name = module.replace('.', "/");
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
-    entries.map(|entry| directory.join(entry.replace('?', &name))).find(|path| path.is_file())
+    entries
+        .map(|entry| directory.join(entry.replace('?', &name)))
+        .find(|path| path.is_file())
 }
 
 /// A Lua path with its relative entries made absolute from `directory`.
 pub fn absolute(lua_path: &str, directory: &Path) -> String {
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
-    let entries =
-        entries.map(|entry| directory.join(entry.trim_start_matches("./")).to_string_lossy().into_owned());
+    let entries = entries.map(|entry| {
+        directory
+            .join(entry.trim_start_matches("./"))
+            .to_string_lossy()
+            .into_owned()
+    });
     entries.collect::<Vec<_>>().join(";")
 }
 
@@ -60,10 +70,18 @@ pub fn spelled_out(
     let (Grammar::Conf(style), Ok(conf)) = (grammar, NodeConf::parse(conf, grammar)) else {
         return environment;
     };
-    let set = environment.get(LUA_PATH).cloned().or_else(|| conf.get("lua_package_path"));
-    let path = set.filter(|path| !path.is_empty()).unwrap_or_else(|| style.lua_path.to_owned());
+    let set = environment
+        .get(LUA_PATH)
+        .cloned()
+        .or_else(|| conf.get("lua_package_path"));
+    let path = set
+        .filter(|path| !path.is_empty())
+        .unwrap_or_else(|| style.lua_path.to_owned());
     let is_relative = |entry: &str| !entry.is_empty() && !entry.starts_with('/');
-    if directory != Path::new("/") && !path.contains("{vault://") && path.split(';').any(is_relative) {
+    if directory != Path::new("/")
+        && !path.contains("{vault://")
+        && path.split(';').any(is_relative)
+    {
         environment.insert(LUA_PATH.to_owned(), absolute(&path, directory));
     }
     environment
@@ -81,11 +99,15 @@ pub fn check(
     release: &ReleaseRef,
     reader: Option<&WorkerUser>,
 ) -> Result<(), Failure> {
-    let mut directory = generation.map(|generation| generation.join("kong/plugins").join(plugin.as_str()));
+    let mut directory =
+        generation.map(|generation| generation.join("kong/plugins").join(plugin.as_str()));
     for part in MODULES {
         let module = format!("kong.plugins.{plugin}.{part}");
         let found = resolve(lua_path, running_in, &module).ok_or_else(|| {
-            Failure::new(Code::FILES_MISSING, format!("no file for {module} on lua_package_path {lua_path}"))
+            Failure::new(
+                Code::FILES_MISSING,
+                format!("no file for {module} on lua_package_path {lua_path}"),
+            )
         })?;
         let place = found.parent().unwrap_or(Path::new("/"));
         let expected = directory.get_or_insert_with(|| place.to_owned());
@@ -118,7 +140,10 @@ pub fn check(
     }
 
     let (digest, files, _) = hash_release(&directory, plugin, root, &extras).map_err(|e| {
-        Failure::new(Code::FILES_CHANGED, format!("{} cannot be hashed: {e}", directory.display()))
+        Failure::new(
+            Code::FILES_CHANGED,
+            format!("{} cannot be hashed: {e}", directory.display()),
+        )
     })?;
     if digest != release.digest {
         let message = format!(
@@ -134,21 +159,35 @@ pub fn check(
     for file in &files {
         readable(&directory.join(&file.path), reader)?;
     }
-    extras.iter().try_for_each(|extra| readable(&root.join(extra), reader))
+    extras
+        .iter()
+        .try_for_each(|extra| readable(&root.join(extra), reader))
 }
 
 /// When the files that Lua finds for a plugin, or a link on the way to them, last changed (ctime). Unlike a file's
 /// mtime, only the system sets it.
 pub fn changed(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<SystemTime> {
     fn newest(path: &Path) -> i64 {
-        let Ok(metadata) = fs::symlink_metadata(path) else { return i64::MIN };
-        let entries = fs::read_dir(path).into_iter().flatten().flatten().filter(|_| metadata.is_dir());
-        entries.map(|entry| newest(&entry.path())).fold(metadata.ctime(), i64::max)
+        let Ok(metadata) = fs::symlink_metadata(path) else {
+            return i64::MIN;
+        };
+        let entries = fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|_| metadata.is_dir());
+        entries
+            .map(|entry| newest(&entry.path()))
+            .fold(metadata.ctime(), i64::max)
     }
     let handler = resolve(lua_path, prefix, &format!("kong.plugins.{plugin}.handler"))?;
     let directory = handler.parent()?;
-    let steps = directory.ancestors().filter_map(|step| fs::symlink_metadata(step).ok());
-    let links = steps.filter(fs::Metadata::is_symlink).map(|link| link.ctime());
+    let steps = directory
+        .ancestors()
+        .filter_map(|step| fs::symlink_metadata(step).ok());
+    let links = steps
+        .filter(fs::Metadata::is_symlink)
+        .map(|link| link.ctime());
     let seconds = links.fold(newest(&fs::canonicalize(directory).ok()?), i64::max);
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).ok()?))
 }
@@ -160,7 +199,8 @@ pub(crate) fn extras_list(plugin: &PluginName) -> String {
 
 pub(crate) fn extras_of(generation: &Path, plugin: &PluginName) -> Vec<String> {
     let list = guarded::read(generation.join(extras_list(plugin))).ok();
-    list.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    list.and_then(|bytes| serde_json::from_slice(&bytes).ok())
+        .unwrap_or_default()
 }
 
 /// Checks that `reader` can enter every directory on the way, links followed, and read the file itself.
@@ -227,15 +267,30 @@ mod tests {
     fn the_expected_release_passes() {
         let (dir, name, release, generation) = world();
         let path = path_of(&generation);
-        assert_eq!(check(&path, dir.path(), Some(&generation), &name, &release, Some(&(0, vec![0]))), Ok(()));
-        assert_eq!(check(&path, dir.path(), None, &name, &release, None), Ok(()));
+        assert_eq!(
+            check(
+                &path,
+                dir.path(),
+                Some(&generation),
+                &name,
+                &release,
+                Some(&(0, vec![0]))
+            ),
+            Ok(())
+        );
+        assert_eq!(
+            check(&path, dir.path(), None, &name, &release, None),
+            Ok(())
+        );
     }
 
     #[test]
     fn shadowed_missing_changed_and_unreadable_files_have_their_own_codes() {
         let (dir, name, release, generation) = world();
         let code = |path: &str, release: &ReleaseRef, reader: Option<&WorkerUser>| {
-            check(path, dir.path(), Some(&generation), &name, release, reader).unwrap_err().code
+            check(path, dir.path(), Some(&generation), &name, release, reader)
+                .unwrap_err()
+                .code
         };
         let other = dir.path().join("other");
         fs::create_dir_all(other.join("kong/plugins/hello")).unwrap();
@@ -243,18 +298,34 @@ mod tests {
         let shadowed = format!("{}{}", path_of(&other), path_of(&generation));
         assert_eq!(code(&shadowed, &release, None), Code::FILES_SHADOWED);
         assert_eq!(code("./?.lua", &release, None), Code::FILES_MISSING);
-        let another = ReleaseRef { digest: Digest::of(b"x"), ..release.clone() };
-        assert_eq!(code(&path_of(&generation), &another, None), Code::FILES_CHANGED);
+        let another = ReleaseRef {
+            digest: Digest::of(b"x"),
+            ..release.clone()
+        };
+        assert_eq!(
+            code(&path_of(&generation), &another, None),
+            Code::FILES_CHANGED
+        );
         let nobody = (65534, vec![65534]);
         fs::set_permissions(generation.join("kong"), fs::Permissions::from_mode(0o700)).unwrap();
-        assert_eq!(code(&path_of(&generation), &release, Some(&nobody)), Code::FILES_UNREADABLE);
+        assert_eq!(
+            code(&path_of(&generation), &release, Some(&nobody)),
+            Code::FILES_UNREADABLE
+        );
     }
 
     #[test]
     fn relative_entries_start_in_kongs_working_directory() {
         let (dir, ..) = world();
         let generation = dir.path().join("gen/1");
-        assert!(resolve("/x/?.lua;./?.lua;;", &generation, "kong.plugins.hello.handler").is_some());
+        assert!(
+            resolve(
+                "/x/?.lua;./?.lua;;",
+                &generation,
+                "kong.plugins.hello.handler"
+            )
+            .is_some()
+        );
         assert!(resolve("./?.lua", dir.path(), "kong.plugins.hello.handler").is_none());
         let path = |environment: &Environment, conf: &str, directory: &str| {
             let grammar = Grammar::default();
@@ -262,9 +333,15 @@ mod tests {
             found.get(LUA_PATH).cloned()
         };
         let none = Environment::new();
-        assert_eq!(path(&none, "", "/srv").as_deref(), Some("/srv/?.lua;/srv/?/init.lua"));
+        assert_eq!(
+            path(&none, "", "/srv").as_deref(),
+            Some("/srv/?.lua;/srv/?/init.lua")
+        );
         let mixed = "lua_package_path = /a/?.lua;lua/?.lua;;";
-        assert_eq!(path(&none, mixed, "/srv").as_deref(), Some("/a/?.lua;/srv/lua/?.lua"));
+        assert_eq!(
+            path(&none, mixed, "/srv").as_deref(),
+            Some("/a/?.lua;/srv/lua/?.lua")
+        );
         assert_eq!(path(&none, mixed, "/"), None);
         assert_eq!(path(&none, "lua_package_path = /a/?.lua;;", "/srv"), None);
         let set = Environment::from([(LUA_PATH.to_owned(), "./?.lua".to_owned())]);
@@ -279,7 +356,10 @@ mod tests {
         fs::write(generation.join("resty/foo.lua"), "f").unwrap();
         let place = generation.join("kong/plugins/hello");
         let (digest, ..) = hash_release(&place, &name, &generation, &extras).unwrap();
-        let release = ReleaseRef { digest, ..plain.clone() };
+        let release = ReleaseRef {
+            digest,
+            ..plain.clone()
+        };
         let path = path_of(&generation);
         let code = |path: &str, release: &ReleaseRef| {
             check(path, dir.path(), Some(&generation), &name, release, None).map_err(|f| f.code)
@@ -294,7 +374,10 @@ mod tests {
         let other = dir.path().join("other");
         fs::create_dir_all(other.join("resty")).unwrap();
         fs::write(other.join("resty/foo.lua"), "f").unwrap();
-        assert_eq!(code(&format!("{}{path}", path_of(&other)), &release), Err(Code::FILES_SHADOWED));
+        assert_eq!(
+            code(&format!("{}{path}", path_of(&other)), &release),
+            Err(Code::FILES_SHADOWED)
+        );
         fs::write(generation.join("resty/foo.lua"), "g").unwrap();
         assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
     }

@@ -32,17 +32,28 @@ impl Manifest {
         let mut manifest = Self::default();
         let read = visit_strings(text, |path, value| match *path {
             ["repository", name, version, "", "arch"] => {
-                manifest.versions.entry(name.into()).or_default().push(version.into());
+                manifest
+                    .versions
+                    .entry(name.into())
+                    .or_default()
+                    .push(version.into());
             }
             ["repository", KONG, _, "", "dependencies", name] => {
                 manifest.chosen.insert(name.into(), value.into());
             }
             ["dependencies", name, version, "", "name"] => {
-                manifest.dependencies.entry((name.into(), version.into())).or_default().push(value.into());
+                manifest
+                    .dependencies
+                    .entry((name.into(), version.into()))
+                    .or_default()
+                    .push(value.into());
             }
             ["modules", module, ""] => {
                 let rock = value.split('/').next().unwrap_or_default();
-                manifest.owners.entry(without_init(module).into()).or_insert_with(|| rock.into());
+                manifest
+                    .owners
+                    .entry(without_init(module).into())
+                    .or_insert_with(|| rock.into());
             }
             _ => {}
         });
@@ -52,21 +63,31 @@ impl Manifest {
     /// The installed rock that meets a dependency of Kong; `None` for what LuaJIT or OpenResty provide.
     fn dependency(&self, name: &str) -> Option<Rock> {
         let versions = self.versions.get(name)?;
-        let version = self.chosen.get(name).filter(|chosen| versions.contains(chosen));
+        let version = self
+            .chosen
+            .get(name)
+            .filter(|chosen| versions.contains(chosen));
         Some((name.to_owned(), version.or(versions.first())?.clone()))
     }
 
     /// The rocks of Kong and of its bundled plugins, with their transitive dependencies; `None` if this tree lacks that Kong.
     pub fn shipped(&self, dialect: &Dialect) -> Option<KongRocks> {
-        let with =
-            |version| self.versions.get(KONG)?.iter().find(|rock| KongVersion::parse(rock) == Ok(version));
+        let with = |version| {
+            self.versions
+                .get(KONG)?
+                .iter()
+                .find(|rock| KongVersion::parse(rock) == Ok(version))
+        };
         let kong = with(dialect.version).or_else(|| with(dialect.version.core()))?;
         let of_plugins = self.owners.iter().filter(|(module, _)| {
-            module.ends_with(".handler") && plugin_of(module).is_some_and(|plugin| dialect.has(plugin))
+            module.ends_with(".handler")
+                && plugin_of(module).is_some_and(|plugin| dialect.has(plugin))
         });
 
         let mut rocks = KongRocks::new();
-        let mut todo: Vec<Rock> = of_plugins.filter_map(|(_, rock)| self.dependency(rock)).collect();
+        let mut todo: Vec<Rock> = of_plugins
+            .filter_map(|(_, rock)| self.dependency(rock))
+            .collect();
         todo.push((KONG.to_owned(), kong.clone()));
         while let Some(rock) = todo.pop() {
             if let Entry::Vacant(entry) = rocks.entry(rock.0.clone()) {

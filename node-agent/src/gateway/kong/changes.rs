@@ -36,7 +36,8 @@ impl Changes for Kong {
         how: Preflight,
         plugins: &ConfigChecks,
     ) -> Result<(), Failure> {
-        self.unless_stopping(self.run_preflight(wanted, how, plugins).await).await
+        self.unless_stopping(self.run_preflight(wanted, how, plugins).await)
+            .await
     }
 
     async fn preflight_start(
@@ -48,14 +49,23 @@ impl Changes for Kong {
         self.tried_for_start(wanted, plugin, how).await.map(drop)
     }
 
-    async fn arrange_start(&self, wanted: &WantedPlugins, plugin: &PluginName) -> Result<(), Failure> {
+    async fn arrange_start(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+    ) -> Result<(), Failure> {
         let armed = self.armed().ok();
         self.set_up_servers(wanted).await?;
         if wanted.listed.contains_key(plugin) {
-            let (environment, other) = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
+            let (environment, other) = self
+                .tried_for_start(wanted, plugin, Preflight::Parse)
+                .await?;
             let cli = self.cli(None)?;
             let (_, edited) = self.edited(&self.change_for(wanted))?;
-            let obstacle = match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
+            let obstacle = match self
+                .migrate_up(&[plugin], &edited, &cli, &environment)
+                .await
+            {
                 // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
                 Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
                 migrated => migrated.map(|()| other)?,
@@ -63,8 +73,11 @@ impl Changes for Kong {
             *self.obstacle.lock() = obstacle;
         }
 
-        let logs = armed.map(|armed| armed.error_logs(self.prefix())).unwrap_or_default();
-        self.record.awaiting_start(ErrorLog::from_now(&logs).marks())?;
+        let logs = armed
+            .map(|armed| armed.error_logs(self.prefix()))
+            .unwrap_or_default();
+        self.record
+            .awaiting_start(ErrorLog::from_now(&logs).marks())?;
         self.note_start(self.written()?.1.is_none(), None);
         self.arrange(wanted).await.map(drop)
     }
@@ -80,8 +93,13 @@ impl Changes for Kong {
         self.ask_version().await.map_err(EnactError::Refused)?;
         // Another schema changes the entities that data planes get, as a write does.
         let planes = tokio::time::timeout(self.patience(intent.purpose), self.remember_planes());
-        let (dropped, _unknown_planes) = tokio::join!(self.find_dropped(wanted, before, intent), planes);
-        self.unless_stopping(self.enact_now(wanted, before, intent.purpose, progress).await).await?;
+        let (dropped, _unknown_planes) =
+            tokio::join!(self.find_dropped(wanted, before, intent), planes);
+        self.unless_stopping(
+            self.enact_now(wanted, before, intent.purpose, progress)
+                .await,
+        )
+        .await?;
         self.report_dropped(intent, dropped);
         self.learn_running_schemas().await;
         Ok(())
@@ -95,7 +113,11 @@ impl Changes for Kong {
         self.proof_given_up.notify_waiters();
     }
 
-    async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure> {
+    async fn roll_back(
+        &self,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure> {
         let _one = self.changing.lock().await;
         self.ask_version().await?;
         self.roll_back_now(before, progress).await
@@ -103,7 +125,9 @@ impl Changes for Kong {
 
     async fn finish_migrations(&self) -> Result<(), Failure> {
         // The request does not hold for what a change in progress brings. The leader repeats it.
-        let Ok(_one) = self.changing.try_lock() else { return Ok(()) };
+        let Ok(_one) = self.changing.try_lock() else {
+            return Ok(());
+        };
         self.finish_now().await
     }
 }

@@ -29,19 +29,34 @@ impl Entities for Kong {
     }
 
     fn declared_in(&self) -> Option<String> {
-        let armed = self.armed().ok().filter(|armed| armed.home() != ConfigHome::Database)?;
+        let armed = self
+            .armed()
+            .ok()
+            .filter(|armed| armed.home() != ConfigHome::Database)?;
         let declared = self.declared(&armed).ok().flatten();
         Some(declared.map_or_else(|| POSTED.to_owned(), |declared| declared.place))
     }
 
-    async fn name_of(&self, workspace: &str, kind: &str, id: &str) -> Result<Option<String>, Failure> {
+    async fn name_of(
+        &self,
+        workspace: &str,
+        kind: &str,
+        id: &str,
+    ) -> Result<Option<String>, Failure> {
         self.entities_api()?.name_of(workspace, kind, id).await
     }
 
-    async fn may_detach(&self, plugin: &PluginName, entities: &[Entity]) -> Result<Vec<LatePlane>, Failure> {
+    async fn may_detach(
+        &self,
+        plugin: &PluginName,
+        entities: &[Entity],
+    ) -> Result<Vec<LatePlane>, Failure> {
         let armed = self.armed()?;
         match armed.home() {
-            ConfigHome::Database => self.have_followed(plugin, entities, armed.push_time()).await,
+            ConfigHome::Database => {
+                self.have_followed(plugin, entities, armed.push_time())
+                    .await
+            }
             _ if entities.is_empty() => Ok(Vec::new()),
             _ => Err(self.is_declared(&armed, plugin, entities)),
         }
@@ -58,7 +73,8 @@ impl Entities for Kong {
         match api.put(entity).await {
             // An undo may restore another release than the one that a removal saved the entity with.
             Err(why) if why.code == Code::ENTITY_REFUSED => {
-                api.put(&fit_to_loaded(&api, entity).await.ok_or(why)?).await
+                api.put(&fit_to_loaded(&api, entity).await.ok_or(why)?)
+                    .await
             }
             outcome => outcome,
         }
@@ -73,7 +89,10 @@ impl Entities for Kong {
         }
 
         let followers = known.before_write(&planes, self.entities_api()?.exported_digest().await?);
-        let (path, bytes) = (self.followers_file(), serde_json::to_vec(&followers).unwrap_or_default());
+        let (path, bytes) = (
+            self.followers_file(),
+            serde_json::to_vec(&followers).unwrap_or_default(),
+        );
         durable::replace("data-planes", &path, &bytes)
             .map_err(|e| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {e}", path.display())))
     }
@@ -83,7 +102,9 @@ impl Entities for Kong {
         if planes.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(self.followers().late(planes, self.entities_api()?.exported_digest().await?))
+        Ok(self
+            .followers()
+            .late(planes, self.entities_api()?.exported_digest().await?))
     }
 }
 
@@ -92,5 +113,8 @@ async fn fit_to_loaded(api: &AdminApi, entity: &Entity) -> Option<Entity> {
     let mut body: Value = serde_json::from_str(&entity.body).ok()?;
     let schema = api.schema("", body["name"].as_str()?).await.ok()??;
     let dropped = fit(&schema, body.get_mut("config")?.as_object_mut()?);
-    (!dropped.is_empty()).then(|| Entity { body: body.to_string(), ..entity.clone() })
+    (!dropped.is_empty()).then(|| Entity {
+        body: body.to_string(),
+        ..entity.clone()
+    })
 }

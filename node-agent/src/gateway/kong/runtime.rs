@@ -16,7 +16,8 @@ use crate::gateway::{KongObservation, Runtime, WantedPlugins};
 impl Runtime for Kong {
     async fn observe(&self) -> KongObservation {
         let seen = self.observed().await;
-        supervised::wait_if_stopping(self.prefix(), seen.trouble.is_some() || !seen.facts.ready).await;
+        supervised::wait_if_stopping(self.prefix(), seen.trouble.is_some() || !seen.facts.ready)
+            .await;
         seen
     }
 

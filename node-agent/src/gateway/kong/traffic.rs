@@ -89,33 +89,59 @@ impl Traffic for Kong {
     }
 
     fn traffic(&self) -> Option<TrafficSample> {
-        let (armed, tree) =
-            (self.armed_for_samples()?, ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?);
+        let (armed, tree) = (
+            self.armed_for_samples()?,
+            ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?,
+        );
         let sampler = &mut *self.sampler.lock();
         let is_first = sampler.tree.is_none();
-        let mut sample = TrafficSample { restarts: self.restarts(), ..TrafficSample::default() };
+        let mut sample = TrafficSample {
+            restarts: self.restarts(),
+            ..TrafficSample::default()
+        };
         self.follow_workers(sampler, &armed, &tree);
         sample.past = is_first.then(|| self.read_past(sampler, &armed, &tree));
 
         // nginx logs an upstream's failure before the answer, so the error log is read second.
-        let gateway_errors = sampler.access_log.as_mut().map_or(0, |log| log.count(&mut sample.counts));
+        let gateway_errors = sampler
+            .access_log
+            .as_mut()
+            .map_or(0, |log| log.count(&mut sample.counts));
         let (failures, skipped) = sampler.read_errors(&armed, tree.master.pid, &mut sample);
         sample.exits = sampler.read_exits(&armed);
         let too_fast = (skipped > 0).then(|| "it grows too fast to read all of it".to_owned());
         sample.unreadable = sampler.unreadable(&armed, tree.master.pid).or(too_fast);
-        let known = if sample.unreadable.is_some() { u64::MAX } else { sampler.upstream_failures + failures };
+        let known = if sample.unreadable.is_some() {
+            u64::MAX
+        } else {
+            sampler.upstream_failures + failures
+        };
         sample.counts.upstream_errors += gateway_errors.min(known);
         sampler.upstream_failures = failures.min(known.saturating_sub(gateway_errors));
 
         // Look at the workers again, so that the writer of every line is among them.
         let has_lines = sample.errors.len() + sample.crashes.len() + sample.logged.len() > 0;
-        let tree = has_lines.then(|| ProcessTree::of(self.prefix())).flatten().unwrap_or(tree);
+        let tree = has_lines
+            .then(|| ProcessTree::of(self.prefix()))
+            .flatten()
+            .unwrap_or(tree);
         sample.serving = tree.serving().map(|worker| worker.pid).collect();
         sample.draining = tree.draining().map(|worker| worker.pid).collect();
-        sample.crashes.retain(|crash| !sample.serving.contains(&crash.pid));
+        sample
+            .crashes
+            .retain(|crash| !sample.serving.contains(&crash.pid));
         sample.predecessors = self.record.memory().replaced;
-        sample.memory = sample.serving.iter().copied().filter_map(process::private_memory).sum();
-        if sample.crashes.iter().any(|crash| !sample.predecessors.contains(&crash.pid)) {
+        sample.memory = sample
+            .serving
+            .iter()
+            .copied()
+            .filter_map(process::private_memory)
+            .sum();
+        if sample
+            .crashes
+            .iter()
+            .any(|crash| !sample.predecessors.contains(&crash.pid))
+        {
             sampler.crashed_at = Some(Instant::now());
         }
 
@@ -145,7 +171,9 @@ impl Kong {
     /// As [`Self::armed`], for what runs many times a second: parses the file only after it changed.
     pub(super) fn armed_for_samples(&self) -> Option<Arc<KongEnv>> {
         let dialect = self.dialect();
-        let file = dialect.armed.map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
+        let file = dialect
+            .armed
+            .map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
         let stamp = installation::stamp([file]);
 
         let known = &mut self.sampler.lock().armed;
@@ -165,30 +193,44 @@ impl Kong {
         }
         let back = if former.is_none() { CHUNK } else { 0 };
         let known = former.map_or_else(Vec::new, |(_, workers)| workers);
-        let new = workers.iter().filter(|worker| !known.contains(worker)).count();
-        self.gauges.lock().workers_changed(tree.master, armed.worker_processes(), new);
+        let new = workers
+            .iter()
+            .filter(|worker| !known.contains(worker))
+            .count();
+        self.gauges
+            .lock()
+            .workers_changed(tree.master, armed.worker_processes(), new);
 
-        let path =
-            |key: &str, default: &str| log_path(self.prefix(), armed.get(key).unwrap_or(default), master);
-        let mut open: Vec<_> =
-            sampler.error_logs.drain(..).chain(sampler.access_log.take().map(|log| log.file)).collect();
+        let path = |key: &str, default: &str| {
+            log_path(self.prefix(), armed.get(key).unwrap_or(default), master)
+        };
+        let mut open: Vec<_> = sampler
+            .error_logs
+            .drain(..)
+            .chain(sampler.access_log.take().map(|log| log.file))
+            .collect();
         let mut follow = |path: &Path, back| match open.iter().position(|log| log.path() == path) {
             Some(at) => open.remove(at),
             None => LogFile::near_end(path, back),
         };
 
-        let mut errors =
-            ["proxy_error_log", "proxy_stream_error_log"].map(|key| path(key, "logs/error.log")).to_vec();
+        let mut errors = ["proxy_error_log", "proxy_stream_error_log"]
+            .map(|key| path(key, "logs/error.log"))
+            .to_vec();
         errors.dedup();
         sampler.error_logs = errors.iter().map(|path| follow(path, CHUNK)).collect();
         sampler.written = None;
 
         // Every request must have a line, and that must come at once.
         let file = follow(&path("proxy_access_log", "logs/access.log"), back);
-        let options: Vec<_> =
-            armed.get("proxy_access_log").unwrap_or_default().split_whitespace().skip(1).collect();
-        sampler.access_log =
-            (has_proxy(armed) && options.len() < 2 && is_written(&file, master)).then(|| {
+        let options: Vec<_> = armed
+            .get("proxy_access_log")
+            .unwrap_or_default()
+            .split_whitespace()
+            .skip(1)
+            .collect();
+        sampler.access_log = (has_proxy(armed) && options.len() < 2 && is_written(&file, master))
+            .then(|| {
                 let others = ["admin_access_log", "status_access_log"].map(|key| path(key, "off"));
                 let is_shared = supervised::is_copy(file.path())
                     || others
@@ -198,36 +240,60 @@ impl Kong {
                         .any(|o| file.ids().any(|a| a == o));
                 let confs = ["nginx-kong.conf", "nginx.conf"]
                     .map(|name| guarded::read_to_string(self.prefix().join(name)));
-                let formats = Formats::of(options.first().copied(), &confs.map(Result::unwrap_or_default));
+                let formats = Formats::of(
+                    options.first().copied(),
+                    &confs.map(Result::unwrap_or_default),
+                );
                 AccessLog {
                     file,
-                    reader: LineReader { formats, is_shared, own: Finder::new(USER_AGENT.as_str()) },
+                    reader: LineReader {
+                        formats,
+                        is_shared,
+                        own: Finder::new(USER_AGENT.as_str()),
+                    },
                 }
             });
 
-        let counted = |server: &Server| sampler.servers.iter().find(|(known, _)| known == server)?.1;
-        let servers = plugin_servers::of(armed).into_iter().filter_map(|server| server.own());
-        sampler.servers = servers.map(|server| (server.clone(), counted(&server))).collect();
-        sampler.modules =
-            armed.conf.generation(&self.ours).map(|generation| modules(&generation)).unwrap_or_default();
+        let counted =
+            |server: &Server| sampler.servers.iter().find(|(known, _)| known == server)?.1;
+        let servers = plugin_servers::of(armed)
+            .into_iter()
+            .filter_map(|server| server.own());
+        sampler.servers = servers
+            .map(|server| (server.clone(), counted(&server)))
+            .collect();
+        sampler.modules = armed
+            .conf
+            .generation(&self.ours)
+            .map(|generation| modules(&generation))
+            .unwrap_or_default();
     }
 }
 
 impl Sampler {
     /// Returns how many failures of upstreams were logged, and how many bytes were skipped.
-    fn read_errors(&mut self, armed: &KongEnv, master: i32, sample: &mut TrafficSample) -> (u64, u64) {
+    fn read_errors(
+        &mut self,
+        armed: &KongEnv,
+        master: i32,
+        sample: &mut TrafficSample,
+    ) -> (u64, u64) {
         let (mut failures, mut skipped) = (0, 0);
         for log in &mut self.error_logs {
             skipped += read_chunks(log, |text| {
                 for entry in &entry::entries(&entry::decode(text)) {
                     if error_log::blames_upstream(entry) {
                         failures += 1;
-                    } else if let Some(error) = uncaught::parse(entry, armed.dialect.version, &self.modules) {
+                    } else if let Some(error) =
+                        uncaught::parse(entry, armed.dialect.version, &self.modules)
+                    {
                         sample.errors.push(error);
                     } else {
                         sample.crashes.extend(error_log::crash(entry, master));
                         sample.logged.extend(
-                            (sample.logged.len() < LOGGED).then(|| uncaught::logged(entry)).flatten(),
+                            (sample.logged.len() < LOGGED)
+                                .then(|| uncaught::logged(entry))
+                                .flatten(),
                         );
                     }
                 }
@@ -242,7 +308,9 @@ impl Sampler {
         let since = in_use_since.max(Timestamp::now().minus_ms(plugin_servers::RECENT_MS));
         let exit = |(server, counted): &mut (Server, Option<u64>)| {
             let Exits { count, at, last } = server.exits();
-            let is_new = counted.replace(count).map_or(at >= since, |counted| count > counted);
+            let is_new = counted
+                .replace(count)
+                .map_or(at >= since, |counted| count > counted);
             is_new.then(|| ServerExit {
                 plugin: server.plugin.clone(),
                 release: server.digest,
@@ -265,7 +333,9 @@ impl Sampler {
             return None;
         }
         let setting = armed.get("proxy_error_log").unwrap_or("logs/error.log");
-        Some(format!("proxy_error_log = {setting} is not a readable file that Kong writes to"))
+        Some(format!(
+            "proxy_error_log = {setting} is not a readable file that Kong writes to"
+        ))
     }
 }
 
@@ -275,7 +345,9 @@ impl AccessLog {
         let Self { file, reader } = self;
         let mut gateway_errors = 0;
         read_chunks(file, |text| {
-            gateway_errors += lines(text).map(|line| reader.count(line, counts)).sum::<u64>()
+            gateway_errors += lines(text)
+                .map(|line| reader.count(line, counts))
+                .sum::<u64>()
         });
         gateway_errors
     }
@@ -289,7 +361,14 @@ impl LineReader {
         }
         let answer = self.formats.read(line);
         counts.requests += u64::from(answer.is_some() || !self.is_shared);
-        let Some(Answer { status, was_proxied, .. }) = answer else { return 0 };
+        let Some(Answer {
+            status,
+            was_proxied,
+            ..
+        }) = answer
+        else {
+            return 0;
+        };
 
         counts.add_answers(status[0], 1);
         counts.upstream_errors += u64::from(was_proxied == Some(true) && status[0] == b'5');
@@ -305,18 +384,25 @@ pub(super) fn has_proxy(armed: &KongEnv) -> bool {
 /// The file of a setting like `logs/access.log combined`. Kong's standard streams are not the agent's.
 fn log_path(prefix: &Path, setting: &str, master: i32) -> PathBuf {
     match setting.split_whitespace().next().unwrap_or_default() {
-        "/dev/stdout" => Stream::Output.copy().unwrap_or_else(|| format!("/proc/{master}/fd/1").into()),
-        "/dev/stderr" | "stderr" => {
-            Stream::Error.copy().unwrap_or_else(|| format!("/proc/{master}/fd/2").into())
-        }
+        "/dev/stdout" => Stream::Output
+            .copy()
+            .unwrap_or_else(|| format!("/proc/{master}/fd/1").into()),
+        "/dev/stderr" | "stderr" => Stream::Error
+            .copy()
+            .unwrap_or_else(|| format!("/proc/{master}/fd/2").into()),
         name => log_file::locate(prefix, name).unwrap_or_default(),
     }
 }
 
 /// Whether the log is readable and nginx has it open: a custom template may log elsewhere.
 fn is_written(log: &LogFile, master: i32) -> bool {
-    let descriptors = fs::read_dir(format!("/proc/{master}/fd")).into_iter().flatten().flatten();
-    let open: BTreeSet<_> = descriptors.filter_map(|descriptor| id(&descriptor.path())).collect();
+    let descriptors = fs::read_dir(format!("/proc/{master}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let open: BTreeSet<_> = descriptors
+        .filter_map(|descriptor| id(&descriptor.path()))
+        .collect();
     // Without the right to see the master's files, the settings have to do.
     supervised::is_copy(log.path()) || log.ids().any(|id| open.is_empty() || open.contains(&id))
 }
@@ -324,21 +410,31 @@ fn is_written(log: &LogFile, master: i32) -> bool {
 /// The whole lines of `text`. `split` would look at one byte at a time.
 fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut begin = 0;
-    memchr::memchr_iter(b'\n', text).map(move |end| &text[std::mem::replace(&mut begin, end + 1)..end])
+    memchr::memchr_iter(b'\n', text)
+        .map(move |end| &text[std::mem::replace(&mut begin, end + 1)..end])
 }
 
 /// Passes the new text of a log to `take`; returns the number of bytes that were skipped.
 fn read_chunks(log: &mut LogFile, mut take: impl FnMut(&[u8])) -> u64 {
     let skipped = log.skip(CHUNK * CHUNKS);
-    (0..CHUNKS).map(|_| log.read(CHUNK)).take_while(|text| !text.is_empty()).for_each(|text| take(&text));
+    (0..CHUNKS)
+        .map(|_| log.read(CHUNK))
+        .take_while(|text| !text.is_empty())
+        .for_each(|text| take(&text));
     skipped
 }
 
 /// The Lua files of all plugins in a generation.
 fn modules(generation: &Path) -> Vec<Module> {
-    let list = |dir: &str| fs::read_dir(generation.join(dir)).into_iter().flatten().flatten();
+    let list = |dir: &str| {
+        fs::read_dir(generation.join(dir))
+            .into_iter()
+            .flatten()
+            .flatten()
+    };
     let mut modules = Vec::new();
-    for plugin in list("kong/plugins").filter_map(|entry| PluginName::parse(entry.file_name().to_str()?).ok())
+    for plugin in
+        list("kong/plugins").filter_map(|entry| PluginName::parse(entry.file_name().to_str()?).ok())
     {
         let mut files = resolve::extras_of(generation, &plugin);
         let mut dirs = vec![format!("kong/plugins/{plugin}")];
@@ -349,7 +445,10 @@ fn modules(generation: &Path) -> Vec<Module> {
                 paths.push(format!("{dir}/{}", entry.file_name().display()));
             }
         }
-        modules.extend(files.into_iter().map(|path| Module { plugin: plugin.to_string(), path }));
+        modules.extend(files.into_iter().map(|path| Module {
+            plugin: plugin.to_string(),
+            path,
+        }));
     }
     modules
 }

@@ -15,7 +15,12 @@ use crate::gateway::conf::nginx_conf;
 /// The beginning of nginx's default format, and of Kong's.
 const COMBINED: &str = r#"$remote_addr - $remote_user [$time_local] "$request" $status"#;
 /// What may stand before the status in a JSON format that is defined in a file of the owner.
-const JSON_KEYS: [&str; 4] = [r#""status":"#, r#""status":""#, r#""status": "#, r#""status": ""#];
+const JSON_KEYS: [&str; 4] = [
+    r#""status":"#,
+    r#""status":""#,
+    r#""status": "#,
+    r#""status": ""#,
+];
 /// A line is given up after so many tries to end a variable.
 const MOST_TRIES: usize = 2_000;
 /// The lengths of `$time_iso8601` and `$time_local`.
@@ -65,15 +70,30 @@ impl Formats {
     /// `name`: the format of the log, if it has one. `confs`: the texts of nginx's configuration files.
     pub fn of(name: Option<&str>, confs: &[String]) -> Self {
         let mut directives = confs.iter().flat_map(|text| nginx_conf::parse(text));
-        let Some(named) = directives.find(|d| d.name == "log_format" && Some(d.first()) == name) else {
-            let combined = Format { is_whole: false, ..Format::parse(COMBINED, true) };
-            return Self(std::iter::once(combined).chain(JSON_KEYS.map(Format::guess_json)).collect());
+        let Some(named) = directives.find(|d| d.name == "log_format" && Some(d.first()) == name)
+        else {
+            let combined = Format {
+                is_whole: false,
+                ..Format::parse(COMBINED, true)
+            };
+            return Self(
+                std::iter::once(combined)
+                    .chain(JSON_KEYS.map(Format::guess_json))
+                    .collect(),
+            );
         };
         let is_escaped = named.args.iter().all(|part| part != "escape=none");
-        let text: String =
-            named.args.into_iter().skip(1).filter(|part| !part.starts_with("escape=")).collect();
-        let text =
-            text.trim_end_matches("\\n").replace("\\\"", "\"").replace("\\'", "'").replace("\\t", "\t");
+        let text: String = named
+            .args
+            .into_iter()
+            .skip(1)
+            .filter(|part| !part.starts_with("escape="))
+            .collect();
+        let text = text
+            .trim_end_matches("\\n")
+            .replace("\\\"", "\"")
+            .replace("\\'", "'")
+            .replace("\\t", "\t");
         Self(vec![Format::parse(&text, is_escaped)])
     }
 
@@ -112,22 +132,26 @@ impl Field {
             | "upstream_header_time"
             | "upstream_response_length"
             | "upstream_response_time" => Self::Numbers,
-            "host" | "kong_request_id" | "remote_addr" | "request_id" | "request_method" | "scheme"
-            | "server_addr" | "server_name" | "upstream_addr" => Self::Words,
+            "host" | "kong_request_id" | "remote_addr" | "request_id" | "request_method"
+            | "scheme" | "server_addr" | "server_name" | "upstream_addr" => Self::Words,
             _ => Self::Text,
         }
     }
 
     fn allows(self, value: &[u8]) -> bool {
         // nginx joins the values of several upstreams with `, ` and ` : `.
-        let joins =
-            |at: usize| matches!(value[..at].last(), Some(b',' | b':')) || value.get(at + 1) == Some(&b':');
+        let joins = |at: usize| {
+            matches!(value[..at].last(), Some(b',' | b':')) || value.get(at + 1) == Some(&b':')
+        };
         let is_list = || !value.ends_with(b",") && memchr::memchr_iter(b' ', value).all(joins);
         match self {
             Self::Status => value.len() == 3 && value.iter().all(u8::is_ascii_digit),
             Self::Time => TIME_LENGTHS.contains(&value.len()),
             Self::UpstreamStatus | Self::Numbers => {
-                value.iter().all(|byte| byte.is_ascii_digit() || b".-,: ".contains(byte)) && is_list()
+                value
+                    .iter()
+                    .all(|byte| byte.is_ascii_digit() || b".-,: ".contains(byte))
+                    && is_list()
             }
             Self::Words => is_list(),
             Self::Text | Self::Unknown => true,
@@ -146,15 +170,23 @@ impl Format {
 
         let mut fields: Vec<(Field, &str)> = Vec::new();
         for part in parts {
-            let end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len());
-            let (name, after) =
-                part.strip_prefix('{').and_then(|p| p.split_once('}')).unwrap_or(part.split_at(end));
+            let end = part
+                .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+                .unwrap_or(part.len());
+            let (name, after) = part
+                .strip_prefix('{')
+                .and_then(|p| p.split_once('}'))
+                .unwrap_or(part.split_at(end));
             let field = Field::of(name);
             match fields.last_mut() {
                 // Such as `$uri$is_args$args`.
-                Some(last @ (_, "")) if !last.0.is_read() && !field.is_read() => *last = (Field::Text, after),
+                Some(last @ (_, "")) if !last.0.is_read() && !field.is_read() => {
+                    *last = (Field::Text, after)
+                }
                 // It does not matter where one text ends and the next begins.
-                Some((Field::Text, between)) if field == Field::Text && !between.contains(['"', '\t']) => {
+                Some((Field::Text, between))
+                    if field == Field::Text && !between.contains(['"', '\t']) =>
+                {
                     *between = after
                 }
                 _ => fields.push((field, after)),
@@ -162,27 +194,57 @@ impl Format {
         }
 
         // Nothing behind a quotation mark or a tab can move the variables before it.
-        let last_read = fields.iter().rposition(|(field, _)| field.is_read()).unwrap_or(0);
-        let anchor = (last_read..fields.len()).find(|at| is_escaped && fields[*at].1.contains(['"', '\t']));
+        let last_read = fields
+            .iter()
+            .rposition(|(field, _)| field.is_read())
+            .unwrap_or(0);
+        let anchor =
+            (last_read..fields.len()).find(|at| is_escaped && fields[*at].1.contains(['"', '\t']));
         fields.truncate(anchor.map_or(fields.len(), |at| at + 1));
-        let fields =
-            fields.into_iter().map(|(field, after)| (field, Finder::new(after).into_owned())).collect();
-        Self { beginning, fields, is_whole: anchor.is_none(), is_escaped }
+        let fields = fields
+            .into_iter()
+            .map(|(field, after)| (field, Finder::new(after).into_owned()))
+            .collect();
+        Self {
+            beginning,
+            fields,
+            is_whole: anchor.is_none(),
+            is_escaped,
+        }
     }
 
     fn guess_json(key: &'static str) -> Self {
-        let fields = vec![(Field::Unknown, Finder::new(key)), (Field::Status, Finder::new(""))];
-        Self { beginning: "{".into(), fields, is_whole: false, is_escaped: true }
+        let fields = vec![
+            (Field::Unknown, Finder::new(key)),
+            (Field::Status, Finder::new("")),
+        ];
+        Self {
+            beginning: "{".into(),
+            fields,
+            is_whole: false,
+            is_escaped: true,
+        }
     }
 
     fn read(&self, line: &[u8]) -> Option<Answer> {
         if !line.starts_with(self.beginning.as_bytes()) {
             return None;
         }
-        let line = if self.is_escaped { mask_escapes(line) } else { line.into() };
-        let mut search = Search { format: self, line: &line, tries_left: MOST_TRIES, found: None };
+        let line = if self.is_escaped {
+            mask_escapes(line)
+        } else {
+            line.into()
+        };
+        let mut search = Search {
+            format: self,
+            line: &line,
+            tries_left: MOST_TRIES,
+            found: None,
+        };
         search.match_from(0, self.beginning.len(), Answer::default())?;
-        search.found.filter(|answer| Field::Status.allows(&answer.status))
+        search
+            .found
+            .filter(|answer| Field::Status.allows(&answer.status))
     }
 }
 
@@ -211,7 +273,11 @@ impl Search<'_> {
         let format = self.format;
         let rest = &self.line[start..];
         let Some((field, after)) = format.fields.get(index) else {
-            return if format.is_whole && !rest.is_empty() { Some(()) } else { self.add(answer) };
+            return if format.is_whole && !rest.is_empty() {
+                Some(())
+            } else {
+                self.add(answer)
+            };
         };
 
         let longest = match field {
@@ -261,11 +327,21 @@ fn find_time(line: &[u8]) -> Option<Timestamp> {
     let around = |colon: usize| {
         LAYOUTS.iter().find_map(|(layout, length, before)| {
             let text = line.get(colon.checked_sub(*before)?..)?.get(..*length)?;
-            jiff::Timestamp::strptime(layout, text.first().is_some_and(u8::is_ascii_digit).then_some(text)?)
-                .ok()
+            jiff::Timestamp::strptime(
+                layout,
+                text.first()
+                    .is_some_and(u8::is_ascii_digit)
+                    .then_some(text)?,
+            )
+            .ok()
         })
     };
-    memchr::memchr_iter(b':', line).find_map(around)?.as_millisecond().try_into().ok().map(Timestamp)
+    memchr::memchr_iter(b':', line)
+        .find_map(around)?
+        .as_millisecond()
+        .try_into()
+        .ok()
+        .map(Timestamp)
 }
 
 #[cfg(test)]
@@ -275,17 +351,28 @@ mod tests {
     #[test]
     fn the_time_is_found_in_any_format_and_zone() {
         for (line, expected) in [
-            (r#"::1 - - [01/Jan/1970:02:00:07 +0200] "GET /01/Jan/1971:00:00:00 +0000""#, Some(7_000)),
-            (r#"{"a":"b","time":"1969-12-31T23:00:09-01:00"}"#, Some(9_000)),
+            (
+                r#"::1 - - [01/Jan/1970:02:00:07 +0200] "GET /01/Jan/1971:00:00:00 +0000""#,
+                Some(7_000),
+            ),
+            (
+                r#"{"a":"b","time":"1969-12-31T23:00:09-01:00"}"#,
+                Some(9_000),
+            ),
             ("::1 500 12:00:00", None),
         ] {
-            assert_eq!(find_time(line.as_bytes()), expected.map(Timestamp), "{line}");
+            assert_eq!(
+                find_time(line.as_bytes()),
+                expected.map(Timestamp),
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn the_status_is_found_by_the_format_of_the_log() {
-        let json = r#"escape=json '{"path":"$uri","code":$status,' '"upstream":"$upstream_status"}'"#;
+        let json =
+            r#"escape=json '{"path":"$uri","code":$status,' '"upstream":"$upstream_status"}'"#;
         for (format, line, expected) in [
             (
                 "",
@@ -300,26 +387,43 @@ mod tests {
             ),
             ("", r#"{"path": "/", "status": "503"}"#, Some(("503", None))),
             ("", "2026/12/27 10:00:00 [error] 7#0: *1 failed", None),
-            (json, r#"{"path":"/\",\"code\":200","code":500,"upstream":""}"#, Some(("500", Some(false)))),
-            (json, r#"{"path":"/","code":502,"upstream":"502, 502"}"#, Some(("502", Some(true)))),
+            (
+                json,
+                r#"{"path":"/\",\"code\":200","code":500,"upstream":""}"#,
+                Some(("500", Some(false))),
+            ),
+            (
+                json,
+                r#"{"path":"/","code":502,"upstream":"502, 502"}"#,
+                Some(("502", Some(true))),
+            ),
             (
                 "'$time_local $request ${status}x'",
                 "27/Dec/2026:10:00:00 +0000 GET / HTTP/1.1 429x",
                 Some(("429", None)),
             ),
-            ("'$upstream_addr $status $bytes_sent'", "a:1, b:1 : c:1 502 200", Some(("502", None))),
+            (
+                "'$upstream_addr $status $bytes_sent'",
+                "a:1, b:1 : c:1 502 200",
+                Some(("502", None)),
+            ),
             (
                 "'$request $status $bytes_sent $http_user_agent'",
                 "GET / HTTP/1.1 200 512 a b",
                 Some(("200", None)),
             ),
-            ("'$remote_user $status $http_user_agent'", "a 500 200 b", None),
+            (
+                "'$remote_user $status $http_user_agent'",
+                "a 500 200 b",
+                None,
+            ),
             ("'$remote_addr $body_bytes_sent'", "::1 500", None),
         ] {
             let conf = format!("http {{ log_format other '$status'; log_format mine {format}; }}");
             let formats = Formats::of(Some("mine").filter(|_| !format.is_empty()), &[conf]);
-            let answer =
-                formats.read(line.as_bytes()).map(|answer| (answer.status.to_vec(), answer.was_proxied));
+            let answer = formats
+                .read(line.as_bytes())
+                .map(|answer| (answer.status.to_vec(), answer.was_proxied));
             assert_eq!(
                 answer,
                 expected.map(|(status, proxied)| (status.as_bytes().to_vec(), proxied)),

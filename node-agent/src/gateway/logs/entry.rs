@@ -87,14 +87,20 @@ impl<'a> Entry<'a> {
         let (level, rest) = text[TIME.len()..].strip_prefix(" [")?.split_once("] ")?;
         let (pid, rest) = rest.split_once('#')?;
         let rest = skip_digits(rest).strip_prefix(": ")?;
-        let after_connection = rest.strip_prefix('*').and_then(|rest| skip_digits(rest).strip_prefix(' '));
+        let after_connection = rest
+            .strip_prefix('*')
+            .and_then(|rest| skip_digits(rest).strip_prefix(' '));
         let body = after_connection.unwrap_or(rest);
         let header = &text[..text.len() - body.len()];
 
         let end = body.trim_end_matches('\n').len();
         let context = find_context(body).unwrap_or(end..end);
         // An entry that was cut off may go on after a mark that it quotes.
-        let cut_at = if text.as_bytes().get(LONGEST - 1) == Some(&b'\n') { LONGEST - 1 } else { 0 };
+        let cut_at = if text.as_bytes().get(LONGEST - 1) == Some(&b'\n') {
+            LONGEST - 1
+        } else {
+            0
+        };
         Some(Self {
             level: Level::parse(level)?,
             pid: pid.parse().ok()?,
@@ -127,16 +133,28 @@ impl<'a> Entry<'a> {
         let message = self.message.strip_prefix("stream ").unwrap_or(self.message);
         let (source, rest) = message.strip_prefix("[lua] ")?.split_once(": ")?;
         let (file, line) = source.split_once(':')?;
-        let (function, words) =
-            rest.split_once("(): ").filter(|(name, _)| !name.contains(' ')).unwrap_or(("", rest));
-        Some(LuaMessage { file, line: line.parse().ok()?, function, words })
+        let (function, words) = rest
+            .split_once("(): ")
+            .filter(|(name, _)| !name.contains(' '))
+            .unwrap_or(("", rest));
+        Some(LuaMessage {
+            file,
+            line: line.parse().ok()?,
+            function,
+            words,
+        })
     }
 
     /// Reads `[kong] init.lua:12 words`. A plugin's words begin with its name in brackets.
     pub fn of_kong_log(&self) -> Option<LuaMessage<'a>> {
         let (source, words) = self.message.strip_prefix("[kong] ")?.split_once(' ')?;
         let (file, line) = source.split_once(':')?;
-        Some(LuaMessage { file, line: line.parse().ok()?, function: "", words })
+        Some(LuaMessage {
+            file,
+            line: line.parse().ok()?,
+            function: "",
+            words,
+        })
     }
 
     /// A field of the context, such as `, host: "value"`. The client chooses its value.
@@ -154,8 +172,13 @@ impl<'a> Entry<'a> {
 }
 
 pub(super) fn begins_with_time(line: &[u8]) -> bool {
-    let fits =
-        |(byte, wanted): (&u8, u8)| if wanted == b'0' { byte.is_ascii_digit() } else { *byte == wanted };
+    let fits = |(byte, wanted): (&u8, u8)| {
+        if wanted == b'0' {
+            byte.is_ascii_digit()
+        } else {
+            *byte == wanted
+        }
+    };
     line.len() > TIME.len() && line.iter().zip(TIME.bytes()).all(fits)
 }
 
@@ -170,8 +193,12 @@ pub fn first_line(message: &str) -> &str {
 }
 
 fn find_mark(line: &str) -> Option<usize> {
-    let is_mark =
-        |at: &usize| CLIENT_MARKS.iter().chain(&[PHASE_MARK]).any(|mark| line[*at..].starts_with(mark));
+    let is_mark = |at: &usize| {
+        CLIENT_MARKS
+            .iter()
+            .chain(&[PHASE_MARK])
+            .any(|mark| line[*at..].starts_with(mark))
+    };
     memchr::memchr_iter(b',', line.as_bytes()).find(is_mark)
 }
 
@@ -256,7 +283,9 @@ fn join_requested(text: &str, pieces: Vec<Range<usize>>) -> Vec<Range<usize>> {
         if !written.contains("%0A") && !written.contains("%0a") {
             continue;
         }
-        let decoded = percent_encoding::percent_decode_str(written).decode_utf8_lossy().replace('+', " ");
+        let decoded = percent_encoding::percent_decode_str(written)
+            .decode_utf8_lossy()
+            .replace('+', " ");
         let is_requested = |piece: &mut Range<usize>| {
             Entry::parse(&text[piece.clone()])
                 .is_some_and(|entry| decoded.contains(&format!("\n{}", entry.header)))

@@ -52,24 +52,41 @@ pub struct ErrorLog {
 impl ErrorLog {
     /// Starts at the current end of each file. Files that are not regular, such as pipes, cannot be read back.
     pub fn from_now(paths: &[PathBuf]) -> Self {
-        let files = paths.iter().map(|path| LogFile::near_end(path, 0)).collect();
-        Self { files, ignored: BTreeSet::new() }
+        let files = paths
+            .iter()
+            .map(|path| LogFile::near_end(path, 0))
+            .collect();
+        Self {
+            files,
+            ignored: BTreeSet::new(),
+        }
     }
 
     /// Starts at the beginning of the file.
     pub fn from_start(path: &Path) -> Self {
-        Self::from_marks(&[LogMark { path: path.to_owned(), device: 0, inode: 0, offset: 0 }])
+        Self::from_marks(&[LogMark {
+            path: path.to_owned(),
+            device: 0,
+            inode: 0,
+            offset: 0,
+        }])
     }
 
     /// Starts at remembered positions.
     pub fn from_marks(marks: &[LogMark]) -> Self {
-        Self { files: marks.iter().map(LogFile::at).collect(), ignored: BTreeSet::new() }
+        Self {
+            files: marks.iter().map(LogFile::at).collect(),
+            ignored: BTreeSet::new(),
+        }
     }
 
     /// Skips the entries of these processes.
     #[must_use]
     pub fn ignoring(self, pids: BTreeSet<i32>) -> Self {
-        Self { ignored: pids, ..self }
+        Self {
+            ignored: pids,
+            ..self
+        }
     }
 
     pub fn marks(&self) -> Vec<LogMark> {
@@ -87,7 +104,11 @@ impl ErrorLog {
     }
 
     fn poll_where(&mut self, is_writer: impl Fn(i32) -> bool) -> Vec<LoggedError> {
-        let bytes: Vec<u8> = self.files.iter_mut().flat_map(|file| file.read(MAX_READ)).collect();
+        let bytes: Vec<u8> = self
+            .files
+            .iter_mut()
+            .flat_map(|file| file.read(MAX_READ))
+            .collect();
         let mut found = Vec::new();
         for entry in entry::entries(&entry::decode(&bytes)) {
             if let Some(error) = finding(&entry)
@@ -111,11 +132,17 @@ pub struct Crash {
 
 /// The crash that `master` reports in an entry.
 pub fn crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
-    let (pid, how) = entry.of_process()?.strip_prefix("worker process ")?.split_once(" exited ")?;
+    let (pid, how) = entry
+        .of_process()?
+        .strip_prefix("worker process ")?
+        .split_once(" exited ")?;
     if entry.pid != master || how == "with code 0" {
         return None;
     }
-    Some(Crash { pid: pid.parse().ok()?, how: how.chars().take(60).collect() })
+    Some(Crash {
+        pid: pid.parse().ok()?,
+        how: how.chars().take(60).collect(),
+    })
 }
 
 /// Whether nginx announces new workers, as it does after a start or a successful reload.
@@ -133,7 +160,10 @@ pub(crate) fn blames_upstream(entry: &Entry<'_>) -> bool {
             && lua.words.starts_with("DNS resolution failed");
     }
     let words = entry::first_line(entry.message);
-    CONNECTION_FAILURES.iter().any(|failure| words.starts_with(failure)) && words.ends_with(" upstream")
+    CONNECTION_FAILURES
+        .iter()
+        .any(|failure| words.starts_with(failure))
+        && words.ends_with(" upstream")
 }
 
 /// Why Kong could not rebuild its plugins iterator, if the entry says so.
@@ -143,14 +173,22 @@ pub fn stale_iterator(entry: &Entry<'_>) -> Option<String> {
     if entry.is_of_request() && lua.function != "get_updated_plugins_iterator" {
         return None;
     }
-    let (_, why) = lua.words.strip_prefix("could not rebuild plugins iterator")?.split_once(": ")?;
-    Some(kong_messages::sentence(why.split(" (stale plugins").next()?))
+    let (_, why) = lua
+        .words
+        .strip_prefix("could not rebuild plugins iterator")?
+        .split_once(": ")?;
+    Some(kong_messages::sentence(
+        why.split(" (stale plugins").next()?,
+    ))
 }
 
 /// The whole lines in the last `bytes` of a log, and the time since it was last written.
 pub fn tail(path: &Path, bytes: u64) -> (String, Duration) {
     let text = LogFile::near_end(path, bytes).read(bytes);
-    let idle = path.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
+    let idle = path
+        .metadata()
+        .ok()
+        .and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
     (entry::decode(&text).into_owned(), idle.unwrap_or_default())
 }
 
@@ -168,10 +206,17 @@ pub fn recent(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
 pub fn finding(entry: &Entry<'_>) -> Option<LoggedError> {
     let begins = |words: &str| entry.message.starts_with(words);
     let sentence = || kong_messages::sentence(entry.message);
-    let of_kong = || entry.of_ngx_log().filter(|lua| lua.file == "init.lua").map(|lua| lua.words);
+    let of_kong = || {
+        entry
+            .of_ngx_log()
+            .filter(|lua| lua.file == "init.lua")
+            .map(|lua| lua.words)
+    };
     match entry.level {
         Level::Error if begins("init_by_lua error: ") => Some(LoggedError::InitFailed(sentence())),
-        Level::Error if begins("init_worker_by_lua error: ") => Some(LoggedError::WorkerInit(sentence())),
+        Level::Error if begins("init_worker_by_lua error: ") => {
+            Some(LoggedError::WorkerInit(sentence()))
+        }
         Level::Error if begins("lua entry thread aborted: runtime error: ") => {
             let is_of_proxy = entry.context.contains(", server: kong,");
             (!is_of_proxy).then(|| LoggedError::Runtime(sentence()))
@@ -180,12 +225,18 @@ pub fn finding(entry: &Entry<'_>) -> Option<LoggedError> {
             Some(LoggedError::WorkerInit(sentence()))
         }
         Level::Alert => {
-            let rest =
-                of_kong()?.strip_prefix("unsafe request processing due to earlier initialization errors")?;
-            let reason = rest.strip_prefix("; this node must be restarted (").unwrap_or(rest);
-            Some(LoggedError::Unsafe(kong_messages::sentence(reason.strip_suffix(')').unwrap_or(reason))))
+            let rest = of_kong()?
+                .strip_prefix("unsafe request processing due to earlier initialization errors")?;
+            let reason = rest
+                .strip_prefix("; this node must be restarted (")
+                .unwrap_or(rest);
+            Some(LoggedError::Unsafe(kong_messages::sentence(
+                reason.strip_suffix(')').unwrap_or(reason),
+            )))
         }
-        Level::Emerg => Some(LoggedError::Emergency(kong_messages::sentence(entry.of_process()?))),
+        Level::Emerg => Some(LoggedError::Emergency(kong_messages::sentence(
+            entry.of_process()?,
+        ))),
         _ => None,
     }
 }
@@ -197,8 +248,7 @@ mod tests {
 
     use super::*;
 
-    const NOISE: &str =
-        "2026/11/21 00:42:05 [notice] 9037#0: signal 1 (SIGHUP) received from 9236, reconfiguring\n";
+    const NOISE: &str = "2026/11/21 00:42:05 [notice] 9037#0: signal 1 (SIGHUP) received from 9236, reconfiguring\n";
     const REFUSED: &str = "2026/11/21 00:42:05 [error] 9037#0: init_by_lua error: /k/kong/init.lua:708: error loading plugin schemas: on \
         plugin 'absent': absent plugin is enabled but not installed;\nno plugin found\nstack traceback:\n\t[C]: in function 'assert'\n";
 
@@ -217,7 +267,8 @@ mod tests {
         let mark = log.marks();
         assert_eq!(log.poll(), []);
         let mut file = File::options().append(true).open(&path).unwrap();
-        file.write_all(format!("{NOISE}{REFUSED}{NOISE}").as_bytes()).unwrap();
+        file.write_all(format!("{NOISE}{REFUSED}{NOISE}").as_bytes())
+            .unwrap();
         assert_eq!(log.poll(), [words()]);
         assert_eq!(log.poll(), []);
         assert_eq!(ErrorLog::from_marks(&mark).poll(), [words()]);
@@ -229,7 +280,12 @@ mod tests {
         let path = dir.path().join("error.log");
         fs::write(&path, NOISE).unwrap();
         let mut log = ErrorLog::from_now(std::slice::from_ref(&path));
-        File::options().append(true).open(&path).unwrap().write_all(REFUSED.as_bytes()).unwrap();
+        File::options()
+            .append(true)
+            .open(&path)
+            .unwrap()
+            .write_all(REFUSED.as_bytes())
+            .unwrap();
         fs::rename(&path, dir.path().join("error.log.1")).unwrap();
         fs::write(&path, REFUSED).unwrap();
         assert_eq!(log.poll(), [words(), words()]);
@@ -245,7 +301,10 @@ mod tests {
         let text = "2026/11/20 23:58:00 [error] 1#0: a\n\
                     2026/11/20 23:59:40 [error] 1#0: b\n\
                     2026/11/21 00:00:10 [error] 1#0: c\n";
-        assert_eq!([0, 40, 61].map(|idle| recent(text, Duration::from_secs(idle)).count()), [2, 1, 0]);
+        assert_eq!(
+            [0, 40, 61].map(|idle| recent(text, Duration::from_secs(idle)).count()),
+            [2, 1, 0]
+        );
     }
 
     #[test]
@@ -271,13 +330,17 @@ mod tests {
         let emerg = "2026/11/21 02:27:17 [emerg] 12610#0: bind() to 127.0.0.1:80 failed (98: Address already in use)\n";
         assert_eq!(
             finding(emerg),
-            Some(LoggedError::Emergency("bind() to 127.0.0.1:80 failed (98: Address already in use)".into()))
+            Some(LoggedError::Emergency(
+                "bind() to 127.0.0.1:80 failed (98: Address already in use)".into()
+            ))
         );
         let thrown = "2026/11/21 02:27:17 [error] 12610#0: init_worker_by_lua error: /k/kong/db/dao/plugins.lua:84: attempt to compare \
             number with string\nstack traceback:\n\t[C]: in function 'sort'\n";
         assert_eq!(
             finding(thrown),
-            Some(LoggedError::WorkerInit("attempt to compare number with string".into()))
+            Some(LoggedError::WorkerInit(
+                "attempt to compare number with string".into()
+            ))
         );
     }
 }

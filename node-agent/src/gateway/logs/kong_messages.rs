@@ -22,20 +22,34 @@ const MARKERS: [&str; 6] = [
 /// The actual error message on one line, without the places in Kong's own files, the traceback and the list of searched
 /// paths.
 pub fn sentence(text: &str) -> String {
-    let start = MARKERS.iter().filter_map(|m| text.rfind(m).map(|i| i + m.len())).max();
+    let start = MARKERS
+        .iter()
+        .filter_map(|m| text.rfind(m).map(|i| i + m.len()))
+        .max();
     let text = match start {
         Some(start) => &text[start..],
         None => after_error(text),
     };
-    let end = ["\nstack traceback:", "\n\n  Run with --v", "; this node must be restarted"];
-    let end = end.iter().filter_map(|mark| text.find(mark)).min().unwrap_or(text.len());
+    let end = [
+        "\nstack traceback:",
+        "\n\n  Run with --v",
+        "; this node must be restarted",
+    ];
+    let end = end
+        .iter()
+        .filter_map(|mark| text.find(mark))
+        .min()
+        .unwrap_or(text.len());
     let mut text = text[..end].trim();
     while let Some(rest) = without_own_place(text) {
         text = rest;
     }
     let lines = text.lines().map(str::trim).filter(|line| !is_noise(line));
     let line = lines.collect::<Vec<_>>().join(" ");
-    line.chars().filter(|c| !c.is_control()).take(MAX_CHARS).collect()
+    line.chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_CHARS)
+        .collect()
 }
 
 /// Marks `words` as Kong's own. Nothing may be appended to the result.
@@ -45,7 +59,11 @@ pub fn quote(words: &str) -> String {
 
 /// The text after the last `Error: ` at the beginning of a line.
 fn after_error(text: &str) -> &str {
-    match text.rfind("\nError: ").map(|i| i + 1).or_else(|| text.starts_with("Error: ").then_some(0)) {
+    match text
+        .rfind("\nError: ")
+        .map(|i| i + 1)
+        .or_else(|| text.starts_with("Error: ").then_some(0))
+    {
         Some(start) => &text[start + "Error: ".len()..],
         None => text,
     }
@@ -128,18 +146,29 @@ pub fn is_about_database(words: &str) -> bool {
 /// Whether Kong Enterprise asks for a licence. A plugin's own error about a licence does not count.
 pub fn is_about_licence(words: &str) -> bool {
     let words = words.to_lowercase();
-    let names_one =
-        words.split_whitespace().any(|word| word.trim_end_matches([':', ',', '.', ';', ')']) == "license");
-    let is_plugins = ["kong/plugins/", "kong.plugins.", "plugin '", "plugin \"", "in 'config'"];
+    let names_one = words
+        .split_whitespace()
+        .any(|word| word.trim_end_matches([':', ',', '.', ';', ')']) == "license");
+    let is_plugins = [
+        "kong/plugins/",
+        "kong.plugins.",
+        "plugin '",
+        "plugin \"",
+        "in 'config'",
+    ];
     words.contains("is an enterprise only plugin")
         || (names_one && !is_plugins.iter().any(|mark| words.contains(mark)))
 }
 
 /// Whether Kong or nginx could not open a port or a file. Kong reports a key that it may not read like a damaged one.
 pub fn may_lack_rights(words: &str) -> bool {
-    ["Permission denied", "failed loading key", "failed loading certificate"]
-        .iter()
-        .any(|part| words.contains(part))
+    [
+        "Permission denied",
+        "failed loading key",
+        "failed loading certificate",
+    ]
+    .iter()
+    .any(|part| words.contains(part))
 }
 
 #[cfg(test)]
@@ -156,7 +185,10 @@ mod tests {
             words,
             "error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not installed; no plugin found"
         );
-        assert_eq!(load_failure_code(&words, Code::PREFLIGHT_FAILED), Code::NO_HANDLER);
+        assert_eq!(
+            load_failure_code(&words, Code::PREFLIGHT_FAILED),
+            Code::NO_HANDLER
+        );
     }
 
     #[test]
@@ -169,7 +201,10 @@ mod tests {
             words,
             "error loading module 'kong.plugins.broken.handler': /x/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:"
         );
-        assert_eq!(load_failure_code(&words, Code::PREFLIGHT_FAILED), Code::MISSING_DEPENDENCY);
+        assert_eq!(
+            load_failure_code(&words, Code::PREFLIGHT_FAILED),
+            Code::MISSING_DEPENDENCY
+        );
     }
 
     #[test]
@@ -192,10 +227,22 @@ mod tests {
     #[test]
     fn only_kongs_own_licence_counts() {
         for (words, expected) in [
-            ("nginx: [alert] Error validating Kong license: license path environment variable not set", true),
-            ("/schemas/plugins/validate answered 403 Forbidden: Enterprise license missing or expired", true),
-            ("in 'name': 'key-auth-enc' is an enterprise only plugin", true),
-            ("error loading module 'kong.plugins.paid.handler': license expired", false),
+            (
+                "nginx: [alert] Error validating Kong license: license path environment variable not set",
+                true,
+            ),
+            (
+                "/schemas/plugins/validate answered 403 Forbidden: Enterprise license missing or expired",
+                true,
+            ),
+            (
+                "in 'name': 'key-auth-enc' is an enterprise only plugin",
+                true,
+            ),
+            (
+                "error loading module 'kong.plugins.paid.handler': license expired",
+                false,
+            ),
             ("in 'config': in 'key': a license is required", false),
             ("open() \"/etc/license/a.conf\" failed", false),
         ] {
@@ -206,12 +253,18 @@ mod tests {
     #[test]
     fn messages_map_to_codes() {
         for (words, code) in [
-            ("on plugin 'x': no configuration schema found for plugin: x", Code::NO_SCHEMA),
+            (
+                "on plugin 'x': no configuration schema found for plugin: x",
+                Code::NO_SCHEMA,
+            ),
             (
                 "error loading module 'a' from file '/x': /x:3: ')' expected near 'return'",
                 Code::PLUGIN_SYNTAX_ERROR,
             ),
-            ("on plugin 'x': [off] schema violation (fields.1: {", Code::BAD_SCHEMA),
+            (
+                "on plugin 'x': [off] schema violation (fields.1: {",
+                Code::BAD_SCHEMA,
+            ),
             (
                 "Plugin \"x\" cannot be loaded because its PRIORITY field is not a valid integer number, got: \"nil\".",
                 Code::BAD_PRIORITY,
@@ -220,14 +273,24 @@ mod tests {
                 "Plugin \"x\" cannot be loaded because its VERSION field does not follow the \"x.y.z\" format",
                 Code::BAD_VERSION,
             ),
-            ("error building initial plugins: x plugin is in use but not enabled", Code::IN_USE_NOT_ENABLED),
+            (
+                "error building initial plugins: x plugin is in use but not enabled",
+                Code::IN_USE_NOT_ENABLED,
+            ),
             (
                 "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection refused",
                 Code::DATABASE_UNREACHABLE,
             ),
-            ("attempt to index local 'handler' (a boolean value)", Code::PREFLIGHT_FAILED),
+            (
+                "attempt to index local 'handler' (a boolean value)",
+                Code::PREFLIGHT_FAILED,
+            ),
         ] {
-            assert_eq!(load_failure_code(words, Code::PREFLIGHT_FAILED), code, "{words}");
+            assert_eq!(
+                load_failure_code(words, Code::PREFLIGHT_FAILED),
+                code,
+                "{words}"
+            );
         }
     }
 }

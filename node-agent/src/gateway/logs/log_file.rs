@@ -31,7 +31,11 @@ pub struct LogFile {
 impl LogFile {
     /// Starts `back` bytes before the end.
     pub fn near_end(path: &Path, back: u64) -> Self {
-        let mut log = Self { path: path.to_owned(), present: Cursor::open(path), rotated: None };
+        let mut log = Self {
+            path: path.to_owned(),
+            present: Cursor::open(path),
+            rotated: None,
+        };
         log.skip(back);
         log
     }
@@ -39,15 +43,31 @@ impl LogFile {
     /// Starts at a remembered position, or at the beginning if the log was rotated since.
     pub fn at(mark: &LogMark) -> Self {
         let mut present = Cursor::open(&mark.path);
-        if let Some(cursor) = present.as_mut().filter(|c| c.id == (mark.device, mark.inode)) {
+        if let Some(cursor) = present
+            .as_mut()
+            .filter(|c| c.id == (mark.device, mark.inode))
+        {
             cursor.offset = mark.offset;
         }
-        Self { path: mark.path.clone(), present, rotated: None }
+        Self {
+            path: mark.path.clone(),
+            present,
+            rotated: None,
+        }
     }
 
     pub fn mark(&self) -> LogMark {
-        let ((device, inode), offset) = self.present.as_ref().map(|c| (c.id, c.offset)).unwrap_or_default();
-        LogMark { path: self.path.clone(), device, inode, offset }
+        let ((device, inode), offset) = self
+            .present
+            .as_ref()
+            .map(|c| (c.id, c.offset))
+            .unwrap_or_default();
+        LogMark {
+            path: self.path.clone(),
+            device,
+            inode,
+            offset,
+        }
     }
 
     pub fn path(&self) -> &Path {
@@ -56,13 +76,17 @@ impl LogFile {
 
     /// Device and inode of the files that are being followed.
     pub fn ids(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.present.iter().chain(&self.rotated).map(|cursor| cursor.id)
+        self.present
+            .iter()
+            .chain(&self.rotated)
+            .map(|cursor| cursor.id)
     }
 
     /// The next whole lines, at most `limit` bytes of each file.
     pub fn read(&mut self, limit: u64) -> Vec<u8> {
         let mut text = Vec::new();
-        self.cursors().for_each(|cursor| cursor.read(limit, &mut text));
+        self.cursors()
+            .for_each(|cursor| cursor.read(limit, &mut text));
         text
     }
 
@@ -79,7 +103,8 @@ impl LogFile {
     /// The files to read, oldest first.
     fn cursors(&mut self) -> impl Iterator<Item = &mut Cursor> {
         // An open file keeps its disk space after it is deleted.
-        self.rotated.take_if(|old| old.unread() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0));
+        self.rotated
+            .take_if(|old| old.unread() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0));
 
         let known = self.present.as_ref().map(|cursor| cursor.id);
         if id(&self.path) != known
@@ -101,12 +126,19 @@ pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
         return Some(path).filter(|path| !tree.rights.is_denied(path));
     }
     // Root's master writes through a link of Kong's user even to a file that this user may not read.
-    Some(Place::of(&path).ok().filter(Place::has_foreign_link).map_or(path, |place| place.real_path()))
+    Some(
+        Place::of(&path)
+            .ok()
+            .filter(Place::has_foreign_link)
+            .map_or(path, |place| place.real_path()),
+    )
 }
 
 /// Device and inode of a file. Follows links.
 pub fn id(path: &Path) -> Option<(u64, u64)> {
-    fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
+    fs::metadata(path)
+        .ok()
+        .map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 #[derive(Debug)]
@@ -120,11 +152,18 @@ impl Cursor {
     fn open(path: &Path) -> Option<Self> {
         let file = guarded::open(path).ok()?;
         let metadata = file.metadata().ok()?;
-        Some(Self { file, id: (metadata.dev(), metadata.ino()), offset: 0 })
+        Some(Self {
+            file,
+            id: (metadata.dev(), metadata.ino()),
+            offset: 0,
+        })
     }
 
     fn unread(&mut self) -> u64 {
-        let length = self.file.metadata().map_or(self.offset, |metadata| metadata.len());
+        let length = self
+            .file
+            .metadata()
+            .map_or(self.offset, |metadata| metadata.len());
         if length < self.offset {
             // Emptied in place.
             self.offset = 0;
@@ -138,12 +177,22 @@ impl Cursor {
             return;
         }
         text.reserve(usize::try_from(unread.min(limit)).unwrap_or(0));
-        let is_full = (&self.file).take(limit).read_to_end(text).is_ok_and(|count| count as u64 == limit);
+        let is_full = (&self.file)
+            .take(limit)
+            .read_to_end(text)
+            .is_ok_and(|count| count as u64 == limit);
 
         // An unfinished line waits until it is complete, unless it is longer than the limit.
-        let whole = text[begin..].iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
+        let whole = text[begin..]
+            .iter()
+            .rposition(|b| *b == b'\n')
+            .map_or(0, |at| at + 1);
         text.truncate(begin + whole);
-        self.offset += if whole == 0 && is_full { limit } else { whole as u64 };
+        self.offset += if whole == 0 && is_full {
+            limit
+        } else {
+            whole as u64
+        };
     }
 }
 

@@ -6,7 +6,8 @@ pub fn subject(words: &str) -> Option<String> {
     let between = |start: &str, end: &[char]| {
         let rest = words.split_once(start)?.1;
         let name = rest.split(end).next().unwrap_or(rest).trim();
-        (!name.is_empty() && name.len() <= 64 && !name.contains(char::is_whitespace)).then(|| name.to_owned())
+        (!name.is_empty() && name.len() <= 64 && !name.contains(char::is_whitespace))
+            .then(|| name.to_owned())
     };
     let before = |mark: &str| {
         let head = words.split_once(mark)?.0;
@@ -37,15 +38,30 @@ mod tests {
                 "error loading plugin schemas: on plugin 'a-b': a-b plugin is enabled but not installed; no plugin found",
                 Some("a-b"),
             ),
-            ("error building initial plugins: golden plugin is in use but not enabled", Some("golden")),
+            (
+                "error building initial plugins: golden plugin is in use but not enabled",
+                Some("golden"),
+            ),
             (
                 "error loading module 'kong.plugins.x.handler': /d/kong/plugins/x/handler.lua:1: module 'kong.plugins.base_plugin' not found",
                 Some("x"),
             ),
-            ("on plugin 'y': no configuration schema found for plugin: y", Some("y")),
-            ("Plugin \"z\" cannot be loaded because its VERSION field", Some("z")),
-            ("failed to execute the \"init_worker\" handler for plugin \"b\": boom", Some("b")),
-            ("in 'name': plugin 'q' not enabled; add it to the 'plugins' configuration property", Some("q")),
+            (
+                "on plugin 'y': no configuration schema found for plugin: y",
+                Some("y"),
+            ),
+            (
+                "Plugin \"z\" cannot be loaded because its VERSION field",
+                Some("z"),
+            ),
+            (
+                "failed to execute the \"init_worker\" handler for plugin \"b\": boom",
+                Some("b"),
+            ),
+            (
+                "in 'name': plugin 'q' not enabled; add it to the 'plugins' configuration property",
+                Some("q"),
+            ),
             ("attempt to index upvalue 'kong'", None),
         ] {
             assert_eq!(subject(words).as_deref(), name, "{words}");

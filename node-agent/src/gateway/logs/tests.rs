@@ -47,13 +47,22 @@ const SEPARATORS: &[&str] = &[
 
 /// Entries about a request: what stands before the text that they quote, and after it.
 const QUOTING: &[(&str, &str)] = &[
-    ("[error] 8#0: *25 open() \"/srv/", "\" failed (2: No such file or directory)"),
+    (
+        "[error] 8#0: *25 open() \"/srv/",
+        "\" failed (2: No such file or directory)",
+    ),
     ("[info] 8#0: *25 [go:12] ", ""),
     ("[error] 8#0: *25 [lua] handler.lua:3: ", ""),
     ("[crit] 8#0: *25 [lua] handler.lua:3: ", ""),
     ("[emerg] 8#0: *25 [kong] handler.lua:3 [moody] ", ""),
-    ("[error] 8#0: *25 [kong] handler.lua:3 [moody] ", " is unknown"),
-    ("[error] 8#0: *25 [kong] init.lua:406 [moody] /k/kong/plugins/moody/handler.lua:2: ", ""),
+    (
+        "[error] 8#0: *25 [kong] handler.lua:3 [moody] ",
+        " is unknown",
+    ),
+    (
+        "[error] 8#0: *25 [kong] init.lua:406 [moody] /k/kong/plugins/moody/handler.lua:2: ",
+        "",
+    ),
     (
         "[error] 8#0: *25 lua entry thread aborted: runtime error: /k/kong/plugins/moody/handler.lua:2: ",
         STACK,
@@ -63,7 +72,8 @@ const STACK: &str = "\nstack traceback:\n\t/k/kong/plugins/moody/handler.lua:2: 
 
 /// A line of a client: entries and their ends, separators, and any bytes.
 fn hostile() -> impl Strategy<Value = Vec<u8>> {
-    let end_of = |(entry, skipped): (&str, usize)| entry.splitn(skipped + 1, ' ').last().unwrap().into();
+    let end_of =
+        |(entry, skipped): (&str, usize)| entry.splitn(skipped + 1, ' ').last().unwrap().into();
     let part = prop_oneof![
         select(MEANINGFUL).prop_map(|entry| format!("{TIME} {entry}").into_bytes()),
         (select(MEANINGFUL), 0..7_usize).prop_map(end_of),
@@ -79,9 +89,25 @@ fn padding() -> impl Strategy<Value = Vec<u8>> {
 }
 
 /// An entry as nginx writes it.
-fn write((before, after): (&str, &str), quoted: &[u8], [target, host, referrer]: [&[u8]; 3]) -> Vec<u8> {
-    let mut entry = [format!("{TIME} {before}").as_bytes(), quoted, after.as_bytes()].concat();
-    entry.extend([b", client: ::1, server: kong, request: \"GET /", target, b" HTTP/1.1\""].concat());
+fn write(
+    (before, after): (&str, &str),
+    quoted: &[u8],
+    [target, host, referrer]: [&[u8]; 3],
+) -> Vec<u8> {
+    let mut entry = [
+        format!("{TIME} {before}").as_bytes(),
+        quoted,
+        after.as_bytes(),
+    ]
+    .concat();
+    entry.extend(
+        [
+            b", client: ::1, server: kong, request: \"GET /",
+            target,
+            b" HTTP/1.1\"",
+        ]
+        .concat(),
+    );
     entry.extend([b", host: \"", host, b"\", referrer: \"", referrer, b"\""].concat());
     entry.truncate(entry::LONGEST - 1);
     entry.push(b'\n');
@@ -108,7 +134,10 @@ fn decisions(entry: &[u8], neighbour: &str) -> Vec<impl PartialEq + std::fmt::De
                 .map(|error| (error.plugin, error.file, error.line)),
         )
     };
-    entry::entries(&entry::decode(&log)).iter().map(decide).collect()
+    entry::entries(&entry::decode(&log))
+        .iter()
+        .map(decide)
+        .collect()
 }
 
 /// Formats in which no client can move the status, with their kind of escaping.
@@ -117,10 +146,22 @@ const FORMATS: &[(&str, &str)] = &[
         "default",
         r#"$remote_addr - $remote_user [$time_local] "$request" $status $bytes_sent "$http_user_agent""#,
     ),
-    ("default", "$remote_addr $remote_user $request $http_user_agent [$time_local] $status $bytes_sent"),
-    ("default", "$remote_addr\t$remote_user\t$time_local\t$status\t$http_user_agent"),
-    ("json", r#"{"agent":"$http_user_agent","time":"$time_local","status":$status,"request":"$request"}"#),
-    ("json", r#""$http_user_agent" $status [$time_local] "$request""#),
+    (
+        "default",
+        "$remote_addr $remote_user $request $http_user_agent [$time_local] $status $bytes_sent",
+    ),
+    (
+        "default",
+        "$remote_addr\t$remote_user\t$time_local\t$status\t$http_user_agent",
+    ),
+    (
+        "json",
+        r#"{"agent":"$http_user_agent","time":"$time_local","status":$status,"request":"$request"}"#,
+    ),
+    (
+        "json",
+        r#""$http_user_agent" $status [$time_local] "$request""#,
+    ),
     ("none", r#"$time_local|$status|"$request"|$http_user_agent"#),
 ];
 const AMBIGUOUS_FORMATS: &[(&str, &str)] = &[
@@ -130,7 +171,10 @@ const AMBIGUOUS_FORMATS: &[(&str, &str)] = &[
 ];
 
 fn formats((escape, format): (&str, &str)) -> Formats {
-    Formats::of(Some("mine"), &[format!("log_format mine escape={escape} '{format}';")])
+    Formats::of(
+        Some("mine"),
+        &[format!("log_format mine escape={escape} '{format}';")],
+    )
 }
 
 /// The line of a request that got 200.
@@ -161,7 +205,11 @@ fn access_line((escape, format): (&str, &str), sent: &[Vec<u8>; 3]) -> Vec<u8> {
 #[test]
 fn each_meaningful_entry_is_recognised() {
     for entry in MEANINGFUL {
-        assert_ne!(decisions(b"", entry), decisions(b"", "[error] 7#0: nothing"), "{entry}");
+        assert_ne!(
+            decisions(b"", entry),
+            decisions(b"", "[error] 7#0: nothing"),
+            "{entry}"
+        );
     }
 }
 

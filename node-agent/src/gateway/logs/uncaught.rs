@@ -58,10 +58,18 @@ pub fn logged(entry: &Entry<'_>) -> Option<UncaughtError> {
     if entry.level < Level::Warn {
         return None;
     }
-    let LuaMessage { file, line, words, .. } = entry.of_kong_log()?;
+    let LuaMessage {
+        file, line, words, ..
+    } = entry.of_kong_log()?;
     let (plugin, words) = words.strip_prefix('[')?.split_once("] ")?;
     let words = scrub(first_line(words), entry);
-    Some(UncaughtError { pid: entry.pid, plugin: printable(plugin), file: printable(file), line, words })
+    Some(UncaughtError {
+        pid: entry.pid,
+        plugin: printable(plugin),
+        file: printable(file),
+        line,
+        words,
+    })
 }
 
 /// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files outside a plugin's
@@ -82,32 +90,64 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
     if raised.is_some_and(|at| at.path.contains("/runloop/plugin_servers/")) {
         return None;
     }
-    let stack = error.rsplit_once("\nstack traceback:").map_or("", |(_, stack)| stack);
-    let frames = || raised.into_iter().chain(stack.lines().filter_map(|l| position(l.strip_prefix('\t')?)));
+    let stack = error
+        .rsplit_once("\nstack traceback:")
+        .map_or("", |(_, stack)| stack);
+    let frames = || {
+        raised.into_iter().chain(
+            stack
+                .lines()
+                .filter_map(|l| position(l.strip_prefix('\t')?)),
+        )
+    };
 
     // Plugins call each other's modules. Kong called the outermost one.
-    let owned = || frames().filter_map(|frame| Some((owner(frame.path, named, modules)?, frame.line)));
+    let owned =
+        || frames().filter_map(|frame| Some((owner(frame.path, named, modules)?, frame.line)));
     let outermost = || owned().next_back().map(|((plugin, _), _)| plugin);
-    let plugin = named.or_else(outermost).or(text.starts_with(TIMER).then_some(""))?;
-    let own = owned().find(|((owner, _), _)| *owner == plugin).map(|((_, file), line)| (file, line));
-    let (file, line) = own.or(raised.map(|at| (library(at.path), at.line))).unwrap_or_default();
+    let plugin = named
+        .or_else(outermost)
+        .or(text.starts_with(TIMER).then_some(""))?;
+    let own = owned()
+        .find(|((owner, _), _)| *owner == plugin)
+        .map(|((_, file), line)| (file, line));
+    let (file, line) = own
+        .or(raised.map(|at| (library(at.path), at.line)))
+        .unwrap_or_default();
 
     let words = scrub(raised.map_or(first, |at| at.rest), entry);
-    Some(UncaughtError { pid: entry.pid, plugin: plugin.into(), file: printable(file), line, words })
+    Some(UncaughtError {
+        pid: entry.pid,
+        plugin: plugin.into(),
+        file: printable(file),
+        line,
+        words,
+    })
 }
 
 /// Plugin and error of the phases that Kong guards itself: `access` and `configure`.
 fn caught_by_kong<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a str, &'a str)> {
-    let LuaMessage { file, line, words: text, .. } = entry.of_kong_log()?;
+    let LuaMessage {
+        file,
+        line,
+        words: text,
+        ..
+    } = entry.of_kong_log()?;
     if file == "plugins_iterator.lua" {
-        let (plugin, error) = text.strip_prefix("failed to execute plugin '")?.split_once(":configure (")?;
+        let (plugin, error) = text
+            .strip_prefix("failed to execute plugin '")?
+            .split_once(":configure (")?;
         return Some((plugin, error.trim_end().strip_suffix(')').unwrap_or(error)));
     }
 
     // `return kong.log.err(…)` is logged with the line of `init.lua` that called the plugin.
-    let (plugin, error) = text.strip_prefix('[').filter(|_| file == "init.lua")?.split_once("] ")?;
-    let is_later_phase =
-        [" while logging request", " from upstream", " to client"].iter().any(|w| error.ends_with(w));
+    let (plugin, error) = text
+        .strip_prefix('[')
+        .filter(|_| file == "init.lua")?
+        .split_once("] ")?;
+    let is_later_phase = [" while logging request", " from upstream", " to client"]
+        .iter()
+        .any(|w| error.ends_with(w));
     let looks_thrown = line >= EARLIEST_ACCESS_LINE && position(error).is_some() && !is_later_phase;
     let is_thrown = match LINES.iter().find(|(version, ..)| *version == kong.line()) {
         Some((_, logs, calls)) => line == *logs || (looks_thrown && !calls.contains(&line)),
@@ -143,35 +183,61 @@ fn position(text: &str) -> Option<Position<'_>> {
     let (path, rest) = text.split_once(':')?;
     let (line, rest) = rest.split_once(':')?;
     let is_path = path.ends_with(".lua") && (path.starts_with(['/', '.']) || !path.contains(' '));
-    is_path.then_some(Position { path, line: line.parse().ok()?, rest: rest.trim_start() })
+    is_path.then_some(Position {
+        path,
+        line: line.parse().ok()?,
+        rest: rest.trim_start(),
+    })
 }
 
 /// The plugin that has this file, and the file's path below its Lua root. Of several, `named` wins.
-fn owner<'a>(path: &'a str, named: Option<&str>, modules: &'a [Module]) -> Option<(&'a str, &'a str)> {
+fn owner<'a>(
+    path: &'a str,
+    named: Option<&str>,
+    modules: &'a [Module],
+) -> Option<(&'a str, &'a str)> {
     if let Some(at) = path.rfind(PLUGINS) {
         return Some((path[at + PLUGINS.len()..].split_once('/')?.0, &path[at..]));
     }
     let is_it = |module: &&Module| {
-        path.strip_suffix(&module.path).is_some_and(|root| root.ends_with('/'))
-            || path.strip_prefix("...").is_some_and(|end| module.path.ends_with(end))
+        path.strip_suffix(&module.path)
+            .is_some_and(|root| root.ends_with('/'))
+            || path
+                .strip_prefix("...")
+                .is_some_and(|end| module.path.ends_with(end))
     };
-    let module = modules.iter().filter(is_it).min_by_key(|module| Some(&*module.plugin) != named)?;
+    let module = modules
+        .iter()
+        .filter(is_it)
+        .min_by_key(|module| Some(&*module.plugin) != named)?;
     Some((&module.plugin, &module.path))
 }
 
 /// The path of a library without its Lua root, which differs between nodes.
 fn library(path: &str) -> &str {
-    ["/kong/", "/resty/"].iter().find_map(|top| path.rfind(top)).map_or(path, |at| &path[at + 1..])
+    ["/kong/", "/resty/"]
+        .iter()
+        .find_map(|top| path.rfind(top))
+        .map_or(path, |at| &path[at + 1..])
 }
 
 /// Removes the parts of the request that the entry reveals: path, query and host.
 fn scrub(words: &str, entry: &Entry<'_>) -> String {
-    let target = entry.field("request").and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
+    let target = entry
+        .field("request")
+        .and_then(|line| line.split(' ').nth(1))
+        .unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let values = query.split('&').filter_map(|pair| Some(pair.split_once('=')?.1));
+    let values = query
+        .split('&')
+        .filter_map(|pair| Some(pair.split_once('=')?.1));
 
     let mut words = words.to_owned();
-    for data in [target, path, query].into_iter().chain(values).chain(entry.field("host")) {
+    for data in [target, path, query]
+        .into_iter()
+        .chain(values)
+        .chain(entry.field("host"))
+    {
         let decoded = percent_encoding::percent_decode_str(data).decode_utf8_lossy();
         if decoded.len() >= SHORTEST_DATA {
             words = words.replace(data, SCRUBBED).replace(&*decoded, SCRUBBED);
@@ -181,7 +247,10 @@ fn scrub(words: &str, entry: &Entry<'_>) -> String {
 }
 
 fn printable(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(MAX_WORDS).collect()
+    text.chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_WORDS)
+        .collect()
 }
 
 #[cfg(test)]

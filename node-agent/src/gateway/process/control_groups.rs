@@ -24,7 +24,10 @@ pub fn join(pid: i32, other: i32) -> Result<(), Stray> {
     let targets = groups_of(other);
     let mut outcome = Ok(());
     for group in groups_of(pid) {
-        let Some(target) = targets.iter().find(|target| target.hierarchy == group.hierarchy) else {
+        let Some(target) = targets
+            .iter()
+            .find(|target| target.hierarchy == group.hierarchy)
+        else {
             continue;
         };
         if target.pathname != group.pathname
@@ -32,7 +35,10 @@ pub fn join(pid: i32, other: i32) -> Result<(), Stray> {
             && why.raw_os_error() != Some(libc::ESRCH)
             && tracks_units(&group)
         {
-            outcome = Err(Stray { group: group.pathname, why });
+            outcome = Err(Stray {
+                group: group.pathname,
+                why,
+            });
         }
     }
     outcome
@@ -41,7 +47,10 @@ pub fn join(pid: i32, other: i32) -> Result<(), Stray> {
 /// Whether `mount` shows the hierarchy of `group`.
 pub fn is_mounted_at(group: &ProcessCGroup, mount: &MountInfo) -> bool {
     let is_option = |controller: &String| match controller.split_once('=') {
-        Some((key, name)) => mount.super_options.get(key).is_some_and(|value| value.as_deref() == Some(name)),
+        Some((key, name)) => mount
+            .super_options
+            .get(key)
+            .is_some_and(|value| value.as_deref() == Some(name)),
         None => mount.super_options.contains_key(controller),
     };
     match mount.fs_type.as_str() {
@@ -52,7 +61,10 @@ pub fn is_mounted_at(group: &ProcessCGroup, mount: &MountInfo) -> bool {
 }
 
 fn groups_of(pid: i32) -> Vec<ProcessCGroup> {
-    Process::new(pid).and_then(|process| process.cgroups()).map(|groups| groups.0).unwrap_or_default()
+    Process::new(pid)
+        .and_then(|process| process.cgroups())
+        .map(|groups| groups.0)
+        .unwrap_or_default()
 }
 
 fn tracks_units(group: &ProcessCGroup) -> bool {
@@ -66,10 +78,15 @@ fn enter(pid: i32, group: &ProcessCGroup) -> io::Result<()> {
         let is_visible = below.components().all(|part| part != Component::ParentDir);
         (is_visible && is_mounted_at(group, &mount)).then(|| mount.mount_point.join(below))
     };
-    let mounts = Process::myself().and_then(|me| me.mountinfo()).map_err(io::Error::other)?;
+    let mounts = Process::myself()
+        .and_then(|me| me.mountinfo())
+        .map_err(io::Error::other)?;
     let directory = mounts
         .into_iter()
         .find_map(directory_at)
         .ok_or_else(|| io::Error::other("it is not mounted here"))?;
-    File::options().write(true).open(directory.join("cgroup.procs"))?.write_all(pid.to_string().as_bytes())
+    File::options()
+        .write(true)
+        .open(directory.join("cgroup.procs"))?
+        .write_all(pid.to_string().as_bytes())
 }

@@ -16,7 +16,9 @@ use crate::rights::Rights;
 pub(super) fn verify(process: &Process, prefix: &Path) -> Option<Rights> {
     let rights = Rights::of_process(process.pid())?;
     // A master outlives its deleted prefix.
-    let real = prefix.ancestors().find_map(|directory| fs::canonicalize(directory).ok())?;
+    let real = prefix
+        .ancestors()
+        .find_map(|directory| fs::canonicalize(directory).ok())?;
     let ours = fs::metadata(&real).ok()?;
     if !rights.may_change(&ours) && !has_written(process, &rights, prefix) {
         return None;
@@ -33,9 +35,13 @@ pub(super) fn verify(process: &Process, prefix: &Path) -> Option<Rights> {
 
 /// Kong's package may have given the prefix to another user since the master started.
 fn has_written(process: &Process, rights: &Rights, prefix: &Path) -> bool {
-    let Ok(prefix) = fs::canonicalize(prefix) else { return false };
+    let Ok(prefix) = fs::canonicalize(prefix) else {
+        return false;
+    };
     let writes_there = |open: FDInfo| {
-        let FDTarget::Path(path) = &open.target else { return false };
+        let FDTarget::Path(path) = &open.target else {
+            return false;
+        };
         let its = || fs::metadata(format!("/proc/{}/fd/{}", process.pid(), open.fd));
         let is_closed_file = |ours: fs::Metadata| {
             ours.mode() & libc::S_IWOTH == 0 && its().is_ok_and(|its| is_same_file(&its, &ours))
@@ -45,5 +51,7 @@ fn has_written(process: &Process, rights: &Rights, prefix: &Path) -> bool {
             && fs::metadata(path).is_ok_and(is_closed_file)
     };
     fs::symlink_metadata(prefix.join("pids/nginx.pid")).is_ok_and(|file| file.uid() == rights.user)
-        || process.fd().is_ok_and(|all| all.flatten().any(writes_there))
+        || process
+            .fd()
+            .is_ok_and(|all| all.flatten().any(writes_there))
 }

@@ -50,14 +50,21 @@ impl PluginServer {
     /// The same with a query command that starts nothing.
     #[must_use]
     pub fn passive(self) -> Self {
-        Self { query: self.own().map(|own| own.passive_query()).or(self.query), ..self }
+        Self {
+            query: self.own().map(|own| own.passive_query()).or(self.query),
+            ..self
+        }
     }
 }
 
 /// The servers of a Kong with these settings.
-pub fn configured(setting: impl Fn(&str) -> Option<String>, kong: KongVersion) -> Vec<PluginServer> {
+pub fn configured(
+    setting: impl Fn(&str) -> Option<String>,
+    kong: KongVersion,
+) -> Vec<PluginServer> {
     let setting = |key: &str| setting(key).filter(|value| !value.is_empty());
-    let program = |name: &str| Some(format!("{PROGRAMS}/{name}")).filter(|path| Path::new(path).exists());
+    let program =
+        |name: &str| Some(format!("{PROGRAMS}/{name}")).filter(|path| Path::new(path).exists());
     let prefix = PathBuf::from(setting("prefix").unwrap_or_else(|| locate::PREFIX.into()));
 
     let named = |name: &str| {
@@ -76,18 +83,26 @@ pub fn configured(setting: impl Fn(&str) -> Option<String>, kong: KongVersion) -
         }
     };
     let names = setting("pluginserver_names").unwrap_or_default();
-    let names = names.split(',').map(str::trim).filter(|name| !matches!(*name, "" | "off"));
+    let names = names
+        .split(',')
+        .map(str::trim)
+        .filter(|name| !matches!(*name, "" | "off"));
     let servers: Vec<_> = names.map(named).collect();
 
     // Before 3.0, two older settings describe one server for all Go plugins.
-    match setting("go_plugins_dir").filter(|dir| dir != "off" && servers.is_empty() && kong.line() < (3, 0)) {
+    match setting("go_plugins_dir")
+        .filter(|dir| dir != "off" && servers.is_empty() && kong.line() < (3, 0))
+    {
         None => servers,
         Some(directory) => {
-            let exe = setting("go_pluginserver_exe").unwrap_or(format!("{PROGRAMS}/go-pluginserver"));
+            let exe =
+                setting("go_pluginserver_exe").unwrap_or(format!("{PROGRAMS}/go-pluginserver"));
             vec![PluginServer {
                 name: "go-pluginserver".into(),
                 socket: prefix.join("go_pluginserver.sock"),
-                query: Some(format!("{exe} -dump-all-plugins -plugins-directory {directory:?}")),
+                query: Some(format!(
+                    "{exe} -dump-all-plugins -plugins-directory {directory:?}"
+                )),
                 start: Some(exe),
             }]
         }
@@ -96,7 +111,10 @@ pub fn configured(setting: impl Fn(&str) -> Option<String>, kong: KongVersion) -
 
 /// The servers of the prepared configuration.
 pub fn of(armed: &KongEnv) -> Vec<PluginServer> {
-    configured(|key| armed.get(key).map(str::to_owned), armed.dialect.version)
+    configured(
+        |key| armed.get(key).map(str::to_owned),
+        armed.dialect.version,
+    )
 }
 
 /// A server that does not work.
@@ -110,14 +128,23 @@ pub struct Outage {
 
 /// How long the servers of this Kong may still take to listen.
 pub fn start_time_left(tree: &ProcessTree) -> Duration {
-    let youngest = tree.serving().map(|worker| worker.started).max().unwrap_or(u64::MAX);
+    let youngest = tree
+        .serving()
+        .map(|worker| worker.started)
+        .max()
+        .unwrap_or(u64::MAX);
     let age_ms = process::ticks_now().saturating_sub(youngest) * 1000 / process::ticks_per_second();
     START_TIME.saturating_sub(Duration::from_millis(age_ms))
 }
 
 /// The servers of a running Kong that accept no connection, or that exited in the last minute. Relative sockets are in
 /// `directory`.
-pub async fn outages(armed: &KongEnv, tree: &ProcessTree, prefix: &Path, directory: &Path) -> Vec<Outage> {
+pub async fn outages(
+    armed: &KongEnv,
+    tree: &ProcessTree,
+    prefix: &Path,
+    directory: &Path,
+) -> Vec<Outage> {
     let servers = of(armed);
     // A control plane only runs the queries.
     if servers.is_empty() || armed.role() == KongRole::ControlPlane {
@@ -139,20 +166,27 @@ pub async fn outages(armed: &KongEnv, tree: &ProcessTree, prefix: &Path, directo
         let is_dead = is_dead(&directory.join(&socket)).await;
         let what = match (&own, exits.get(&name)) {
             (Some(own), _) if is_dead => {
-                let exit = Some(own.exits()).filter(|exit| Timestamp::now().since(exit.at) < RECENT_MS);
+                let exit =
+                    Some(own.exits()).filter(|exit| Timestamp::now().since(exit.at) < RECENT_MS);
                 let how = exit.map_or("does not listen".to_owned(), |exit| exit.last);
                 format!("{how}; its output is in {}", own.log().display())
             }
             // Its exits are among the errors of its release.
             (Some(_), _) => continue,
             (None, Some(how)) if is_dead => {
-                format!("exited ({how}), and nothing listens on {}", socket.display())
+                format!(
+                    "exited ({how}), and nothing listens on {}",
+                    socket.display()
+                )
             }
             (None, Some(how)) => format!("exited ({how}) in the last minute"),
             (None, None) if is_dead => format!("does not listen on {}", socket.display()),
             (None, None) => continue,
         };
-        let message = format!("the plugin server `{name}` {what}; {}", effect(armed.dialect.version));
+        let message = format!(
+            "the plugin server `{name}` {what}; {}",
+            effect(armed.dialect.version)
+        );
         outages.push(Outage {
             server: name,
             is_own: own.is_some(),
@@ -165,7 +199,12 @@ pub async fn outages(armed: &KongEnv, tree: &ProcessTree, prefix: &Path, directo
 /// Other errors, such as a socket that this user may not open, say nothing about the server.
 async fn is_dead(socket: &Path) -> bool {
     let connected = tokio::net::UnixStream::connect(socket).await;
-    connected.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused))
+    connected.is_err_and(|error| {
+        matches!(
+            error.kind(),
+            ErrorKind::NotFound | ErrorKind::ConnectionRefused
+        )
+    })
 }
 
 fn effect(kong: KongVersion) -> String {
@@ -186,16 +225,29 @@ struct Exit<'a> {
 /// Reads `… [notice] 7#0: *1 [kong] process.lua:232 external pluginserver 'go' terminated: exit 2, context: ngx.timer`.
 fn exit(entry: Entry<'_>) -> Option<Exit<'_>> {
     // Kong also logs what a server prints, but without this beginning.
-    let words = first_line(entry.of_kong_log().filter(|lua| lua.file == "process.lua")?.words);
-    let words =
-        words.strip_prefix("[pluginserver] ").unwrap_or(words).strip_prefix("external pluginserver ")?;
+    let words = first_line(
+        entry
+            .of_kong_log()
+            .filter(|lua| lua.file == "process.lua")?
+            .words,
+    );
+    let words = words
+        .strip_prefix("[pluginserver] ")
+        .unwrap_or(words)
+        .strip_prefix("external pluginserver ")?;
 
     let (server, how) = words.get(1..)?.split_once(['\'', '"'])?;
     let how = match how.strip_prefix(" terminated: ") {
         Some(how) => how,
-        None => how.ends_with("\"command not found\"").then_some("command not found")?,
+        None => how
+            .ends_with("\"command not found\"")
+            .then_some("command not found")?,
     };
-    Some(Exit { worker: entry.pid, server, how })
+    Some(Exit {
+        worker: entry.pid,
+        server,
+        how,
+    })
 }
 
 #[cfg(test)]
@@ -203,39 +255,69 @@ mod tests {
     use super::*;
 
     fn servers(settings: &[(&str, &str)], kong: KongVersion) -> Vec<PluginServer> {
-        configured(|key| settings.iter().find(|(k, _)| *k == key).map(|(_, value)| (*value).into()), kong)
+        configured(
+            |key| {
+                settings
+                    .iter()
+                    .find(|(k, _)| *k == key)
+                    .map(|(_, value)| (*value).into())
+            },
+            kong,
+        )
     }
 
     #[test]
     fn names_and_default_sockets_follow_kongs_rules() {
-        let settings =
-            [("prefix", "/p"), ("pluginserver_names", "Go-Auth"), ("pluginserver_go_auth_query_cmd", "q")];
+        let settings = [
+            ("prefix", "/p"),
+            ("pluginserver_names", "Go-Auth"),
+            ("pluginserver_go_auth_query_cmd", "q"),
+        ];
         let server = |socket: &str| PluginServer {
             name: "go-auth".into(),
             socket: socket.into(),
             start: None,
             query: Some("q".into()),
         };
-        assert_eq!(servers(&settings, KongVersion::new(3, 9, 1)), [server("/p/go-auth.socket")]);
-        assert_eq!(servers(&settings, KongVersion::new(3, 8, 1)), [server("/usr/local/kong/go-auth.socket")]);
+        assert_eq!(
+            servers(&settings, KongVersion::new(3, 9, 1)),
+            [server("/p/go-auth.socket")]
+        );
+        assert_eq!(
+            servers(&settings, KongVersion::new(3, 8, 1)),
+            [server("/usr/local/kong/go-auth.socket")]
+        );
     }
 
     #[test]
     fn a_directory_of_go_plugins_is_a_server_before_kong_3() {
-        let settings = [("go_plugins_dir", "/go"), ("go_pluginserver_exe", "/bin/gps")];
-        let query = servers(&settings, KongVersion::new(2, 8, 5)).remove(0).query;
-        assert_eq!(query.unwrap(), "/bin/gps -dump-all-plugins -plugins-directory \"/go\"");
+        let settings = [
+            ("go_plugins_dir", "/go"),
+            ("go_pluginserver_exe", "/bin/gps"),
+        ];
+        let query = servers(&settings, KongVersion::new(2, 8, 5))
+            .remove(0)
+            .query;
+        assert_eq!(
+            query.unwrap(),
+            "/bin/gps -dump-all-plugins -plugins-directory \"/go\""
+        );
         assert_eq!(servers(&settings, KongVersion::new(3, 0, 0)), []);
     }
 
     #[test]
     fn only_kongs_own_entries_are_exits() {
-        let entry =
-            |text: &str| format!("2026/11/21 00:42:05 [notice] 7#0: *1 [kong] process.lua:232 {text}\n");
+        let entry = |text: &str| {
+            format!("2026/11/21 00:42:05 [notice] 7#0: *1 [kong] process.lua:232 {text}\n")
+        };
         let ended = entry("external pluginserver 'go' terminated: exit 2, context: ngx.timer");
         assert_eq!(
             exit(Entry::parse(&ended).unwrap()),
-            Some(Exit { worker: 7, server: "go", how: "exit 2" })
+            Some(Exit {
+                worker: 7,
+                server: "go",
+                how: "exit 2"
+            })
         );
 
         let missing = entry(
@@ -243,11 +325,16 @@ mod tests {
         );
         assert_eq!(
             exit(Entry::parse(&missing).unwrap()),
-            Some(Exit { worker: 7, server: "go", how: "command not found" })
+            Some(Exit {
+                worker: 7,
+                server: "go",
+                how: "command not found"
+            })
         );
 
-        let forged =
-            entry("no, request: \"GET /external pluginserver 'go' terminated: x, context: ngx.timer\"");
+        let forged = entry(
+            "no, request: \"GET /external pluginserver 'go' terminated: x, context: ngx.timer\"",
+        );
         assert_eq!(exit(Entry::parse(&forged).unwrap()), None);
 
         let printed = ended.replace("[kong]", "[go:9] no user [kong]");

@@ -18,7 +18,10 @@ pub async fn sweep(prefix: &Path) {
     }
     // Kong 3.8 moved them into a directory of their own.
     for directory in [prefix.to_owned(), prefix.join("sockets")] {
-        for entry in Place::inside(&directory).and_then(|place| place.entries()).unwrap_or_default() {
+        for entry in Place::inside(&directory)
+            .and_then(|place| place.entries())
+            .unwrap_or_default()
+        {
             if !is_stale(&entry).await {
                 continue;
             }
@@ -34,7 +37,9 @@ pub async fn sweep(prefix: &Path) {
 }
 
 async fn is_stale(entry: &Place) -> bool {
-    entry.metadata().is_ok_and(|found| found.file_type().is_socket())
+    entry
+        .metadata()
+        .is_ok_and(|found| found.file_type().is_socket())
         && UnixStream::connect(entry.pinned())
             .await
             .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)

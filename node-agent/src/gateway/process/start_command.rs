@@ -15,8 +15,13 @@ pub const TEMPLATE: &str = "--nginx-conf";
 const PLAIN_START: &str = "pids/plain-start.pid";
 
 fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
-    let mut found = Unit::of(prefix, tree).map(|unit| unit.commands()).unwrap_or_default();
-    found.extend(tree.into_iter().flat_map(|tree| process::commands_above(tree.master.pid)));
+    let mut found = Unit::of(prefix, tree)
+        .map(|unit| unit.commands())
+        .unwrap_or_default();
+    found.extend(
+        tree.into_iter()
+            .flat_map(|tree| process::commands_above(tree.master.pid)),
+    );
     found
 }
 
@@ -24,14 +29,20 @@ fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
 pub fn template(prefix: &Path, tree: Option<&ProcessTree>) -> Option<PathBuf> {
     let commands = commands(prefix, tree);
     let named = commands.iter().filter_map(|words| template_in(words));
-    named.map(|path| working_directory::of(prefix).join(path)).find(|path| path.is_file())
+    named
+        .map(|path| working_directory::of(prefix).join(path))
+        .find(|path| path.is_file())
 }
 
 fn template_in(words: &[String]) -> Option<&str> {
-    let path = words.iter().enumerate().find_map(|(at, word)| match word.strip_prefix(TEMPLATE)? {
-        "" => words.get(at + 1).map(String::as_str),
-        joined => joined.strip_prefix('='),
-    });
+    let path =
+        words
+            .iter()
+            .enumerate()
+            .find_map(|(at, word)| match word.strip_prefix(TEMPLATE)? {
+                "" => words.get(at + 1).map(String::as_str),
+                joined => joined.strip_prefix('='),
+            });
     path.map(|path| path.trim_matches(['"', '\'', ';']))
 }
 
@@ -41,9 +52,11 @@ pub fn is_visible(prefix: &Path, tree: Option<&ProcessTree>) -> bool {
         let program = words.first().and_then(|path| path.rsplit('/').next());
         matches!(program, Some("kong" | "nginx"))
     };
-    let stated =
-        guarded::read_to_string(prefix.join(PLAIN_START)).ok().and_then(|pid| pid.trim().parse().ok());
-    tree.is_some_and(|tree| stated == Some(tree.master.pid)) || commands(prefix, tree).iter().any(runs_kong)
+    let stated = guarded::read_to_string(prefix.join(PLAIN_START))
+        .ok()
+        .and_then(|pid| pid.trim().parse().ok());
+    tree.is_some_and(|tree| stated == Some(tree.master.pid))
+        || commands(prefix, tree).iter().any(runs_kong)
 }
 
 #[cfg(test)]
@@ -55,7 +68,10 @@ mod tests {
         for (line, found) in [
             ("kong start --nginx-conf /etc/t -c k", Some("/etc/t")),
             ("kong start --nginx-conf-flags a --nginx-conf=t", Some("t")),
-            ("sh -c kong prepare --nginx-conf '/etc/t'; nginx", Some("/etc/t")),
+            (
+                "sh -c kong prepare --nginx-conf '/etc/t'; nginx",
+                Some("/etc/t"),
+            ),
             ("kong start --nginx-conf", None),
             ("kong start", None),
         ] {

@@ -33,15 +33,19 @@ const READ_BY_KONG: [&str; 8] = [
 
 /// Variables of this process.
 pub fn own() -> Variables {
-    process::in_text(std::env::vars_os()).filter(|(key, _)| key.starts_with("KONG_")).collect()
+    process::in_text(std::env::vars_os())
+        .filter(|(key, _)| key.starts_with("KONG_"))
+        .collect()
 }
 
 /// Variables that the master was started with, as far as its parent and its unit show them.
 fn started(tree: &ProcessTree) -> impl Iterator<Item = (String, String)> {
     let pid = tree.master.pid;
-    process::parent_environment(pid)
-        .into_iter()
-        .chain(Unit::of_process(pid).map(|unit| unit.variables()).unwrap_or_default())
+    process::parent_environment(pid).into_iter().chain(
+        Unit::of_process(pid)
+            .map(|unit| unit.variables())
+            .unwrap_or_default(),
+    )
 }
 
 /// `KONG_…` variables of this process, of the master's parent and of its systemd unit.
@@ -49,20 +53,32 @@ pub fn of(tree: Option<&ProcessTree>) -> Variables {
     let mut found = own();
     // `run` makes Kong's variables from the agent's kong.conf at every start.
     let tree = tree.filter(|_| !supervised::is_supervised());
-    found.extend(tree.into_iter().flat_map(started).filter(|(key, _)| key.starts_with("KONG_")));
+    found.extend(
+        tree.into_iter()
+            .flat_map(started)
+            .filter(|(key, _)| key.starts_with("KONG_")),
+    );
     found
 }
 
 /// `KONG_…` variables of this process, and of the systemd unit that starts the stopped Kong of `prefix`.
 pub fn of_next_start(prefix: &Path) -> Variables {
-    let unit = Unit::of(prefix, None).map(|unit| unit.variables()).unwrap_or_default();
-    own().into_iter().chain(unit).filter(|(key, _)| key.starts_with("KONG_")).collect()
+    let unit = Unit::of(prefix, None)
+        .map(|unit| unit.variables())
+        .unwrap_or_default();
+    own()
+        .into_iter()
+        .chain(unit)
+        .filter(|(key, _)| key.starts_with("KONG_"))
+        .collect()
 }
 
 /// Variables that nginx passes from its own environment to Kong's workers: the names in `nginx_main_env` without a
 /// value.
 fn handed_on(main_env: &str) -> impl Iterator<Item = &str> {
-    let entries = main_env.split(';').map(|entry| entry.trim().trim_start_matches("env ").trim());
+    let entries = main_env
+        .split(';')
+        .map(|entry| entry.trim().trim_start_matches("env ").trim());
     entries.filter(|entry| !entry.is_empty() && !entry.contains('='))
 }
 
@@ -83,12 +99,19 @@ pub fn to_restart_with(main_env: &str, identity: &Identity) -> Variables {
 ///
 /// # Errors
 /// `RESTART_LOSES_ENVIRONMENT`.
-pub fn can_restart(tree: Option<&ProcessTree>, main_env: &str, identity: &Identity) -> Result<(), Failure> {
+pub fn can_restart(
+    tree: Option<&ProcessTree>,
+    main_env: &str,
+    identity: &Identity,
+) -> Result<(), Failure> {
     let read = tree.into_iter().flat_map(started).map(|(key, _)| key);
     let read = read.filter(|key| READ_BY_KONG.contains(&key.as_str()));
     let needed: BTreeSet<String> = handed_on(main_env).map(str::to_owned).chain(read).collect();
     let own = to_restart_with(main_env, identity);
-    let missing: Vec<String> = needed.into_iter().filter(|key| !own.contains_key(key)).collect();
+    let missing: Vec<String> = needed
+        .into_iter()
+        .filter(|key| !own.contains_key(key))
+        .collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -108,10 +131,19 @@ pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failur
     let before = "is set in Kong's start environment and overrides kong.conf";
     if let Some(value) = variables.get("KONG_PLUGINS") {
         let listed = |plugin: &str| value.split(',').any(|name| name.trim() == plugin);
-        let missing: Vec<&str> = wanted.listed.keys().map(|p| p.as_str()).filter(|p| !listed(p)).collect();
+        let missing: Vec<&str> = wanted
+            .listed
+            .keys()
+            .map(|p| p.as_str())
+            .filter(|p| !listed(p))
+            .collect();
         if !missing.is_empty() {
             let names = missing.join(",");
-            let value = if value.is_empty() { names.clone() } else { format!("{value},{names}") };
+            let value = if value.is_empty() {
+                names.clone()
+            } else {
+                format!("{value},{names}")
+            };
             return overrides(format!(
                 "KONG_PLUGINS {before}: Kong's next start would drop {names}; unset it there, or set KONG_PLUGINS={value}"
             ));
@@ -120,7 +152,10 @@ pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failur
     let mut others = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
     others.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
     others.extend(wanted.in_go().next().map(|_| variable(servers::NAMES)));
-    match others.into_iter().find(|key| !wanted.listed.is_empty() && variables.contains_key(key)) {
+    match others
+        .into_iter()
+        .find(|key| !wanted.listed.is_empty() && variables.contains_key(key))
+    {
         Some(key) => overrides(format!("{key} {before}; unset it there")),
         None => Ok(()),
     }
@@ -136,7 +171,12 @@ mod tests {
 
     #[test]
     fn a_restart_that_would_lose_a_variable_is_refused() {
-        let refused = can_restart(None, "PATH; env KCTL_NOWHERE; env GIVEN=1", &Identity::own()).unwrap_err();
+        let refused = can_restart(
+            None,
+            "PATH; env KCTL_NOWHERE; env GIVEN=1",
+            &Identity::own(),
+        )
+        .unwrap_err();
         assert!(refused.message.contains("with KCTL_NOWHERE,"), "{refused}");
         assert_eq!(can_restart(None, "PATH", &Identity::own()), Ok(()));
         assert!(to_restart_with("PATH", &Identity::own()).contains_key("PATH"));
@@ -151,10 +191,22 @@ mod tests {
         };
         let with = |key: &str, value: &str| Variables::from([(key.to_owned(), value.to_owned())]);
         let failure = check(&with("KONG_PLUGINS", "bundled"), &wanted).unwrap_err();
-        assert!(failure.message.ends_with("KONG_PLUGINS=bundled,hello"), "{failure}");
-        assert_eq!(check(&with("KONG_PLUGINS", "bundled, hello"), &wanted), Ok(()));
+        assert!(
+            failure.message.ends_with("KONG_PLUGINS=bundled,hello"),
+            "{failure}"
+        );
+        assert_eq!(
+            check(&with("KONG_PLUGINS", "bundled, hello"), &wanted),
+            Ok(())
+        );
         assert!(check(&with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &wanted).is_err());
-        assert_eq!(check(&with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &WantedPlugins::default()), Ok(()));
+        assert_eq!(
+            check(
+                &with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"),
+                &WantedPlugins::default()
+            ),
+            Ok(())
+        );
         assert_eq!(check(&with("KONG_PG_HOST", "db"), &wanted), Ok(()));
     }
 }

@@ -51,7 +51,10 @@ pub fn is_supervised() -> bool {
 }
 
 pub fn is_copy(path: &Path) -> bool {
-    Stream::ALL.into_iter().filter_map(Stream::copy).any(|copy| copy == path)
+    Stream::ALL
+        .into_iter()
+        .filter_map(Stream::copy)
+        .any(|copy| copy == path)
 }
 
 /// Kong's environment, which its commands need for vaults and licences; empty without `run`.
@@ -59,15 +62,25 @@ pub fn environment() -> Variables {
     if !is_supervised() {
         return Variables::new();
     }
-    process::in_text(std::env::vars_os()).filter(|(name, _)| !name.starts_with("KCTL_")).collect()
+    process::in_text(std::env::vars_os())
+        .filter(|(name, _)| !name.starts_with("KCTL_"))
+        .collect()
 }
 
 /// The copy if `log` is a standard stream of Kong or a link to one, and otherwise `log`.
 pub fn readable(log: PathBuf) -> PathBuf {
-    let chain =
-        std::iter::successors(Some(log.clone()), |path| Some(path.parent()?.join(fs::read_link(path).ok()?)));
-    let stream = |path: PathBuf| Stream::ALL.into_iter().find(|stream| stream.has_name(&path));
-    is_supervised().then(|| chain.take(MAX_LINKS).find_map(stream)?.copy()).flatten().unwrap_or(log)
+    let chain = std::iter::successors(Some(log.clone()), |path| {
+        Some(path.parent()?.join(fs::read_link(path).ok()?))
+    });
+    let stream = |path: PathBuf| {
+        Stream::ALL
+            .into_iter()
+            .find(|stream| stream.has_name(&path))
+    };
+    is_supervised()
+        .then(|| chain.take(MAX_LINKS).find_map(stream)?.copy())
+        .flatten()
+        .unwrap_or(log)
 }
 
 /// Does not return while Kong stops, so that the agent reports nothing that the stop caused. A failure would roll back

@@ -40,13 +40,17 @@ impl Unit {
 
     pub fn of_process(pid: i32) -> Option<Self> {
         let groups = guarded::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        let name =
-            groups.lines().filter_map(|line| line.rsplit('/').next()).find(|n| n.ends_with(".service"))?;
+        let name = groups
+            .lines()
+            .filter_map(|line| line.rsplit('/').next())
+            .find(|n| n.ends_with(".service"))?;
         show(&[name]).pop()
     }
 
     fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
+        self.0
+            .lines()
+            .filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
     }
 
     pub fn name(&self) -> Option<String> {
@@ -60,9 +64,12 @@ impl Unit {
         let without_account = || user.parse().ok().map(|number| Rights::new(number, number));
         let mut rights = Rights::of_account(user).or_else(without_account)?;
         rights.group = words("Group").find_map(find_group).unwrap_or(rights.group);
-        rights.groups.extend(words("SupplementaryGroups").filter_map(find_group));
-        rights.capabilities =
-            words("AmbientCapabilities").filter_map(capability_bits).fold(0, |all, bits| all | bits);
+        rights
+            .groups
+            .extend(words("SupplementaryGroups").filter_map(find_group));
+        rights.capabilities = words("AmbientCapabilities")
+            .filter_map(capability_bits)
+            .fold(0, |all, bits| all | bits);
         Some(rights)
     }
 
@@ -81,8 +88,13 @@ impl Unit {
     }
 
     fn starts(&self, prefix: &Path) -> bool {
-        let names = |pair: &[String]| pair[0] == "-p" && process::is_same(Path::new(&pair[1]), prefix);
-        self.is_loaded() && self.commands().iter().any(|words| words.windows(2).any(names))
+        let names =
+            |pair: &[String]| pair[0] == "-p" && process::is_same(Path::new(&pair[1]), prefix);
+        self.is_loaded()
+            && self
+                .commands()
+                .iter()
+                .any(|words| words.windows(2).any(names))
     }
 
     /// The words of the commands that start and reload it, with its variables filled in.
@@ -90,20 +102,31 @@ impl Unit {
         let variables = self.variables();
         let expand = |word: &str| {
             // The last assignment counts.
-            variables.iter().rev().fold(word.to_owned(), |word, (key, value)| {
-                if word.strip_prefix('$') == Some(key) {
-                    value.clone()
-                } else {
-                    word.replace(&format!("${{{key}}}"), value)
-                }
-            })
+            variables
+                .iter()
+                .rev()
+                .fold(word.to_owned(), |word, (key, value)| {
+                    if word.strip_prefix('$') == Some(key) {
+                        value.clone()
+                    } else {
+                        word.replace(&format!("${{{key}}}"), value)
+                    }
+                })
         };
         let words = |line: &str| {
             let expanded: Vec<String> = line.split_whitespace().map(expand).collect();
-            expanded.iter().flat_map(|word| word.split_whitespace()).map(str::to_owned).collect()
+            expanded
+                .iter()
+                .flat_map(|word| word.split_whitespace())
+                .map(str::to_owned)
+                .collect()
         };
-        let all = ["ExecStartPre", "ExecStart", "ExecReload"].into_iter().flat_map(|key| self.values(key));
-        all.filter_map(|value| value.split_once("argv[]=")?.1.split(" ; ").next()).map(words).collect()
+        let all = ["ExecStartPre", "ExecStart", "ExecReload"]
+            .into_iter()
+            .flat_map(|key| self.values(key));
+        all.filter_map(|value| value.split_once("argv[]=")?.1.split(" ; ").next())
+            .map(words)
+            .collect()
     }
 
     /// Its variables, followed by those of the files that it names.
@@ -112,7 +135,9 @@ impl Unit {
         for file in self.values("EnvironmentFiles") {
             let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
             let text = guarded::read_to_string(path).unwrap_or_default();
-            let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
+            let lines = text
+                .lines()
+                .filter(|line| !line.trim_start().starts_with(['#', ';']));
             found.extend(lines.flat_map(assignments));
         }
         found
@@ -121,7 +146,12 @@ impl Unit {
     /// The directory in which it starts Kong.
     pub fn directory(&self) -> Option<PathBuf> {
         // `!` marks a directory that may be missing.
-        match self.values("WorkingDirectory").next().unwrap_or_default().trim_start_matches('!') {
+        match self
+            .values("WorkingDirectory")
+            .next()
+            .unwrap_or_default()
+            .trim_start_matches('!')
+        {
             "" => Some("/".into()),
             folder => Some(PathBuf::from(folder)).filter(|folder| folder.is_absolute()),
         }
@@ -131,23 +161,38 @@ impl Unit {
 /// systemd shows names such as `cap_net_bind_service`. Old versions show a number.
 fn capability_bits(word: &str) -> Option<u64> {
     match word.strip_prefix("cap_") {
-        Some(name) => CapabilitySet::from_name(&name.to_uppercase()).map(|capability| capability.bits()),
+        Some(name) => {
+            CapabilitySet::from_name(&name.to_uppercase()).map(|capability| capability.bits())
+        }
         None => word.parse().ok(),
     }
 }
 
 /// Empty without systemd.
 fn show(names: &[&str]) -> Vec<Unit> {
-    let answer = Command::new("systemctl").args(["show", PROPERTIES, "--"]).args(names).output();
-    let text =
-        answer.ok().filter(|answer| answer.status.success()).map(|answer| answer.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&text).split_terminator("\n\n").map(|unit| Unit(unit.to_owned())).collect()
+    let answer = Command::new("systemctl")
+        .args(["show", PROPERTIES, "--"])
+        .args(names)
+        .output();
+    let text = answer
+        .ok()
+        .filter(|answer| answer.status.success())
+        .map(|answer| answer.stdout)
+        .unwrap_or_default();
+    String::from_utf8_lossy(&text)
+        .split_terminator("\n\n")
+        .map(|unit| Unit(unit.to_owned()))
+        .collect()
 }
 
 /// `A=1 "B=two words"`.
 fn assignments(text: &str) -> Vec<(String, String)> {
     let words = shlex::split(text).unwrap_or_default();
-    words.iter().filter_map(|word| word.split_once('=')).map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
+    words
+        .iter()
+        .filter_map(|word| word.split_once('='))
+        .map(|(k, v)| (k.to_owned(), v.to_owned()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -179,9 +224,17 @@ mod tests {
                  Environment=BASE=/usr/local \"MORE=--nginx-conf /etc/t\"\nWorkingDirectory={folder}\nLoadState={state}\n"
             ))
         };
-        for (folder, found) in [("/srv", Some("/srv")), ("!/srv", Some("/srv")), ("", Some("/")), ("~", None)]
-        {
-            assert_eq!(unit("loaded", folder).directory(), found.map(PathBuf::from), "{folder}");
+        for (folder, found) in [
+            ("/srv", Some("/srv")),
+            ("!/srv", Some("/srv")),
+            ("", Some("/")),
+            ("~", None),
+        ] {
+            assert_eq!(
+                unit("loaded", folder).directory(),
+                found.map(PathBuf::from),
+                "{folder}"
+            );
         }
 
         let (loaded, prefix) = (unit("loaded", ""), Path::new("/usr/local/kong"));
@@ -189,7 +242,14 @@ mod tests {
         assert!(!unit("not-found", "").starts(prefix));
         assert_eq!(
             loaded.commands(),
-            [["/bin/kong", "prepare", "-p", "/usr/local/kong", "--nginx-conf", "/etc/t"]]
+            [[
+                "/bin/kong",
+                "prepare",
+                "-p",
+                "/usr/local/kong",
+                "--nginx-conf",
+                "/etc/t"
+            ]]
         );
     }
 }

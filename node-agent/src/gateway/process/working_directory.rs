@@ -15,7 +15,8 @@ pub fn of(prefix: &Path) -> PathBuf {
 
 fn of_next_start(prefix: &Path) -> PathBuf {
     let unit = Unit::of(prefix, None).and_then(|unit| unit.directory());
-    unit.or_else(|| std::env::current_dir().ok()).unwrap_or_else(|| "/".into())
+    unit.or_else(|| std::env::current_dir().ok())
+        .unwrap_or_else(|| "/".into())
 }
 
 /// As [`of`], but remembers the last running master's directory. A stopped Kong most likely starts there again.
@@ -40,6 +41,9 @@ mod tests {
     fn a_kong_that_never_ran_starts_in_the_agents_directory() {
         let nowhere = Path::new("/nonexistent/prefix");
         assert_eq!(of(nowhere), std::env::current_dir().unwrap());
-        assert_eq!(WorkingDirCache::default().of(nowhere), std::env::current_dir().unwrap());
+        assert_eq!(
+            WorkingDirCache::default().of(nowhere),
+            std::env::current_dir().unwrap()
+        );
     }
 }

@@ -19,7 +19,12 @@ pub struct PrivateDirectory(TempDir);
 impl PrivateDirectory {
     pub fn create(tag: &str) -> io::Result<Self> {
         let closed = Permissions::from_mode(0o700);
-        tempfile::Builder::new().prefix(tag).rand_bytes(6).permissions(closed).tempdir().map(Self)
+        tempfile::Builder::new()
+            .prefix(tag)
+            .rand_bytes(6)
+            .permissions(closed)
+            .tempdir()
+            .map(Self)
     }
 
     pub fn path(&self) -> &Path {
@@ -29,9 +34,17 @@ impl PrivateDirectory {
     /// Lets these users enter, and no others. A file system without access control lists admits the group of the first.
     pub fn admit(&self, users: &[Rights]) -> io::Result<()> {
         let others: Vec<&Rights> = users.iter().filter(|rights| rights.drops_root()).collect();
-        let Some(first) = others.first() else { return Ok(()) };
+        let Some(first) = others.first() else {
+            return Ok(());
+        };
         let list = encode_access_list(&others.iter().map(|rights| rights.user).collect());
-        setxattr(self.path(), "system.posix_acl_access", &list, XattrFlags::empty()).or_else(|_| {
+        setxattr(
+            self.path(),
+            "system.posix_acl_access",
+            &list,
+            XattrFlags::empty(),
+        )
+        .or_else(|_| {
             chown(self.path(), None, Some(first.group))?;
             fs::set_permissions(self.path(), Permissions::from_mode(0o710))
         })
@@ -52,7 +65,11 @@ impl PrivateDirectory {
         let path = self.path().join(name);
         path.parent().map_or(Ok(()), make_directories)?;
         let _usually_absent = fs::remove_file(&path);
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
         file.write_all(text)?;
         if reader.drops_root() {
             fchown(&file, Some(reader.user), Some(reader.group))?;

@@ -69,12 +69,15 @@ pub struct Inherited {
 impl Inherited {
     /// Takes from the node's file and variables what a scratch Kong may have.
     pub fn from(conf: &KongConf, environment: &Environment, datastore: Datastore) -> Self {
-        let inherits =
-            |key: &str| is_inherited(key) || (datastore == Datastore::Nodes && begins_with(key, DATABASE));
+        let inherits = |key: &str| {
+            is_inherited(key) || (datastore == Datastore::Nodes && begins_with(key, DATABASE))
+        };
         let conf = conf.only(inherits);
 
         // nginx's `env` directive and `{vault://env/…}` name the variables that plugins need.
-        let settings = environment.iter().filter(|(name, _)| key_of(name).is_some_and(|key| inherits(&key)));
+        let settings = environment
+            .iter()
+            .filter(|(name, _)| key_of(name).is_some_and(|key| inherits(&key)));
         let mut mentioned = String::from_utf8_lossy(&conf).into_owned();
         mentioned.extend(settings.map(|(_, value)| format!("\n{value}")));
         let mentioned = mentioned.to_uppercase().replace('-', "_");
@@ -100,12 +103,17 @@ impl Inherited {
     /// get other names.
     pub fn query(&mut self, servers: &[PluginServer], directory: &Path) {
         let directory = directory.to_str().filter(|path| *path != "/");
-        let enter = directory.and_then(|path| shlex::try_quote(path).ok()).map(|path| format!("cd {path}; "));
+        let enter = directory
+            .and_then(|path| shlex::try_quote(path).ok())
+            .map(|path| format!("cd {path}; "));
 
         let mut names = Vec::new();
         for query in servers.iter().filter_map(|server| server.query.as_deref()) {
             let name = format!("kctl_query_{}", names.len());
-            self.set(&plugin_servers::key(&name, "query_cmd"), enter.clone().unwrap_or_default() + query);
+            self.set(
+                &plugin_servers::key(&name, "query_cmd"),
+                enter.clone().unwrap_or_default() + query,
+            );
             names.push(name);
         }
         if !names.is_empty() {
@@ -116,12 +124,16 @@ impl Inherited {
 
 /// The setting that a variable would override.
 pub fn key_of(variable: &str) -> Option<String> {
-    variable.to_lowercase().strip_prefix("kong_").map(str::to_owned)
+    variable
+        .to_lowercase()
+        .strip_prefix("kong_")
+        .map(str::to_owned)
 }
 
 /// Whether a variable of Kong's start is one for plugins, or the licence. Kong's settings are taken from what it has rendered.
 pub fn is_for_plugins(name: &str) -> bool {
-    let is_setting = |key: String| (is_inherited(&key) || is_kongs(&key)) && !key.starts_with("license_");
+    let is_setting =
+        |key: String| (is_inherited(&key) || is_kongs(&key)) && !key.starts_with("license_");
     // `NGINX` lists the sockets that a new master takes over.
     !matches!(name, "PATH" | "NGINX")
         && !begins_with(name, PROCESS_VARIABLES)
@@ -140,7 +152,9 @@ fn is_kongs(key: &str) -> bool {
 }
 
 fn begins_with(key: &str, beginnings: &str) -> bool {
-    beginnings.split_whitespace().any(|beginning| key.starts_with(beginning))
+    beginnings
+        .split_whitespace()
+        .any(|beginning| key.starts_with(beginning))
 }
 
 /// Whether a setting's name ends like that of a command, a socket, a listener, a file or a peer.
@@ -174,16 +188,40 @@ mod tests {
         "future_listen lua_debugger_listen worker_start_cmd router_socket wasm_log dns_cache_file";
 
     fn inherited(keys: &str, datastore: Datastore) -> (Vec<String>, Vec<String>) {
-        let text: String = keys.split_whitespace().map(|key| format!("{key} = x\n")).collect();
-        let environment = keys.split_whitespace().map(|key| (variable(key), "x".to_owned())).collect();
-        let scratch = Inherited::from(&KongConf::parse(text.as_bytes()).unwrap(), &environment, datastore);
-        let in_file = KongConf::parse(&scratch.conf).unwrap().to_map().into_keys().collect();
-        (in_file, scratch.environment.keys().filter_map(|name| key_of(name)).collect())
+        let text: String = keys
+            .split_whitespace()
+            .map(|key| format!("{key} = x\n"))
+            .collect();
+        let environment = keys
+            .split_whitespace()
+            .map(|key| (variable(key), "x".to_owned()))
+            .collect();
+        let scratch = Inherited::from(
+            &KongConf::parse(text.as_bytes()).unwrap(),
+            &environment,
+            datastore,
+        );
+        let in_file = KongConf::parse(&scratch.conf)
+            .unwrap()
+            .to_map()
+            .into_keys()
+            .collect();
+        (
+            in_file,
+            scratch
+                .environment
+                .keys()
+                .filter_map(|name| key_of(name))
+                .collect(),
+        )
     }
 
     #[test]
     fn nothing_that_reaches_the_running_kong_or_its_peers_is_inherited() {
-        assert_eq!(inherited(&format!("{WITHHELD} {UNKNOWN}"), Datastore::Own), (vec![], vec![]));
+        assert_eq!(
+            inherited(&format!("{WITHHELD} {UNKNOWN}"), Datastore::Own),
+            (vec![], vec![])
+        );
     }
 
     #[test]
@@ -192,14 +230,21 @@ mod tests {
                     untrusted_lua_sandbox_requires vault_hcv_host wasm";
         let all: Vec<String> = keys.split_whitespace().map(str::to_owned).collect();
         assert_eq!(inherited(keys, Datastore::Own), (all.clone(), all));
-        assert_eq!(inherited("pg_host proxy_listen", Datastore::Nodes).0, ["pg_host"]);
+        assert_eq!(
+            inherited("pg_host proxy_listen", Datastore::Nodes).0,
+            ["pg_host"]
+        );
     }
 
     #[test]
     fn inherited_lines_are_read_as_before() {
         let text =
             b"plugins = a\nplugins = bundled,\\\n# note\n  b # why\nrole = data_plane\nheaders = a\\#b";
-        let scratch = Inherited::from(&KongConf::parse(text).unwrap(), &Environment::new(), Datastore::Own);
+        let scratch = Inherited::from(
+            &KongConf::parse(text).unwrap(),
+            &Environment::new(),
+            Datastore::Own,
+        );
         let mut expected = KongConf::parse(text).unwrap().to_map();
         expected.remove("role");
         assert_eq!(KongConf::parse(&scratch.conf).unwrap().to_map(), expected);
@@ -207,12 +252,22 @@ mod tests {
 
     #[test]
     fn variables_of_plugins_stay() {
-        let names =
-            ["HOME", "KONG_MY_KEY", "KONG_REDIS_HOST", "KONG_SECRET_URL", "KONG_OTHER_HOST", "KONG_ROLE"];
+        let names = [
+            "HOME",
+            "KONG_MY_KEY",
+            "KONG_REDIS_HOST",
+            "KONG_SECRET_URL",
+            "KONG_OTHER_HOST",
+            "KONG_ROLE",
+        ];
         let environment = names.map(|name| (name.to_owned(), "x".to_owned())).into();
         let text =
             b"nginx_main_env = KONG_REDIS_HOST; env KONG_ROLE\nssl_cert = {vault://env/kong-secret-url}\n";
-        let scratch = Inherited::from(&KongConf::parse(text).unwrap(), &environment, Datastore::Own);
+        let scratch = Inherited::from(
+            &KongConf::parse(text).unwrap(),
+            &environment,
+            Datastore::Own,
+        );
         assert!(scratch.environment.keys().eq(&names[..4]), "{scratch:?}");
     }
 
@@ -220,7 +275,10 @@ mod tests {
     fn of_kongs_start_variables_only_those_for_plugins_count() {
         let names = "REGION KONG_MY_KEY KONG_LICENSE_DATA KONG_PLUGINS KONG_PREFIX KONG_PROCESS_SECRETS_HTTP NGINX NOTIFY_SOCKET \
                      LUA_PATH PATH KCTL_TOKEN";
-        let kept: Vec<_> = names.split_whitespace().filter(|name| is_for_plugins(name)).collect();
+        let kept: Vec<_> = names
+            .split_whitespace()
+            .filter(|name| is_for_plugins(name))
+            .collect();
         assert_eq!(kept, ["REGION", "KONG_MY_KEY", "KONG_LICENSE_DATA"]);
     }
 
@@ -232,13 +290,28 @@ mod tests {
             start: Some("./go".into()),
             query: query.map(str::to_owned),
         };
-        let mut scratch = Inherited { conf: Vec::new(), environment: Environment::new() };
-        scratch.query(&[server(None), server(Some("./go -dump"))], Path::new("/my kong"));
+        let mut scratch = Inherited {
+            conf: Vec::new(),
+            environment: Environment::new(),
+        };
+        scratch.query(
+            &[server(None), server(Some("./go -dump"))],
+            Path::new("/my kong"),
+        );
 
         let expected = [
-            ("KONG_PLUGINSERVER_KCTL_QUERY_0_QUERY_CMD", "cd '/my kong'; ./go -dump"),
+            (
+                "KONG_PLUGINSERVER_KCTL_QUERY_0_QUERY_CMD",
+                "cd '/my kong'; ./go -dump",
+            ),
             ("KONG_PLUGINSERVER_NAMES", "kctl_query_0"),
         ];
-        assert!(scratch.environment.iter().map(|(name, value)| (&**name, &**value)).eq(expected));
+        assert!(
+            scratch
+                .environment
+                .iter()
+                .map(|(name, value)| (&**name, &**value))
+                .eq(expected)
+        );
     }
 }

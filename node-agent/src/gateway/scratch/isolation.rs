@@ -19,7 +19,10 @@ use crate::rights::Rights;
 const MAX_DEPTH: usize = 8;
 /// The position of the stream listener among the addresses. It has no routes, and no headers for a secret.
 const STREAM: usize = 3;
-const LMDB: [(&str, &str); 2] = [("lmdb_environment_path", "dbless.lmdb"), ("lmdb_map_size", "128m")];
+const LMDB: [(&str, &str); 2] = [
+    ("lmdb_environment_path", "dbless.lmdb"),
+    ("lmdb_map_size", "128m"),
+];
 
 /// The owner's files in `prefix` that its nginx configuration names by a relative path. nginx looks for them in a
 /// scratch prefix too.
@@ -29,17 +32,29 @@ pub fn owners_files(prefix: &Path) -> Vec<PathBuf> {
     while let Some((file, depth)) = open.pop() {
         for directive in nginx_conf::parse(&read(&file)) {
             let (name, path) = (directive.name.as_str(), directive.first());
-            let reads = ["include", "load_module", "_file", "_certificate", "_key", "_dhparam", "_crl"];
+            let reads = [
+                "include",
+                "load_module",
+                "_file",
+                "_certificate",
+                "_key",
+                "_dhparam",
+                "_crl",
+            ];
             if !reads.iter().any(|end| name.ends_with(end)) {
                 continue;
             }
 
             let files = matching(&prefix.join(path));
-            let is_inside =
-                Path::new(path).components().all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
+            let is_inside = Path::new(path)
+                .components()
+                .all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
             if is_inside && !rendered::is_kongs(path) {
-                found
-                    .extend(files.iter().filter_map(|file| Some(file.strip_prefix(prefix).ok()?.to_owned())));
+                found.extend(
+                    files
+                        .iter()
+                        .filter_map(|file| Some(file.strip_prefix(prefix).ok()?.to_owned())),
+                );
             }
             if name == "include" && depth < MAX_DEPTH {
                 open.extend(files.into_iter().map(|file| (file, depth + 1)));
@@ -64,7 +79,10 @@ fn matching(pattern: &Path) -> Vec<PathBuf> {
         }
         let entries = found.iter().flat_map(fs::read_dir).flatten().flatten();
         let is_named = |name: &[u8]| !name.starts_with(b".") && fits(mask, name);
-        found = entries.filter(|e| is_named(e.file_name().as_encoded_bytes())).map(|e| e.path()).collect();
+        found = entries
+            .filter(|e| is_named(e.file_name().as_encoded_bytes()))
+            .map(|e| e.path())
+            .collect();
     }
     found.retain(|path| path.is_file());
     found.sort();
@@ -74,15 +92,28 @@ fn matching(pattern: &Path) -> Vec<PathBuf> {
 fn fits(mask: &[u8], name: &[u8]) -> bool {
     match (mask, name) {
         ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| fits(rest, &name[at..])),
-        ([wanted, mask @ ..], [byte, name @ ..]) => (wanted == byte || *wanted == b'?') && fits(mask, name),
+        ([wanted, mask @ ..], [byte, name @ ..]) => {
+            (wanted == byte || *wanted == b'?') && fits(mask, name)
+        }
         _ => mask.is_empty() && name.is_empty(),
     }
 }
 
 /// The configuration that is rendered in the prefix `scratch`, as one text that writes only there. It listens on
 /// `addresses` for callers with the secret, and on sockets in that prefix in place of all others.
-pub fn isolated(scratch: &Path, addresses: &[String], secret: &Secret, dialect: &Dialect) -> String {
-    let text = Isolation { scratch, addresses, secret, moved: 0 }.file(&scratch.join(MAIN), 0);
+pub fn isolated(
+    scratch: &Path,
+    addresses: &[String],
+    secret: &Secret,
+    dialect: &Dialect,
+) -> String {
+    let text = Isolation {
+        scratch,
+        addresses,
+        secret,
+        moved: 0,
+    }
+    .file(&scratch.join(MAIN), 0);
     completed(text, &read(&scratch.join("nginx-kong.conf")), dialect)
 }
 
@@ -93,11 +124,18 @@ fn completed(mut text: String, kongs: &str, dialect: &Dialect) -> String {
 
     if let Some(http) = present.iter().find(|directive| directive.name == "http") {
         let has = |name: &str| {
-            present.iter().any(|d| d.name == "lua_shared_dict" && d.first() == name && d.context == ["http"])
+            present
+                .iter()
+                .any(|d| d.name == "lua_shared_dict" && d.first() == name && d.context == ["http"])
         };
-        let own = nginx_conf::parse(kongs).into_iter().filter(|d| d.name == "lua_shared_dict");
+        let own = nginx_conf::parse(kongs)
+            .into_iter()
+            .filter(|d| d.name == "lua_shared_dict");
         let missing = own.filter(|d| d.first().starts_with("kong_") && !has(d.first()));
-        text.insert_str(http.span.end, &missing.map(|d| &kongs[d.span]).collect::<String>());
+        text.insert_str(
+            http.span.end,
+            &missing.map(|d| &kongs[d.span]).collect::<String>(),
+        );
     }
 
     for (name, value) in LMDB.iter().filter(|_| dialect.is_modern()) {
@@ -110,10 +148,15 @@ fn completed(mut text: String, kongs: &str, dialect: &Dialect) -> String {
 
 /// Whether the setting `nginx_<block>_<directive> = value` could make a scratch Kong use a port, file or peer of the running one.
 pub fn concerns(key: &str, value: &str) -> bool {
-    let Some((_, name)) = key.strip_prefix("nginx_").and_then(|rest| rest.split_once('_')) else {
+    let Some((_, name)) = key
+        .strip_prefix("nginx_")
+        .and_then(|rest| rest.split_once('_'))
+    else {
         return false;
     };
-    nginx_conf::parse(&format!("{name} {value};")).iter().any(|directive| reaches_out(&directive.name))
+    nginx_conf::parse(&format!("{name} {value};"))
+        .iter()
+        .any(|directive| reaches_out(&directive.name))
 }
 
 /// Whether a directive names, or may bring, something outside the prefix that nginx uses without a request.
@@ -124,7 +167,10 @@ fn reaches_out(directive: &str) -> bool {
         "include" | "server" | "pid" | "lock_file" | "master_process" | "lmdb_environment_path"
     ) || directive.ends_with("_cache_path")
         || directive.ends_with("_temp_path")
-        || matches!(last, Some("listen" | "log" | "dump" | "cmd" | "command" | "exec" | "socket" | "url"))
+        || matches!(
+            last,
+            Some("listen" | "log" | "dump" | "cmd" | "command" | "exec" | "socket" | "url")
+        )
         || matches!(first, Some("exec"))
 }
 
@@ -138,7 +184,11 @@ struct Isolation<'a> {
 
 impl Isolation<'_> {
     fn file(&mut self, path: &Path, depth: usize) -> String {
-        let mut text = if depth <= MAX_DEPTH { read(path) } else { String::new() };
+        let mut text = if depth <= MAX_DEPTH {
+            read(path)
+        } else {
+            String::new()
+        };
         for directive in nginx_conf::parse(&text).into_iter().rev() {
             let is_block = text[directive.span.clone()].ends_with('{');
             if let Some(new) = self.replacement(&directive, is_block, depth) {
@@ -148,24 +198,50 @@ impl Isolation<'_> {
         text + "\n"
     }
 
-    fn replacement(&mut self, directive: &Directive, is_block: bool, depth: usize) -> Option<String> {
+    fn replacement(
+        &mut self,
+        directive: &Directive,
+        is_block: bool,
+        depth: usize,
+    ) -> Option<String> {
         let (name, first) = (directive.name.as_str(), directive.first());
         let is_port = self.addresses.iter().any(|address| address == first);
-        let is_own = is_port || Path::new(first.trim_start_matches("unix:")).starts_with(self.scratch);
+        let is_own =
+            is_port || Path::new(first.trim_start_matches("unix:")).starts_with(self.scratch);
         let value = match name {
             "include" => {
                 // A template may name Kong's own files by their path in the real prefix.
-                let own = first.rsplit('/').next().filter(|name| rendered::is_kongs(name));
-                let own = own.map(|name| self.scratch.join(name)).filter(|path| path.is_file());
+                let own = first
+                    .rsplit('/')
+                    .next()
+                    .filter(|name| rendered::is_kongs(name));
+                let own = own
+                    .map(|name| self.scratch.join(name))
+                    .filter(|path| path.is_file());
                 let files = matching(&own.unwrap_or_else(|| self.scratch.join(first)));
-                return Some(files.iter().map(|file| self.file(file, depth + 1)).collect());
+                return Some(
+                    files
+                        .iter()
+                        .map(|file| self.file(file, depth + 1))
+                        .collect(),
+                );
             }
             // Without a `listen`, nginx would open port 80. Another one does no harm.
             "server" if directive.args.is_empty() => {
                 return Some(format!("server {{ listen unix:{};", self.place()));
             }
-            "listen" if is_port && self.addresses.get(STREAM).is_none_or(|stream| stream != first) => {
-                return Some(format!("listen {}; {}", directive.args.join(" "), self.secret.directive()));
+            "listen"
+                if is_port
+                    && self
+                        .addresses
+                        .get(STREAM)
+                        .is_none_or(|stream| stream != first) =>
+            {
+                return Some(format!(
+                    "listen {}; {}",
+                    directive.args.join(" "),
+                    self.secret.directive()
+                ));
             }
             "listen" => return (!is_own).then(String::new),
             // A member of an `upstream`.
@@ -181,7 +257,10 @@ impl Isolation<'_> {
             }
             // Other modules' directives of these kinds are left out. The head of a block has to stay.
             _ => {
-                let names_a_place = directive.args.iter().any(|arg| arg.contains(['/', ':', '.']));
+                let names_a_place = directive
+                    .args
+                    .iter()
+                    .any(|arg| arg.contains(['/', ':', '.']));
                 return (reaches_out(name) && names_a_place && !is_block).then(String::new);
             }
         };
@@ -215,12 +294,25 @@ mod tests {
         );
 
         let secret = Secret::generate();
-        let text = isolated(prefix.path(), &["127.0.0.1:7".into()], &secret, &Dialect::default());
-        assert!(text.contains(&format!(":7; {}", secret.directive())), "{text}");
+        let text = isolated(
+            prefix.path(),
+            &["127.0.0.1:7".into()],
+            &secret,
+            &Dialect::default(),
+        );
+        assert!(
+            text.contains(&format!(":7; {}", secret.directive())),
+            "{text}"
+        );
         for gone in ["/real", "9000", "daemon off"] {
             assert!(!text.contains(gone), "{gone}: {text}");
         }
-        for kept in ["listen 127.0.0.1:7;", "lua_shared_dict mine 1m;", "error_log 1m;", "keys_zone=z:1m;"] {
+        for kept in [
+            "listen 127.0.0.1:7;",
+            "lua_shared_dict mine 1m;",
+            "error_log 1m;",
+            "keys_zone=z:1m;",
+        ] {
             assert!(text.contains(kept), "{kept}: {text}");
         }
         assert_eq!(owners_files(prefix.path()), [Path::new("conf.d/mine.conf")]);
@@ -228,9 +320,12 @@ mod tests {
 
     #[test]
     fn a_template_for_a_database_gets_what_kong_needs_without_one() {
-        let kongs =
-            "lua_shared_dict kong_locks 8m; lua_shared_dict kong_db_cache_2 1m; lua_shared_dict mine 1m;";
-        let text = completed("http { lua_shared_dict kong_locks 1m; }\n".into(), kongs, &Dialect::default());
+        let kongs = "lua_shared_dict kong_locks 8m; lua_shared_dict kong_db_cache_2 1m; lua_shared_dict mine 1m;";
+        let text = completed(
+            "http { lua_shared_dict kong_locks 1m; }\n".into(),
+            kongs,
+            &Dialect::default(),
+        );
         assert_eq!(
             text,
             "http {lua_shared_dict kong_db_cache_2 1m; lua_shared_dict kong_locks 1m; }\n\
@@ -241,9 +336,15 @@ mod tests {
 
     #[test]
     fn settings_for_nginx_are_isolated_like_a_template() {
-        assert!(concerns("nginx_http_proxy_cache_path", "/cache keys_zone=z:1m"));
+        assert!(concerns(
+            "nginx_http_proxy_cache_path",
+            "/cache keys_zone=z:1m"
+        ));
         assert!(concerns("nginx_admin_listen", "9001"));
-        assert!(concerns("nginx_http_lua_shared_dict", "a 1m; access_log /log"));
+        assert!(concerns(
+            "nginx_http_lua_shared_dict",
+            "a 1m; access_log /log"
+        ));
         assert!(!concerns("nginx_http_lua_shared_dict", "a 1m") && !concerns("nginx_user", "kong"));
     }
 }

@@ -19,7 +19,11 @@ struct Layout {
 }
 
 const LAYOUTS: [Layout; 2] = [
-    Layout { limit: "memory.max", usage: "memory.current", cache: ["active_file", "inactive_file"] },
+    Layout {
+        limit: "memory.max",
+        usage: "memory.current",
+        cache: ["active_file", "inactive_file"],
+    },
     Layout {
         limit: "memory.limit_in_bytes",
         usage: "memory.usage_in_bytes",
@@ -34,19 +38,32 @@ pub fn room() -> u64 {
 
 /// The same for another process. Under systemd, Kong and the agent have limits of their own.
 pub fn room_of(pid: i32) -> u64 {
-    cgroups_of(pid).iter().filter_map(|cgroup| room_in(cgroup)).min().unwrap_or(u64::MAX)
+    cgroups_of(pid)
+        .iter()
+        .filter_map(|cgroup| room_in(cgroup))
+        .min()
+        .unwrap_or(u64::MAX)
 }
 
 /// The directories of a process's cgroups, and of those above them.
 fn cgroups_of(pid: i32) -> Vec<PathBuf> {
-    let read = Process::myself().and_then(|me| Ok((Process::new(pid)?.cgroups()?, me.mountinfo()?)));
-    let Ok((cgroups, mounts)) = read else { return Vec::new() };
+    let read =
+        Process::myself().and_then(|me| Ok((Process::new(pid)?.cgroups()?, me.mountinfo()?)));
+    let Ok((cgroups, mounts)) = read else {
+        return Vec::new();
+    };
 
     let mut found = Vec::new();
     for mount in mounts {
-        for cgroup in cgroups.0.iter().filter(|cgroup| is_mounted_at(cgroup, &mount)) {
+        for cgroup in cgroups
+            .0
+            .iter()
+            .filter(|cgroup| is_mounted_at(cgroup, &mount))
+        {
             // A container may see only its own cgroup, at the mount point.
-            let below = Path::new(&cgroup.pathname).strip_prefix(&mount.root).unwrap_or(Path::new(""));
+            let below = Path::new(&cgroup.pathname)
+                .strip_prefix(&mount.root)
+                .unwrap_or(Path::new(""));
             found.extend(below.ancestors().map(|path| mount.mount_point.join(path)));
         }
     }
@@ -55,13 +72,21 @@ fn cgroups_of(pid: i32) -> Vec<PathBuf> {
 
 /// `None` if the cgroup has no limit.
 fn room_in(cgroup: &Path) -> Option<u64> {
-    let number = |name: &str| fs::read_to_string(cgroup.join(name)).ok()?.trim().parse::<u64>().ok();
+    let number = |name: &str| {
+        fs::read_to_string(cgroup.join(name))
+            .ok()?
+            .trim()
+            .parse::<u64>()
+            .ok()
+    };
     LAYOUTS.iter().find_map(|layout| {
         let (limit, usage) = (number(layout.limit)?, number(layout.usage)?);
         let stat = fs::read_to_string(cgroup.join("memory.stat")).unwrap_or_default();
         let cache = stat.lines().filter_map(|line| line.split_once(' '));
         let cache = cache.filter(|(key, _)| layout.cache.contains(key));
-        let cache: u64 = cache.filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum();
+        let cache: u64 = cache
+            .filter_map(|(_, bytes)| bytes.parse::<u64>().ok())
+            .sum();
         Some(limit.saturating_sub(usage.saturating_sub(cache)))
     })
 }
@@ -72,18 +97,33 @@ mod tests {
 
     fn room(files: &[(&str, &str)]) -> Option<u64> {
         let cgroup = tempfile::tempdir().unwrap();
-        files.iter().for_each(|(name, text)| fs::write(cgroup.path().join(name), text).unwrap());
+        files
+            .iter()
+            .for_each(|(name, text)| fs::write(cgroup.path().join(name), text).unwrap());
         room_in(cgroup.path())
     }
 
     #[test]
     fn the_page_cache_counts_as_room_in_both_versions() {
-        let stat = ("memory.stat", "anon 600\nshmem 100\nactive_file 50\ninactive_file 150\n");
-        assert_eq!(room(&[("memory.max", "1000\n"), ("memory.current", "900\n"), stat]), Some(300));
-        assert_eq!(room(&[("memory.max", "max\n"), ("memory.current", "900\n"), stat]), None);
+        let stat = (
+            "memory.stat",
+            "anon 600\nshmem 100\nactive_file 50\ninactive_file 150\n",
+        );
+        assert_eq!(
+            room(&[("memory.max", "1000\n"), ("memory.current", "900\n"), stat]),
+            Some(300)
+        );
+        assert_eq!(
+            room(&[("memory.max", "max\n"), ("memory.current", "900\n"), stat]),
+            None
+        );
 
         let stat = ("memory.stat", "inactive_file 7\ntotal_inactive_file 150\n");
-        let old = [("memory.limit_in_bytes", "1000\n"), ("memory.usage_in_bytes", "900\n"), stat];
+        let old = [
+            ("memory.limit_in_bytes", "1000\n"),
+            ("memory.usage_in_bytes", "900\n"),
+            stat,
+        ];
         assert_eq!(room(&old), Some(250));
     }
 }

@@ -119,14 +119,20 @@ impl Trial<'_> {
             Err(refused) => refused,
         };
         // With these codes, only the configurations do not fit.
-        let list_loads = matches!(refused.code, Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID);
+        let list_loads = matches!(
+            refused.code,
+            Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID
+        );
         if list_loads || is_inconclusive(&refused.code) {
             return Err(refused);
         }
         if edited != present
             && let Some(before) = self.rejection(present).await
         {
-            let message = format!("the node's present plugins do not load either: {}", before.message);
+            let message = format!(
+                "the node's present plugins do not load either: {}",
+                before.message
+            );
             return Err(Failure::new(Code::NODE_ALREADY_BROKEN, message));
         }
         Err(refused)
@@ -135,8 +141,17 @@ impl Trial<'_> {
     /// Kong's error, if it is certain that the list of `conf` does not load.
     pub async fn rejection(&self, conf: &[u8]) -> Option<Failure> {
         // `conf` is the present list, so nothing of the new releases applies to it.
-        let present = Self { refitted: None, learns: None, dialect: self.dialect.clone(), ..*self };
-        present.load(conf).await.err().filter(|failure| !is_inconclusive(&failure.code))
+        let present = Self {
+            refitted: None,
+            learns: None,
+            dialect: self.dialect.clone(),
+            ..*self
+        };
+        present
+            .load(conf)
+            .await
+            .err()
+            .filter(|failure| !is_inconclusive(&failure.code))
     }
 
     /// Loads the list of `conf`, the text of a kong.conf.
@@ -181,13 +196,19 @@ impl Trial<'_> {
         let booted = match booted {
             Some(booted) => booted,
             None if memory::room() > self.memory => self.boot(&settings).await,
-            None => return self.without_boot(&settings, parsed, self.lack_of_memory()).await,
+            None => {
+                return self
+                    .without_boot(&settings, parsed, self.lack_of_memory())
+                    .await;
+            }
         };
         let boot_decides = matches!(parsed, Parsed::ListFails(_)) || self.how == Preflight::Boot;
         match booted {
             Ok(()) => Ok(Checked::Fully),
             // Kong has started. `parse` is the choice for plugins whose `init_worker` needs the real node.
-            Err(failure) if failure.code == Code::INIT_WORKER_FAILED && !boot_decides => Ok(Checked::Fully),
+            Err(failure) if failure.code == Code::INIT_WORKER_FAILED && !boot_decides => {
+                Ok(Checked::Fully)
+            }
             Err(failure) if lacks_licence(&failure) => {
                 self.without_boot(&settings, parsed, unlicensed()).await
             }
@@ -205,7 +226,10 @@ impl Trial<'_> {
 
     /// Kong's command line without the node's variables. A scratch Kong gets only inherited variables.
     fn bare_cli(&self) -> Cli {
-        Cli { variables: Environment::new(), ..self.cli.clone() }
+        Cli {
+            variables: Environment::new(),
+            ..self.cli.clone()
+        }
     }
 
     async fn boot(&self, settings: &Settings) -> Result<(), Failure> {
@@ -216,7 +240,9 @@ impl Trial<'_> {
             let verdict = self.boot_in(&scratch, settings).await;
             scratch.stop().await;
             match verdict {
-                Err(failure) if failure.message.contains("Address already in use") && tries < BOOT_TRIES => {}
+                Err(failure)
+                    if failure.message.contains("Address already in use") && tries < BOOT_TRIES => {
+                }
                 verdict => return verdict,
             }
         }
@@ -228,8 +254,8 @@ impl Trial<'_> {
         let secret = Secret::generate();
         self.start(scratch, settings, ports, &secret).await?;
 
-        let api =
-            AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit).with_secret(secret);
+        let api = AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit)
+            .with_secret(secret);
         let asked = self.ask(&api, &prefix).await;
         let findings = ErrorLog::from_start(&prefix.join("logs/error.log")).poll();
         if asked.is_ok()
@@ -238,7 +264,9 @@ impl Trial<'_> {
             schemas.learn(&api, plugins).await;
         }
         let checks = self.stored.iter().filter(|_| asked.is_ok());
-        let fits = try_join_all(checks.map(|stored| stored.check(&api))).await.map(drop);
+        let fits = try_join_all(checks.map(|stored| stored.check(&api)))
+            .await
+            .map(drop);
 
         // A failed `init_worker` may be tolerated, so it must not hide a rejected configuration.
         match (fits, crippled(&findings)) {
@@ -264,7 +292,10 @@ impl Trial<'_> {
     ) -> Result<(), Failure> {
         let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
         let mut inherited = settings.to_start(&addresses);
-        for server in ["admin", "status", "proxy"].into_iter().filter(|_| self.dialect.injects()) {
+        for server in ["admin", "status", "proxy"]
+            .into_iter()
+            .filter(|_| self.dialect.injects())
+        {
             let (key, value) = secret.setting(server);
             inherited.set(&key, value);
         }
@@ -280,7 +311,10 @@ impl Trial<'_> {
             let dialect = &self.dialect;
             let isolate = || {
                 let read = || Ok(isolation::isolated(&prefix, &addresses, secret, dialect));
-                scratch.rights.act(read).map_err(|error| super::failed(&error))
+                scratch
+                    .rights
+                    .act(read)
+                    .map_err(|error| super::failed(&error))
             };
             succeeded(&cli.run(&args("prepare"), &environment, self.limit).await?)?;
             let mut text = isolate()?;
@@ -296,9 +330,14 @@ impl Trial<'_> {
             workers_user = Some(user.map_or_else(|| "nobody".into(), |user| user.args.join(" ")));
             // Kong must not take the rendered text for a template again.
             let whole = scratch.write("isolated.conf", text.as_bytes())?;
-            let path =
-                scratch.write("isolated.template", format!("include '{}';\n", whole.display()).as_bytes())?;
-            cli.template = Some(Template { path, prefix: prefix.clone() });
+            let path = scratch.write(
+                "isolated.template",
+                format!("include '{}';\n", whole.display()).as_bytes(),
+            )?;
+            cli.template = Some(Template {
+                path,
+                prefix: prefix.clone(),
+            });
         }
 
         scratch.admit_workers(&cli, workers_user.as_deref())?;
@@ -315,13 +354,14 @@ impl Trial<'_> {
                 Err(failure) if failure.code == Code::ADMIN_API_REFUSED => return Ok(()),
                 Err(failure) if failure.code != Code::ADMIN_API_UNREACHABLE => return Err(failure),
                 Err(_) if ProcessTree::of(prefix).is_none() => {
-                    let message =
-                        "Kong exited without a message while it loaded this list; a plugin may call os.exit";
+                    let message = "Kong exited without a message while it loaded this list; a plugin may call os.exit";
                     return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
                 }
                 Err(_) if tokio::time::Instant::now() > deadline => {
-                    let message =
-                        format!("the scratch Kong did not answer within {:?} and was stopped", self.limit);
+                    let message = format!(
+                        "the scratch Kong did not answer within {:?} and was stopped",
+                        self.limit
+                    );
                     return Err(Failure::new(Code::KONG_HANGS, message));
                 }
                 Err(_) => tokio::time::sleep(POLL).await,
@@ -331,7 +371,10 @@ impl Trial<'_> {
 }
 
 fn unlicensed() -> Failure {
-    Failure::new(Code::SCRATCH_UNLICENSED, "a scratch Kong lacks the licence of Kong Enterprise")
+    Failure::new(
+        Code::SCRATCH_UNLICENSED,
+        "a scratch Kong lacks the licence of Kong Enterprise",
+    )
 }
 
 fn lacks_licence(failure: &Failure) -> bool {
@@ -351,9 +394,10 @@ fn succeeded(ended: &CommandOutput) -> Result<(), Failure> {
 /// The first error of a worker that failed to initialize, or of a master that rejected its configuration.
 pub fn crippled(findings: &[LoggedError]) -> Option<Failure> {
     findings.iter().find_map(|finding| match finding {
-        LoggedError::InitFailed(words) => {
-            Some(Failure::new(kong_messages::load_failure_code(words, Code::RELOAD_NOT_TAKEN), quote(words)))
-        }
+        LoggedError::InitFailed(words) => Some(Failure::new(
+            kong_messages::load_failure_code(words, Code::RELOAD_NOT_TAKEN),
+            quote(words),
+        )),
         LoggedError::Emergency(words) => Some(Failure::new(Code::RELOAD_NOT_TAKEN, quote(words))),
         LoggedError::WorkerInit(words) | LoggedError::Unsafe(words) => {
             let code = if words.contains("is in use but not enabled") {
@@ -371,7 +415,9 @@ pub fn crippled(findings: &[LoggedError]) -> Option<Failure> {
 /// skipped.
 pub fn runtime(finding: &LoggedError) -> Option<String> {
     match finding {
-        LoggedError::Runtime(words) if !words.contains("loop or previous error") => Some(words.clone()),
+        LoggedError::Runtime(words) if !words.contains("loop or previous error") => {
+            Some(words.clone())
+        }
         _ => None,
     }
 }

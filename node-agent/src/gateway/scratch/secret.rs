@@ -23,6 +23,9 @@ impl Secret {
 
     /// The setting that injects the directive into one of Kong's servers. A setting cannot end with a block.
     pub fn setting(&self, server: &str) -> (String, String) {
-        (format!("nginx_{server}_allow"), format!("127.0.0.1; {} allow 127.0.0.1", self.directive()))
+        (
+            format!("nginx_{server}_allow"),
+            format!("127.0.0.1; {} allow 127.0.0.1", self.directive()),
+        )
     }
 }

@@ -18,19 +18,33 @@ pub struct DecodedBody {
 pub fn decode(request: &Incoming) -> Result<DecodedBody, ApiError> {
     let kind = request.content_type();
     if request.body.is_empty() {
-        return Ok(DecodedBody { value: json!({}), textual: false });
+        return Ok(DecodedBody {
+            value: json!({}),
+            textual: false,
+        });
     }
     if kind.starts_with("application/json") || kind.is_empty() {
-        let value: Value = serde_json::from_slice(&request.body)
-            .map_err(|_| ApiError { status: 400, body: json!({"message": "Cannot parse JSON body"}) })?;
+        let value: Value = serde_json::from_slice(&request.body).map_err(|_| ApiError {
+            status: 400,
+            body: json!({"message": "Cannot parse JSON body"}),
+        })?;
         // Lua has one kind of table, so an array is an object without named fields.
         let value = if value.is_object() { value } else { json!({}) };
-        return Ok(DecodedBody { value, textual: false });
+        return Ok(DecodedBody {
+            value,
+            textual: false,
+        });
     }
     if kind.starts_with("application/x-www-form-urlencoded") {
-        return Ok(DecodedBody { value: form(&String::from_utf8_lossy(&request.body)), textual: true });
+        return Ok(DecodedBody {
+            value: form(&String::from_utf8_lossy(&request.body)),
+            textual: true,
+        });
     }
-    Err(ApiError { status: 415, body: json!({"message": "Unsupported Media Type"}) })
+    Err(ApiError {
+        status: 415,
+        body: json!({"message": "Unsupported Media Type"}),
+    })
 }
 
 /// `a.b=1&c[]=2&c[]=3` as nested fields.
@@ -51,9 +65,13 @@ fn insert(root: &mut Value, key: &str, value: String) {
             Some((name, _)) => (name, true),
             None => (*part, false),
         };
-        let Some(fields) = at.as_object_mut() else { return };
+        let Some(fields) = at.as_object_mut() else {
+            return;
+        };
         if depth + 1 == parts.len() {
-            let slot = fields.entry(name).or_insert(if list { json!([]) } else { Value::Null });
+            let slot = fields
+                .entry(name)
+                .or_insert(if list { json!([]) } else { Value::Null });
             match slot {
                 Value::Array(items) => items.push(Value::String(value)),
                 earlier @ Value::Null => *earlier = Value::String(value),
@@ -74,8 +92,13 @@ pub fn unescape(text: &str) -> String {
     let mut out = Vec::with_capacity(bytes.len());
     let mut at = 0;
     while at < bytes.len() {
-        let hex = bytes.get(at + 1..at + 3).and_then(|pair| std::str::from_utf8(pair).ok());
-        match (bytes[at], hex.and_then(|pair| u8::from_str_radix(pair, 16).ok())) {
+        let hex = bytes
+            .get(at + 1..at + 3)
+            .and_then(|pair| std::str::from_utf8(pair).ok());
+        match (
+            bytes[at],
+            hex.and_then(|pair| u8::from_str_radix(pair, 16).ok()),
+        ) {
             (b'%', Some(byte)) => {
                 out.push(byte);
                 at += 3;

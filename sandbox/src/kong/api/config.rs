@@ -35,11 +35,17 @@ fn show(node: &Node) -> Answer {
         ("_transform".to_owned(), json!(false)),
     ]);
     for kind in KINDS {
-        let mut rows =
-            node.engine.read(kind, data.all(kind).cloned().collect()).map_err(|_| ApiError::unexpected())?;
+        let mut rows = node
+            .engine
+            .read(kind, data.all(kind).cloned().collect())
+            .map_err(|_| ApiError::unexpected())?;
         for row in &mut rows {
             for field in ["service", "route", "consumer"] {
-                if let Some(id) = row.get(field).and_then(|reference| reference.get("id")).cloned() {
+                if let Some(id) = row
+                    .get(field)
+                    .and_then(|reference| reference.get("id"))
+                    .cloned()
+                {
                     row[field] = id;
                 }
             }
@@ -77,10 +83,16 @@ fn given(request: &Incoming) -> Result<(String, bool), ApiError> {
 fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
     let query = body::form(request.parts.uri.query().unwrap_or_default());
     let (text, hashed) = given(request)?;
-    if hashed && query["check_hash"] == "1" && node.store().read()?.hash == encoding::md5(text.as_bytes()) {
+    if hashed
+        && query["check_hash"] == "1"
+        && node.store().read()?.hash == encoding::md5(text.as_bytes())
+    {
         return Ok((304, Value::Null));
     }
-    let wanted = query["flatten_errors"].as_str().unwrap_or_default().to_lowercase();
+    let wanted = query["flatten_errors"]
+        .as_str()
+        .unwrap_or_default()
+        .to_lowercase();
     let flat = version::since(3, 2, 0) && ["1", "true", "on", "yes"].contains(&wanted.as_str());
     let parsed = parse_with(node.engine.lua(), &text).map_err(|mut error| {
         if error.is_thrown {
@@ -95,7 +107,13 @@ fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
     })?;
     let mut shown = Map::new();
     for (kind, table) in &parsed.entities {
-        shown.insert(kind.clone(), table.iter().map(|(id, entity)| (id.clone(), entity.clone())).collect());
+        shown.insert(
+            kind.clone(),
+            table
+                .iter()
+                .map(|(id, entity)| (id.clone(), entity.clone()))
+                .collect(),
+        );
     }
     node.replace(parsed)?;
     Ok((201, Value::Object(shown)))

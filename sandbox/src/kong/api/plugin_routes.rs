@@ -15,7 +15,11 @@ pub async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
     let thread = node.engine.coroutine("api").ok()?;
     match drive(&thread, lua_request.table()).await {
         CoroutineStop::Finished(values) => {
-            let known = values.into_iter().next().and_then(|value| value.as_boolean()).unwrap_or(true);
+            let known = values
+                .into_iter()
+                .next()
+                .and_then(|value| value.as_boolean())
+                .unwrap_or(true);
             known.then(|| lua_request.response())
         }
         CoroutineStop::Failed(error) => {
@@ -25,7 +29,10 @@ pub async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
                     "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, server: kong_admin"
                 ),
             );
-            Some(super::json_response(500, &serde_json::json!({"message": "An unexpected error occurred"})))
+            Some(super::json_response(
+                500,
+                &serde_json::json!({"message": "An unexpected error occurred"}),
+            ))
         }
         CoroutineStop::Exited | CoroutineStop::Sleeping(_) => Some(lua_request.response()),
     }

@@ -16,19 +16,27 @@ use crate::kong::{log, plugin_servers};
 pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
     let host = node.engine.host();
     // Kong 3.9 tries to encode the server's process with its configuration.
-    if since(3, 9, 0) && host.worker_id.get() == Some(0) && plugin_servers::are_started(&host.conf) {
+    if since(3, 9, 0) && host.worker_id.get() == Some(0) && plugin_servers::are_started(&host.conf)
+    {
         return Err(ApiError::unexpected());
     }
 
     let mut available = Map::new();
     let mut names = Vec::new();
-    for (name, version, priority) in node.engine.available().map_err(|_| ApiError::unexpected())? {
+    for (name, version, priority) in node
+        .engine
+        .available()
+        .map_err(|_| ApiError::unexpected())?
+    {
         // A PRIORITY that passed the loader is integral.
         #[allow(clippy::cast_possible_truncation)]
         let priority = priority as i64;
         names.push(name.clone());
-        let shown =
-            if since(3, 0, 0) { json!({"version": version, "priority": priority}) } else { json!(true) };
+        let shown = if since(3, 0, 0) {
+            json!({"version": version, "priority": priority})
+        } else {
+            json!(true)
+        };
         available.insert(name, shown);
     }
     let mut pids = Map::new();
@@ -46,13 +54,20 @@ pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
             ),
         }
     }
-    let seeds: Map<String, Value> = workers.iter().map(|pid| (format!("pid: {pid}"), json!(pid))).collect();
+    let seeds: Map<String, Value> = workers
+        .iter()
+        .map(|pid| (format!("pid: {pid}"), json!(pid)))
+        .collect();
     if !workers.is_empty() {
         pids.insert("workers".to_owned(), json!(workers));
     }
     pids.insert("master".to_owned(), json!(node.master));
     let data = node.store().read()?;
-    let available = if since(0, 9, 0) { Value::Object(available) } else { json!(names) };
+    let available = if since(0, 9, 0) {
+        Value::Object(available)
+    } else {
+        json!(names)
+    };
     let mut shown = json!({
         "plugins": {"available_on_server": available, "enabled_in_cluster": data.plugin_names()},
         "hostname": hostname(), "version": simulated().to_string(), "tagline": "Welcome to kong",
@@ -78,7 +93,10 @@ pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
 
 /// Names of the loaded plugins.
 pub fn enabled(node: &Rc<Node>) -> Answer {
-    let names = node.engine.available().map_err(|_| ApiError::unexpected())?;
+    let names = node
+        .engine
+        .available()
+        .map_err(|_| ApiError::unexpected())?;
     let names: Vec<String> = names.into_iter().map(|(name, _, _)| name).collect();
     Ok((200, json!({"enabled_plugins": names})))
 }
@@ -123,7 +141,11 @@ pub fn status(node: &Rc<Node>) -> Value {
     if node.store().is_shared() {
         answer["database"] = json!({"reachable": node.store().reachable()});
     } else {
-        let hash = node.store().read().map(|data| data.hash.clone()).unwrap_or_default();
+        let hash = node
+            .store()
+            .read()
+            .map(|data| data.hash.clone())
+            .unwrap_or_default();
         answer["configuration_hash"] = json!(hash);
     }
     answer

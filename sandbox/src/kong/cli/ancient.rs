@@ -50,14 +50,18 @@ pub fn main(words: &[String]) -> ExitCode {
 }
 
 fn file(words: &[String]) -> PathBuf {
-    let at = words.iter().position(|word| matches!(word.as_str(), "-c" | "--config"));
-    let path = at.and_then(|at| words.get(at + 1)).map_or(DEFAULT_FILE, String::as_str);
+    let at = words
+        .iter()
+        .position(|word| matches!(word.as_str(), "-c" | "--config"));
+    let path = at
+        .and_then(|at| words.get(at + 1))
+        .map_or(DEFAULT_FILE, String::as_str);
     std::path::absolute(path).unwrap_or_else(|_| path.into())
 }
 
 fn read(path: &Path) -> Result<(Conf, String), String> {
-    let text =
-        std::fs::read_to_string(path).map_err(|_| format!("No configuration file at: {}", path.display()))?;
+    let text = std::fs::read_to_string(path)
+        .map_err(|_| format!("No configuration file at: {}", path.display()))?;
     let conf = Conf::of_yaml(&text).map_err(|errors| errors.join("\n"))?;
     Ok((conf, yaml::nginx(&text)))
 }
@@ -86,7 +90,11 @@ fn reload(words: &[String]) -> Result<&'static str, String> {
     if !version::since(0, 6, 0) {
         std::fs::write(conf.prefix().join("nginx.conf"), nginx).map_err(|e| e.to_string())?;
     }
-    if signaller::reload(&conf) { Ok("Reloaded") } else { Err("could not send signal".to_owned()) }
+    if signaller::reload(&conf) {
+        Ok("Reloaded")
+    } else {
+        Err("could not send signal".to_owned())
+    }
 }
 
 fn stop(words: &[String], signal: Signal) -> Result<&'static str, String> {

@@ -38,15 +38,21 @@ pub fn parse(words: impl Iterator<Item = String>) -> Result<Args, String> {
             Some((flag, value)) => (flag.to_owned(), Some(value.to_owned())),
             None => (word.clone(), None),
         };
-        let mut value =
-            || joined.clone().or_else(|| words.next()).ok_or(format!("expected a value for {flag}"));
+        let mut value = || {
+            joined
+                .clone()
+                .or_else(|| words.next())
+                .ok_or(format!("expected a value for {flag}"))
+        };
         match flag.trim_start_matches('-') {
             "c" | "conf" => args.conf = Some(PathBuf::from(value()?)),
             "p" | "prefix" => {
                 let given = PathBuf::from(value()?);
                 args.prefix = Some(std::path::absolute(&given).unwrap_or(given));
             }
-            "t" | "timeout" => args.timeout = Some(value()?.parse().map_err(|_| "timeout is not a number")?),
+            "t" | "timeout" => {
+                args.timeout = Some(value()?.parse().map_err(|_| "timeout is not a number")?)
+            }
             "w" | "wait" => args.wait = Some(value()?.parse().map_err(|_| "wait is not a number")?),
             "nginx-conf" => args.template = Some(PathBuf::from(value()?)),
             "nginx-conf-flags" | "db-timeout" | "lock-timeout" => {

@@ -27,16 +27,25 @@ pub fn version(args: &Args, output: &mut Output) -> Outcome {
 
 /// `kong check`: validates a file but does not check plugins.
 pub fn check(args: &Args, output: &mut Output) -> Outcome {
-    let path = args.words.first().map_or_else(|| PathBuf::from(DEFAULT_FILES[0]), PathBuf::from);
+    let path = args
+        .words
+        .first()
+        .map_or_else(|| PathBuf::from(DEFAULT_FILES[0]), PathBuf::from);
     let complain = |errors: Vec<String>| {
-        let lines: String =
-            errors.iter().map(|error| format!("{} [error] {error}\n", log::timestamp())).collect();
+        let lines: String = errors
+            .iter()
+            .map(|error| format!("{} [error] {error}\n", log::timestamp()))
+            .collect();
         CommandError::Plain(lines)
     };
     let text = Conf::read_file(&path).map_err(|error| complain(vec![error]))?;
     verbose::reading(args, &path);
-    let conf =
-        Conf::load(&Sources { text: Some(&text), environment: true, prefix: None }).map_err(complain)?;
+    let conf = Conf::load(&Sources {
+        text: Some(&text),
+        environment: true,
+        prefix: None,
+    })
+    .map_err(complain)?;
     verbose::configuration(args, &conf);
     output.say(format!("configuration at {} is valid", path.display()));
     Ok(())
@@ -46,18 +55,29 @@ pub fn check(args: &Args, output: &mut Output) -> Outcome {
 pub fn prepare(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::conf(args)?;
     create(&conf, output)?;
-    prefix::prepare(&conf, args.template.as_deref())
-        .map_err(|error| format!("could not prepare Kong prefix at {}: {error}", conf.text("prefix")))?;
+    prefix::prepare(&conf, args.template.as_deref()).map_err(|error| {
+        format!(
+            "could not prepare Kong prefix at {}: {error}",
+            conf.text("prefix")
+        )
+    })?;
     Ok(())
 }
 
 /// Creates what a prefix lacks, and says so at the end of the output if that was everything.
 pub fn create(conf: &Conf, output: &mut Output) -> Outcome {
     let prefix = conf.prefix();
-    let new = prefix::create(conf)
-        .map_err(|error| format!("could not prepare Kong prefix at {}: {error}", prefix.display()))?;
+    let new = prefix::create(conf).map_err(|error| {
+        format!(
+            "could not prepare Kong prefix at {}: {error}",
+            prefix.display()
+        )
+    })?;
     if new {
-        output.say_last(format!("prefix directory {} not found, trying to create it", prefix.display()));
+        output.say_last(format!(
+            "prefix directory {} not found, trying to create it",
+            prefix.display()
+        ));
     }
     Ok(())
 }
@@ -83,7 +103,11 @@ pub fn health(args: &Args, output: &mut Output) -> Outcome {
 /// `kong drain`: sends a request to the first status listener; exits 0 even if that fails.
 pub fn drain(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::prefix_conf(args)?;
-    let Some(listener) = conf.listeners("status_listen").iter().find(|listener| !listener.ssl) else {
+    let Some(listener) = conf
+        .listeners("status_listen")
+        .iter()
+        .find(|listener| !listener.ssl)
+    else {
         output.say("No status listeners found in configuration.");
         return Ok(());
     };

@@ -7,7 +7,8 @@ use super::{Outcome, Output};
 
 /// Runs the command. Its planes use no TLS, so the files only need to contain a unique secret.
 pub fn run(args: &Args, output: &mut Output) -> Outcome {
-    let word = |at: usize, default: &'static str| args.words.get(at).map_or(default, String::as_str);
+    let word =
+        |at: usize, default: &'static str| args.words.get(at).map_or(default, String::as_str);
     if args.words.first().is_none_or(|verb| verb != "gen_cert") {
         return Err("missing or unknown command for kong hybrid".into());
     }

@@ -62,12 +62,19 @@ pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), Str
     let failed = |error: std::io::Error| format!("could not start nginx: {error}");
     let mut errors = tempfile::tempfile().map_err(failed)?;
     let sink = errors.try_clone().map_err(failed)?;
-    let status = command.stdout(Stdio::null()).stderr(sink).status().map_err(failed)?;
+    let status = command
+        .stdout(Stdio::null())
+        .stderr(sink)
+        .status()
+        .map_err(failed)?;
     if status.success() {
         return Ok(());
     }
     let mut text = String::new();
-    errors.rewind().and_then(|()| errors.read_to_string(&mut text)).map_err(failed)?;
+    errors
+        .rewind()
+        .and_then(|()| errors.read_to_string(&mut text))
+        .map_err(failed)?;
     Err(format!("{}/kong/cmd/start.lua:99: {text}", lua::KONG_LUA))
 }
 
@@ -100,7 +107,8 @@ pub fn quit(args: &Args, output: &mut Output) -> Outcome {
         sleep(Duration::from_secs_f64(wait.clamp(0.0, 3600.0)));
     }
     signal(&prefix, Signal::QUIT)?;
-    let timeout = Duration::from_secs_f64(args.timeout.unwrap_or(QUIT_TIMEOUT).clamp(0.0, 86_400.0));
+    let timeout =
+        Duration::from_secs_f64(args.timeout.unwrap_or(QUIT_TIMEOUT).clamp(0.0, 86_400.0));
     if gone_within(&prefix, timeout) {
         output.say("Kong stopped (gracefully)");
         return Ok(());

@@ -9,12 +9,22 @@ use crate::kong::prefix;
 
 /// The file of `-c`, or the first default file that exists.
 fn file(args: &Args) -> Option<PathBuf> {
-    let default = || DEFAULT_FILES.iter().map(PathBuf::from).find(|path| is_installed() && path.exists());
+    let default = || {
+        DEFAULT_FILES
+            .iter()
+            .map(PathBuf::from)
+            .find(|path| is_installed() && path.exists())
+    };
     args.conf.clone().or_else(default)
 }
 
 fn from_text(text: Option<&str>, prefix: Option<&Path>) -> Result<Conf, String> {
-    Conf::load(&Sources { text, environment: true, prefix }).map_err(|errors| errors.join("\n"))
+    Conf::load(&Sources {
+        text,
+        environment: true,
+        prefix,
+    })
+    .map_err(|errors| errors.join("\n"))
 }
 
 /// Text of the configuration file, if there is one.

@@ -14,16 +14,23 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     if store.is_shared() && !store.reachable() {
         return Err(UNREACHABLE.into());
     }
-    let state = if store.is_shared() { State::of(&conf, &store)? } else { State::default() };
+    let state = if store.is_shared() {
+        State::of(&conf, &store)?
+    } else {
+        State::default()
+    };
     match args.words.first().map(String::as_str) {
         Some("list") => return list(&state, output),
         Some("up") if !state.pending.is_empty() => {
             return Err("Database has pending migrations; run 'kong migrations finish'".into());
         }
-        Some("bootstrap" | "up") if state.new.is_empty() => output.say("Database is already up-to-date"),
+        Some("bootstrap" | "up") if state.new.is_empty() => {
+            output.say("Database is already up-to-date")
+        }
         Some("bootstrap" | "up") => {
-            let waiting =
-                store.write(|data| Ok::<_, io::Error>(state.up(data))).map_err(|e| e.to_string())?;
+            let waiting = store
+                .write(|data| Ok::<_, io::Error>(state.up(data)))
+                .map_err(|e| e.to_string())?;
             migrated(&conf, &state.new, &waiting, output);
         }
         Some("finish") => {
@@ -48,7 +55,10 @@ fn list(state: &State, output: &mut Output) -> Outcome {
     for (plugin, names) in &state.executed {
         output.say(format!("{plugin:>21}: {}", names.join(", ")));
     }
-    for (kind, names) in [("Pending migrations", &state.pending), ("New migrations available", &state.new)] {
+    for (kind, names) in [
+        ("Pending migrations", &state.pending),
+        ("New migrations available", &state.new),
+    ] {
         if !names.is_empty() {
             output.say(format!("\n{kind}:"));
         }
@@ -70,7 +80,10 @@ fn list(state: &State, output: &mut Output) -> Outcome {
 fn migrated(conf: &Conf, done: &Names, waiting: &Names, output: &mut Output) {
     let mut count = 0;
     for (plugin, names) in done {
-        output.say(format!("migrating {plugin} on database '{}'...", conf.text("pg_database")));
+        output.say(format!(
+            "migrating {plugin} on database '{}'...",
+            conf.text("pg_database")
+        ));
         for name in names {
             let waits = waiting.get(plugin).is_some_and(|n| n.contains(name));
             let state = if waits { "pending" } else { "executed" };

@@ -8,7 +8,11 @@ use crate::kong::{prefix, version};
 
 /// Runs the command.
 pub fn run(args: &Args, output: &mut Output) -> Outcome {
-    let silent = Args { verbose: false, debug: false, ..args.clone() };
+    let silent = Args {
+        verbose: false,
+        debug: false,
+        ..args.clone()
+    };
     let given = loading::conf(&silent)?;
     let prefix = given.prefix();
     if prefix::running_master(&prefix).is_none() {
@@ -21,22 +25,35 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
         text.push('\n');
         text.push_str(&loading::text(args)?.unwrap_or_default());
     }
-    let there = Args { prefix: Some(prefix.clone()), ..Args::default() };
+    let there = Args {
+        prefix: Some(prefix.clone()),
+        ..Args::default()
+    };
     let mut conf = loading::conf_of(&text, &there)?;
     if given.get("declarative_config").is_none() {
         conf.remove("declarative_config");
     }
     verbose::configuration(args, &conf);
-    verbose::verbose(args, || format!("preparing nginx prefix directory at {}", prefix.display()));
+    verbose::verbose(args, || {
+        format!("preparing nginx prefix directory at {}", prefix.display())
+    });
     prefix::prepare(&conf, args.template.as_deref())?;
     let store = Store::new(&conf);
     if version::since(3, 0, 0) && store.is_shared() && !store.reachable() {
         return Err(UNREACHABLE.into());
     }
-    verbose::debug(args, || format!("sending signal to pid at: {}", prefix::pid_file(&prefix).display()));
+    verbose::debug(args, || {
+        format!(
+            "sending signal to pid at: {}",
+            prefix::pid_file(&prefix).display()
+        )
+    });
     verbose::debug(args, || {
         let nginx = "/usr/local/openresty/nginx/sbin/nginx";
-        format!("reloading nginx: {nginx} -p {} -c nginx.conf -s reload", prefix.display())
+        format!(
+            "reloading nginx: {nginx} -p {} -c nginx.conf -s reload",
+            prefix.display()
+        )
     });
     if !signaller::reload(&conf) {
         return Err(format!("nginx not running in prefix: {}", conf.text("prefix")).into());

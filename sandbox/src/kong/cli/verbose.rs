@@ -25,25 +25,38 @@ pub fn debug(args: &Args, line: impl FnOnce() -> String) {
 /// Prints the versions.
 pub fn versions(args: &Args) {
     verbose(args, || format!("Kong: {}", version::simulated()));
-    for line in ["ngx_lua: 10026", "nginx: 1025003", "Lua: LuaJIT 2.1-20231117"] {
+    for line in [
+        "ngx_lua: 10026",
+        "nginx: 1025003",
+        "Lua: LuaJIT 2.1-20231117",
+    ] {
         debug(args, || line.to_owned());
     }
 }
 
 /// Where the configuration is read from.
 pub fn reading(args: &Args, file: &Path) {
-    verbose(args, || format!("reading config file at {}", file.display()));
+    verbose(args, || {
+        format!("reading config file at {}", file.display())
+    });
     debug(args, || "reading environment variables".to_owned());
 }
 
 /// Prints the resulting configuration.
 pub fn configuration(args: &Args, conf: &Conf) {
-    verbose(args, || format!("prefix in use: {}", conf.prefix().display()));
+    verbose(args, || {
+        format!("prefix in use: {}", conf.prefix().display())
+    });
     if !args.debug {
         return;
     }
     let shown = conf.to_json();
-    for (key, value) in shown.as_object().into_iter().flatten().filter(|(key, _)| is_told(key)) {
+    for (key, value) in shown
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| is_told(key))
+    {
         debug(args, || format!("{key} = {}", lua(value)));
     }
 }
@@ -51,8 +64,13 @@ pub fn configuration(args: &Args, conf: &Conf) {
 /// Whether the key is a setting, and not a value that Kong derives from several settings later.
 fn is_told(key: &str) -> bool {
     let made = ["_listeners", "_directives", "_ssl_enabled"];
-    let late =
-        ["enabled_headers", "enabled_headers_upstream", "loaded_plugins", "loaded_vaults", "pluginservers"];
+    let late = [
+        "enabled_headers",
+        "enabled_headers_upstream",
+        "loaded_plugins",
+        "loaded_vaults",
+        "pluginservers",
+    ];
     !made.iter().any(|end| key.ends_with(end)) && !late.contains(&key)
 }
 
@@ -60,7 +78,10 @@ fn is_told(key: &str) -> bool {
 fn lua(value: &Value) -> String {
     match value {
         Value::String(text) => format!("{text:?}"),
-        Value::Array(items) => format!("{{{}}}", items.iter().map(lua).collect::<Vec<_>>().join(",")),
+        Value::Array(items) => format!(
+            "{{{}}}",
+            items.iter().map(lua).collect::<Vec<_>>().join(",")
+        ),
         Value::Object(_) => "{}".to_owned(),
         other => other.to_string(),
     }

@@ -13,7 +13,11 @@ use super::{Conf, grammar};
 impl Conf {
     /// The settings for the certificates and the keys of `proxy`, `admin` or `status`.
     pub fn certificate_settings(server: &str) -> [String; 2] {
-        let family = if server == "proxy" { String::new() } else { format!("{server}_") };
+        let family = if server == "proxy" {
+            String::new()
+        } else {
+            format!("{server}_")
+        };
         [format!("{family}ssl_cert"), format!("{family}ssl_cert_key")]
     }
 
@@ -29,9 +33,13 @@ impl Conf {
             let (certs, keys) = if self.text(&cert).is_empty() {
                 self.generate(&cert, &key)?
             } else {
-                (self.store(&cert, server, "crt")?, self.store(&key, server, "key")?)
+                (
+                    self.store(&cert, server, "crt")?,
+                    self.store(&key, server, "key")?,
+                )
             };
-            conf.values.extend([(cert, certs.join(",")), (key, keys.join(","))]);
+            conf.values
+                .extend([(cert, certs.join(",")), (key, keys.join(","))]);
         }
         Ok(conf)
     }
@@ -39,7 +47,8 @@ impl Conf {
     /// Creates the two default certificates unless they exist. Kong's first has an RSA key; here both use ECDSA.
     fn generate(&self, cert: &str, key: &str) -> io::Result<(Vec<String>, Vec<String>)> {
         let pair = |suffix: &str| {
-            let [cert, key] = [cert, key].map(|setting| self.text(&format!("{setting}_{suffix}")).to_owned());
+            let [cert, key] =
+                [cert, key].map(|setting| self.text(&format!("{setting}_{suffix}")).to_owned());
             if !Path::new(&cert).exists() {
                 let made = rcgen::generate_simple_self_signed([]).map_err(io::Error::other)?;
                 write_private(Path::new(&key), made.signing_key.serialize_pem().as_bytes())?;
@@ -57,14 +66,24 @@ impl Conf {
                 return Ok(std::path::absolute(item)?.display().to_string());
             }
 
-            let content = BASE64_STANDARD.decode(&item).unwrap_or_else(|_| item.into_bytes());
+            let content = BASE64_STANDARD
+                .decode(&item)
+                .unwrap_or_else(|_| item.into_bytes());
             if !content.starts_with(b"-----BEGIN") {
-                return Err(io::Error::other(format!("{setting}: neither a file nor PEM")));
+                return Err(io::Error::other(format!(
+                    "{setting}: neither a file nor PEM"
+                )));
             }
-            let path = self.prefix().join(format!("ssl/{server}-{number}.{extension}"));
+            let path = self
+                .prefix()
+                .join(format!("ssl/{server}-{number}.{extension}"));
             write_private(&path, &content)?;
             Ok(path.display().to_string())
         };
-        grammar::items(self.text(setting)).into_iter().zip(1..).map(file).collect()
+        grammar::items(self.text(setting))
+            .into_iter()
+            .zip(1..)
+            .map(file)
+            .collect()
     }
 }

@@ -63,7 +63,11 @@ pub const DEFAULTS: &[(&str, Kind, &str)] = &[
     ("dns_order", List, "LAST,SRV,A,CNAME"),
     ("dns_stale_ttl", Number, "3600"),
     ("error_default_type", Text, "text/plain"),
-    ("headers", List, "server_tokens,latency_tokens,x-kong-request-id"),
+    (
+        "headers",
+        List,
+        "server_tokens,latency_tokens,x-kong-request-id",
+    ),
     ("headers_upstream", List, "x-kong-request-id"),
     ("kic", Bool, "false"),
     ("lmdb_environment_path", Text, "dbless.lmdb"),
@@ -77,7 +81,11 @@ pub const DEFAULTS: &[(&str, Kind, &str)] = &[
     ("lua_package_path", Text, "./?.lua;./?/init.lua;"),
     ("lua_socket_pool_size", Number, "256"),
     ("lua_ssl_protocols", Text, "TLSv1.2 TLSv1.3"),
-    ("lua_ssl_trusted_certificate", List, "/etc/ssl/certs/ca-certificates.crt"),
+    (
+        "lua_ssl_trusted_certificate",
+        List,
+        "/etc/ssl/certs/ca-certificates.crt",
+    ),
     ("lua_ssl_verify_depth", Number, "1"),
     ("mem_cache_size", Text, "128m"),
     ("new_dns_client", Bool, "false"),
@@ -158,7 +166,11 @@ pub const DEFAULTS: &[(&str, Kind, &str)] = &[
     ("ssl_session_timeout", Text, "1d"),
     ("status_access_log", Text, "off"),
     ("status_error_log", Text, "logs/status_error.log"),
-    ("status_listen", List, "127.0.0.1:8007 reuseport backlog=16384"),
+    (
+        "status_listen",
+        List,
+        "127.0.0.1:8007 reuseport backlog=16384",
+    ),
     ("stream_config_sock", Text, "sc"),
     ("stream_listen", List, "off"),
     ("stream_rpc_sock", Text, "rp"),
@@ -239,14 +251,35 @@ pub const OPTIONAL: &[(&str, Kind)] = &[
 /// Settings that are always paths below the prefix; `{}` stands for it.
 pub const DERIVED_PATHS: &[(&str, &str)] = &[
     ("admin_acc_logs", "{}/logs/admin_access.log"),
-    ("admin_gui_ssl_cert_default", "{}/ssl/admin-gui-kong-default.crt"),
-    ("admin_gui_ssl_cert_default_ecdsa", "{}/ssl/admin-gui-kong-default-ecdsa.crt"),
-    ("admin_gui_ssl_cert_key_default", "{}/ssl/admin-gui-kong-default.key"),
-    ("admin_gui_ssl_cert_key_default_ecdsa", "{}/ssl/admin-gui-kong-default-ecdsa.key"),
+    (
+        "admin_gui_ssl_cert_default",
+        "{}/ssl/admin-gui-kong-default.crt",
+    ),
+    (
+        "admin_gui_ssl_cert_default_ecdsa",
+        "{}/ssl/admin-gui-kong-default-ecdsa.crt",
+    ),
+    (
+        "admin_gui_ssl_cert_key_default",
+        "{}/ssl/admin-gui-kong-default.key",
+    ),
+    (
+        "admin_gui_ssl_cert_key_default_ecdsa",
+        "{}/ssl/admin-gui-kong-default-ecdsa.key",
+    ),
     ("admin_ssl_cert_default", "{}/ssl/admin-kong-default.crt"),
-    ("admin_ssl_cert_default_ecdsa", "{}/ssl/admin-kong-default-ecdsa.crt"),
-    ("admin_ssl_cert_key_default", "{}/ssl/admin-kong-default.key"),
-    ("admin_ssl_cert_key_default_ecdsa", "{}/ssl/admin-kong-default-ecdsa.key"),
+    (
+        "admin_ssl_cert_default_ecdsa",
+        "{}/ssl/admin-kong-default-ecdsa.crt",
+    ),
+    (
+        "admin_ssl_cert_key_default",
+        "{}/ssl/admin-kong-default.key",
+    ),
+    (
+        "admin_ssl_cert_key_default_ecdsa",
+        "{}/ssl/admin-kong-default-ecdsa.key",
+    ),
     ("client_ssl_cert_default", "{}/ssl/kong-default.crt"),
     ("client_ssl_cert_key_default", "{}/ssl/kong-default.key"),
     ("kong_env", "{}/.kong_env"),
@@ -257,27 +290,48 @@ pub const DERIVED_PATHS: &[(&str, &str)] = &[
     ("nginx_err_logs", "{}/logs/error.log"),
     ("nginx_inject_conf", "{}/nginx-inject.conf"),
     ("nginx_kong_conf", "{}/nginx-kong.conf"),
-    ("nginx_kong_gui_include_conf", "{}/nginx-kong-gui-include.conf"),
+    (
+        "nginx_kong_gui_include_conf",
+        "{}/nginx-kong-gui-include.conf",
+    ),
     ("nginx_kong_inject_conf", "{}/nginx-kong-inject.conf"),
     ("nginx_kong_stream_conf", "{}/nginx-kong-stream.conf"),
-    ("nginx_kong_stream_inject_conf", "{}/nginx-kong-stream-inject.conf"),
+    (
+        "nginx_kong_stream_inject_conf",
+        "{}/nginx-kong-stream-inject.conf",
+    ),
     ("nginx_pid", "{}/pids/nginx.pid"),
     ("socket_path", "{}/sockets"),
     ("ssl_cert_csr_default", "{}/ssl/kong-default.csr"),
     ("ssl_cert_default", "{}/ssl/kong-default.crt"),
     ("ssl_cert_default_ecdsa", "{}/ssl/kong-default-ecdsa.crt"),
     ("ssl_cert_key_default", "{}/ssl/kong-default.key"),
-    ("ssl_cert_key_default_ecdsa", "{}/ssl/kong-default-ecdsa.key"),
+    (
+        "ssl_cert_key_default_ecdsa",
+        "{}/ssl/kong-default-ecdsa.key",
+    ),
     ("status_ssl_cert_default", "{}/ssl/status-kong-default.crt"),
-    ("status_ssl_cert_default_ecdsa", "{}/ssl/status-kong-default-ecdsa.crt"),
-    ("status_ssl_cert_key_default", "{}/ssl/status-kong-default.key"),
-    ("status_ssl_cert_key_default_ecdsa", "{}/ssl/status-kong-default-ecdsa.key"),
+    (
+        "status_ssl_cert_default_ecdsa",
+        "{}/ssl/status-kong-default-ecdsa.crt",
+    ),
+    (
+        "status_ssl_cert_key_default",
+        "{}/ssl/status-kong-default.key",
+    ),
+    (
+        "status_ssl_cert_key_default_ecdsa",
+        "{}/ssl/status-kong-default-ecdsa.key",
+    ),
 ];
 
 /// The plugins that `bundled` stands for in the simulated version, in Kong's order.
 pub fn bundled() -> impl Iterator<Item = &'static str> {
     let Version(major, minor, ..) = version::simulated();
-    let free = BUNDLED_PLUGINS.iter().copied().filter(move |name| comes_with(name, (major, minor)));
+    let free = BUNDLED_PLUGINS
+        .iter()
+        .copied()
+        .filter(move |name| comes_with(name, (major, minor)));
     // One plugin stands for all that only Kong Enterprise has.
     free.chain(version::is_enterprise().then_some("rate-limiting-advanced"))
 }

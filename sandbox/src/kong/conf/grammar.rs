@@ -26,9 +26,14 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
                 None => break,
             }
         }
-        let Some((key, value)) = joined.split_once('=') else { continue };
-        let key: String =
-            key.trim().chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
+        let Some((key, value)) = joined.split_once('=') else {
+            continue;
+        };
+        let key: String = key
+            .trim()
+            .chars()
+            .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
+            .collect();
         if !key.is_empty() {
             settings.push((key, strip_comment(value).trim().to_owned()));
         }
@@ -75,7 +80,10 @@ pub fn items(value: &str) -> Vec<String> {
     if value.trim().is_empty() {
         return Vec::new();
     }
-    value.split(',').map(|item| item.trim().to_owned()).collect()
+    value
+        .split(',')
+        .map(|item| item.trim().to_owned())
+        .collect()
 }
 
 #[cfg(test)]
@@ -86,7 +94,10 @@ mod tests {
     fn values_are_cut_at_unescaped_hashes_and_quotes_stay() {
         let text = "a-b = \"x\" # why\n; note\nc=1\\#2\nd = one,\\\n  two\n[late]\ne = 5\n";
         let expected = [("a_b", "\"x\""), ("c", "1#2"), ("d", "one,two")];
-        let expected: Vec<_> = expected.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        let expected: Vec<_> = expected
+            .iter()
+            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+            .collect();
         assert_eq!(parse(text), expected);
     }
 

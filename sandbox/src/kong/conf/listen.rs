@@ -17,37 +17,61 @@ pub struct Listener {
     pub ssl: bool,
 }
 
-const FLAGS: [&str; 7] = ["ssl", "http2", "proxy_protocol", "deferred", "bind", "reuseport", "udp"];
+const FLAGS: [&str; 7] = [
+    "ssl",
+    "http2",
+    "proxy_protocol",
+    "deferred",
+    "bind",
+    "reuseport",
+    "udp",
+];
 
 /// Reads a listen setting; `off` anywhere means nothing is listened on.
 pub fn parse(key: &str, value: &str) -> Result<Vec<Listener>, String> {
     let malformed = || {
         format!(
             "{key} must be of form: [off] | <ip>:<port> [{}], [... next entry ...]",
-            FLAGS.map(|flag| format!("{flag}] [")).concat().trim_end_matches("] [")
+            FLAGS
+                .map(|flag| format!("{flag}] ["))
+                .concat()
+                .trim_end_matches("] [")
         )
     };
     let mut listeners = Vec::new();
     for entry in value.split(',').map(str::trim) {
         let mut words = entry.split_whitespace();
-        let Some(address) = words.next() else { continue };
+        let Some(address) = words.next() else {
+            continue;
+        };
         if address == "off" {
             return Ok(Vec::new());
         }
         let flags: Vec<String> = words.map(str::to_owned).collect();
         let known = |flag: &String| {
             FLAGS.contains(&flag.as_str())
-                || ["backlog=", "ipv6only=", "so_keepalive="].iter().any(|prefix| flag.starts_with(prefix))
+                || ["backlog=", "ipv6only=", "so_keepalive="]
+                    .iter()
+                    .any(|prefix| flag.starts_with(prefix))
         };
         if !flags.iter().all(known) {
             return Err(malformed());
         }
-        let address: SocketAddr =
-            address.replace("localhost", "127.0.0.1").parse().map_err(|_| malformed())?;
+        let address: SocketAddr = address
+            .replace("localhost", "127.0.0.1")
+            .parse()
+            .map_err(|_| malformed())?;
         let ssl = flags.iter().any(|flag| flag == "ssl");
-        let text =
-            std::iter::once(address.to_string()).chain(flags.iter().cloned()).collect::<Vec<_>>().join(" ");
-        listeners.push(Listener { address, text, flags, ssl });
+        let text = std::iter::once(address.to_string())
+            .chain(flags.iter().cloned())
+            .collect::<Vec<_>>()
+            .join(" ");
+        listeners.push(Listener {
+            address,
+            text,
+            flags,
+            ssl,
+        });
     }
     Ok(listeners)
 }

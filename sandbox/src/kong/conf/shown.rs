@@ -8,8 +8,13 @@ use crate::kong::version::since;
 use super::{Conf, Kind, LISTENS, defaults, grammar, kind};
 
 /// Values that are never shown.
-const SECRETS: [&str; 5] =
-    ["pg_password", "ssl_cert_key", "admin_ssl_cert_key", "status_ssl_cert_key", "admin_gui_ssl_cert_key"];
+const SECRETS: [&str; 5] = [
+    "pg_password",
+    "ssl_cert_key",
+    "admin_ssl_cert_key",
+    "status_ssl_cert_key",
+    "admin_gui_ssl_cert_key",
+];
 
 /// The blocks of nginx.conf that take injected directives.
 const BLOCKS: [&str; 16] = [
@@ -45,7 +50,11 @@ impl Conf {
         }
         for key in LISTENS {
             let listeners: Vec<Value> = self.listeners(key).iter().map(Listener::to_json).collect();
-            let listeners = if listeners.is_empty() { json!({}) } else { json!(listeners) };
+            let listeners = if listeners.is_empty() {
+                json!({})
+            } else {
+                json!(listeners)
+            };
             object.insert(format!("{key}ers"), listeners);
         }
         for secret in SECRETS {
@@ -55,11 +64,18 @@ impl Conf {
         }
         for block in BLOCKS {
             let directives = self.injected(block);
-            let directives = if directives.is_empty() { json!({}) } else { json!(directives) };
+            let directives = if directives.is_empty() {
+                json!({})
+            } else {
+                json!(directives)
+            };
             object.insert(format!("nginx_{block}_directives"), directives);
         }
         object.insert("pluginservers".to_owned(), json!({}));
-        object.insert("enabled_headers_upstream".to_owned(), json!({"X-Kong-Request-Id": true}));
+        object.insert(
+            "enabled_headers_upstream".to_owned(),
+            json!({"X-Kong-Request-Id": true}),
+        );
         let headers = [
             "Server",
             "Via",
@@ -71,15 +87,24 @@ impl Conf {
             "X-Kong-Admin-Latency",
             "X-Kong-Upstream-Latency",
         ];
-        let mut enabled: Map<String, Value> =
-            headers.iter().map(|name| ((*name).to_owned(), json!(true))).collect();
+        let mut enabled: Map<String, Value> = headers
+            .iter()
+            .map(|name| ((*name).to_owned(), json!(true)))
+            .collect();
         enabled.insert("X-Kong-Upstream-Status".to_owned(), json!(false));
         object.insert("enabled_headers".to_owned(), Value::Object(enabled));
         object.entry("lua_package_cpath").or_insert(json!(""));
-        let loaded: serde_json::Map<String, Value> =
-            self.loaded_plugins().into_iter().map(|name| (name, json!(true))).collect();
+        let loaded: serde_json::Map<String, Value> = self
+            .loaded_plugins()
+            .into_iter()
+            .map(|name| (name, json!(true)))
+            .collect();
         // Before 0.14, the list of loaded plugins had the name `plugins`.
-        let key = if since(0, 14, 0) { "loaded_plugins" } else { "plugins" };
+        let key = if since(0, 14, 0) {
+            "loaded_plugins"
+        } else {
+            "plugins"
+        };
         object.insert(key.to_owned(), Value::Object(loaded));
         object.insert("loaded_vaults".to_owned(), json!({"env": true}));
         Value::Object(object)
@@ -89,7 +114,9 @@ impl Conf {
     fn injected(&self, block: &str) -> Vec<Value> {
         let family = format!("nginx_{block}_");
         self.settings()
-            .filter_map(|(key, value)| Some(json!({"name": key.strip_prefix(&family)?, "value": value})))
+            .filter_map(|(key, value)| {
+                Some(json!({"name": key.strip_prefix(&family)?, "value": value}))
+            })
             .collect()
     }
 }
@@ -104,7 +131,11 @@ fn typed(key: &str, value: &str) -> Value {
         },
         Some(Kind::List) => {
             let items = grammar::items(value);
-            if items.is_empty() { json!({}) } else { json!(items) }
+            if items.is_empty() {
+                json!({})
+            } else {
+                json!(items)
+            }
         }
         _ if key.ends_with("_ssl_enabled") => json!(value == "true"),
         _ => json!(value),

@@ -28,22 +28,35 @@ pub struct ParseError {
 impl ParseError {
     /// An error without details.
     pub fn plain(text: String) -> Box<Self> {
-        Box::new(Self { text, fields: None, given: Value::Null, is_thrown: false })
+        Box::new(Self {
+            text,
+            fields: None,
+            given: Value::Null,
+            is_thrown: false,
+        })
     }
 
     fn thrown(text: String) -> Box<Self> {
-        Box::new(Self { is_thrown: true, ..*Self::plain(text) })
+        Box::new(Self {
+            is_thrown: true,
+            ..*Self::plain(text)
+        })
     }
 
     /// The `message` of the Admin API's answer.
     pub fn message(&self) -> String {
         let plain = json!({"error": self.text});
-        format!("declarative config is invalid: {}", lua_text::short(self.fields.as_ref().unwrap_or(&plain)))
+        format!(
+            "declarative config is invalid: {}",
+            lua_text::short(self.fields.as_ref().unwrap_or(&plain))
+        )
     }
 
     /// The errors by entity and field.
     pub fn fields(&self) -> Value {
-        self.fields.clone().unwrap_or_else(|| json!({"error": self.text}))
+        self.fields
+            .clone()
+            .unwrap_or_else(|| json!({"error": self.text}))
     }
 
     /// Takes the errors of entities out, each with its entity. `None` if the text is no configuration at all.
@@ -81,22 +94,36 @@ const OTHER_KINDS: [&str; 10] = [
 
 /// Reads a configuration; `complete` applies the schemas.
 pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Box<ParseError>> {
-    let root = first_document(text)
-        .map_err(|error| ParseError::plain(format!("failed parsing declarative configuration: {error}")))?;
+    let root = first_document(text).map_err(|error| {
+        ParseError::plain(format!("failed parsing declarative configuration: {error}"))
+    })?;
     if root.is_array() {
-        return Err(ParseError::thrown("attempt to concatenate local 'item' (a nil value)".to_owned()));
+        return Err(ParseError::thrown(
+            "attempt to concatenate local 'item' (a nil value)".to_owned(),
+        ));
     }
     if !root.is_object() {
         let text = "failed parsing declarative configuration: expected an object";
         return Err(ParseError::plain(text.to_owned()));
     }
     let refused = |errors: Map<String, Value>, given: Value| {
-        let (text, fields) = (explain(&Value::Object(errors.clone()), "", 0), Value::Object(errors));
-        Box::new(ParseError { text, fields: Some(fields), given, is_thrown: false })
+        let (text, fields) = (
+            explain(&Value::Object(errors.clone()), "", 0),
+            Value::Object(errors),
+        );
+        Box::new(ParseError {
+            text,
+            fields: Some(fields),
+            given,
+            is_thrown: false,
+        })
     };
     let mut errors = root_errors(&root);
     let mut tree = Tree::new(&root);
-    errors.extend(tree.complete(!errors.is_empty(), complete).map_err(ParseError::thrown)?);
+    errors.extend(
+        tree.complete(!errors.is_empty(), complete)
+            .map_err(ParseError::thrown)?,
+    );
     if !errors.is_empty() {
         return Err(refused(errors, root));
     }
@@ -104,8 +131,11 @@ pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Bo
     if !errors.is_empty() {
         return Err(refused(errors, tree.with_ids(root)));
     }
-    let mut data =
-        Data { hash: encoding::md5(text.as_bytes()), entities: tree.entities(), ..Data::default() };
+    let mut data = Data {
+        hash: encoding::md5(text.as_bytes()),
+        entities: tree.entities(),
+        ..Data::default()
+    };
     if data.entities.is_empty() {
         super::EMPTY_HASH.clone_into(&mut data.hash);
     }
@@ -147,16 +177,23 @@ fn root_errors(root: &Value) -> Map<String, Value> {
 fn explain(errors: &Value, list: &str, depth: usize) -> String {
     let pad = "  ".repeat(depth);
     let line = |head: String, error: &Value, name: &str| match error {
-        Value::Object(_) | Value::Array(_) => format!("{pad}{head}:\n{}", explain(error, name, depth + 1)),
+        Value::Object(_) | Value::Array(_) => {
+            format!("{pad}{head}:\n{}", explain(error, name, depth + 1))
+        }
         other => format!("{pad}{head}: {}", other.as_str().unwrap_or_default()),
     };
     let lines: Vec<String> = match errors {
-        Value::Object(fields) => {
-            fields.iter().map(|(name, error)| line(format!("in '{name}'"), error, name)).collect()
-        }
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, error)| line(format!("in '{name}'"), error, name))
+            .collect(),
         Value::Array(items) => {
-            let bad = items.iter().enumerate().filter(|(_, error)| !error.is_null());
-            bad.map(|(at, error)| line(format!("- in entry {} of '{list}'", at + 1), error, "")).collect()
+            let bad = items
+                .iter()
+                .enumerate()
+                .filter(|(_, error)| !error.is_null());
+            bad.map(|(at, error)| line(format!("- in entry {} of '{list}'", at + 1), error, ""))
+                .collect()
         }
         _ => Vec::new(),
     };

@@ -29,7 +29,10 @@ impl ApiError {
 
     /// An error that only has a message.
     pub fn plain(status: u16, message: &str) -> Self {
-        Self { status, body: json!({"message": message}) }
+        Self {
+            status,
+            body: json!({"message": message}),
+        }
     }
 
     /// 404 for an entity or a route.
@@ -56,7 +59,10 @@ impl ApiError {
 
     /// An error of Kong's datastore layer with its number.
     pub fn coded(status: u16, code: u8, name: &str, message: String) -> Self {
-        Self { status, body: json!({"code": code, "name": name, "message": message}) }
+        Self {
+            status,
+            body: json!({"code": code, "name": name, "message": message}),
+        }
     }
 
     /// The same with what it is about.
@@ -76,13 +82,21 @@ impl ApiError {
     pub fn missing(name: Option<&str>, key: &str) -> Self {
         let fields = json!({name.unwrap_or("id"): key});
         let what = if name.is_some() { "" } else { "primary key " };
-        let message = format!("could not find the entity with {what}'{}'", lua_text::short(&fields));
+        let message = format!(
+            "could not find the entity with {what}'{}'",
+            lua_text::short(&fields)
+        );
         Self::coded(404, 6, "not found", message).with_fields(fields)
     }
 
     /// 400 for a filter by tags.
     pub fn invalid_tags(why: &str) -> Self {
-        let mut error = Self::coded(400, 11, "invalid options", format!("invalid option (tags: {why})"));
+        let mut error = Self::coded(
+            400,
+            11,
+            "invalid options",
+            format!("invalid option (tags: {why})"),
+        );
         error.body["options"] = json!({"tags": why});
         error
     }
@@ -94,34 +108,53 @@ fn summary(one: &str, many: &str, fields: &Value) -> String {
     for error in fields["@entity"].as_array().into_iter().flatten() {
         parts.push(plain(error));
     }
-    for (name, error) in entries(fields).into_iter().filter(|(name, _)| name != "@entity") {
+    for (name, error) in entries(fields)
+        .into_iter()
+        .filter(|(name, _)| name != "@entity")
+    {
         if error.is_object() || error.is_array() {
             parts.extend(
-                entries(error).into_iter().map(|(inner, error)| format!("{name}.{inner}: {}", plain(error))),
+                entries(error)
+                    .into_iter()
+                    .map(|(inner, error)| format!("{name}.{inner}: {}", plain(error))),
             );
         } else {
             parts.push(format!("{name}: {}", plain(error)));
         }
     }
-    let head = if parts.len() == 1 { one.to_owned() } else { format!("{} {many}", parts.len()) };
+    let head = if parts.len() == 1 {
+        one.to_owned()
+    } else {
+        format!("{} {many}", parts.len())
+    };
     format!("{head} ({})", parts.join("; "))
 }
 
 fn plain(error: &Value) -> String {
-    error.as_str().map_or_else(|| lua_text::long(error), str::to_owned)
+    error
+        .as_str()
+        .map_or_else(|| lua_text::long(error), str::to_owned)
 }
 
 /// The errors of a table in the order of its keys; positions count from 1.
 fn entries(errors: &Value) -> Vec<(String, &Value)> {
     match errors {
         Value::Object(fields) => {
-            let mut entries: Vec<_> = fields.iter().map(|(name, error)| (name.clone(), error)).collect();
+            let mut entries: Vec<_> = fields
+                .iter()
+                .map(|(name, error)| (name.clone(), error))
+                .collect();
             entries.sort_by(|one, other| one.0.cmp(&other.0));
             entries
         }
         Value::Array(items) => {
-            let numbered = items.iter().enumerate().filter(|(_, error)| !error.is_null());
-            numbered.map(|(index, error)| ((index + 1).to_string(), error)).collect()
+            let numbered = items
+                .iter()
+                .enumerate()
+                .filter(|(_, error)| !error.is_null());
+            numbered
+                .map(|(index, error)| ((index + 1).to_string(), error))
+                .collect()
         }
         _ => Vec::new(),
     }
@@ -131,7 +164,10 @@ impl ApiError {
     /// 400 for an id that is taken. `field` is the one by which the request names the entity.
     pub fn duplicate_key(field: &str, key: &str) -> Self {
         let fields = json!({field: key});
-        let message = format!("primary key violation on key '{}'", lua_text::short(&fields));
+        let message = format!(
+            "primary key violation on key '{}'",
+            lua_text::short(&fields)
+        );
         Self::coded(400, 3, "primary key violation", message).with_fields(fields)
     }
 

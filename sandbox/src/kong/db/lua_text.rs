@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 const KEYWORDS: [&str; 21] = [
-    "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local", "nil",
-    "not", "or", "repeat", "return", "then", "true", "until", "while",
+    "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local",
+    "nil", "not", "or", "repeat", "return", "then", "true", "until", "while",
 ];
 
 /// A value on one line.
@@ -27,13 +27,21 @@ fn write(value: &Value, indent: &str, step: &str, lines: &mut Vec<String>) {
         Value::Object(fields) => {
             let mut fields: Vec<_> = fields.iter().collect();
             fields.sort_by_key(|(key, _)| *key);
-            fields.into_iter().map(|(key, item)| (key_text(key), item)).collect()
+            fields
+                .into_iter()
+                .map(|(key, item)| (key_text(key), item))
+                .collect()
         }
         Value::Array(items) => {
             // In a list of errors by position, good positions are absent.
             let dense = items.iter().take_while(|item| !item.is_null()).count();
-            let numbered =
-                |index: usize| if index < dense { String::new() } else { format!("[{}]", index + 1) };
+            let numbered = |index: usize| {
+                if index < dense {
+                    String::new()
+                } else {
+                    format!("[{}]", index + 1)
+                }
+            };
             let items = items.iter().enumerate().filter(|(_, item)| !item.is_null());
             items.map(|(index, item)| (numbered(index), item)).collect()
         }
@@ -46,7 +54,11 @@ fn write(value: &Value, indent: &str, step: &str, lines: &mut Vec<String>) {
     for (key, item) in entries {
         let from = lines.len();
         write(item, &inner, step, lines);
-        let label = if key.is_empty() { String::new() } else { format!("{key}{equals}") };
+        let label = if key.is_empty() {
+            String::new()
+        } else {
+            format!("{key}{equals}")
+        };
         lines[from].insert_str(0, &format!("{inner}{label}"));
     }
     if let Some(last) = lines.last_mut()
@@ -61,7 +73,11 @@ fn key_text(key: &str) -> String {
     let is_name = key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
         && !KEYWORDS.contains(&key);
-    if is_name { key.to_owned() } else { format!("[{}]", quote(key)) }
+    if is_name {
+        key.to_owned()
+    } else {
+        format!("[{}]", quote(key))
+    }
 }
 
 /// Lua's `%q`, or long brackets for a text of several lines.
@@ -69,7 +85,12 @@ fn quote(text: &str) -> String {
     if text.contains('\n') {
         return format!("[[{text}]]");
     }
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\r', "\\r"))
+    format!(
+        "\"{}\"",
+        text.replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\r', "\\r")
+    )
 }
 
 #[cfg(test)]
@@ -80,8 +101,7 @@ mod tests {
 
     #[test]
     fn tables_are_printed_like_penlight_does() {
-        let value =
-            json!({"name": "a\"b", "service": null, "x-y": [1, {"end": true}], "late": [null, "bad"]});
+        let value = json!({"name": "a\"b", "service": null, "x-y": [1, {"end": true}], "late": [null, "bad"]});
         assert_eq!(
             short(&value),
             r#"{late={[2]="bad"},name="a\"b",service=null,["x-y"]={1,{["end"]=true}}}"#

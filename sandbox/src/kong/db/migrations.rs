@@ -36,11 +36,16 @@ impl State {
         let data = store.read().map_err(|_| super::UNREACHABLE)?;
         let (path, lua) = (paths::command_line(conf).path, raw::lua());
         let mut state = Self::default();
-        let plugins =
-            conf.loaded_plugins().into_iter().map(|name| (format!("kong.plugins.{name}.migrations"), name));
+        let plugins = conf
+            .loaded_plugins()
+            .into_iter()
+            .map(|name| (format!("kong.plugins.{name}.migrations"), name));
         for (namespace, plugin) in plugins.chain([(CORE.to_owned(), "core".to_owned())]) {
-            let Some(list) = find(&path, &namespace) else { continue };
-            let known = |names: &Names, name: &String| names.get(&plugin).is_some_and(|n| n.contains(name));
+            let Some(list) = find(&path, &namespace) else {
+                continue;
+            };
+            let known =
+                |names: &Names, name: &String| names.get(&plugin).is_some_and(|n| n.contains(name));
             for name in load::<Vec<String>>(&lua, &list)? {
                 let kind = if known(&data.migrations.executed, &name) {
                     &mut state.executed
@@ -48,11 +53,17 @@ impl State {
                     &mut state.pending
                 } else {
                     let module = format!("{namespace}.{name}");
-                    let file = find(&path, &module).ok_or_else(|| format!("module '{module}' not found"))?;
-                    let steps: Option<Table> =
-                        load::<Table>(&lua, &file)?.get("postgres").unwrap_or_default();
+                    let file = find(&path, &module)
+                        .ok_or_else(|| format!("module '{module}' not found"))?;
+                    let steps: Option<Table> = load::<Table>(&lua, &file)?
+                        .get("postgres")
+                        .unwrap_or_default();
                     if steps.is_some_and(|s| s.contains_key("teardown").unwrap_or_default()) {
-                        state.torn_down.entry(plugin.clone()).or_default().push(name.clone());
+                        state
+                            .torn_down
+                            .entry(plugin.clone())
+                            .or_default()
+                            .push(name.clone());
                     }
                     &mut state.new
                 };
@@ -64,13 +75,17 @@ impl State {
 
     /// Runs the new migrations. Returns the names of those that wait for their second part.
     pub fn up(&self, data: &mut Data) -> Names {
-        let waits =
-            |plugin: &String, name: &String| self.torn_down.get(plugin).is_some_and(|n| n.contains(name));
+        let waits = |plugin: &String, name: &String| {
+            self.torn_down.get(plugin).is_some_and(|n| n.contains(name))
+        };
         for (plugin, names) in &self.new {
             for name in names {
                 let migrations = &mut data.migrations;
-                let kind =
-                    if waits(plugin, name) { &mut migrations.pending } else { &mut migrations.executed };
+                let kind = if waits(plugin, name) {
+                    &mut migrations.pending
+                } else {
+                    &mut migrations.executed
+                };
                 kind.entry(plugin.clone()).or_default().push(name.clone());
             }
         }
@@ -81,17 +96,26 @@ impl State {
     pub fn finish(&self, data: &mut Data) {
         for (plugin, names) in &self.pending {
             data.migrations.pending.remove(plugin);
-            data.migrations.executed.entry(plugin.clone()).or_default().extend(names.iter().cloned());
+            data.migrations
+                .executed
+                .entry(plugin.clone())
+                .or_default()
+                .extend(names.iter().cloned());
         }
     }
 }
 
 fn find(path: &str, module: &str) -> Option<PathBuf> {
     let name = module.replace('.', "/");
-    path.split(';').map(|entry| PathBuf::from(entry.replace('?', &name))).find(|file| file.is_file())
+    path.split(';')
+        .map(|entry| PathBuf::from(entry.replace('?', &name)))
+        .find(|file| file.is_file())
 }
 
 fn load<T: mlua::FromLuaMulti>(lua: &Lua, file: &std::path::Path) -> Result<T, String> {
     let text = fs::read(file).map_err(|error| error.to_string())?;
-    lua.load(text).set_name(format!("@{}", file.display())).eval().map_err(|error| error.to_string())
+    lua.load(text)
+        .set_name(format!("@{}", file.display()))
+        .eval()
+        .map_err(|error| error.to_string())
 }

@@ -36,8 +36,12 @@ impl Page {
         let mut answer = json!({"data": self.data, "next": null});
         if let Some(offset) = self.offset {
             let mut next = format!("{path}?offset={offset}");
-            let tags = query.and_then(|query| query.tags.as_deref()).map(|tags| ("tags", escape(tags)));
-            let size = query.and_then(|query| query.size.clone()).map(|size| ("size", size));
+            let tags = query
+                .and_then(|query| query.tags.as_deref())
+                .map(|tags| ("tags", escape(tags)));
+            let size = query
+                .and_then(|query| query.size.clone())
+                .map(|size| ("size", size));
             for (name, value) in tags.into_iter().chain(size) {
                 next.push_str(&format!("&{name}={value}"));
             }
@@ -75,7 +79,9 @@ impl Data {
             return Some(entity);
         }
         let field = name_field(kind)?;
-        table.values().find(|entity| entity[field].as_str() == Some(key))
+        table
+            .values()
+            .find(|entity| entity[field].as_str() == Some(key))
     }
 
     /// A page of entities in id order.
@@ -83,11 +89,16 @@ impl Data {
         let size = match &query.size {
             None => DEFAULT_PAGE,
             Some(text) => {
-                let invalid = |message: &str| ApiError::coded(400, 9, "invalid size", message.to_owned());
+                let invalid =
+                    |message: &str| ApiError::coded(400, 9, "invalid size", message.to_owned());
                 let number: f64 = text.parse().map_err(|_| invalid("size must be a number"))?;
                 // The range check makes the conversion exact.
                 #[allow(clippy::cast_possible_truncation)]
-                let number = if number.fract() == 0.0 { number as i64 } else { 0 };
+                let number = if number.fract() == 0.0 {
+                    number as i64
+                } else {
+                    0
+                };
                 if !(1..=MAX_PAGE).contains(&number) {
                     return Err(invalid("size must be an integer between 1 and 1000"));
                 }
@@ -95,23 +106,41 @@ impl Data {
             }
         };
         let tags = query.tags.as_deref().map(Tags::parse).transpose()?;
-        let after = query.offset.as_deref().map(|text| decode_offset(text, query.is_local)).transpose()?;
+        let after = query
+            .offset
+            .as_deref()
+            .map(|text| decode_offset(text, query.is_local))
+            .transpose()?;
         let wanted = |entity: &&Value| {
             scope.is_none_or(|(field, id)| entity[field]["id"].as_str() == Some(id))
                 && tags.as_ref().is_none_or(|tags| tags.fit(entity))
-                && after.as_deref().is_none_or(|after| entity["id"].as_str().is_some_and(|id| id > after))
+                && after
+                    .as_deref()
+                    .is_none_or(|after| entity["id"].as_str().is_some_and(|id| id > after))
         };
-        let mut data: Vec<Value> = self.all(kind).filter(wanted).take(size + 1).cloned().collect();
+        let mut data: Vec<Value> = self
+            .all(kind)
+            .filter(wanted)
+            .take(size + 1)
+            .cloned()
+            .collect();
         let more = data.len() > size;
         data.truncate(size);
-        let last = data.last().and_then(|entity| entity["id"].as_str()).unwrap_or_default().to_owned();
+        let last = data
+            .last()
+            .and_then(|entity| entity["id"].as_str())
+            .unwrap_or_default()
+            .to_owned();
         let offset = more.then(|| {
             let key = if query.is_local {
                 format!("{kind}|{WORKSPACE}|*|{last}\0")
             } else {
                 json!([last]).to_string()
             };
-            encoding::base64(key.as_bytes()).trim_end_matches('=').replace('+', "-").replace('/', "_")
+            encoding::base64(key.as_bytes())
+                .trim_end_matches('=')
+                .replace('+', "-")
+                .replace('/', "_")
         });
         Ok(Page { data, offset })
     }
@@ -119,7 +148,10 @@ impl Data {
     /// Adds an entity whose id is new.
     pub fn create(&mut self, kind: &str, entity: Value) -> Result<Value, ApiError> {
         if self.has(kind, &entity["id"]) {
-            return Err(ApiError::duplicate_key("id", entity["id"].as_str().unwrap_or_default()));
+            return Err(ApiError::duplicate_key(
+                "id",
+                entity["id"].as_str().unwrap_or_default(),
+            ));
         }
         self.put(kind, entity)
     }
@@ -127,7 +159,9 @@ impl Data {
     /// Whether an entity has this id.
     pub fn has(&self, kind: &str, id: &Value) -> bool {
         let table = self.entities.get(kind);
-        table.zip(id.as_str()).is_some_and(|(table, id)| table.contains_key(id))
+        table
+            .zip(id.as_str())
+            .is_some_and(|(table, id)| table.contains_key(id))
     }
 
     /// Puts an entity in place of whatever has its id, after the checks a database makes.
@@ -137,7 +171,10 @@ impl Data {
             self.check_reference(&entity, field)?;
         }
         let id = entity["id"].as_str().unwrap_or_default().to_owned();
-        self.entities.entry(kind.to_owned()).or_default().insert(id, entity.clone());
+        self.entities
+            .entry(kind.to_owned())
+            .or_default()
+            .insert(id, entity.clone());
         Ok(entity)
     }
 
@@ -146,7 +183,8 @@ impl Data {
         let field = kind.trim_end_matches('s');
         let refers = |entity: &Value| entity[field]["id"].as_str() == Some(id);
         if kind == "services" && self.all("routes").any(refers) {
-            let message = "an existing 'routes' entity references this 'services' entity".to_owned();
+            let message =
+                "an existing 'routes' entity references this 'services' entity".to_owned();
             let error = ApiError::coded(400, 4, "foreign key violation", message);
             return Err(error.with_fields(json!({"@referenced_by": "routes"})));
         }
@@ -170,14 +208,18 @@ impl Data {
             return Ok(());
         }
         let text = lua_text::short(reference);
-        let message = format!("the foreign key '{text}' does not reference an existing '{kind}' entity.");
+        let message =
+            format!("the foreign key '{text}' does not reference an existing '{kind}' entity.");
         let error = ApiError::coded(400, 4, "foreign key violation", message);
         Err(error.with_fields(json!({field: reference})))
     }
 
     fn check_unique(&self, kind: &str, entity: &Value) -> Result<(), ApiError> {
         let keys: &[&[&str]] = match kind {
-            "plugins" => &[&["consumer", "name", "route", "service"], &["instance_name"]],
+            "plugins" => &[
+                &["consumer", "name", "route", "service"],
+                &["instance_name"],
+            ],
             "services" | "routes" => &[&["name"]],
             "consumers" => &[&["username"], &["custom_id"]],
             _ => &[&["key"]],
@@ -187,15 +229,22 @@ impl Data {
                 continue;
             }
             let same = |other: &&Value| {
-                other["id"] != entity["id"] && key.iter().all(|field| other[*field] == entity[*field])
+                other["id"] != entity["id"]
+                    && key.iter().all(|field| other[*field] == entity[*field])
             };
             if self.all(kind).any(|other| same(&other)) {
-                let fields: Map<String, Value> =
-                    key.iter().map(|field| ((*field).to_owned(), entity[*field].clone())).collect();
+                let fields: Map<String, Value> = key
+                    .iter()
+                    .map(|field| ((*field).to_owned(), entity[*field].clone()))
+                    .collect();
                 let fields = Value::Object(fields);
-                let message = format!("UNIQUE violation detected on '{}'", lua_text::short(&fields));
+                let message = format!(
+                    "UNIQUE violation detected on '{}'",
+                    lua_text::short(&fields)
+                );
                 return Err(
-                    ApiError::coded(409, 5, "unique constraint violation", message).with_fields(fields)
+                    ApiError::coded(409, 5, "unique constraint violation", message)
+                        .with_fields(fields),
                 );
             }
         }
@@ -244,9 +293,16 @@ impl<'a> Tags<'a> {
     }
 
     fn fit(&self, entity: &Value) -> bool {
-        let has =
-            |tag: &&str| entity["tags"].as_array().is_some_and(|tags| tags.iter().any(|own| own == tag));
-        if self.any { self.wanted.iter().any(has) } else { self.wanted.iter().all(has) }
+        let has = |tag: &&str| {
+            entity["tags"]
+                .as_array()
+                .is_some_and(|tags| tags.iter().any(|own| own == tag))
+        };
+        if self.any {
+            self.wanted.iter().any(has)
+        } else {
+            self.wanted.iter().all(has)
+        }
     }
 }
 
@@ -255,9 +311,15 @@ fn decode_offset(text: &str, is_local: bool) -> Result<String, ApiError> {
         let bytes = encoding::base64_decode(text)?;
         if is_local {
             let key = String::from_utf8(bytes).ok()?;
-            return key.rsplit('|').next().map(|id| id.trim_end_matches('\0').to_owned());
+            return key
+                .rsplit('|')
+                .next()
+                .map(|id| id.trim_end_matches('\0').to_owned());
         }
-        serde_json::from_slice::<Vec<String>>(&bytes).ok()?.into_iter().next()
+        serde_json::from_slice::<Vec<String>>(&bytes)
+            .ok()?
+            .into_iter()
+            .next()
     };
     decode().ok_or_else(|| {
         let message = format!("'{text}' is not a valid offset: bad base64 encoding");

@@ -24,31 +24,43 @@ const KEPT: u64 = 1_209_600;
 const CERTIFICATE_ENDS: u64 = 4_102_444_800;
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map(|since| since.as_secs()).unwrap_or_default()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map(|since| since.as_secs())
+        .unwrap_or_default()
 }
 
 /// Answers a data plane. It gets the configuration only if it does not have it yet and can run it.
 pub fn outlet(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, ApiError> {
-    let hello: Hello = serde_json::from_slice(&request.body)
-        .map_err(|_| ApiError { status: 400, body: json!({"message": "unknown data plane"}) })?;
+    let hello: Hello = serde_json::from_slice(&request.body).map_err(|_| ApiError {
+        status: 400,
+        body: json!({"message": "unknown data plane"}),
+    })?;
     let data = node.store().read()?;
     let mut exported = export(&data);
     // Kong exports an entity as it reads it, in the shape of the loaded schema.
     if let Some(Value::Array(plugins)) = exported.get_mut("plugins") {
         let read = node.engine.read("plugins", std::mem::take(plugins));
-        *plugins =
-            read.map_err(|error| ApiError { status: 500, body: json!({"message": error.to_string()}) })?;
+        *plugins = read.map_err(|error| ApiError {
+            status: 500,
+            body: json!({"message": error.to_string()}),
+        })?;
     }
     let text = exported.to_string();
     let refusal = incompatible(node, &exported, &hello);
     let status = refusal.as_ref().map_or("normal", |(status, _)| status);
     let ip = request.peer.ip().to_string();
     let seen = now();
-    let known = data.entities.get(TABLE).and_then(|rows| rows.get(&hello.id));
+    let known = data
+        .entities
+        .get(TABLE)
+        .and_then(|rows| rows.get(&hello.id));
     let same = known.is_some_and(|row| {
         row["config_hash"] == hello.config_hash
             && row["sync_status"] == status
-            && row["last_seen"].as_u64().is_some_and(|last| seen < last + PING)
+            && row["last_seen"]
+                .as_u64()
+                .is_some_and(|last| seen < last + PING)
     });
     if !same {
         if let Some((_, why)) = &refusal {
@@ -66,10 +78,14 @@ pub fn outlet(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, Api
             "config_hash": hello.config_hash, "sync_status": status, "last_seen": seen, "updated_at": seen,
             "rpc_capabilities": [], "cert_details": {"expiry_timestamp": CERTIFICATE_ENDS},
         });
-        node.store().write(|data: &mut Data| -> Result<(), ApiError> {
-            data.entities.entry(TABLE.to_owned()).or_default().insert(hello.id.clone(), row);
-            Ok(())
-        })?;
+        node.store()
+            .write(|data: &mut Data| -> Result<(), ApiError> {
+                data.entities
+                    .entry(TABLE.to_owned())
+                    .or_default()
+                    .insert(hello.id.clone(), row);
+                Ok(())
+            })?;
     }
     let new = encoding::md5(text.as_bytes()) != hello.config_hash;
     Ok((refusal.is_none() && new).then_some(text))
@@ -78,9 +94,11 @@ pub fn outlet(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, Api
 /// `GET /clustering/data-planes`.
 pub fn data_planes(node: &Rc<Node>, query: &PageQuery) -> Result<(u16, Value), ApiError> {
     if node.engine.host().conf.text("role") != "control_plane" {
-        let message =
-            "this endpoint is only available when Kong is configured to run as Control Plane for the cluster";
-        return Err(ApiError { status: 400, body: json!({"message": message}) });
+        let message = "this endpoint is only available when Kong is configured to run as Control Plane for the cluster";
+        return Err(ApiError {
+            status: 400,
+            body: json!({"message": message}),
+        });
     }
     let mut page = node.store().read()?.page(TABLE, None, query)?;
     for row in &mut page.data {
@@ -94,7 +112,11 @@ pub fn data_planes(node: &Rc<Node>, query: &PageQuery) -> Result<(u16, Value), A
 /// The configuration for data planes: without disabled entities and those that depend on a disabled service.
 fn export(data: &Data) -> Value {
     let disabled = |row: &Value| row["enabled"] == false;
-    let gone: Vec<&Value> = data.all("services").filter(|row| disabled(row)).map(|row| &row["id"]).collect();
+    let gone: Vec<&Value> = data
+        .all("services")
+        .filter(|row| disabled(row))
+        .map(|row| &row["id"])
+        .collect();
     let routeless: Vec<&Value> = data
         .all("routes")
         .filter(|row| gone.contains(&&row["service"]["id"]))
@@ -113,7 +135,13 @@ fn export(data: &Data) -> Value {
     let mut root = Map::new();
     root.insert("_format_version".to_owned(), json!("3.0"));
     for kind in KINDS {
-        root.insert(kind.to_owned(), data.all(kind).filter(|row| kept(kind, row)).cloned().collect());
+        root.insert(
+            kind.to_owned(),
+            data.all(kind)
+                .filter(|row| kept(kind, row))
+                .cloned()
+                .collect(),
+        );
     }
     Value::Object(root)
 }

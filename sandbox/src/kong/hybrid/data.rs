@@ -18,9 +18,16 @@ const PAUSE: Duration = Duration::from_millis(250);
 pub fn follow(node: &Rc<Node>) {
     let node = Rc::clone(node);
     spawn_local(async move {
-        let control = node.engine.host().conf.text("cluster_control_plane").to_owned();
+        let control = node
+            .engine
+            .host()
+            .conf
+            .text("cluster_control_plane")
+            .to_owned();
         let url = format!("http://{control}{OUTLET}");
-        let client = kctl_net::http::direct().timeout(Duration::from_secs(5)).build();
+        let client = kctl_net::http::direct()
+            .timeout(Duration::from_secs(5))
+            .build();
         let client = client.unwrap_or_default();
         let mut refused = String::new();
         while !node.engine.host().exiting.get() {
@@ -51,11 +58,19 @@ async fn ask(node: &Node, client: &reqwest::Client, url: &str) -> Option<String>
         hostname: hostname(),
         version: version::simulated().to_string(),
         config_hash: node.store().read().ok()?.hash.clone(),
-        labels: labels.split(',').filter_map(|pair| pair.split_once(':')).map(owned).collect(),
+        labels: labels
+            .split(',')
+            .filter_map(|pair| pair.split_once(':'))
+            .map(owned)
+            .collect(),
         plugins: loaded(node)?,
     };
     let answer = client.post(url).json(&hello).send().await.ok()?;
-    if answer.status() == http::StatusCode::OK { answer.text().await.ok() } else { None }
+    if answer.status() == http::StatusCode::OK {
+        answer.text().await.ok()
+    } else {
+        None
+    }
 }
 
 fn owned((key, value): (&str, &str)) -> (String, String) {
@@ -65,6 +80,9 @@ fn owned((key, value): (&str, &str)) -> (String, String) {
 fn take(node: &Node, text: &str) -> Result<(), String> {
     let parsed = parse_with(node.engine.lua(), text).map_err(|error| error.message())?;
     // An empty configuration from a control plane also has a hash.
-    let new = Data { hash: encoding::md5(text.as_bytes()), ..parsed };
+    let new = Data {
+        hash: encoding::md5(text.as_bytes()),
+        ..parsed
+    };
     node.replace(new).map_err(|error| error.body.to_string())
 }

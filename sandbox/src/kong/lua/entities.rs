@@ -38,12 +38,19 @@ pub fn complete(lua: &Lua, kind: &str, value: &Value, is_text: bool) -> Result<V
     entity(lua, call())
 }
 
-fn entity(lua: &Lua, result: mlua::Result<(LuaValue, LuaValue, Option<bool>)>) -> Result<Value, Refusal> {
+fn entity(
+    lua: &Lua,
+    result: mlua::Result<(LuaValue, LuaValue, Option<bool>)>,
+) -> Result<Value, Refusal> {
     let thrown = |error: mlua::Error| Refusal::Thrown(error.to_string());
     match result.map_err(thrown)? {
         (LuaValue::Nil, errors, unresolved) => {
             let errors = json::from_lua(lua, &errors).map_err(thrown)?;
-            Err(if unresolved.is_some() { Refusal::Unresolved(errors) } else { Refusal::Fields(errors) })
+            Err(if unresolved.is_some() {
+                Refusal::Unresolved(errors)
+            } else {
+                Refusal::Fields(errors)
+            })
         }
         (entity, ..) => json::from_lua(lua, &entity).map_err(thrown),
     }
@@ -58,7 +65,9 @@ impl Engine {
         }
         let rows = json::to_lua(&self.lua, &Value::Array(stored))?;
         let rows: Vec<LuaValue> = dao(&self.lua, "read_all")?.call((kind, rows))?;
-        rows.iter().map(|row| json::from_lua(&self.lua, row)).collect()
+        rows.iter()
+            .map(|row| json::from_lua(&self.lua, row))
+            .collect()
     }
 
     /// Validates and completes a new entity.
@@ -71,7 +80,12 @@ impl Engine {
         self.complete(kind, given, "upsert")
     }
 
-    fn complete(&self, kind: &str, given: &EntityInput<'_>, context: &str) -> Result<Value, Refusal> {
+    fn complete(
+        &self,
+        kind: &str,
+        given: &EntityInput<'_>,
+        context: &str,
+    ) -> Result<Value, Refusal> {
         let call = || {
             let value = json::to_lua(&self.lua, given.value)?;
             dao(&self.lua, "insert")?.call((kind, value, given.is_text, context, given.by_name))
@@ -80,9 +94,17 @@ impl Engine {
     }
 
     /// Validates `stored` changed by a request.
-    pub fn update(&self, kind: &str, stored: &Value, given: &EntityInput<'_>) -> Result<Value, Refusal> {
+    pub fn update(
+        &self,
+        kind: &str,
+        stored: &Value,
+        given: &EntityInput<'_>,
+    ) -> Result<Value, Refusal> {
         let call = || {
-            let (stored, patch) = (json::to_lua(&self.lua, stored)?, json::to_lua(&self.lua, given.value)?);
+            let (stored, patch) = (
+                json::to_lua(&self.lua, stored)?,
+                json::to_lua(&self.lua, given.value)?,
+            );
             dao(&self.lua, "update")?.call((kind, stored, patch, given.is_text, given.by_name))
         };
         entity(&self.lua, call())
@@ -92,6 +114,10 @@ impl Engine {
     /// plugin's configuration alone.
     pub fn schema(&self, kind: &str, name: &str) -> mlua::Result<Option<Value>> {
         let schema: LuaValue = dao(&self.lua, "schema")?.call((kind, name))?;
-        if schema.is_nil() { Ok(None) } else { json::from_lua(&self.lua, &schema).map(Some) }
+        if schema.is_nil() {
+            Ok(None)
+        } else {
+            json::from_lua(&self.lua, &schema).map(Some)
+        }
     }
 }

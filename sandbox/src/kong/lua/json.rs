@@ -65,7 +65,11 @@ fn convert(value: &LuaValue, arrays: &Table, depth: usize) -> Result<Value> {
         LuaValue::String(text) => Value::String(text.to_string_lossy()),
         LuaValue::Table(table) => {
             let is_array = table.metatable().is_some_and(|meta| meta == *arrays);
-            let length = if is_array { Some(table.raw_len()) } else { list_length(table)? };
+            let length = if is_array {
+                Some(table.raw_len())
+            } else {
+                list_length(table)?
+            };
             if let Some(length) = length {
                 let mut items = Vec::with_capacity(length);
                 for index in 1..=length {
@@ -106,7 +110,9 @@ fn list_length(table: &Table) -> Result<Option<usize>> {
     for pair in table.pairs::<LuaValue, LuaValue>() {
         let position = match pair?.0 {
             LuaValue::Integer(key) => usize::try_from(key).ok(),
-            LuaValue::Number(key) => to_number(key).as_u64().and_then(|key| usize::try_from(key).ok()),
+            LuaValue::Number(key) => to_number(key)
+                .as_u64()
+                .and_then(|key| usize::try_from(key).ok()),
             _ => None,
         };
         let Some(position) = position.filter(|position| (1..=LONGEST).contains(position)) else {

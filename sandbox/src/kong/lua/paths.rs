@@ -19,14 +19,20 @@ const OPENRESTY: &str = "/usr/local/openresty";
 fn default_path() -> String {
     let mut entries = Vec::new();
     for suffix in ["ljbc", "lua"] {
-        for root in [format!("{OPENRESTY}/site/lualib"), format!("{OPENRESTY}/lualib")] {
+        for root in [
+            format!("{OPENRESTY}/site/lualib"),
+            format!("{OPENRESTY}/lualib"),
+        ] {
             entries.push(format!("{root}/?.{suffix}"));
             entries.push(format!("{root}/?/init.{suffix}"));
         }
     }
     entries.push("./?.lua".to_owned());
     entries.push(format!("{OPENRESTY}/luajit/share/luajit-2.1/?.lua"));
-    for root in [KONG_LUA.to_owned(), format!("{OPENRESTY}/luajit/share/lua/5.1")] {
+    for root in [
+        KONG_LUA.to_owned(),
+        format!("{OPENRESTY}/luajit/share/lua/5.1"),
+    ] {
         entries.push(format!("{root}/?.lua"));
         entries.push(format!("{root}/?/init.lua"));
     }
@@ -57,10 +63,14 @@ pub fn nginx(package_path: &str, package_cpath: &str) -> SearchPaths {
 /// Paths for the command line, which looks into its working directory and never expands `;;`.
 pub fn command_line(conf: &Conf) -> SearchPaths {
     let configured = conf.text("lua_package_path");
-    let inherited =
-        std::env::var("LUA_PATH").map(|path| format!("{};", user_part(&path))).unwrap_or_default();
+    let inherited = std::env::var("LUA_PATH")
+        .map(|path| format!("{};", user_part(&path)))
+        .unwrap_or_default();
     SearchPaths {
-        path: format!("{configured};./?.lua;./?/init.lua;{inherited}{}", default_path()),
+        path: format!(
+            "{configured};./?.lua;./?/init.lua;{inherited}{}",
+            default_path()
+        ),
         cpath: default_cpath(),
         user_path: user_part(configured),
     }

@@ -12,50 +12,158 @@ type Source = (&'static str, &'static str, &'static str);
 
 const SOURCES: &[Source] = &[
     ("ages", "=ages", include_str!("prelude/ages.lua")),
-    ("base_plugin", "kong/plugins/base_plugin.lua", include_str!("prelude/base_plugin.lua")),
+    (
+        "base_plugin",
+        "kong/plugins/base_plugin.lua",
+        include_str!("prelude/base_plugin.lua"),
+    ),
     ("boot", "=boot", include_str!("prelude/boot.lua")),
     ("builtin", "=builtin", include_str!("prelude/builtin.lua")),
     ("bundled", "=bundled", include_str!("prelude/bundled.lua")),
-    ("bundled_schemas", "=bundled_schemas", include_str!("prelude/bundled_schemas.lua")),
-    ("classic", "kong/vendor/classic.lua", include_str!("prelude/classic.lua")),
-    ("cmd_config", "kong/cmd/config.lua", include_str!("prelude/cmd_config.lua")),
-    ("cmd_init", "kong/cmd/init.lua", include_str!("prelude/cmd_init.lua")),
-    ("cmd_worker", "=init_worker_by_lua(nginx.conf:NNN)", include_str!("prelude/cmd_worker.lua")),
-    ("command_line", "=(command line -e)", include_str!("prelude/command_line.lua")),
-    ("dao_plugins", "kong/db/dao/plugins.lua", include_str!("prelude/dao_plugins.lua")),
+    (
+        "bundled_schemas",
+        "=bundled_schemas",
+        include_str!("prelude/bundled_schemas.lua"),
+    ),
+    (
+        "classic",
+        "kong/vendor/classic.lua",
+        include_str!("prelude/classic.lua"),
+    ),
+    (
+        "cmd_config",
+        "kong/cmd/config.lua",
+        include_str!("prelude/cmd_config.lua"),
+    ),
+    (
+        "cmd_init",
+        "kong/cmd/init.lua",
+        include_str!("prelude/cmd_init.lua"),
+    ),
+    (
+        "cmd_worker",
+        "=init_worker_by_lua(nginx.conf:NNN)",
+        include_str!("prelude/cmd_worker.lua"),
+    ),
+    (
+        "command_line",
+        "=(command line -e)",
+        include_str!("prelude/command_line.lua"),
+    ),
+    (
+        "dao_plugins",
+        "kong/db/dao/plugins.lua",
+        include_str!("prelude/dao_plugins.lua"),
+    ),
     ("dao", "=dao", include_str!("prelude/dao.lua")),
-    ("declarative", "kong/db/schema/others/declarative_config.lua", include_str!("prelude/declarative.lua")),
-    ("declarative_init", "kong/db/declarative/init.lua", include_str!("prelude/declarative_init.lua")),
-    ("entities", "=entities", include_str!("prelude/entities.lua")),
-    ("entity_checks", "=entity_checks", include_str!("prelude/entity_checks.lua")),
-    ("external", "kong/runloop/plugin_servers/init.lua", include_str!("prelude/external.lua")),
-    ("inference", "=inference", include_str!("prelude/inference.lua")),
+    (
+        "declarative",
+        "kong/db/schema/others/declarative_config.lua",
+        include_str!("prelude/declarative.lua"),
+    ),
+    (
+        "declarative_init",
+        "kong/db/declarative/init.lua",
+        include_str!("prelude/declarative_init.lua"),
+    ),
+    (
+        "entities",
+        "=entities",
+        include_str!("prelude/entities.lua"),
+    ),
+    (
+        "entity_checks",
+        "=entity_checks",
+        include_str!("prelude/entity_checks.lua"),
+    ),
+    (
+        "external",
+        "kong/runloop/plugin_servers/init.lua",
+        include_str!("prelude/external.lua"),
+    ),
+    (
+        "inference",
+        "=inference",
+        include_str!("prelude/inference.lua"),
+    ),
     ("init", "kong/init.lua", include_str!("prelude/init.lua")),
-    ("init_by_lua", "=init_by_lua(nginx-kong.conf:NN)", include_str!("prelude/init_by_lua.lua")),
-    ("migrations", "kong/cmd/utils/migrations.lua", include_str!("prelude/migrations.lua")),
-    ("module", "kong/tools/module.lua", include_str!("prelude/module.lua")),
+    (
+        "init_by_lua",
+        "=init_by_lua(nginx-kong.conf:NN)",
+        include_str!("prelude/init_by_lua.lua"),
+    ),
+    (
+        "migrations",
+        "kong/cmd/utils/migrations.lua",
+        include_str!("prelude/migrations.lua"),
+    ),
+    (
+        "module",
+        "kong/tools/module.lua",
+        include_str!("prelude/module.lua"),
+    ),
     ("modules", "=modules", include_str!("prelude/modules.lua")),
     ("ngx", "=ngx", include_str!("prelude/ngx.lua")),
     ("pdk", "=pdk", include_str!("prelude/pdk.lua")),
-    ("plugin_loader", "kong/db/schema/plugin_loader.lua", include_str!("prelude/plugin_loader.lua")),
-    ("provided", "=provided", include_str!("prelude/provided.lua")),
+    (
+        "plugin_loader",
+        "kong/db/schema/plugin_loader.lua",
+        include_str!("prelude/plugin_loader.lua"),
+    ),
+    (
+        "provided",
+        "=provided",
+        include_str!("prelude/provided.lua"),
+    ),
     ("records", "=records", include_str!("prelude/records.lua")),
-    ("request", "@/usr/local/openresty/lualib/resty/core/ctx.lua", include_str!("prelude/request.lua")),
+    (
+        "request",
+        "@/usr/local/openresty/lualib/resty/core/ctx.lua",
+        include_str!("prelude/request.lua"),
+    ),
     ("runtime", "=runtime", include_str!("prelude/runtime.lua")),
     ("schema", "=schema", include_str!("prelude/schema.lua")),
-    ("schema_json", "=schema_json", include_str!("prelude/schema_json.lua")),
-    ("timerng", "resty/timerng/init.lua", include_str!("prelude/timerng.lua")),
-    ("typedef_records", "=typedef_records", include_str!("prelude/typedef_records.lua")),
-    ("typedefs", "kong/db/schema/typedefs.lua", include_str!("prelude/typedefs.lua")),
-    ("validation", "=validation", include_str!("prelude/validation.lua")),
-    ("validators", "=validators", include_str!("prelude/validators.lua")),
+    (
+        "schema_json",
+        "=schema_json",
+        include_str!("prelude/schema_json.lua"),
+    ),
+    (
+        "timerng",
+        "resty/timerng/init.lua",
+        include_str!("prelude/timerng.lua"),
+    ),
+    (
+        "typedef_records",
+        "=typedef_records",
+        include_str!("prelude/typedef_records.lua"),
+    ),
+    (
+        "typedefs",
+        "kong/db/schema/typedefs.lua",
+        include_str!("prelude/typedefs.lua"),
+    ),
+    (
+        "validation",
+        "=validation",
+        include_str!("prelude/validation.lua"),
+    ),
+    (
+        "validators",
+        "=validators",
+        include_str!("prelude/validators.lua"),
+    ),
     ("version", "=version", include_str!("prelude/version.lua")),
 ];
 
 /// The chunk name and the laid-out text of a source.
 pub fn find(name: &str) -> Option<(String, String)> {
     let (_, file, text) = SOURCES.iter().find(|(known, _, _)| *known == name)?;
-    let chunk = if file.starts_with(['=', '@']) { (*file).to_owned() } else { format!("@{KONG_LUA}/{file}") };
+    let chunk = if file.starts_with(['=', '@']) {
+        (*file).to_owned()
+    } else {
+        format!("@{KONG_LUA}/{file}")
+    };
     Some((chunk, lay_out(text)))
 }
 
@@ -64,7 +172,10 @@ fn lay_out(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 1024);
     let mut line = 1;
     for source in text.lines() {
-        if let Some(target) = source.strip_prefix("--@").and_then(|mark| mark.parse::<usize>().ok()) {
+        if let Some(target) = source
+            .strip_prefix("--@")
+            .and_then(|mark| mark.parse::<usize>().ok())
+        {
             while line < target {
                 out.push('\n');
                 line += 1;
@@ -100,7 +211,11 @@ mod tests {
             ("init", "error building initial", 743),
             ("init_by_lua", "Kong.init()", 3),
             ("declarative", "plugin_loader.load_subschema", 283),
-            ("declarative", "load_plugin_subschemas(names, depth - 1)", 291),
+            (
+                "declarative",
+                "load_plugin_subschemas(names, depth - 1)",
+                291,
+            ),
             ("cmd_config", "load_plugin_schemas", 87),
             ("cmd_init", "xpcall", 31),
             ("command_line", "runs[1]", 5),
@@ -108,9 +223,16 @@ mod tests {
             ("timerng", "the timer module", 381),
         ] {
             let text = find(name).unwrap().1;
-            let found: Vec<usize> =
-                text.lines().enumerate().filter(|(_, l)| l.contains(needle)).map(|(at, _)| at + 1).collect();
-            assert!(found.contains(&line), "{name}: {needle} stands on {found:?}, not {line}");
+            let found: Vec<usize> = text
+                .lines()
+                .enumerate()
+                .filter(|(_, l)| l.contains(needle))
+                .map(|(at, _)| at + 1)
+                .collect();
+            assert!(
+                found.contains(&line),
+                "{name}: {needle} stands on {found:?}, not {line}"
+            );
         }
     }
 }

@@ -62,14 +62,21 @@ pub fn open(
         }
         for listener in conf.listeners(key) {
             let is_encrypted = listener.ssl && server != Server::Cluster;
-            let tls = is_encrypted.then(|| Tls::load(conf, key.trim_end_matches("_listen"))).transpose();
-            let tls =
-                tls.map_err(|error| complain(&format!("cannot load certificate for {key}: {error}")))?;
+            let tls = is_encrypted
+                .then(|| Tls::load(conf, key.trim_end_matches("_listen")))
+                .transpose();
+            let tls = tls.map_err(|error| {
+                complain(&format!("cannot load certificate for {key}: {error}"))
+            })?;
             wanted.push((server, listener.address, tls));
         }
     }
     // The servers of a custom template answer like the Status API.
-    wanted.extend(template::listeners(conf).into_iter().map(|address| (Server::Status, address, None)));
+    wanted.extend(
+        template::listeners(conf)
+            .into_iter()
+            .map(|address| (Server::Status, address, None)),
+    );
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {
             std::thread::sleep(PAUSE);
@@ -78,7 +85,11 @@ pub fn open(
         let mut taken = false;
         for (server, address, tls) in &wanted {
             if let Some(open) = inherited.iter().find(|open| open.address == *address) {
-                bound.push(BoundSocket { server: *server, tls: tls.clone(), ..open.clone() });
+                bound.push(BoundSocket {
+                    server: *server,
+                    tls: tls.clone(),
+                    ..open.clone()
+                });
                 continue;
             }
             match bind(address) {
@@ -91,7 +102,10 @@ pub fn open(
                 Err(error) => {
                     taken = true;
                     let number = error.raw_os_error().unwrap_or_default();
-                    complain(&format!("bind() to {address} failed ({number}: {})", words(&error)));
+                    complain(&format!(
+                        "bind() to {address} failed ({number}: {})",
+                        words(&error)
+                    ));
                 }
             }
         }
@@ -107,7 +121,12 @@ fn bind(address: &SocketAddr) -> std::io::Result<TcpListener> {
     if address.is_ipv4() {
         return TcpListener::bind(address);
     }
-    let socket = net::socket_with(AddressFamily::INET6, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    let socket = net::socket_with(
+        AddressFamily::INET6,
+        SocketType::STREAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
     net::sockopt::set_ipv6_v6only(&socket, true)?;
     net::sockopt::set_socket_reuseaddr(&socket, true)?;
     net::bind(&socket, address)?;
@@ -118,5 +137,8 @@ fn bind(address: &SocketAddr) -> std::io::Result<TcpListener> {
 /// The operating system's text without Rust's addition.
 fn words(error: &std::io::Error) -> String {
     let text = error.to_string();
-    text.split(" (os error").next().unwrap_or_default().to_owned()
+    text.split(" (os error")
+        .next()
+        .unwrap_or_default()
+        .to_owned()
 }

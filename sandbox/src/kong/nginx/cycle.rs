@@ -54,8 +54,12 @@ pub fn read_conf(prefix: &Path) -> Result<Conf, String> {
     let path = prefix::kong_env(prefix);
     let text = std::fs::read_to_string(&path)
         .map_err(|error| format!("open() \"{}\" failed ({error})", path.display()))?;
-    Conf::load(&Sources { text: Some(&text), environment: false, prefix: Some(prefix) })
-        .map_err(|errors| errors.join("\n"))
+    Conf::load(&Sources {
+        text: Some(&text),
+        environment: false,
+        prefix: Some(prefix),
+    })
+    .map_err(|errors| errors.join("\n"))
 }
 
 impl Cycle {
@@ -67,24 +71,42 @@ impl Cycle {
         node_id: &str,
         first: bool,
     ) -> Result<Self, CycleError> {
-        let search = prefix::rendered_search(prefix).map_err(|error| CycleError::Conf(error.to_string()))?;
+        let search =
+            prefix::rendered_search(prefix).map_err(|error| CycleError::Conf(error.to_string()))?;
         if version::since(3, 0, 0) && !conf.has_database() && !template::has_lmdb(&conf) {
             return Err(CycleError::Lua("no LMDB environment defined".into()));
         }
         let workers = worker_count(&conf);
-        let shutdown_timeout = conf.get("nginx_main_worker_shutdown_timeout").and_then(duration);
-        let host = Rc::new(Host::new(conf.clone(), node_id.to_owned(), Phase::Init, None));
+        let shutdown_timeout = conf
+            .get("nginx_main_worker_shutdown_timeout")
+            .and_then(duration);
+        let host = Rc::new(Host::new(
+            conf.clone(),
+            node_id.to_owned(),
+            Phase::Init,
+            None,
+        ));
         host.worker_id.set(first.then_some(0));
         host.worker_count.set(workers);
         shared.flush();
-        let engine =
-            Engine::new(Rc::clone(&host), &search).map_err(|error| CycleError::Lua(error.to_string()))?;
+        let engine = Engine::new(Rc::clone(&host), &search)
+            .map_err(|error| CycleError::Lua(error.to_string()))?;
         engine.init_by_lua().map_err(CycleError::Lua)?;
         if !conf.listeners("stream_listen").is_empty() {
             // The stand-in proxies no streams, but loads the plugins for them in a second VM, as Kong does.
-            let host = Rc::new(Host::new(conf.clone(), node_id.to_owned(), Phase::Init, None));
-            let stream = Engine::new(host, &search).map_err(|error| CycleError::Lua(error.to_string()))?;
-            stream.lua().load(STREAM).exec().map_err(|error| CycleError::Lua(error.to_string()))?;
+            let host = Rc::new(Host::new(
+                conf.clone(),
+                node_id.to_owned(),
+                Phase::Init,
+                None,
+            ));
+            let stream =
+                Engine::new(host, &search).map_err(|error| CycleError::Lua(error.to_string()))?;
+            stream
+                .lua()
+                .load(STREAM)
+                .exec()
+                .map_err(|error| CycleError::Lua(error.to_string()))?;
             stream.init_by_lua().map_err(CycleError::Lua)?;
         }
         if let Some(data) = host.declared.take() {
@@ -99,7 +121,13 @@ impl Cycle {
         let token = host.debug_token.take().unwrap_or_default();
         write_token(&prefix.join(".request_debug_token"), &token)
             .map_err(|error| CycleError::Conf(error.to_string()))?;
-        Ok(Self { conf, engine: Rc::new(engine), listeners: Vec::new(), workers, shutdown_timeout })
+        Ok(Self {
+            conf,
+            engine: Rc::new(engine),
+            listeners: Vec::new(),
+            workers,
+            shutdown_timeout,
+        })
     }
 }
 
@@ -120,12 +148,17 @@ fn write_token(path: &PathBuf, token: &str) -> std::io::Result<()> {
 fn worker_count(conf: &Conf) -> usize {
     let wanted = conf.text("nginx_main_worker_processes");
     let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    wanted.parse().unwrap_or_else(|_| cores()).clamp(1, MAX_WORKERS)
+    wanted
+        .parse()
+        .unwrap_or_else(|_| cores())
+        .clamp(1, MAX_WORKERS)
 }
 
 /// nginx's time notation: `3s`, `500ms`, `2m`, plain seconds.
 fn duration(text: &str) -> Option<Duration> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let split = text
+        .find(|c: char| !c.is_ascii_digit())
+        .unwrap_or(text.len());
     let number: u64 = text[..split].parse().ok()?;
     match &text[split..] {
         "ms" => Some(Duration::from_millis(number)),

@@ -34,7 +34,13 @@ pub struct DrainingListener {
 
 impl DrainingListener {
     pub fn new(listener: TcpListener, tls: Option<Tls>, draining: watch::Receiver<bool>) -> Self {
-        Self { listener, tls, handshakes: JoinSet::new(), draining, silent: watch::Sender::new(0) }
+        Self {
+            listener,
+            tls,
+            handshakes: JoinSet::new(),
+            draining,
+            silent: watch::Sender::new(0),
+        }
     }
 
     /// Ends when the worker drains and every accepted connection has sent its first byte or timed out.
@@ -132,7 +138,11 @@ impl AsyncRead for Connection {
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 

@@ -46,7 +46,13 @@ struct Stop {
 }
 
 /// Serves until told to stop; returns when the last worker is gone.
-pub fn run(prefix: &Path, title: Option<raw::Title>, cycle: Cycle, shared: SharedMemory, node_id: &str) {
+pub fn run(
+    prefix: &Path,
+    title: Option<raw::Title>,
+    cycle: Cycle,
+    shared: SharedMemory,
+    node_id: &str,
+) {
     let mut master = Master {
         prefix,
         title,
@@ -82,28 +88,46 @@ impl Master<'_> {
         let sender = signal.sender;
         match signal.number {
             1 => {
-                log::write("notice", &format!("signal 1 (SIGHUP) received from {sender}, reconfiguring"));
+                log::write(
+                    "notice",
+                    &format!("signal 1 (SIGHUP) received from {sender}, reconfiguring"),
+                );
                 if self.stopping.is_none() {
                     self.reconfigure();
                 }
             }
             2 | 15 => {
-                let name = if signal.number == 2 { "SIGINT" } else { "SIGTERM" };
+                let name = if signal.number == 2 {
+                    "SIGINT"
+                } else {
+                    "SIGTERM"
+                };
                 log::write(
                     "notice",
-                    &format!("signal {} ({name}) received from {sender}, exiting", signal.number),
+                    &format!(
+                        "signal {} ({name}) received from {sender}, exiting",
+                        signal.number
+                    ),
                 );
-                self.stopping = Some(Stop { kill_at: Some(Instant::now() + KILL_AFTER) });
+                self.stopping = Some(Stop {
+                    kill_at: Some(Instant::now() + KILL_AFTER),
+                });
                 self.tell(Signal::TERM, |_| true);
             }
             3 => {
-                log::write("notice", &format!("signal 3 (SIGQUIT) received from {sender}, shutting down"));
+                log::write(
+                    "notice",
+                    &format!("signal 3 (SIGQUIT) received from {sender}, shutting down"),
+                );
                 self.stopping = Some(Stop { kill_at: None });
                 self.cycle.listeners.clear();
                 self.tell(Signal::QUIT, |_| true);
             }
             17 => {
-                log::write("notice", &format!("signal 17 (SIGCHLD) received from {sender}"));
+                log::write(
+                    "notice",
+                    &format!("signal 17 (SIGCHLD) received from {sender}"),
+                );
                 self.reap();
             }
             _ => {}
@@ -134,14 +158,20 @@ impl Master<'_> {
         };
         let log_path = log::path(self.prefix, conf.text("proxy_error_log"));
         if let Err(error) = log::open(&log_path, conf.text("log_level")) {
-            return log::write("emerg", &format!("open() \"{}\" failed ({error})", log_path.display()));
+            return log::write(
+                "emerg",
+                &format!("open() \"{}\" failed ({error})", log_path.display()),
+            );
         }
         log::open_access(self.prefix, conf.text("proxy_access_log"));
         let mut cycle = match Cycle::init(self.prefix, conf, self.shared, self.node_id, false) {
             Ok(cycle) => cycle,
             // Before 0.9, this error ended the master and orphaned its workers. Here they are stopped too.
             Err(CycleError::Lua(error)) if version::is_ancient() => {
-                log::write("error", &format!("[lua] kong.lua:141: init(): Startup error: {error}"));
+                log::write(
+                    "error",
+                    &format!("[lua] kong.lua:141: init(): Startup error: {error}"),
+                );
                 self.tell(Signal::TERM, |_| true);
                 std::process::exit(1);
             }
@@ -186,11 +216,18 @@ impl Master<'_> {
             }
             Ok(raw::Fork::Parent(pid)) => {
                 log::write("notice", &format!("start worker process {pid}"));
-                self.children.insert(pid, Child { number, generation: self.generation });
+                self.children.insert(
+                    pid,
+                    Child {
+                        number,
+                        generation: self.generation,
+                    },
+                );
             }
-            Err(error) => {
-                log::write("alert", &format!("fork() failed while spawning \"worker process\" ({error})"))
-            }
+            Err(error) => log::write(
+                "alert",
+                &format!("fork() failed while spawning \"worker process\" ({error})"),
+            ),
         }
     }
 
@@ -207,10 +244,16 @@ impl Master<'_> {
         while let Ok(Some((pid, status))) = waitpid(None, WaitOptions::NOHANG) {
             let pid = pid.as_raw_nonzero().get();
             if let Some(signal) = status.terminating_signal() {
-                log::write("alert", &format!("worker process {pid} exited on signal {signal}"));
+                log::write(
+                    "alert",
+                    &format!("worker process {pid} exited on signal {signal}"),
+                );
             } else {
                 let code = status.exit_status().unwrap_or_default();
-                log::write("notice", &format!("worker process {pid} exited with code {code}"));
+                log::write(
+                    "notice",
+                    &format!("worker process {pid} exited with code {code}"),
+                );
             }
             if let Some(child) = self.children.remove(&pid)
                 && child.generation == self.generation

@@ -21,7 +21,8 @@ use crate::kong::{api, proxy};
 
 /// Largest request body the stand-in reads; it keeps bodies in memory.
 const MAX_BODY: usize = 64 << 20;
-const UNCERTIFIED: &str = "<html><head><title>400 No required SSL certificate was sent</title></head></html>";
+const UNCERTIFIED: &str =
+    "<html><head><title>400 No required SSL certificate was sent</title></head></html>";
 
 /// One request as a node handles it.
 #[derive(Debug)]
@@ -77,13 +78,19 @@ pub fn start(
         let socket = bound.socket.try_clone()?;
         socket.set_nonblocking(true)?;
         let listener = TcpListener::from_std(socket)?;
-        let context = ListenerContext { server: bound.server, local: bound.address, jobs: jobs.clone() };
+        let context = ListenerContext {
+            server: bound.server,
+            local: bound.address,
+            jobs: jobs.clone(),
+        };
         let app = Router::new().fallback(enter).with_state(context);
         let entrance = DrainingListener::new(listener, bound.tls.clone(), draining.clone());
         let closing = entrance.closing();
         servers.spawn(async move {
             let service = app.into_make_service_with_connect_info::<Peer>();
-            axum::serve(entrance, service).with_graceful_shutdown(closing).await
+            axum::serve(entrance, service)
+                .with_graceful_shutdown(closing)
+                .await
         });
     }
     drop(jobs);
@@ -120,12 +127,24 @@ async fn enter(
     let scheme = match transport {
         Transport::Plain => "http",
         Transport::Tls => "https",
-        Transport::Uncertified => return (StatusCode::BAD_REQUEST, Html(UNCERTIFIED)).into_response(),
+        Transport::Uncertified => {
+            return (StatusCode::BAD_REQUEST, Html(UNCERTIFIED)).into_response();
+        }
     };
 
     let (reply, answer) = oneshot::channel();
-    let incoming = Incoming { parts, body, peer, local: context.local, scheme };
-    if context.jobs.send((context.server, incoming, reply)).is_err() {
+    let incoming = Incoming {
+        parts,
+        body,
+        peer,
+        local: context.local,
+        scheme,
+    };
+    if context
+        .jobs
+        .send((context.server, incoming, reply))
+        .is_err()
+    {
         return plain(StatusCode::INTERNAL_SERVER_ERROR);
     }
     match answer.await {

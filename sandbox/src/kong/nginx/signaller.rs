@@ -15,7 +15,12 @@ pub fn send(prefix: &Path, signal: Signal) -> bool {
 /// Asks the master to reconfigure itself, with the line nginx leaves in the log.
 pub fn reload(conf: &Conf) -> bool {
     let prefix = conf.prefix();
-    if log::open(&log::path(&prefix, conf.text("proxy_error_log")), conf.text("log_level")).is_ok() {
+    if log::open(
+        &log::path(&prefix, conf.text("proxy_error_log")),
+        conf.text("log_level"),
+    )
+    .is_ok()
+    {
         log::write("notice", "signal process started");
     }
     send(&prefix, Signal::HUP)

@@ -43,12 +43,13 @@ impl Tls {
         let verifies_clients = directive("ssl_verify_client") == "on";
         let clients = if verifies_clients {
             let mut roots = RootCertStore::empty();
-            for root in
-                CertificateDer::pem_file_iter(conf.prefix().join(directive("ssl_client_certificate")))?
-            {
+            for root in CertificateDer::pem_file_iter(
+                conf.prefix().join(directive("ssl_client_certificate")),
+            )? {
                 roots.add(root?)?;
             }
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
             verifier.allow_unauthenticated().build()?
         } else {
             WebPkiClientVerifier::no_client_auth()
@@ -57,17 +58,34 @@ impl Tls {
         let [cert, key] = Conf::certificate_settings(server)
             .map(|setting| conf.text(&setting).rsplit(',').next().unwrap_or_default());
         let chain = CertificateDer::pem_file_iter(cert)?.collect::<Result<_, _>>()?;
-        let version = if directive("ssl_protocols").contains("TLSv1.3") { &TLS13 } else { &TLS12 };
+        let version = if directive("ssl_protocols").contains("TLSv1.3") {
+            &TLS13
+        } else {
+            &TLS12
+        };
         let config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[version])?
             .with_client_cert_verifier(clients)
             .with_single_cert(chain, PrivateKeyDer::from_pem_file(key)?)?;
-        Ok(Self { config: Arc::new(config), verifies_clients })
+        Ok(Self {
+            config: Arc::new(config),
+            verifies_clients,
+        })
     }
 
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(Io, Transport)> {
-        let stream = TlsAcceptor::from(self.config.clone()).accept(stream).await?;
-        let is_uncertified = self.verifies_clients && stream.get_ref().1.peer_certificates().is_none();
-        Ok((Box::new(stream), if is_uncertified { Transport::Uncertified } else { Transport::Tls }))
+        let stream = TlsAcceptor::from(self.config.clone())
+            .accept(stream)
+            .await?;
+        let is_uncertified =
+            self.verifies_clients && stream.get_ref().1.peer_certificates().is_none();
+        Ok((
+            Box::new(stream),
+            if is_uncertified {
+                Transport::Uncertified
+            } else {
+                Transport::Tls
+            },
+        ))
     }
 }

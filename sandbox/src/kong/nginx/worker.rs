@@ -44,7 +44,10 @@ impl Worker<'_> {
         let host = self.cycle.engine.host();
         host.phase.set(Phase::Worker);
         host.worker_id.set(u64::try_from(self.number).ok());
-        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        let runtime = match tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+        {
             Ok(runtime) => runtime,
             Err(error) => {
                 log::write("emerg", &format!("epoll_create() failed ({error})"));
@@ -84,8 +87,12 @@ impl Worker<'_> {
             signal(SignalKind::window_change())?,
         ];
         raw::unblock_signals();
-        let node =
-            Rc::new(Node::new(Rc::clone(&self.cycle.engine), self.shared, self.cycle.workers, self.master));
+        let node = Rc::new(Node::new(
+            Rc::clone(&self.cycle.engine),
+            self.shared,
+            self.cycle.workers,
+            self.master,
+        ));
         node.start(self.number);
         super::timers::start(&node);
         if self.number == 0 && self.cycle.conf.text("role") != "control_plane" {

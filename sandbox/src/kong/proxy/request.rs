@@ -35,13 +35,23 @@ pub struct Overrides {
 
 impl LuaRequest {
     /// Makes the table for a request; `matched` is the route, for requests to the proxy.
-    pub fn new(node: &Rc<Node>, request: &Incoming, matched: Option<&Matched>) -> mlua::Result<Self> {
+    pub fn new(
+        node: &Rc<Node>,
+        request: &Incoming,
+        matched: Option<&Matched>,
+    ) -> mlua::Result<Self> {
         let lua = node.engine.lua().clone();
         let raw = lua.create_table()?;
-        let host =
-            request.parts.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        let started =
-            SystemTime::now().duration_since(UNIX_EPOCH).map(|since| since.as_secs_f64()).unwrap_or_default();
+        let host = request
+            .parts
+            .headers
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok())
+            .unwrap_or_default();
+        let started = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map(|since| since.as_secs_f64())
+            .unwrap_or_default();
         raw.set("method", request.parts.method.as_str())?;
         raw.set("scheme", request.scheme)?;
         raw.set("authority", host)?;
@@ -107,7 +117,9 @@ impl LuaRequest {
     /// The current answer in the table.
     pub fn response(&self) -> Response {
         let body: Option<LuaString> = self.table.get("response_body").unwrap_or_default();
-        let body = body.map(|body| body.as_bytes().to_vec()).unwrap_or_default();
+        let body = body
+            .map(|body| body.as_bytes().to_vec())
+            .unwrap_or_default();
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = self.status().unwrap_or(StatusCode::OK);
         self.apply_headers(response.headers_mut());
@@ -120,10 +132,14 @@ impl LuaRequest {
     }
 
     fn apply_headers(&self, headers: &mut HeaderMap) {
-        let Ok(entries) = self.table.get::<Table>("resp_headers") else { return };
+        let Ok(entries) = self.table.get::<Table>("resp_headers") else {
+            return;
+        };
         for pair in entries.pairs::<String, Table>() {
             let Ok((name, entry)) = pair else { continue };
-            let Ok(name) = HeaderName::try_from(name) else { continue };
+            let Ok(name) = HeaderName::try_from(name) else {
+                continue;
+            };
             let values: Vec<String> = entry.get("values").unwrap_or_default();
             headers.remove(&name);
             for value in values {
@@ -149,7 +165,8 @@ impl LuaRequest {
     pub fn absorb(&self, response: &Response) {
         let fill = || -> mlua::Result<()> {
             self.table.set("status", response.status().as_u16())?;
-            self.table.set("upstream_status", response.status().as_u16())?;
+            self.table
+                .set("upstream_status", response.status().as_u16())?;
             let headers: Table = self.table.get("resp_headers")?;
             for name in response.headers().keys() {
                 let values: Vec<String> = response
@@ -172,10 +189,10 @@ impl LuaRequest {
 
     /// Runs the body through the plugins.
     pub fn filter_body(&self, node: &Node, body: &[u8]) -> Body {
-        let filtered = self
-            .lua
-            .create_string(body)
-            .and_then(|body| node.engine.call::<Option<LuaString>>("body_filter", (self.table(), body)));
+        let filtered = self.lua.create_string(body).and_then(|body| {
+            node.engine
+                .call::<Option<LuaString>>("body_filter", (self.table(), body))
+        });
         match filtered {
             Ok(Some(filtered)) => Body::from(filtered.as_bytes().to_vec()),
             Ok(None) => Body::empty(),
@@ -203,11 +220,15 @@ impl LuaRequest {
     /// What the plugins want changed on the way to the upstream.
     pub fn overrides(&self) -> Overrides {
         let mut overrides = Overrides::default();
-        let Ok(upstream) = self.table.get::<Table>("upstream") else { return overrides };
+        let Ok(upstream) = self.table.get::<Table>("upstream") else {
+            return overrides;
+        };
         if let Ok(headers) = upstream.get::<Table>("headers") {
             for pair in headers.pairs::<String, Vec<String>>() {
                 let Ok((name, values)) = pair else { continue };
-                let Ok(name) = HeaderName::try_from(name) else { continue };
+                let Ok(name) = HeaderName::try_from(name) else {
+                    continue;
+                };
                 for value in values {
                     if let Ok(value) = HeaderValue::from_str(&value) {
                         overrides.headers.append(&name, value);
@@ -216,8 +237,11 @@ impl LuaRequest {
             }
         }
         if let Ok(cleared) = upstream.get::<Table>("cleared") {
-            overrides.cleared =
-                cleared.pairs::<String, LuaValue>().filter_map(Result::ok).map(|(name, _)| name).collect();
+            overrides.cleared = cleared
+                .pairs::<String, LuaValue>()
+                .filter_map(Result::ok)
+                .map(|(name, _)| name)
+                .collect();
         }
         for name in ["scheme", "host", "port", "path", "query", "method", "body"] {
             if let Ok(Some(value)) = upstream.get::<Option<String>>(name) {
@@ -230,10 +254,14 @@ impl LuaRequest {
     /// The request headers as plugins left them (`ngx.req.set_header`).
     pub fn request_headers(&self) -> HeaderMap {
         let mut out = HeaderMap::new();
-        let Ok(headers) = self.table.get::<Table>("headers") else { return out };
+        let Ok(headers) = self.table.get::<Table>("headers") else {
+            return out;
+        };
         for pair in headers.pairs::<String, Vec<LuaString>>() {
             let Ok((name, values)) = pair else { continue };
-            let Ok(name) = HeaderName::try_from(name) else { continue };
+            let Ok(name) = HeaderName::try_from(name) else {
+                continue;
+            };
             for value in values {
                 if let Ok(value) = HeaderValue::from_bytes(&value.as_bytes()) {
                     out.append(&name, value);

@@ -45,12 +45,17 @@ impl Router {
         let mut routes: Vec<Route> = data
             .all("routes")
             .map(|route| {
-                let service = route["service"]["id"].as_str().and_then(|id| data.find("services", id));
+                let service = route["service"]["id"]
+                    .as_str()
+                    .and_then(|id| data.find("services", id));
                 Route {
                     route: route.clone(),
                     service: service.cloned().unwrap_or_default(),
                     hosts: strings(&route["hosts"]),
-                    paths: strings(&route["paths"]).into_iter().filter_map(Pattern::new).collect(),
+                    paths: strings(&route["paths"])
+                        .into_iter()
+                        .filter_map(Pattern::new)
+                        .collect(),
                     methods: strings(&route["methods"]),
                 }
             })
@@ -58,34 +63,64 @@ impl Router {
             .collect();
         // More criteria first, then longer paths, then the older route.
         routes.sort_by_key(|route| {
-            let criteria = [!route.hosts.is_empty(), !route.paths.is_empty(), !route.methods.is_empty()]
-                .map(usize::from);
-            let longest = route.paths.iter().map(Pattern::weight).max().unwrap_or_default();
+            let criteria = [
+                !route.hosts.is_empty(),
+                !route.paths.is_empty(),
+                !route.methods.is_empty(),
+            ]
+            .map(usize::from);
+            let longest = route
+                .paths
+                .iter()
+                .map(Pattern::weight)
+                .max()
+                .unwrap_or_default();
             let created = route.route["created_at"].as_i64().unwrap_or_default();
-            (std::cmp::Reverse(criteria.iter().sum::<usize>()), std::cmp::Reverse(longest), created)
+            (
+                std::cmp::Reverse(criteria.iter().sum::<usize>()),
+                std::cmp::Reverse(longest),
+                created,
+            )
         });
         Self { routes }
     }
 
     /// The first route that fits.
     pub fn find(&self, request: &Incoming) -> Option<Match> {
-        let host = request.parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        let host = host.rsplit_once(':').map_or(host, |(name, _)| name).to_ascii_lowercase();
+        let host = request
+            .parts
+            .headers
+            .get(HOST)
+            .and_then(|host| host.to_str().ok())
+            .unwrap_or_default();
+        let host = host
+            .rsplit_once(':')
+            .map_or(host, |(name, _)| name)
+            .to_ascii_lowercase();
         let path = request.parts.uri.path();
         let method = request.parts.method.as_str();
         self.routes.iter().find_map(|route| {
             let fits = (route.hosts.is_empty()
                 || route.hosts.iter().any(|pattern| host_fits(pattern, &host)))
-                && (route.methods.is_empty() || route.methods.iter().any(|wanted| wanted == method));
+                && (route.methods.is_empty()
+                    || route.methods.iter().any(|wanted| wanted == method));
             if !fits {
                 return None;
             }
             let matched = if route.paths.is_empty() {
                 String::new()
             } else {
-                route.paths.iter().filter_map(|pattern| pattern.matched(path)).max_by_key(String::len)?
+                route
+                    .paths
+                    .iter()
+                    .filter_map(|pattern| pattern.matched(path))
+                    .max_by_key(String::len)?
             };
-            Some(Match { route: route.route.clone(), service: route.service.clone(), matched })
+            Some(Match {
+                route: route.route.clone(),
+                service: route.service.clone(),
+                matched,
+            })
         })
     }
 }
@@ -114,7 +149,13 @@ impl Pattern {
 }
 
 fn strings(value: &Value) -> Vec<String> {
-    value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+    value
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 fn host_fits(pattern: &str, host: &str) -> bool {

@@ -18,8 +18,15 @@ use crate::kong::node::Node;
 const DELAY_HOST: &str = "standin-delay";
 
 /// Headers that belong to one connection.
-const HOP_BY_HOP: [&str; 7] =
-    ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
+const HOP_BY_HOP: [&str; 7] = [
+    "connection",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
 
 /// Why there is no answer from the upstream.
 #[derive(Debug)]
@@ -35,7 +42,9 @@ pub struct UpstreamError {
 const INVALID: UpstreamError = UpstreamError {
     status: 502,
     message: "An invalid response was received from the upstream server",
-    logged: Some("upstream prematurely closed connection while reading response header from upstream"),
+    logged: Some(
+        "upstream prematurely closed connection while reading response header from upstream",
+    ),
 };
 const TIMED_OUT: UpstreamError = UpstreamError {
     status: 504,
@@ -49,8 +58,11 @@ const UNRESOLVED: UpstreamError = UpstreamError {
     message: "name resolution failed",
     logged: Some("DNS resolution failed: dns server error: 3 name error"),
 };
-const NO_SERVICE: UpstreamError =
-    UpstreamError { status: 503, message: "no Service found with those values", logged: None };
+const NO_SERVICE: UpstreamError = UpstreamError {
+    status: 503,
+    message: "no Service found with those values",
+    logged: None,
+};
 
 /// Two upgraded connections that are to be joined once the client has its answer.
 pub struct Tunnel {
@@ -62,7 +74,9 @@ impl Tunnel {
     /// Copies in both directions until one side closes.
     pub fn start(self, node: &Node) {
         node.tunnels.spawn_local(async move {
-            let Ok(client) = self.client.await else { return };
+            let Ok(client) = self.client.await else {
+                return;
+            };
             let mut client = hyper_util::rt::TokioIo::new(client);
             let mut upstream = self.upstream;
             // A tunnel ends when either side disconnects.
@@ -79,7 +93,10 @@ thread_local! {
 fn client() -> reqwest::Client {
     CLIENT.with(|cell| {
         let build = || {
-            kctl_net::http::direct().redirect(reqwest::redirect::Policy::none()).build().unwrap_or_default()
+            kctl_net::http::direct()
+                .redirect(reqwest::redirect::Policy::none())
+                .build()
+                .unwrap_or_default()
         };
         cell.get_or_init(build).clone()
     })
@@ -97,10 +114,17 @@ pub async fn send(
         return Err(NO_SERVICE);
     }
     let mut overrides = request.overrides();
-    let value = |name: &str, fallback: String| overrides.values.get(name).cloned().unwrap_or(fallback);
-    let host = value("host", service["host"].as_str().unwrap_or_default().to_owned());
+    let value =
+        |name: &str, fallback: String| overrides.values.get(name).cloned().unwrap_or(fallback);
+    let host = value(
+        "host",
+        service["host"].as_str().unwrap_or_default().to_owned(),
+    );
     let port = value("port", service["port"].as_u64().unwrap_or(80).to_string());
-    let query = value("query", incoming.parts.uri.query().unwrap_or_default().to_owned());
+    let query = value(
+        "query",
+        incoming.parts.uri.query().unwrap_or_default().to_owned(),
+    );
     if host == DELAY_HOST {
         return Ok((delayed(&query).await, None));
     }
@@ -113,14 +137,35 @@ pub async fn send(
     let method = value("method", incoming.parts.method.to_string());
     let method = Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET);
     let upgrade = incoming.parts.headers.get(header::UPGRADE).cloned();
-    let body = overrides.values.get("body").map_or(incoming.body.clone(), |body| Bytes::from(body.clone()));
-    let headers =
-        upstream_headers(&incoming, matched, request, &mut overrides, &host, &port, upgrade.as_ref());
+    let body = overrides
+        .values
+        .get("body")
+        .map_or(incoming.body.clone(), |body| Bytes::from(body.clone()));
+    let headers = upstream_headers(
+        &incoming,
+        matched,
+        request,
+        &mut overrides,
+        &host,
+        &port,
+        upgrade.as_ref(),
+    );
     let timeout = Duration::from_millis(service["connect_timeout"].as_u64().unwrap_or(60_000));
-    let sending = client().request(method, &url).headers(headers).body(body).send();
-    let answer =
-        tokio::time::timeout(timeout.max(read_timeout(service)), sending).await.map_err(|_| TIMED_OUT)?;
-    let answer = answer.map_err(|error| if is_unresolved(&error) { UNRESOLVED } else { INVALID })?;
+    let sending = client()
+        .request(method, &url)
+        .headers(headers)
+        .body(body)
+        .send();
+    let answer = tokio::time::timeout(timeout.max(read_timeout(service)), sending)
+        .await
+        .map_err(|_| TIMED_OUT)?;
+    let answer = answer.map_err(|error| {
+        if is_unresolved(&error) {
+            UNRESOLVED
+        } else {
+            INVALID
+        }
+    })?;
     let mut response = Response::new(Body::empty());
     *response.status_mut() = answer.status();
     for (name, value) in answer.headers() {
@@ -128,8 +173,12 @@ pub async fn send(
             response.headers_mut().append(name, value.clone());
         }
     }
-    response.headers_mut().insert("x-kong-upstream-latency", HeaderValue::from_static("1"));
-    response.headers_mut().insert("x-kong-proxy-latency", HeaderValue::from_static("1"));
+    response
+        .headers_mut()
+        .insert("x-kong-upstream-latency", HeaderValue::from_static("1"));
+    response
+        .headers_mut()
+        .insert("x-kong-proxy-latency", HeaderValue::from_static("1"));
     if let Ok(id) = HeaderValue::from_str(&request.id()) {
         response.headers_mut().insert("x-kong-request-id", id);
     }
@@ -140,7 +189,11 @@ pub async fn send(
             }
         }
         let upstream = answer.upgrade().await.map_err(|_| INVALID)?;
-        let client = incoming.parts.extensions.remove::<hyper::upgrade::OnUpgrade>().ok_or(INVALID)?;
+        let client = incoming
+            .parts
+            .extensions
+            .remove::<hyper::upgrade::OnUpgrade>()
+            .ok_or(INVALID)?;
         return Ok((response, Some(Tunnel { client, upstream })));
     }
     *response.body_mut() = Body::from_stream(answer.bytes_stream());
@@ -154,7 +207,8 @@ fn read_timeout(service: &serde_json::Value) -> Duration {
 fn is_unresolved(error: &reqwest::Error) -> bool {
     let mut source: Option<&dyn std::error::Error> = Some(error);
     while let Some(cause) = source {
-        if cause.to_string().contains("dns error") || cause.to_string().contains("failed to lookup") {
+        if cause.to_string().contains("dns error") || cause.to_string().contains("failed to lookup")
+        {
             return true;
         }
         source = cause.source();
@@ -166,10 +220,22 @@ fn is_unresolved(error: &reqwest::Error) -> bool {
 fn upstream_path(incoming: &Incoming, matched: &Matched) -> String {
     let path = incoming.parts.uri.path();
     let strip = matched.route["strip_path"] != false;
-    let rest = if strip { path.strip_prefix(matched.matched.as_str()).unwrap_or(path) } else { path };
+    let rest = if strip {
+        path.strip_prefix(matched.matched.as_str()).unwrap_or(path)
+    } else {
+        path
+    };
     let base = matched.service["path"].as_str().unwrap_or("/");
-    let joined = format!("{}/{}", base.trim_end_matches('/'), rest.trim_start_matches('/'));
-    if joined.starts_with('/') { joined } else { format!("/{joined}") }
+    let joined = format!(
+        "{}/{}",
+        base.trim_end_matches('/'),
+        rest.trim_start_matches('/')
+    );
+    if joined.starts_with('/') {
+        joined
+    } else {
+        format!("/{joined}")
+    }
 }
 
 fn upstream_headers(
@@ -191,7 +257,14 @@ fn upstream_headers(
         ("x-forwarded-for", incoming.peer.ip().to_string()),
         ("x-real-ip", incoming.peer.ip().to_string()),
         ("x-forwarded-proto", incoming.scheme.to_owned()),
-        ("x-forwarded-host", authority.as_ref().and_then(|a| a.to_str().ok()).unwrap_or_default().to_owned()),
+        (
+            "x-forwarded-host",
+            authority
+                .as_ref()
+                .and_then(|a| a.to_str().ok())
+                .unwrap_or_default()
+                .to_owned(),
+        ),
         ("x-forwarded-port", incoming.local.port().to_string()),
         ("x-forwarded-path", incoming.parts.uri.path().to_owned()),
         ("x-kong-request-id", request.id()),
@@ -201,8 +274,16 @@ fn upstream_headers(
             headers.insert(HeaderName::from_static(name), value);
         }
     }
-    let target = if port == "80" { host.to_owned() } else { format!("{host}:{port}") };
-    let authority = if matched.route["preserve_host"] == true { authority } else { None };
+    let target = if port == "80" {
+        host.to_owned()
+    } else {
+        format!("{host}:{port}")
+    };
+    let authority = if matched.route["preserve_host"] == true {
+        authority
+    } else {
+        None
+    };
     if let Some(authority) = authority.or_else(|| HeaderValue::from_str(&target).ok()) {
         headers.insert(header::HOST, authority);
     }
@@ -225,11 +306,17 @@ fn upstream_headers(
 }
 
 async fn delayed(query: &str) -> Response {
-    let delay = query.split('&').find_map(|pair| pair.strip_prefix("delay=")).unwrap_or("0");
+    let delay = query
+        .split('&')
+        .find_map(|pair| pair.strip_prefix("delay="))
+        .unwrap_or("0");
     let body = if delay == "forever" {
         let ticks = futures_util::stream::unfold((), |()| async {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            Some((Ok::<_, std::convert::Infallible>(Bytes::from_static(b".")), ()))
+            Some((
+                Ok::<_, std::convert::Infallible>(Bytes::from_static(b".")),
+                (),
+            ))
         });
         let first = futures_util::stream::once(async { Ok(Bytes::from_static(b".")) });
         Body::from_stream(first.chain(ticks))
@@ -239,8 +326,9 @@ async fn delayed(query: &str) -> Response {
         Body::from("slow done")
     };
     let mut response = Response::new(body);
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=UTF-8"));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=UTF-8"),
+    );
     response
 }

@@ -20,7 +20,9 @@ pub fn add(cells: &[AtomicU64], name: &str) {
         return;
     }
     for slot in cells.chunks_exact(SLOT) {
-        let free = slot[0].compare_exchange(FREE, TAKEN, Ordering::SeqCst, Ordering::SeqCst).is_ok();
+        let free = slot[0]
+            .compare_exchange(FREE, TAKEN, Ordering::SeqCst, Ordering::SeqCst)
+            .is_ok();
         if free {
             for (cell, bytes) in slot[3..].iter().zip(name.as_bytes().chunks(8)) {
                 let mut word = [0; 8];
@@ -52,7 +54,9 @@ fn name_of(slot: &[AtomicU64]) -> Option<String> {
     if slot[0].load(Ordering::SeqCst) != NAMED {
         return None;
     }
-    let words = slot[3..].iter().flat_map(|cell| cell.load(Ordering::SeqCst).to_le_bytes());
+    let words = slot[3..]
+        .iter()
+        .flat_map(|cell| cell.load(Ordering::SeqCst).to_le_bytes());
     let length = usize::try_from(slot[2].load(Ordering::SeqCst)).ok()?;
     String::from_utf8(words.take(length).collect()).ok()
 }

@@ -11,9 +11,14 @@ pub fn minimal(schema: &Schema, config: &Map<String, Value>) -> Map<String, Valu
 }
 
 fn record(record: &Record, config: &Map<String, Value>) -> Map<String, Value> {
-    let fields = record.fields.iter().filter_map(|(name, field)| Some((name, field, config.get(name)?)));
+    let fields = record
+        .fields
+        .iter()
+        .filter_map(|(name, field)| Some((name, field, config.get(name)?)));
     let special = fields.filter(|(_, field, value)| **value != default(field));
-    special.map(|(name, field, value)| (name.clone(), shortened(field, value))).collect()
+    special
+        .map(|(name, field, value)| (name.clone(), shortened(field, value)))
+        .collect()
 }
 
 fn shortened(field: &Field, value: &Value) -> Value {
@@ -22,9 +27,10 @@ fn shortened(field: &Field, value: &Value) -> Value {
         (Kind::Array(inner) | Kind::Set(inner), Value::Array(list)) => {
             list.iter().map(|value| shortened(inner, value)).collect()
         }
-        (Kind::Map(values), Value::Object(map)) => {
-            map.iter().map(|(key, value)| (key.clone(), shortened(values, value))).collect()
-        }
+        (Kind::Map(values), Value::Object(map)) => map
+            .iter()
+            .map(|(key, value)| (key.clone(), shortened(values, value)))
+            .collect(),
         _ => value.clone(),
     }
 }

@@ -7,12 +7,19 @@ use serde_json::{Map, Value};
 use crate::schema::{Alias, AliasTarget, Record};
 
 /// The fields of a record under their present names. A value under the new name wins over the one under the old name.
-pub(super) fn renamed<'a>(record: &Record, given: &'a Map<String, Value>) -> Cow<'a, Map<String, Value>> {
+pub(super) fn renamed<'a>(
+    record: &Record,
+    given: &'a Map<String, Value>,
+) -> Cow<'a, Map<String, Value>> {
     if record.aliases.is_empty() || !given.keys().any(|name| record.aliases.contains_key(name)) {
         return Cow::Borrowed(given);
     }
-    let kept = given.iter().filter(|(name, _)| !record.aliases.contains_key(*name));
-    let mut config: Map<String, Value> = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let kept = given
+        .iter()
+        .filter(|(name, _)| !record.aliases.contains_key(*name));
+    let mut config: Map<String, Value> = kept
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
     for (name, alias) in &record.aliases {
         if let Some(value) = given.get(name) {
             move_to_new_names(record, alias, value, &mut config);
@@ -21,8 +28,15 @@ pub(super) fn renamed<'a>(record: &Record, given: &'a Map<String, Value>) -> Cow
     Cow::Owned(config)
 }
 
-fn move_to_new_names(record: &Record, alias: &Alias, value: &Value, config: &mut Map<String, Value>) {
-    let AliasTarget::At(paths) = &alias.now else { return };
+fn move_to_new_names(
+    record: &Record,
+    alias: &Alias,
+    value: &Value,
+    config: &mut Map<String, Value>,
+) {
+    let AliasTarget::At(paths) = &alias.now else {
+        return;
+    };
     // Enterprise's `redis.timeout` stands for three fields and has no effect if it is null.
     if value.is_null() && paths.len() > 1 {
         return;
@@ -44,9 +58,12 @@ fn set_if_unset(config: &mut Map<String, Value>, path: &[String], value: Value) 
             }
         }
         [name, rest @ ..] => {
-            let inner = config.entry(name.clone()).or_insert_with(|| Value::Object(Map::new()));
+            let inner = config
+                .entry(name.clone())
+                .or_insert_with(|| Value::Object(Map::new()));
             // Kong returns `redis_host: null` beside `redis: null`; this must not create a record.
-            if !value.is_null() && (inner.is_null() || inner.as_array().is_some_and(Vec::is_empty)) {
+            if !value.is_null() && (inner.is_null() || inner.as_array().is_some_and(Vec::is_empty))
+            {
                 *inner = Value::Object(Map::new());
             }
             if let Some(inner) = inner.as_object_mut() {

@@ -24,7 +24,8 @@ fn same(plugin: &str, one: Value, other: Value) {
 
 #[test]
 fn defaults_are_filled_in() {
-    let redis = json!({"host": null, "port": 6379, "username": null, "password": null, "ssl": false});
+    let redis =
+        json!({"host": null, "port": 6379, "username": null, "password": null, "ssl": false});
     let filled = json!({"minute": 5, "limit_by": "consumer", "fault_tolerant": true, "error_code": 429, "sync_rate": -1,
         "redis": redis});
     assert_eq!(form("rate-limiting", json!({"minute": 5})), filled);
@@ -32,27 +33,44 @@ fn defaults_are_filled_in() {
 
 #[test]
 fn an_explicit_null_differs_from_the_default_unless_the_field_is_required() {
-    assert_eq!(form("rate-limiting", json!({"error_code": null})).get("error_code"), None);
+    assert_eq!(
+        form("rate-limiting", json!({"error_code": null})).get("error_code"),
+        None
+    );
     same("rate-limiting", json!({"sync_rate": null}), json!({}));
 }
 
 #[test]
 fn a_missing_record_has_its_own_default_and_a_given_one_has_not() {
     assert_eq!(form("shapes", json!({}))["queue"]["max_batch_size"], 200);
-    assert_eq!(form("shapes", json!({"queue": {"max_retry_time": 1}}))["queue"]["max_batch_size"], 1);
+    assert_eq!(
+        form("shapes", json!({"queue": {"max_retry_time": 1}}))["queue"]["max_batch_size"],
+        1
+    );
 }
 
 #[test]
 fn an_optional_record_is_filled_only_if_it_is_given() {
     assert_eq!(form("shapes", json!({})).get("account"), None);
-    assert_eq!(form("shapes", json!({"account": {}}))["account"], json!({"key_id": null, "key_set": "acme"}));
+    assert_eq!(
+        form("shapes", json!({"account": {}}))["account"],
+        json!({"key_id": null, "key_set": "acme"})
+    );
 }
 
 #[test]
 fn old_names_stand_for_the_new_ones() {
     let new = json!({"redis": {"host": "r", "port": 1}});
-    same("rate-limiting", json!({"redis_host": "r", "redis_port": 1}), new.clone());
-    same("rate-limiting", json!({"redis_host": "old", "redis": {"host": "r"}, "redis_port": 1}), new);
+    same(
+        "rate-limiting",
+        json!({"redis_host": "r", "redis_port": 1}),
+        new.clone(),
+    );
+    same(
+        "rate-limiting",
+        json!({"redis_host": "old", "redis": {"host": "r"}, "redis_port": 1}),
+        new,
+    );
     // Kong returns both names, also if they are null.
     same(
         "rate-limiting",
@@ -69,15 +87,30 @@ fn an_empty_string_is_null_unless_the_schema_allows_it() {
 
 #[test]
 fn sets_have_no_order_and_arrays_have() {
-    same("shapes", json!({"methods": ["b", "a", "b"]}), json!({"methods": ["a", "b"]}));
-    assert_ne!(form("shapes", json!({"paths": ["b", "a"]})), form("shapes", json!({"paths": ["a", "b"]})));
+    same(
+        "shapes",
+        json!({"methods": ["b", "a", "b"]}),
+        json!({"methods": ["a", "b"]}),
+    );
+    assert_ne!(
+        form("shapes", json!({"paths": ["b", "a"]})),
+        form("shapes", json!({"paths": ["a", "b"]}))
+    );
 }
 
 #[test]
 fn numbers_and_empty_collections_have_one_form() {
-    same("rate-limiting", json!({"minute": 5.0}), json!({"minute": 5}));
+    same(
+        "rate-limiting",
+        json!({"minute": 5.0}),
+        json!({"minute": 5}),
+    );
     // What Kong 3.9.1 returned for the first one.
-    same("rate-limiting", json!({"sync_rate": 446.3333333333333}), json!({"sync_rate": 446.33333333333}));
+    same(
+        "rate-limiting",
+        json!({"sync_rate": 446.3333333333333}),
+        json!({"sync_rate": 446.33333333333}),
+    );
     same(
         "rate-limiting",
         json!({"minute": 123_456_789_012_345_678_i64}),
@@ -92,9 +125,13 @@ fn numbers_and_empty_collections_have_one_form() {
 
 #[test]
 fn the_body_has_what_the_user_wrote_under_present_names() {
-    let wanted = object(json!({"minute": 5, "redis_host": "r", "header_name": "", "sync_rate": null}));
+    let wanted =
+        object(json!({"minute": 5, "redis_host": "r", "header_name": "", "sync_rate": null}));
     let body = writable(&schema("rate-limiting"), &wanted, None).unwrap();
-    assert_eq!(Value::Object(body), json!({"minute": 5, "header_name": null, "redis": {"host": "r"}}));
+    assert_eq!(
+        Value::Object(body),
+        json!({"minute": 5, "header_name": null, "redis": {"host": "r"}})
+    );
 }
 
 #[test]
@@ -103,7 +140,11 @@ fn a_generated_value_stays_if_the_user_gives_none() {
     for wanted in [json!({}), json!({"provision_key": null})] {
         let body = writable(&schema("oauth2"), &object(wanted.clone()), Some(&live)).unwrap();
         assert_eq!(Value::Object(body), json!({"provision_key": "generated"}));
-        assert!(writable(&schema("oauth2"), &object(wanted), None).unwrap().is_empty());
+        assert!(
+            writable(&schema("oauth2"), &object(wanted), None)
+                .unwrap()
+                .is_empty()
+        );
     }
     let own = object(json!({"provision_key": "own"}));
     assert_eq!(writable(&schema("oauth2"), &own, Some(&live)).unwrap(), own);
@@ -115,8 +156,14 @@ fn a_masked_value_is_the_one_that_kong_has() {
     let wanted = object(json!({"redis": {"host": "other", "password": "****"}}));
     let schema = schema("rate-limiting");
     let body = writable(&schema, &wanted, Some(&live)).unwrap();
-    assert_eq!(Value::Object(body), json!({"redis": {"host": "other", "password": "s3cret"}}));
-    assert_eq!(writable(&schema, &wanted, None), Err(vec!["config.redis.password".to_owned()]));
+    assert_eq!(
+        Value::Object(body),
+        json!({"redis": {"host": "other", "password": "s3cret"}})
+    );
+    assert_eq!(
+        writable(&schema, &wanted, None),
+        Err(vec!["config.redis.password".to_owned()])
+    );
 }
 
 #[test]
@@ -125,12 +172,19 @@ fn masked_values_in_a_list_follow_their_elements() {
     let live = object(json!({"targets": [target("a", "1"), target("b", "2")]}));
     let body = |targets: Value| {
         let wanted = object(json!({"targets": targets}));
-        writable(&schema("shapes"), &wanted, Some(&live)).map(|mut body| body.remove("targets").unwrap())
+        writable(&schema("shapes"), &wanted, Some(&live))
+            .map(|mut body| body.remove("targets").unwrap())
     };
     let swapped = json!([{"name": "b", "key": "****"}, {"name": "a", "key": "****"}]);
-    assert_eq!(body(swapped).unwrap(), json!([{"name": "b", "key": "2"}, {"name": "a", "key": "1"}]));
+    assert_eq!(
+        body(swapped).unwrap(),
+        json!([{"name": "b", "key": "2"}, {"name": "a", "key": "1"}])
+    );
     let edited = json!([target("a", "****"), {"name": "c", "key": "****"}]);
-    assert_eq!(body(edited).unwrap(), json!([target("a", "1"), {"name": "c", "key": "2"}]));
+    assert_eq!(
+        body(edited).unwrap(),
+        json!([target("a", "1"), {"name": "c", "key": "2"}])
+    );
     let shorter = json!([{"name": "b", "key": "****"}]);
     assert_eq!(body(shorter).unwrap(), json!([{"name": "b", "key": "2"}]));
     // Moved and edited at once: neither secret is certain.
@@ -141,7 +195,8 @@ fn masked_values_in_a_list_follow_their_elements() {
 /// Kong 3.9.1's answers, shortened to a few fields.
 #[test]
 fn what_kong_returned_equals_what_was_written() {
-    let recorded: Value = serde_json::from_str(include_str!("../../testdata/recorded.json")).unwrap();
+    let recorded: Value =
+        serde_json::from_str(include_str!("../../testdata/recorded.json")).unwrap();
     for plugin in recorded.as_array().unwrap() {
         let schema = Schema::parse(&json!({"fields": [{"config": plugin["config"]}]})).unwrap();
         for case in plugin["cases"].as_array().unwrap() {

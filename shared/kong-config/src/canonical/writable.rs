@@ -15,9 +15,15 @@ pub fn writable(
     wanted: &Map<String, Value>,
     live: Option<&Map<String, Value>>,
 ) -> Result<Map<String, Value>, Vec<String>> {
-    let mut writer = Writer { missing: Vec::new() };
+    let mut writer = Writer {
+        missing: Vec::new(),
+    };
     let config = writer.record(&schema.config, wanted, live, "config");
-    if writer.missing.is_empty() { Ok(config) } else { Err(writer.missing) }
+    if writer.missing.is_empty() {
+        Ok(config)
+    } else {
+        Err(writer.missing)
+    }
 }
 
 struct Writer {
@@ -32,13 +38,20 @@ impl Writer {
         live: Option<&Map<String, Value>>,
         path: &str,
     ) -> Map<String, Value> {
-        let live = |name: &str| live.and_then(|live| live.get(name)).filter(|value| !value.is_null());
+        let live = |name: &str| {
+            live.and_then(|live| live.get(name))
+                .filter(|value| !value.is_null())
+        };
         let mut config = Map::new();
         for (name, value) in renamed(record, wanted).iter() {
             let field = record.fields.get(name);
             let value = match field {
                 // Kong rejects null in a required field, and stores it in a generated one.
-                Some(field) if is_unset(field, value) && (field.required || field.is_generated()) => continue,
+                Some(field)
+                    if is_unset(field, value) && (field.required || field.is_generated()) =>
+                {
+                    continue;
+                }
                 Some(field) if is_unset(field, value) => Value::Null,
                 _ => self.value(field, value, live(name), &format!("{path}.{name}")),
             };
@@ -59,7 +72,12 @@ impl Writer {
         match &field.kind {
             _ if field.is_generated() => live.cloned(),
             Kind::Record(inner) if field.required => {
-                let default = field.default.as_ref().and_then(Value::as_object).cloned().unwrap_or_default();
+                let default = field
+                    .default
+                    .as_ref()
+                    .and_then(Value::as_object)
+                    .cloned()
+                    .unwrap_or_default();
                 let config = self.record(inner, &default, live?.as_object(), path);
                 (config != default).then_some(Value::Object(config))
             }
@@ -67,7 +85,13 @@ impl Writer {
         }
     }
 
-    fn value(&mut self, field: Option<&Field>, value: &Value, live: Option<&Value>, path: &str) -> Value {
+    fn value(
+        &mut self,
+        field: Option<&Field>,
+        value: &Value,
+        live: Option<&Value>,
+        path: &str,
+    ) -> Value {
         if is_masked(value) {
             let Some(live) = live.filter(|live| !is_masked(live)) else {
                 self.missing.push(path.to_owned());
@@ -81,20 +105,35 @@ impl Writer {
                 Value::Object(self.record(inner, wanted, live.and_then(Value::as_object), path))
             }
             (kind, Value::Object(wanted)) => {
-                let values = if let Some(Kind::Map(values)) = kind { Some(&**values) } else { None };
+                let values = if let Some(Kind::Map(values)) = kind {
+                    Some(&**values)
+                } else {
+                    None
+                };
                 let live = live.and_then(Value::as_object);
                 let pairs = wanted.iter().map(|(key, value)| {
                     let live = live.and_then(|live| live.get(key));
-                    (key.clone(), self.value(values, value, live, &format!("{path}.{key}")))
+                    (
+                        key.clone(),
+                        self.value(values, value, live, &format!("{path}.{key}")),
+                    )
                 });
                 pairs.collect()
             }
             (kind, Value::Array(wanted)) => {
                 let any = Field::default();
-                let element =
-                    if let Some(Kind::Array(element) | Kind::Set(element)) = kind { element } else { &any };
-                let live = live.and_then(Value::as_array).filter(|_| needs_live(element, value));
-                let live = live.map_or_else(|| vec![None; wanted.len()], |live| align(element, wanted, live));
+                let element = if let Some(Kind::Array(element) | Kind::Set(element)) = kind {
+                    element
+                } else {
+                    &any
+                };
+                let live = live
+                    .and_then(Value::as_array)
+                    .filter(|_| needs_live(element, value));
+                let live = live.map_or_else(
+                    || vec![None; wanted.len()],
+                    |live| align(element, wanted, live),
+                );
                 let pairs = wanted.iter().zip(live).enumerate();
                 pairs
                     .map(|(index, (value, live))| {
@@ -115,9 +154,10 @@ fn needs_live(element: &Field, list: &Value) -> bool {
 fn holds_generated(field: &Field) -> bool {
     match &field.kind {
         Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => holds_generated(inner),
-        Kind::Record(record) => {
-            record.fields.values().any(|field| field.is_generated() || holds_generated(field))
-        }
+        Kind::Record(record) => record
+            .fields
+            .values()
+            .any(|field| field.is_generated() || holds_generated(field)),
         _ => false,
     }
 }

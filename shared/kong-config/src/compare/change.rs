@@ -25,8 +25,16 @@ pub(super) struct ChangeBuilder<'a, 'b> {
 
 impl<'a, 'b> ChangeBuilder<'a, 'b> {
     pub fn new(input: &'b Input<'a>, objects: &'b Index<'a>) -> Self {
-        let secrets = input.schemas.iter().map(|(name, schema)| (name.as_str(), Secrets::new(Some(schema))));
-        Self { input, objects, secrets: secrets.collect(), unknown: Secrets::all() }
+        let secrets = input
+            .schemas
+            .iter()
+            .map(|(name, schema)| (name.as_str(), Secrets::new(Some(schema))));
+        Self {
+            input,
+            objects,
+            secrets: secrets.collect(),
+            unknown: Secrets::all(),
+        }
     }
 
     /// The change that gives an entry its entity. `None`: Kong has it as described.
@@ -34,14 +42,17 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         let claim = &found.claim;
         let entry = claim.entry;
         let live = found.live.map(|row| row.fields.unpack());
-        let live_config = live.as_ref().and_then(|fields| fields.get("config")?.as_object());
-        let config = writable(claim.schema, &entry.config.unpack(), live_config).map_err(|paths| {
-            let problem = |field: String| {
-                let message = format!("`{field}` is masked, but Kong has no value to keep");
-                EntryProblem::new(Code::CONFIG_MASKED_VALUE, claim.index, &field, message)
-            };
-            paths.into_iter().map(problem).collect::<Vec<_>>()
-        })?;
+        let live_config = live
+            .as_ref()
+            .and_then(|fields| fields.get("config")?.as_object());
+        let config =
+            writable(claim.schema, &entry.config.unpack(), live_config).map_err(|paths| {
+                let problem = |field: String| {
+                    let message = format!("`{field}` is masked, but Kong has no value to keep");
+                    EntryProblem::new(Code::CONFIG_MASKED_VALUE, claim.index, &field, message)
+                };
+                paths.into_iter().map(problem).collect::<Vec<_>>()
+            })?;
 
         let body = body(claim, &found.id, config, live.as_ref());
         let schema = Some(claim.schema);
@@ -51,13 +62,19 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             _ => blank(schema),
         };
         let fields = diff(&old, &new, self.secrets(&entry.name));
-        let action = if found.keeps_id() { Action::Update } else { Action::Create };
+        let action = if found.keeps_id() {
+            Action::Update
+        } else {
+            Action::Create
+        };
         if action == Action::Update && fields.is_empty() {
             return Ok(None);
         }
 
-        let old_instance_name =
-            found.live.filter(|_| found.keeps_id()).and_then(|live| live.instance_name.clone());
+        let old_instance_name = found
+            .live
+            .filter(|_| found.keeps_id())
+            .and_then(|live| live.instance_name.clone());
         Ok(Some(Change {
             action,
             entry: Some(claim.index),
@@ -83,7 +100,11 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             scope: live.scope.clone(),
             instance_name: live.instance_name.clone(),
             old_instance_name: live.instance_name.clone(),
-            fields: diff(&form(&live.fields.unpack(), schema), &blank(schema), self.secrets(&live.plugin)),
+            fields: diff(
+                &form(&live.fields.unpack(), schema),
+                &blank(schema),
+                self.secrets(&live.plugin),
+            ),
             body: None,
         }
     }

@@ -37,7 +37,13 @@ pub(super) fn diff(old: &Value, new: &Value, secrets: &Secrets) -> Vec<FieldChan
     found
 }
 
-fn below(path: &mut Vec<String>, old: &Value, new: &Value, secrets: &Secrets, found: &mut Vec<FieldChange>) {
+fn below(
+    path: &mut Vec<String>,
+    old: &Value,
+    new: &Value,
+    secrets: &Secrets,
+    found: &mut Vec<FieldChange>,
+) {
     if old == new {
         return;
     }

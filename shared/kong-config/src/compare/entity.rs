@@ -59,12 +59,24 @@ pub(super) fn body(
     if let Some(protocols) = &entry.protocols {
         set("protocols", json!(protocols));
     }
-    set("tags", json!(entry.tags.iter().map(String::as_str).chain([TAG]).collect::<BTreeSet<_>>()));
+    set(
+        "tags",
+        json!(
+            entry
+                .tags
+                .iter()
+                .map(String::as_str)
+                .chain([TAG])
+                .collect::<BTreeSet<_>>()
+        ),
+    );
     if let Some(ordering) = &entry.ordering {
         set("ordering", ordering.clone());
     }
     let kept = live.into_iter().flatten();
-    for (name, value) in kept.filter(|(name, value)| !KNOWN.contains(&name.as_str()) && !value.is_null()) {
+    for (name, value) in
+        kept.filter(|(name, value)| !KNOWN.contains(&name.as_str()) && !value.is_null())
+    {
         set(name, value.clone());
     }
     body
@@ -99,13 +111,28 @@ pub(super) fn blank(schema: Option<&Schema>) -> Value {
 }
 
 fn names<'a>(entity: &'a Map<String, Value>, field: &str) -> Option<BTreeSet<&'a str>> {
-    Some(entity.get(field)?.as_array()?.iter().filter_map(Value::as_str).collect())
+    Some(
+        entity
+            .get(field)?
+            .as_array()?
+            .iter()
+            .filter_map(Value::as_str)
+            .collect(),
+    )
 }
 
 /// Kong Enterprise returns `{"before": {"access": […]}, "after": null}` for an ordering that only says `before`.
 fn without_nulls(value: Value) -> Value {
-    let Value::Object(map) = value else { return value };
-    let fields = map.into_iter().map(|(name, value)| (name, without_nulls(value)));
+    let Value::Object(map) = value else {
+        return value;
+    };
+    let fields = map
+        .into_iter()
+        .map(|(name, value)| (name, without_nulls(value)));
     let map: Map<String, Value> = fields.filter(|(_, value)| !value.is_null()).collect();
-    if map.is_empty() { Value::Null } else { Value::Object(map) }
+    if map.is_empty() {
+        Value::Null
+    } else {
+        Value::Object(map)
+    }
 }

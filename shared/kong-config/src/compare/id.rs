@@ -17,8 +17,12 @@ pub fn named(kind: &str, name: &str) -> String {
 pub fn derived(plugin: &str, scope: &Scope, is_taken: impl Fn(&str) -> bool) -> String {
     let plugins = Uuid::new_v5(&ENTITIES, b"plugins");
     let id = |part: &Option<String>| part.clone().unwrap_or_default();
-    let mut key =
-        format!("plugins:*:{plugin}:{}:{}:{}", id(&scope.route), id(&scope.service), id(&scope.consumer));
+    let mut key = format!(
+        "plugins:*:{plugin}:{}:{}:{}",
+        id(&scope.route),
+        id(&scope.service),
+        id(&scope.consumer)
+    );
     // Kong without Enterprise has no consumer groups, so there is no such part in its formula.
     if let Some(group) = &scope.consumer_group {
         key = format!("{key}:{group}");
@@ -39,12 +43,25 @@ mod tests {
     fn ids_are_those_that_kong_derives() {
         // Recorded from Kong 3.9.1 without a database.
         let id = |plugin, scope: &Scope| derived(plugin, scope, |_| false);
-        assert_eq!(id("golden", &Scope::default()), "e136bfa9-c840-5046-ad80-229bc7035e19");
+        assert_eq!(
+            id("golden", &Scope::default()),
+            "e136bfa9-c840-5046-ad80-229bc7035e19"
+        );
         let object = |number: u8| Some(format!("10000000-0000-4000-8000-00000000000{number}"));
-        let mut scope = Scope { service: object(1), route: object(2), ..Scope::default() };
-        assert_eq!(id("rate-limiting", &scope), "01035693-2aed-5fcd-a86d-374cc8e41864");
+        let mut scope = Scope {
+            service: object(1),
+            route: object(2),
+            ..Scope::default()
+        };
+        assert_eq!(
+            id("rate-limiting", &scope),
+            "01035693-2aed-5fcd-a86d-374cc8e41864"
+        );
         scope.consumer = object(3);
-        assert_eq!(id("rate-limiting", &scope), "d31f64f8-22d1-5c90-ab11-b281db6d2874");
+        assert_eq!(
+            id("rate-limiting", &scope),
+            "d31f64f8-22d1-5c90-ab11-b281db6d2874"
+        );
     }
 
     #[test]
@@ -52,6 +69,9 @@ mod tests {
         let first = derived("golden", &Scope::default(), |_| false);
         let second = derived("golden", &Scope::default(), |id| id == first);
         assert_ne!(first, second);
-        assert_eq!(second, derived("golden", &Scope::default(), |id| id == first));
+        assert_eq!(
+            second,
+            derived("golden", &Scope::default(), |id| id == first)
+        );
     }
 }

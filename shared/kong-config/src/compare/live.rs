@@ -22,7 +22,9 @@ pub struct Row {
 impl Row {
     /// `None` without an id or a name: such a row is no entity.
     pub fn new(row: Value) -> Option<Self> {
-        let Value::Object(fields) = row else { return None };
+        let Value::Object(fields) = row else {
+            return None;
+        };
         let text = |name: &str| fields.get(name).and_then(Value::as_str).map(str::to_owned);
         Some(Self {
             id: text("id")?,
@@ -45,7 +47,10 @@ pub(super) struct Entities<'a> {
 impl<'a> Entities<'a> {
     pub fn new(all: &'a [Row]) -> Self {
         let ids = all.iter().map(|row| (row.id.as_str(), row)).collect();
-        let scopes = all.iter().map(|row| ((row.plugin.as_str(), &row.scope), row)).collect();
+        let scopes = all
+            .iter()
+            .map(|row| ((row.plugin.as_str(), &row.scope), row))
+            .collect();
         Self { all, ids, scopes }
     }
 
@@ -63,6 +68,10 @@ impl<'a> Entities<'a> {
 pub fn scope(row: &Map<String, Value>) -> Scope {
     Scope::from_fn(|part| {
         let reference = row.get(part.as_str())?;
-        reference.get("id").unwrap_or(reference).as_str().map(str::to_owned)
+        reference
+            .get("id")
+            .unwrap_or(reference)
+            .as_str()
+            .map(str::to_owned)
     })
 }

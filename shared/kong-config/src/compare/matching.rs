@@ -46,7 +46,10 @@ pub(super) fn claims<'a>(
 ) -> ResolvedEntries<'a> {
     let mut wanted = input.wanted.clone();
     wanted.sort_by_key(|(index, _)| *index);
-    let mut claims = ResolvedEntries { all: Vec::new(), uncertain: HashSet::new() };
+    let mut claims = ResolvedEntries {
+        all: Vec::new(),
+        uncertain: HashSet::new(),
+    };
     let mut scopes: HashMap<(&str, Scope), usize> = HashMap::new();
     let mut ids: HashMap<String, usize> = HashMap::new();
 
@@ -60,9 +63,14 @@ pub(super) fn claims<'a>(
             }
         };
 
-        let first = *scopes.entry((&entry.name, claim.scope.clone())).or_insert(index);
+        let first = *scopes
+            .entry((&entry.name, claim.scope.clone()))
+            .or_insert(index);
         if first != index {
-            let message = format!("another entry configures `{}` for the same scope", entry.name);
+            let message = format!(
+                "another entry configures `{}` for the same scope",
+                entry.name
+            );
             problems.push(twice(Code::CONFIG_SCOPE_TWICE, index, first, "", message));
             continue;
         }
@@ -95,15 +103,23 @@ pub(super) fn assign<'a>(
     problems: &mut Vec<EntryProblem>,
 ) -> Matches<'a> {
     let is_owned = |live: &Row| input.owned.contains(live.id.as_str());
-    let asked: HashSet<String> = claims.all.iter().filter_map(|claim| claim.id.clone()).collect();
-    let mut matches = Matches { all: Vec::new(), gone: HashSet::new() };
+    let asked: HashSet<String> = claims
+        .all
+        .iter()
+        .filter_map(|claim| claim.id.clone())
+        .collect();
+    let mut matches = Matches {
+        all: Vec::new(),
+        gone: HashSet::new(),
+    };
     let mut described: HashSet<&str> = HashSet::new();
 
     for claim in claims.all {
         let found = live.by_scope(&claim.entry.name, &claim.scope);
         described.extend(found.map(|found| found.id.as_str()));
-        let mut problem =
-            |code, field, message| problems.push(EntryProblem::new(code, claim.index, field, message));
+        let mut problem = |code, field, message| {
+            problems.push(EntryProblem::new(code, claim.index, field, message))
+        };
         if let Some(found) = found.filter(|found| !is_owned(found) && !input.adopt) {
             let message = format!(
                 "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
@@ -122,17 +138,29 @@ pub(super) fn assign<'a>(
         };
 
         // The present holder of the id has another scope: it goes, and gets a new id if an entry describes it.
-        let holder = live.by_id(&id).filter(|holder| found.is_none_or(|found| found.id != holder.id));
+        let holder = live
+            .by_id(&id)
+            .filter(|holder| found.is_none_or(|found| found.id != holder.id));
         if let Some(holder) = holder.filter(|holder| !is_owned(holder)) {
-            let message =
-                format!("a configuration of `{}` that kctl does not manage has this id", holder.plugin);
+            let message = format!(
+                "a configuration of `{}` that kctl does not manage has this id",
+                holder.plugin
+            );
             problem(Code::CONFIG_ID_TAKEN, "id", message);
             continue;
         }
 
         matches.gone.extend(holder.map(|holder| holder.id.as_str()));
-        matches.gone.extend(found.map(|found| found.id.as_str()).filter(|found| **found != id));
-        matches.all.push(Match { claim, live: found, id });
+        matches.gone.extend(
+            found
+                .map(|found| found.id.as_str())
+                .filter(|found| **found != id),
+        );
+        matches.all.push(Match {
+            claim,
+            live: found,
+            id,
+        });
     }
 
     // Keep the configurations of a plugin with an unresolved entry: that entry may describe one of them.
@@ -153,10 +181,14 @@ pub(super) fn check_names<'a>(
     mut matches: Matches<'a>,
     problems: &mut Vec<EntryProblem>,
 ) -> Matches<'a> {
-    let described: HashSet<&str> =
-        matches.all.iter().filter_map(|found| Some(found.live?.id.as_str())).collect();
-    let stays =
-        |live: &&Row| !matches.gone.contains(live.id.as_str()) && !described.contains(live.id.as_str());
+    let described: HashSet<&str> = matches
+        .all
+        .iter()
+        .filter_map(|found| Some(found.live?.id.as_str()))
+        .collect();
+    let stays = |live: &&Row| {
+        !matches.gone.contains(live.id.as_str()) && !described.contains(live.id.as_str())
+    };
     let kept: HashMap<&str, &str> = live
         .all
         .iter()
@@ -166,10 +198,13 @@ pub(super) fn check_names<'a>(
     let mut wanted: HashMap<&str, usize> = HashMap::new();
     matches.all.retain(|found| {
         let index = found.claim.index;
-        let Some(name) = &found.claim.entry.instance_name else { return true };
+        let Some(name) = &found.claim.entry.instance_name else {
+            return true;
+        };
         let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
         if let Some(id) = kept.get(name.as_str()) {
-            let message = format!("another configuration in Kong has the instance name `{name}` ({id})");
+            let message =
+                format!("another configuration in Kong has the instance name `{name}` ({id})");
             problems.push(EntryProblem::new(code, index, "instance_name", message));
             return false;
         }
@@ -184,5 +219,8 @@ pub(super) fn check_names<'a>(
 }
 
 fn twice(code: Code, entry: usize, other: usize, field: &str, message: String) -> EntryProblem {
-    EntryProblem { other: Some(other), ..EntryProblem::new(code, entry, field, message) }
+    EntryProblem {
+        other: Some(other),
+        ..EntryProblem::new(code, entry, field, message)
+    }
 }

@@ -30,7 +30,8 @@ struct ProblemCollector {
 
 impl ProblemCollector {
     fn add(&mut self, code: Code, field: &str, message: String) {
-        self.problems.push(EntryProblem::new(code, self.entry, field, message));
+        self.problems
+            .push(EntryProblem::new(code, self.entry, field, message));
     }
 }
 
@@ -40,18 +41,32 @@ pub(super) fn resolve<'a>(
     index: usize,
     entry: &'a Entry,
 ) -> Result<ResolvedEntry<'a>, Vec<EntryProblem>> {
-    let mut report = ProblemCollector { entry: index, problems: Vec::new() };
+    let mut report = ProblemCollector {
+        entry: index,
+        problems: Vec::new(),
+    };
     let scope = scope(entry, objects, &mut report);
     let id = id(entry, &mut report);
     instance_name(entry, &mut report);
     tags(entry, &mut report);
     let Some(schema) = input.schemas.get(&entry.name) else {
-        let message = format!("Kong has no plugin `{}`: it is not enabled on the node", entry.name);
+        let message = format!(
+            "Kong has no plugin `{}`: it is not enabled on the node",
+            entry.name
+        );
         report.add(Code::CONFIG_PLUGIN_NOT_ENABLED, "", message);
         return Err(report.problems);
     };
-    for (part, _) in entry.scope.parts().filter(|(part, _)| schema.forbidden.contains(part)) {
-        let message = format!("the plugin `{}` cannot be limited to a {}", entry.name, part.readable());
+    for (part, _) in entry
+        .scope
+        .parts()
+        .filter(|(part, _)| schema.forbidden.contains(part))
+    {
+        let message = format!(
+            "the plugin `{}` cannot be limited to a {}",
+            entry.name,
+            part.readable()
+        );
         report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
     }
     if report.problems.is_empty() {
@@ -61,7 +76,13 @@ pub(super) fn resolve<'a>(
         report.add(finding.code, &finding.path, finding.message);
     }
     if report.problems.is_empty() {
-        Ok(ResolvedEntry { index, entry, schema, scope, id })
+        Ok(ResolvedEntry {
+            index,
+            entry,
+            schema,
+            scope,
+            id,
+        })
     } else {
         Err(report.problems)
     }
@@ -78,7 +99,10 @@ fn scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) -> Scope
             }
             Err(ResolveError::Ambiguous(ids)) => {
                 let ids = ids.join(", ");
-                let message = format!("`{text}` means several {}s ({ids}); use an id", part.readable());
+                let message = format!(
+                    "`{text}` means several {}s ({ids}); use an id",
+                    part.readable()
+                );
                 report.add(Code::CONFIG_REFERENCE_AMBIGUOUS, part.as_str(), message);
             }
         }
@@ -89,9 +113,15 @@ fn scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) -> Scope
 fn id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {
     let text = entry.id.as_ref()?;
     match Uuid::try_parse(text) {
-        Ok(id) if text.len() == id.hyphenated().to_string().len() => Some(id.hyphenated().to_string()),
+        Ok(id) if text.len() == id.hyphenated().to_string().len() => {
+            Some(id.hyphenated().to_string())
+        }
         _ => {
-            report.add(Code::CONFIG_ID_INVALID, "id", format!("`{text}` is not a UUID"));
+            report.add(
+                Code::CONFIG_ID_INVALID,
+                "id",
+                format!("`{text}` is not a UUID"),
+            );
             None
         }
     }
@@ -99,10 +129,13 @@ fn id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {
 
 fn instance_name(entry: &Entry, report: &mut ProblemCollector) {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || ".-_~".contains(c) || !c.is_ascii();
-    let Some(name) = &entry.instance_name else { return };
+    let Some(name) = &entry.instance_name else {
+        return;
+    };
     if name.is_empty() || !name.chars().all(is_valid) {
-        let message =
-            format!("the instance name `{name}` may only have letters, digits and the characters . - _ ~");
+        let message = format!(
+            "the instance name `{name}` may only have letters, digits and the characters . - _ ~"
+        );
         report.add(Code::CONFIG_INSTANCE_NAME_INVALID, "instance_name", message);
     }
 }
@@ -110,8 +143,13 @@ fn instance_name(entry: &Entry, report: &mut ProblemCollector) {
 fn tags(entry: &Entry, report: &mut ProblemCollector) {
     // Printable characters except `,` and `/`, which separate tags in Kong's queries.
     let is_valid = |c: char| (' '..='~').contains(&c) && !matches!(c, ',' | '/') || !c.is_ascii();
-    for tag in entry.tags.iter().filter(|tag| tag.is_empty() || !tag.chars().all(is_valid)) {
-        let message = format!("the tag `{tag}` must not be empty or contain `,`, `/` or control characters");
+    for tag in entry
+        .tags
+        .iter()
+        .filter(|tag| tag.is_empty() || !tag.chars().all(is_valid))
+    {
+        let message =
+            format!("the tag `{tag}` must not be empty or contain `,`, `/` or control characters");
         report.add(Code::CONFIG_TAG_INVALID, "tags", message);
     }
 }
@@ -120,9 +158,21 @@ fn tags(entry: &Entry, report: &mut ProblemCollector) {
 /// not check this, and a write only if the entity names protocols.
 fn protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut ProblemCollector) {
     let Some(own) = &entry.protocols else { return };
-    let Some(reachable) = objects.protocols(scope).filter(|reachable| !reachable.is_empty()) else { return };
-    if own.iter().all(|protocol| !reachable.contains(protocol.as_str())) {
-        let part = if scope.route.is_some() { "the route has" } else { "the routes of the service have" };
+    let Some(reachable) = objects
+        .protocols(scope)
+        .filter(|reachable| !reachable.is_empty())
+    else {
+        return;
+    };
+    if own
+        .iter()
+        .all(|protocol| !reachable.contains(protocol.as_str()))
+    {
+        let part = if scope.route.is_some() {
+            "the route has"
+        } else {
+            "the routes of the service have"
+        };
         let reachable = reachable.into_iter().collect::<Vec<_>>().join(", ");
         let message = format!("none of the protocols fits: {part} only {reachable}");
         report.add(Code::CONFIG_PROTOCOLS_MISMATCH, "protocols", message);

@@ -26,12 +26,18 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub fn new() -> Self {
-        Self { values: MAX_VALUES, copies: MAX_COPIES }
+        Self {
+            values: MAX_VALUES,
+            copies: MAX_COPIES,
+        }
     }
 
     pub fn read_one(&mut self) -> Result<(), FatalError> {
         if self.values == 0 {
-            return stop("the files have more than 5 million values", "read only the files with plugins");
+            return stop(
+                "the files have more than 5 million values",
+                "read only the files with plugins",
+            );
         }
         self.values -= 1;
         Ok(())

@@ -11,12 +11,20 @@ use super::scalar::{Meaning, meaning};
 
 /// Adds the values of a shared configuration that the plugin's own one lacks, at every depth. Lists are not joined.
 pub(super) fn add_shared(own: &mut Vec<(Key, Node)>, shared: &[(Key, Node)]) {
-    let known: BTreeMap<String, usize> =
-        own.iter().enumerate().map(|(index, (key, _))| (key.text.clone(), index)).collect();
+    let known: BTreeMap<String, usize> = own
+        .iter()
+        .enumerate()
+        .map(|(index, (key, _))| (key.text.clone(), index))
+        .collect();
     for (key, value) in shared {
-        match (known.get(&key.text).map(|index| &mut own[*index].1.kind), &value.kind) {
+        match (
+            known.get(&key.text).map(|index| &mut own[*index].1.kind),
+            &value.kind,
+        ) {
             (Some(Kind::Map(own)), Kind::Map(shared)) => add_shared(own, shared),
-            (Some(own), Kind::Map(_)) if *own == Kind::List(Vec::new()) => own.clone_from(&value.kind),
+            (Some(own), Kind::Map(_)) if *own == Kind::List(Vec::new()) => {
+                own.clone_from(&value.kind)
+            }
             (Some(_), _) => {}
             (None, _) => own.push((key.clone(), value.clone())),
         }
@@ -39,14 +47,26 @@ impl Converter<'_, '_> {
             Kind::Plain(text) => match meaning(text) {
                 Meaning::Plain(value) => (value, Vec::new()),
                 Meaning::Ambiguous(reason) => {
-                    self.report(node, reason, "put the value in quotes, or write true or false");
+                    self.report(
+                        node,
+                        reason,
+                        "put the value in quotes, or write true or false",
+                    );
                     (Value::Null, Vec::new())
                 }
             },
             Kind::List(elements) => {
                 let elements = elements.iter().enumerate().map(|(index, element)| {
-                    let (value, below) = self.inside(&format!("[{index}]"), |inside| inside.value(element));
-                    (value, LineTree { key: None, at: element.at, below })
+                    let (value, below) =
+                        self.inside(&format!("[{index}]"), |inside| inside.value(element));
+                    (
+                        value,
+                        LineTree {
+                            key: None,
+                            at: element.at,
+                            below,
+                        },
+                    )
                 });
                 let (values, lines) = elements.unzip();
                 (Value::Array(values), lines)
@@ -70,7 +90,14 @@ impl Converter<'_, '_> {
                 }
                 inside.value(node)
             });
-            ((key.text.clone(), value), LineTree { key: Some(key.text.clone()), at: node.at, below })
+            (
+                (key.text.clone(), value),
+                LineTree {
+                    key: Some(key.text.clone()),
+                    at: node.at,
+                    below,
+                },
+            )
         });
         entries.unzip()
     }
@@ -84,7 +111,8 @@ impl Converter<'_, '_> {
     }
 
     fn report(&mut self, node: &Node, reason: &str, hint: &str) {
-        self.problems.add(FIELD_INVALID, node.at, &self.path, reason, hint);
+        self.problems
+            .add(FIELD_INVALID, node.at, &self.path, reason, hint);
     }
 }
 

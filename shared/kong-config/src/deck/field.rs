@@ -23,7 +23,9 @@ pub(super) fn text(node: &Node, path: &str, problems: &mut DeckProblems) -> Opti
 /// A list of text; empty for `null`.
 pub(super) fn texts(node: &Node, path: &str, problems: &mut DeckProblems) -> BTreeSet<String> {
     let elements = list(node, path, problems).iter().enumerate();
-    elements.filter_map(|(index, element)| text(element, &format!("{path}[{index}]"), problems)).collect()
+    elements
+        .filter_map(|(index, element)| text(element, &format!("{path}[{index}]"), problems))
+        .collect()
 }
 
 /// The elements of a list; none for `null` and after a problem.
@@ -35,7 +37,11 @@ pub(super) fn list<'a>(node: &'a Node, path: &str, problems: &mut DeckProblems) 
 }
 
 /// The entries of a map; none for `null` and after a problem.
-pub(super) fn map<'a>(node: &'a Node, path: &str, problems: &mut DeckProblems) -> &'a [(Key, Node)] {
+pub(super) fn map<'a>(
+    node: &'a Node,
+    path: &str,
+    problems: &mut DeckProblems,
+) -> &'a [(Key, Node)] {
     if !node.is_map() && !node.is_null() {
         expected("a map", node, path, problems);
     }
@@ -49,5 +55,11 @@ pub(super) fn expected(what: &str, node: &Node, path: &str, problems: &mut DeckP
         ("true or false", Kind::Text(_)) => "remove the quotes",
         _ => "correct the value, or the indentation below it",
     };
-    problems.add(FIELD_TYPE, node.at, path, format!("expected {what}, found {}", node.description()), hint);
+    problems.add(
+        FIELD_TYPE,
+        node.at,
+        path,
+        format!("expected {what}, found {}", node.description()),
+        hint,
+    );
 }

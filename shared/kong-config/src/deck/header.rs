@@ -6,7 +6,9 @@ use super::PluginRequirement;
 use super::field;
 use super::known::{self, INFO};
 use super::node::Node;
-use super::problem::{DeckProblems, FILE_INVALID, FILES_CONFLICT, FileLine, TAG_INVALID, UNSUPPORTED};
+use super::problem::{
+    DeckProblems, FILE_INVALID, FILES_CONFLICT, FileLine, TAG_INVALID, UNSUPPORTED,
+};
 use super::selection::Selection;
 
 const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
@@ -28,9 +30,18 @@ impl<'a> Header<'a> {
             "_format_version" => {
                 self.version = true;
                 // Without quotes it is a number, but there is no doubt about what it means.
-                if !node.written().is_some_and(|version| VERSIONS.contains(&version) || version == "3") {
+                if !node
+                    .written()
+                    .is_some_and(|version| VERSIONS.contains(&version) || version == "3")
+                {
                     let hint = "write _format_version: \"3.0\"";
-                    problems.add(FILE_INVALID, node.at, name, "unknown version of the format", hint);
+                    problems.add(
+                        FILE_INVALID,
+                        node.at,
+                        name,
+                        "unknown version of the format",
+                        hint,
+                    );
                 }
             }
             "_info" => self.info(node, problems),
@@ -67,7 +78,13 @@ impl<'a> Header<'a> {
                 // Kong would take such a tag for two, and a prune would reach the entities of others.
                 if tags.iter().any(|tag| tag.contains([',', '/'])) {
                     let message = "a tag contains a comma or a slash";
-                    problems.add(TAG_INVALID, value.at, &path, message, "use another character");
+                    problems.add(
+                        TAG_INVALID,
+                        value.at,
+                        &path,
+                        message,
+                        "use another character",
+                    );
                 }
                 self.selection.add(tags, value.at);
             }
@@ -75,11 +92,15 @@ impl<'a> Header<'a> {
     }
 
     fn workspace(&mut self, node: &Node, problems: &mut DeckProblems) {
-        let Some(name) = field::text(node, "_workspace", problems) else { return };
+        let Some(name) = field::text(node, "_workspace", problems) else {
+            return;
+        };
         match &self.workspace {
             Some((other, at)) if *other != name => {
-                let message =
-                    format!("the workspace is {name} here and {other} in {}", problems.place(*at, ""));
+                let message = format!(
+                    "the workspace is {name} here and {other} in {}",
+                    problems.place(*at, "")
+                );
                 problems.add(
                     FILES_CONFLICT,
                     node.at,
@@ -97,9 +118,17 @@ impl<'a> Header<'a> {
             let path = format!("_plugin_configs.{}", key.text);
             field::map(value, &path, problems);
             if let Some((other, _)) = self.configs.insert(&key.text, (value, value.size().0)) {
-                let message =
-                    format!("{} has a configuration of the same name", problems.place(other.at, ""));
-                problems.add(FILES_CONFLICT, value.at, &path, message, "rename one of the two");
+                let message = format!(
+                    "{} has a configuration of the same name",
+                    problems.place(other.at, "")
+                );
+                problems.add(
+                    FILES_CONFLICT,
+                    value.at,
+                    &path,
+                    message,
+                    "rename one of the two",
+                );
             }
         }
     }
@@ -110,7 +139,9 @@ impl<'a> Header<'a> {
             for (index, plugin) in field::list(plugins, &path, problems).iter().enumerate() {
                 let path = format!("{path}[{index}]");
                 let mut found = BTreeMap::new();
-                for (path, name, value) in fields(plugin, &path, &["name", "version", "source"], problems) {
+                for (path, name, value) in
+                    fields(plugin, &path, &["name", "version", "source"], problems)
+                {
                     found.extend(field::text(value, &path, problems).map(|text| (name, text)));
                 }
 

@@ -103,10 +103,16 @@ mod tests {
 
     #[test]
     fn the_nearest_field_is_suggested() {
-        for (unknown, expected) in
-            [("nmae", "name"), ("service_id", "service"), ("Enabled", "enabled"), ("tag", "tags")]
-        {
-            assert_eq!(suggestion(unknown, &PLUGIN), format!("did you mean {expected}?"));
+        for (unknown, expected) in [
+            ("nmae", "name"),
+            ("service_id", "service"),
+            ("Enabled", "enabled"),
+            ("tag", "tags"),
+        ] {
+            assert_eq!(
+                suggestion(unknown, &PLUGIN),
+                format!("did you mean {expected}?")
+            );
         }
         assert!(suggestion("zzz", &PLUGIN).starts_with("known fields: name, id"));
     }

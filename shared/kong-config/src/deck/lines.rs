@@ -15,14 +15,17 @@ impl LineTree {
     /// The line of a path such as `config.paths[0].name` or `config.paths.0.name`, or of the nearest field around it.
     pub fn find(&self, path: &str) -> FileLine {
         let path = path.strip_prefix('.').unwrap_or(path);
-        self.below(path).map_or(self.at, |(field, rest)| field.find(rest))
+        self.below(path)
+            .map_or(self.at, |(field, rest)| field.find(rest))
     }
 
     /// The field that the path begins with, and the rest. A key may contain dots, so the longest one counts.
     fn below<'a>(&self, path: &'a str) -> Option<(&LineTree, &'a str)> {
         if self.below.first()?.key.is_none() {
             let digits = path.strip_prefix('[').unwrap_or(path);
-            let end = digits.find(|c: char| !c.is_ascii_digit()).unwrap_or(digits.len());
+            let end = digits
+                .find(|c: char| !c.is_ascii_digit())
+                .unwrap_or(digits.len());
             let (index, rest) = digits.split_at(end);
             return Some((
                 self.below.get(index.parse::<usize>().ok()?)?,
@@ -42,12 +45,19 @@ mod tests {
     use super::*;
 
     fn field(key: Option<&str>, line: u32, below: Vec<LineTree>) -> LineTree {
-        LineTree { key: key.map(str::to_owned), at: FileLine { file: 0, line }, below }
+        LineTree {
+            key: key.map(str::to_owned),
+            at: FileLine { file: 0, line },
+            below,
+        }
     }
 
     #[test]
     fn paths_lead_to_the_nearest_field() {
-        let elements = vec![field(None, 4, vec![]), field(None, 5, vec![field(Some("x"), 6, vec![])])];
+        let elements = vec![
+            field(None, 4, vec![]),
+            field(None, 5, vec![field(Some("x"), 6, vec![])]),
+        ];
         let keys = vec![
             field(Some("list"), 3, elements),
             field(Some("a"), 7, vec![]),

@@ -31,10 +31,17 @@ impl<'a> Entities<'a> {
         if ENTITIES.contains(&kind) {
             return self.list(kind, list, kind, None, problems);
         }
-        let walked = ["plugins", "services", "routes", "consumers", "consumer_groups"];
+        let walked = [
+            "plugins",
+            "services",
+            "routes",
+            "consumers",
+            "consumer_groups",
+        ];
         let meant = known::misspelt(kind, &walked);
         // Plugins can bring entities of their own, so unknown lists are fine if they cannot hide anything.
-        let entities = (list.is_list() || list.is_null()) && list.elements().iter().all(Node::is_map);
+        let entities =
+            (list.is_list() || list.is_null()) && list.elements().iter().all(Node::is_map);
         if meant.is_none() && !kind.starts_with('_') && entities {
             return self.count(kind, list.elements().len());
         }
@@ -80,8 +87,7 @@ impl<'a> Entities<'a> {
                 "plugins" => {
                     let parent = Parent::new(kind, entity);
                     if parent.is_none() && !value.elements().is_empty() {
-                        let message =
-                            "plugins need a service, route, consumer or group with a name or id around them";
+                        let message = "plugins need a service, route, consumer or group with a name or id around them";
                         let hint = "add a name, or move the plugins to the top";
                         problems.add(FIELD_INVALID, value.at, &path(), message, hint);
                     }
@@ -116,19 +122,34 @@ impl<'a> Parent<'a> {
     /// `None` if nothing identifies it.
     fn new(kind: &str, entity: &'a Node) -> Option<Self> {
         let (_, part, name) = PARENTS.iter().find(|(parent, ..)| *parent == kind)?;
-        let written = |key: &str| entity.get(key).and_then(Node::written).filter(|text| !text.is_empty());
+        let written = |key: &str| {
+            entity
+                .get(key)
+                .and_then(Node::written)
+                .filter(|text| !text.is_empty())
+        };
         let [name, id, custom_id] = [*name, "id", "custom_id"].map(written);
-        name.or(id).or(custom_id).map(|_| Self { part: *part, name, id, custom_id })
+        name.or(id).or(custom_id).map(|_| Self {
+            part: *part,
+            name,
+            id,
+            custom_id,
+        })
     }
 
     /// How its plugins refer to it.
     pub fn reference(self) -> String {
-        self.name.or(self.id).map_or_else(|| by_custom_id(self.custom_id.unwrap_or_default()), str::to_owned)
+        self.name.or(self.id).map_or_else(
+            || by_custom_id(self.custom_id.unwrap_or_default()),
+            str::to_owned,
+        )
     }
 
     pub fn is_meant_by(self, text: &str) -> bool {
         self.name == Some(text)
             || self.id.is_some_and(|id| id.eq_ignore_ascii_case(text))
-            || self.custom_id.is_some_and(|id| id == text || by_custom_id(id) == text)
+            || self
+                .custom_id
+                .is_some_and(|id| id == text || by_custom_id(id) == text)
     }
 }

@@ -30,17 +30,28 @@ pub(super) struct Key {
 impl Node {
     /// The value of a key; `None` also if this is no map.
     pub fn get(&self, key: &str) -> Option<&Node> {
-        self.entries().iter().find(|(known, _)| known.text == key).map(|(_, value)| value)
+        self.entries()
+            .iter()
+            .find(|(known, _)| known.text == key)
+            .map(|(_, value)| value)
     }
 
     /// The entries of a map; none if this is something else.
     pub fn entries(&self) -> &[(Key, Node)] {
-        if let Kind::Map(entries) = &self.kind { entries } else { &[] }
+        if let Kind::Map(entries) = &self.kind {
+            entries
+        } else {
+            &[]
+        }
     }
 
     /// The elements of a list; none if this is something else.
     pub fn elements(&self) -> &[Node] {
-        if let Kind::List(elements) = &self.kind { elements } else { &[] }
+        if let Kind::List(elements) = &self.kind {
+            elements
+        } else {
+            &[]
+        }
     }
 
     /// Text, numbers and booleans as they are written. An account number such as `0042` keeps its zeros.
@@ -92,10 +103,19 @@ impl Node {
         if let Kind::Plain(text) | Kind::Text(text) = &self.kind {
             return (1 + weight(text.len()), 1);
         }
-        let children = self.elements().iter().chain(self.entries().iter().map(|(_, value)| value));
-        let keys: usize = self.entries().iter().map(|(key, _)| weight(key.text.len())).sum();
+        let children = self
+            .elements()
+            .iter()
+            .chain(self.entries().iter().map(|(_, value)| value));
+        let keys: usize = self
+            .entries()
+            .iter()
+            .map(|(key, _)| weight(key.text.len()))
+            .sum();
         children
             .map(Node::size)
-            .fold((1 + keys, 1), |(values, depth), (more, below)| (values + more, depth.max(below + 1)))
+            .fold((1 + keys, 1), |(values, depth), (more, below)| {
+                (values + more, depth.max(below + 1))
+            })
     }
 }

@@ -34,7 +34,11 @@ pub(super) fn read(
         ordering: None,
     };
 
-    let mut lines = LineTree { key: None, at: found.node.at, below: Vec::new() };
+    let mut lines = LineTree {
+        key: None,
+        at: found.node.at,
+        below: Vec::new(),
+    };
     let (mut own, mut shared) = (None, None);
     for (key, node) in found.node.entries() {
         let (name, path) = (key.text.as_str(), format!("{}.{}", found.path, key.text));
@@ -44,7 +48,9 @@ pub(super) fn read(
             "id" => entry.id = field::text(node, &path, problems),
             "instance_name" => entry.instance_name = field::text(node, &path, problems),
             "config" if node.is_map() => own = Some(node.entries()),
-            "_config" => shared = field::text(node, &path, problems).map(|name| (name, node.at, path)),
+            "_config" => {
+                shared = field::text(node, &path, problems).map(|name| (name, node.at, path))
+            }
             "enabled" => entry.enabled = boolean(node, &path, problems),
             "protocols" if node.is_null() => {}
             "protocols" => entry.protocols = Some(field::texts(node, &path, problems)),
@@ -55,15 +61,28 @@ pub(super) fn read(
             }
             "config" | "ordering" if !node.is_null() => expected("a map", node, &path, problems),
             "config" | "ordering" => {}
-            _ => match ScopeKind::ALL.into_iter().find(|part| part.as_str() == name) {
-                Some(part) => entry.scope.set(part, reference(part, found, node, &path, problems)),
+            _ => match ScopeKind::ALL
+                .into_iter()
+                .find(|part| part.as_str() == name)
+            {
+                Some(part) => entry
+                    .scope
+                    .set(part, reference(part, found, node, &path, problems)),
                 None => unused(name, node, &path, problems),
             },
         }
-        lines.below.push(LineTree { key: Some(name.to_owned()), at: node.at, below });
+        lines.below.push(LineTree {
+            key: Some(name.to_owned()),
+            at: node.at,
+            below,
+        });
     }
 
-    if found.node.get("name").is_none_or(|name| name.is_null() && !name.is_missing()) {
+    if found
+        .node
+        .get("name")
+        .is_none_or(|name| name.is_null() && !name.is_missing())
+    {
         problems.nameless_plugin(found.node.at, &found.path);
     }
     if let Some(parent) = found.parent {
@@ -72,12 +91,23 @@ pub(super) fn read(
 
     // Convert the configuration after the loop, because `config` and `_config` may come in either order.
     let all = config(own.unwrap_or_default(), shared, header, budget, problems);
-    let mut converter = Converter { path: format!("{}.config", found.path), problems };
+    let mut converter = Converter {
+        path: format!("{}.config", found.path),
+        problems,
+    };
     let (config, below) = converter.map(all.as_deref().or(own).unwrap_or_default());
     entry.config = config.into();
-    match lines.below.iter_mut().find(|field| field.key.as_deref() == Some("config")) {
+    match lines
+        .below
+        .iter_mut()
+        .find(|field| field.key.as_deref() == Some("config"))
+    {
         Some(field) => field.below = below,
-        None => lines.below.push(LineTree { key: Some("config".to_owned()), at: found.node.at, below }),
+        None => lines.below.push(LineTree {
+            key: Some("config".to_owned()),
+            at: found.node.at,
+            below,
+        }),
     }
     (entry, lines)
 }
@@ -93,8 +123,18 @@ fn config(
     let (name, at, path) = shared?;
     let Some((node, size)) = header.configs.get(name.as_str()) else {
         let known: Vec<&str> = header.configs.keys().copied().collect();
-        let hint = if known.is_empty() { "declare it".to_owned() } else { known::suggestion(&name, &known) };
-        problems.add(FIELD_INVALID, at, &path, format!("there is no {name} in _plugin_configs"), hint);
+        let hint = if known.is_empty() {
+            "declare it".to_owned()
+        } else {
+            known::suggestion(&name, &known)
+        };
+        problems.add(
+            FIELD_INVALID,
+            at,
+            &path,
+            format!("there is no {name} in _plugin_configs"),
+            hint,
+        );
         return None;
     };
     let mut config = own.to_vec();
@@ -106,7 +146,11 @@ fn config(
 }
 
 fn boolean(node: &Node, path: &str, problems: &mut DeckProblems) -> bool {
-    let plain = if let Kind::Plain(text) = &node.kind { Some(meaning(text)) } else { None };
+    let plain = if let Kind::Plain(text) = &node.kind {
+        Some(meaning(text))
+    } else {
+        None
+    };
     match plain {
         Some(Meaning::Plain(Value::Bool(value))) => return value,
         Some(Meaning::Plain(Value::Null)) if !node.is_missing() => return true,
@@ -124,7 +168,10 @@ fn reference(
     path: &str,
     problems: &mut DeckProblems,
 ) -> Option<String> {
-    let name = PARENTS.iter().find(|(_, known, _)| *known == part).map_or("name", |(.., name)| name);
+    let name = PARENTS
+        .iter()
+        .find(|(_, known, _)| *known == part)
+        .map_or("name", |(.., name)| name);
     let reference = if !node.is_map() {
         field::text(node, path, problems)?
     } else if let Some(value) = node.get(name).or_else(|| node.get("id")) {
@@ -133,15 +180,25 @@ fn reference(
         by_custom_id(&field::text(value, path, problems)?)
     } else {
         let hint = format!("write {}: NAME", part.as_str());
-        problems.add(FIELD_INVALID, node.at, path, format!("a reference needs {name} or id"), hint);
+        problems.add(
+            FIELD_INVALID,
+            node.at,
+            path,
+            format!("a reference needs {name} or id"),
+            hint,
+        );
         return None;
     };
     // Naming the entity around the plugin once more does no harm, another one does.
-    if let Some(parent) = found.parent.filter(|parent| parent.part == part && !parent.is_meant_by(&reference))
+    if let Some(parent) = found
+        .parent
+        .filter(|parent| parent.part == part && !parent.is_meant_by(&reference))
     {
         let parent = parent.reference();
-        let message =
-            format!("the plugin is nested in the {} {parent}, but names {reference}", part.readable());
+        let message = format!(
+            "the plugin is nested in the {} {parent}, but names {reference}",
+            part.readable()
+        );
         problems.add(
             FIELD_INVALID,
             node.at,
@@ -160,9 +217,14 @@ fn unused(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
     let first = name == "run_on" && node.written() == Some("first");
     if UNSUPPORTED.contains(&name) {
         if !empty && !first {
-            let message =
-                "kctl does not support this field, and the plugin would do something else without it";
-            problems.add(problem::UNSUPPORTED, node.at, path, message, "leave this plugin to decK");
+            let message = "kctl does not support this field, and the plugin would do something else without it";
+            problems.add(
+                problem::UNSUPPORTED,
+                node.at,
+                path,
+                message,
+                "leave this plugin to decK",
+            );
         }
     } else if !IGNORED.contains(&name) {
         problems.unknown_field(node.at, path, known::suggestion(name, &PLUGIN));

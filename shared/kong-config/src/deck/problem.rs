@@ -40,7 +40,11 @@ pub struct FilePosition {
 impl fmt::Display for FilePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)?;
-        if self.path.is_empty() { Ok(()) } else { write!(f, ": {}", self.path) }
+        if self.path.is_empty() {
+            Ok(())
+        } else {
+            write!(f, ": {}", self.path)
+        }
     }
 }
 
@@ -81,12 +85,24 @@ pub(super) struct DeckProblems<'a> {
 
 impl<'a> DeckProblems<'a> {
     pub fn new(names: impl Iterator<Item = &'a str>) -> Self {
-        Self { names: names.collect(), found: Vec::new(), muted: BTreeSet::new() }
+        Self {
+            names: names.collect(),
+            found: Vec::new(),
+            muted: BTreeSet::new(),
+        }
     }
 
     pub fn place(&self, at: FileLine, path: &str) -> FilePosition {
-        let file = self.names.get(at.file as usize).copied().unwrap_or_default();
-        FilePosition { file: file.to_owned(), line: at.line as usize, path: path.to_owned() }
+        let file = self
+            .names
+            .get(at.file as usize)
+            .copied()
+            .unwrap_or_default();
+        FilePosition {
+            file: file.to_owned(),
+            line: at.line as usize,
+            path: path.to_owned(),
+        }
     }
 
     pub fn add(
@@ -99,7 +115,15 @@ impl<'a> DeckProblems<'a> {
     ) {
         if self.found.len() < MAX_PROBLEMS && !self.muted.contains(&at) {
             let place = self.place(at, path);
-            self.found.push((at, DeckProblem { code, place, message: message.into(), hint: hint.into() }));
+            self.found.push((
+                at,
+                DeckProblem {
+                    code,
+                    place,
+                    message: message.into(),
+                    hint: hint.into(),
+                },
+            ));
         }
     }
 
@@ -108,7 +132,13 @@ impl<'a> DeckProblems<'a> {
     }
 
     pub fn nameless_plugin(&mut self, at: FileLine, path: &str) {
-        self.add(FIELD_INVALID, at, path, "a plugin has no name", "add name: NAME");
+        self.add(
+            FIELD_INVALID,
+            at,
+            path,
+            "a plugin has no name",
+            "add name: NAME",
+        );
     }
 
     /// Ignores later problems of lines whose value is unknown, because they would only be consequences.

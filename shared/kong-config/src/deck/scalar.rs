@@ -20,9 +20,13 @@ pub(crate) fn meaning(text: &str) -> Meaning {
     let value = match text {
         "" | "~" | "null" | "Null" | "NULL" => Value::Null,
         "true" | "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Value::Bool(true),
-        "false" | "False" | "FALSE" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Value::Bool(false),
+        "false" | "False" | "FALSE" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => {
+            Value::Bool(false)
+        }
         _ if ONLY_DECK.contains(&text) => {
-            return Meaning::Ambiguous("decK reads this letter as true or false, Kong reads it as text");
+            return Meaning::Ambiguous(
+                "decK reads this letter as true or false, Kong reads it as text",
+            );
         }
         _ => return number(text),
     };
@@ -46,7 +50,10 @@ fn number(text: &str) -> Meaning {
             None => TOO_LONG,
         };
     }
-    match plain.parse::<f64>().ok().and_then(|float| Number::from_f64(if negative { -float } else { float }))
+    match plain
+        .parse::<f64>()
+        .ok()
+        .and_then(|float| Number::from_f64(if negative { -float } else { float }))
     {
         Some(_) if plain.bytes().all(|b| b.is_ascii_digit()) => TOO_LONG,
         Some(number) => Meaning::Plain(Value::Number(number)),
@@ -63,11 +70,19 @@ fn integer(digits: &str) -> Option<u64> {
         [b'0', _, ..] if !digits.contains(['8', '9']) => (&digits[1..], 8),
         _ => (digits, 10),
     };
-    if digits.starts_with('+') { None } else { u64::from_str_radix(digits, radix).ok() }
+    if digits.starts_with('+') {
+        None
+    } else {
+        u64::from_str_radix(digits, radix).ok()
+    }
 }
 
 fn signed(integer: u64, negative: bool) -> Option<Number> {
-    if negative { 0_i64.checked_sub_unsigned(integer).map(Number::from) } else { Some(Number::from(integer)) }
+    if negative {
+        0_i64.checked_sub_unsigned(integer).map(Number::from)
+    } else {
+        Some(Number::from(integer))
+    }
 }
 
 /// Whether text can stand without quotes as far as its type goes: no reader of YAML takes it for anything else.
@@ -77,7 +92,9 @@ pub(super) fn is_surely_text(text: &str) -> bool {
     let word = words.iter().any(|word| text.eq_ignore_ascii_case(word));
     !word
         && !plain.is_empty()
-        && [text, &plain].iter().all(|text| matches!(meaning(text), Meaning::Plain(Value::String(_))))
+        && [text, &plain]
+            .iter()
+            .all(|text| matches!(meaning(text), Meaning::Plain(Value::String(_))))
         && !plain.starts_with("0x")
         && !is_time(&plain)
         && !is_date(text)
@@ -85,12 +102,19 @@ pub(super) fn is_surely_text(text: &str) -> bool {
 
 /// `12:30` is a number to the base of 60 for Kong.
 fn is_time(text: &str) -> bool {
-    text.contains(':') && text.bytes().all(|b| b.is_ascii_digit() || b":.+-".contains(&b))
+    text.contains(':')
+        && text
+            .bytes()
+            .all(|b| b.is_ascii_digit() || b":.+-".contains(&b))
 }
 
 fn is_date(text: &str) -> bool {
-    let mut parts = text.splitn(3, '-').map(|part| part.bytes().take_while(u8::is_ascii_digit).count());
-    parts.next() == Some(4) && matches!(parts.next(), Some(1 | 2)) && matches!(parts.next(), Some(1..))
+    let mut parts = text
+        .splitn(3, '-')
+        .map(|part| part.bytes().take_while(u8::is_ascii_digit).count());
+    parts.next() == Some(4)
+        && matches!(parts.next(), Some(1 | 2))
+        && matches!(parts.next(), Some(1..))
 }
 
 #[cfg(test)]
@@ -141,21 +165,46 @@ mod tests {
 
     #[test]
     fn values_without_one_meaning_are_ambiguous() {
-        for text in ["y", "N", ".inf", "-.INF", ".NaN", "18446744073709551616", "-9223372036854775809"] {
+        for text in [
+            "y",
+            "N",
+            ".inf",
+            "-.INF",
+            ".NaN",
+            "18446744073709551616",
+            "-9223372036854775809",
+        ] {
             assert!(matches!(meaning(text), Meaning::Ambiguous(_)), "{text}");
         }
     }
 
     #[test]
     fn text_that_some_reader_takes_for_something_else_is_not_safe() {
-        for text in
-            ["", "y", "nO", "12:30", "2026-12-17", "2026-1-2T3", "_1", "1_0", "0x1.8p1", "1e5", "~", "_"]
-        {
+        for text in [
+            "",
+            "y",
+            "nO",
+            "12:30",
+            "2026-12-17",
+            "2026-1-2T3",
+            "_1",
+            "1_0",
+            "0x1.8p1",
+            "1e5",
+            "~",
+            "_",
+        ] {
             assert!(!is_surely_text(text), "{text}");
         }
-        for text in
-            ["a", "1.2.3", "4726a05a-d550-537e-9fc3-a07c7a1188c7", "10.0.0.1", "5 minutes", "a:b", "nope"]
-        {
+        for text in [
+            "a",
+            "1.2.3",
+            "4726a05a-d550-537e-9fc3-a07c7a1188c7",
+            "10.0.0.1",
+            "5 minutes",
+            "a:b",
+            "nope",
+        ] {
             assert!(is_surely_text(text), "{text}");
         }
     }

@@ -31,15 +31,29 @@ impl Selection {
         plugins: impl Iterator<Item = FileLine>,
         problems: &mut DeckProblems,
     ) {
-        let is_header = |root: &&Node| root.entries().iter().all(|(key, _)| TOP.contains(&key.text.as_str()));
-        let lent: BTreeMap<_, _> =
-            roots.iter().filter(is_header).filter_map(|root| self.tags.get(&root.at.file).cloned()).collect();
+        let is_header = |root: &&Node| {
+            root.entries()
+                .iter()
+                .all(|(key, _)| TOP.contains(&key.text.as_str()))
+        };
+        let lent: BTreeMap<_, _> = roots
+            .iter()
+            .filter(is_header)
+            .filter_map(|root| self.tags.get(&root.at.file).cloned())
+            .collect();
 
         for at in plugins {
             self.tags.entry(at.file).or_insert_with(|| {
                 if lent.len() > 1 {
-                    let message = "this file has no select_tags, and other files offer different ones";
-                    problems.add(FILES_CONFLICT, at, "", message, "use the files of one team at a time");
+                    let message =
+                        "this file has no select_tags, and other files offer different ones";
+                    problems.add(
+                        FILES_CONFLICT,
+                        at,
+                        "",
+                        message,
+                        "use the files of one team at a time",
+                    );
                 }
                 (lent.keys().next().cloned().unwrap_or_default(), at)
             });
@@ -52,7 +66,11 @@ impl Selection {
 
     /// The tags of all files.
     pub fn all(&self) -> BTreeSet<String> {
-        self.tags.values().flat_map(|(tags, _)| tags).cloned().collect()
+        self.tags
+            .values()
+            .flat_map(|(tags, _)| tags)
+            .cloned()
+            .collect()
     }
 
     /// Why the files cannot be pruned together.

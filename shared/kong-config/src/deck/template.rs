@@ -36,7 +36,11 @@ impl ExpandedText {
     pub fn line(&self, line: usize) -> u32 {
         let last = self.lines.last().copied();
         let same = u32::try_from(line).unwrap_or(u32::MAX);
-        self.lines.get(line.saturating_sub(1)).copied().or(last).unwrap_or(same)
+        self.lines
+            .get(line.saturating_sub(1))
+            .copied()
+            .or(last)
+            .unwrap_or(same)
     }
 
     pub fn has_value(&self, line: u32) -> bool {
@@ -44,18 +48,34 @@ impl ExpandedText {
     }
 }
 
-pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut DeckProblems) -> ExpandedText {
+pub(super) fn render(
+    file: u32,
+    text: String,
+    env: &Env,
+    problems: &mut DeckProblems,
+) -> ExpandedText {
     if !text.contains(OPEN) {
-        return ExpandedText { text, lines: Vec::new(), inserted: BTreeSet::new() };
+        return ExpandedText {
+            text,
+            lines: Vec::new(),
+            inserted: BTreeSet::new(),
+        };
     }
 
-    let mut out = Output { text: String::with_capacity(text.len()), lines: vec![1], line: 1, blank: true };
+    let mut out = Output {
+        text: String::with_capacity(text.len()),
+        lines: vec![1],
+        line: 1,
+        blank: true,
+    };
     let (mut rest, mut inserted, mut room) = (text.as_str(), BTreeSet::new(), MAX_INSERTED);
     let mut unknown = Vec::new();
 
     while let Some(start) = rest.find(OPEN) {
         if out.is_comment(&rest[..start]) {
-            let end = rest[start..].find('\n').map_or(rest.len(), |length| start + length);
+            let end = rest[start..]
+                .find('\n')
+                .map_or(rest.len(), |length| start + length);
             out.copy(&rest[..end]);
             rest = &rest[end..];
             continue;
@@ -63,7 +83,10 @@ pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut DeckProb
 
         out.copy(&rest[..start]);
         rest = &rest[start + OPEN.len()..];
-        let at = FileLine { file, line: out.line };
+        let at = FileLine {
+            file,
+            line: out.line,
+        };
         let value = match expression::evaluate(rest, env) {
             Ok((value, length)) => {
                 let (inside, after) = rest.split_at(length);
@@ -98,7 +121,11 @@ pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut DeckProb
 
     out.copy(rest);
     problems.mute(unknown);
-    ExpandedText { text: out.text, lines: out.lines, inserted }
+    ExpandedText {
+        text: out.text,
+        lines: out.lines,
+        inserted,
+    }
 }
 
 struct Output {
@@ -163,7 +190,11 @@ mod tests {
     fn rendered(text: &str) -> (ExpandedText, Vec<(usize, String)>) {
         let mut problems = DeckProblems::new(["f"].into_iter());
         let rendered = render(0, text.to_owned(), &env, &mut problems);
-        let found = problems.into_sorted().into_iter().map(|p| (p.place.line, p.message)).collect();
+        let found = problems
+            .into_sorted()
+            .into_iter()
+            .map(|p| (p.place.line, p.message))
+            .collect();
         (rendered, found)
     }
 
@@ -172,8 +203,14 @@ mod tests {
         for (text, expected) in [
             ("no template }} $ {{", "no template }} $ {{"),
             ("k: '${{ env \"DECK_KEY\" }}'\n", "k: 'secret'\n"),
-            ("k: |\n  ${{ env \"DECK_LINES\" | indent 2 }}\nb: 1", "k: |\n  one\n  two\n  \nb: 1"),
-            ("a ${{ env `DECK_KEY` }}${{env \"DECK_KEY\"}} b", "a secretsecret b"),
+            (
+                "k: |\n  ${{ env \"DECK_LINES\" | indent 2 }}\nb: 1",
+                "k: |\n  one\n  two\n  \nb: 1",
+            ),
+            (
+                "a ${{ env `DECK_KEY` }}${{env \"DECK_KEY\"}} b",
+                "a secretsecret b",
+            ),
             ("a \n ${{- env \"DECK_KEY\" -}} \n b", "asecretb"),
             (
                 "  # ${{ env \"UNSET\" }}\n#${{\nk: ${{ env \"DECK_KEY\" }}",
@@ -182,16 +219,32 @@ mod tests {
             ("${{ \"#\" }} ${{ env \"DECK_KEY\" }}", "# secret"),
         ] {
             let (rendered, problems) = rendered(text);
-            assert_eq!((rendered.text.as_str(), problems), (expected, vec![]), "{text}");
+            assert_eq!(
+                (rendered.text.as_str(), problems),
+                (expected, vec![]),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn lines_are_those_of_the_file() {
-        let (rendered, _) =
-            rendered("a: 1\nb: |\n  ${{ env \"DECK_LINES\" }}\nc: ${{- env \"DECK_KEY\" -}} \n\nd: 1\n");
-        let lines = rendered.text.lines().enumerate().map(|(at, line)| (line, rendered.line(at + 1)));
-        let expected = [("a: 1", 1), ("b: |", 2), ("  one", 3), ("two", 3), ("", 3), ("c:secretd: 1", 4)];
+        let (rendered, _) = rendered(
+            "a: 1\nb: |\n  ${{ env \"DECK_LINES\" }}\nc: ${{- env \"DECK_KEY\" -}} \n\nd: 1\n",
+        );
+        let lines = rendered
+            .text
+            .lines()
+            .enumerate()
+            .map(|(at, line)| (line, rendered.line(at + 1)));
+        let expected = [
+            ("a: 1", 1),
+            ("b: |", 2),
+            ("  one", 3),
+            ("two", 3),
+            ("", 3),
+            ("c:secretd: 1", 4),
+        ];
         assert_eq!(lines.collect::<Vec<_>>(), expected);
         assert!(rendered.has_value(3) && !rendered.has_value(2));
     }

@@ -25,16 +25,26 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
 
 /// Replaces the line ends of Windows and old Macs, so that all later steps count the same lines.
 pub(super) fn unix_lines(text: String) -> String {
-    if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text }
+    if text.contains('\r') {
+        text.replace("\r\n", "\n").replace('\r', "\n")
+    } else {
+        text
+    }
 }
 
 fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let before = &bytes[..error.valid_up_to()];
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        let line = u32::try_from(line).unwrap_or(u32::MAX);
-        (line, "the file is not UTF-8 text", "save the file with the encoding UTF-8")
-    })
+    std::str::from_utf8(bytes)
+        .map(str::to_owned)
+        .map_err(|error| {
+            let before = &bytes[..error.valid_up_to()];
+            let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
+            let line = u32::try_from(line).unwrap_or(u32::MAX);
+            (
+                line,
+                "the file is not UTF-8 text",
+                "save the file with the encoding UTF-8",
+            )
+        })
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
@@ -42,7 +52,11 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> 
     let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>());
     match text {
         Ok(text) if odd.is_empty() => Ok(text),
-        _ => Err((1, "the file is damaged UTF-16 text", "save the file with the encoding UTF-8")),
+        _ => Err((
+            1,
+            "the file is damaged UTF-16 text",
+            "save the file with the encoding UTF-8",
+        )),
     }
 }
 

@@ -24,7 +24,10 @@ pub fn write(entries: &[Entry], select_tags: &BTreeSet<String>) -> String {
     }
     let mut entries: Vec<&Entry> = entries.iter().collect();
     entries.sort_by_key(|entry| (&entry.name, &entry.scope, &entry.instance_name, &entry.id));
-    let plugins = entries.into_iter().map(|entry| Value::Object(row(entry, select_tags))).collect();
+    let plugins = entries
+        .into_iter()
+        .map(|entry| Value::Object(row(entry, select_tags)))
+        .collect();
     field(&mut out, 0, "plugins", &Value::Array(plugins));
     out
 }
@@ -38,7 +41,13 @@ pub(crate) fn entries_at(indent: usize, elements: &[Value]) -> String {
 
 /// A value in one line that is both JSON and YAML.
 pub(crate) fn in_brackets(value: &Value) -> String {
-    let escaped = |c: char| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    let escaped = |c: char| {
+        if needs_escape(c) {
+            format!("\\u{:04x}", u32::from(c))
+        } else {
+            c.to_string()
+        }
+    };
     value.to_string().chars().map(escaped).collect()
 }
 
@@ -65,12 +74,18 @@ fn row(entry: &Entry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
         ("consumer", text(&entry.scope.consumer)),
         ("consumer_group", text(&entry.scope.consumer_group)),
         ("enabled", (!entry.enabled).then_some(Value::Bool(false))),
-        ("protocols", entry.protocols.as_ref().map(|protocols| json!(protocols))),
+        (
+            "protocols",
+            entry.protocols.as_ref().map(|protocols| json!(protocols)),
+        ),
         ("tags", (!tags.is_empty()).then(|| json!(tags))),
         ("ordering", entry.ordering.clone().map(sorted)),
         ("config", config.map(Value::Object).map(sorted)),
     ];
-    fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    fields
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+        .collect()
 }
 
 /// Writes `key: value`. The cursor is where the key belongs, after the indentation.
@@ -122,7 +137,9 @@ fn list(out: &mut String, indent: usize, elements: &[Value]) {
 /// Writes a value without children, and the line end. `indent` is that of the key or dash before it.
 fn scalar(out: &mut String, indent: usize, value: &Value) {
     *out += &match value {
-        Value::String(text) => block(text, indent + 2).unwrap_or_else(|| format!("{}\n", quoted(text))),
+        Value::String(text) => {
+            block(text, indent + 2).unwrap_or_else(|| format!("{}\n", quoted(text)))
+        }
         other => format!("{other}\n"),
     };
 }

@@ -35,20 +35,32 @@ pub(super) fn parse(
     budget: &mut Budget,
     problems: &mut DeckProblems,
 ) -> Option<Node> {
-    let mut loader = Loader { open: Vec::new(), anchors: Anchors::new(Node::size), root: None, budget };
+    let mut loader = Loader {
+        open: Vec::new(),
+        anchors: Anchors::new(Node::size),
+        root: None,
+        budget,
+    };
     for event in parser(&text.text) {
         let (at, result) = match event {
             Ok((event, span)) => {
-                let at = FileLine { file, line: text.line(span.start.line()) };
+                let at = FileLine {
+                    file,
+                    line: text.line(span.start.line()),
+                };
                 (at, loader.event(event, at, problems))
             }
             Err(error) => {
                 let invisible = reason::no_break_space(&text.text);
-                let at = FileLine { file, line: text.line(invisible.unwrap_or(error.marker().line())) };
+                let at = FileLine {
+                    file,
+                    line: text.line(invisible.unwrap_or(error.marker().line())),
+                };
                 let reason = match invisible {
-                    Some(_) => {
-                        stop("a no-break space is used instead of a space", "delete it and type a space")
-                    }
+                    Some(_) => stop(
+                        "a no-break space is used instead of a space",
+                        "delete it and type a space",
+                    ),
                     None => Err(reason::of(error.kind())),
                 };
                 (at, reason)
@@ -56,7 +68,11 @@ pub(super) fn parse(
         };
         if let Err((message, hint)) = result {
             let value = text.has_value(at.line);
-            let hint = if value { "put the expression ${{ … }} in single quotes" } else { hint };
+            let hint = if value {
+                "put the expression ${{ … }} in single quotes"
+            } else {
+                hint
+            };
             problems.add(FILE_INVALID, at, "", message, hint);
             return None;
         }
@@ -78,15 +94,28 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    fn event(&mut self, event: Event, at: FileLine, problems: &mut DeckProblems) -> Result<(), FatalError> {
+    fn event(
+        &mut self,
+        event: Event,
+        at: FileLine,
+        problems: &mut DeckProblems,
+    ) -> Result<(), FatalError> {
         match event {
-            Event::Scalar { value, style, anchor_id, tag, .. } => {
+            Event::Scalar {
+                value,
+                style,
+                anchor_id,
+                tag,
+                ..
+            } => {
                 self.budget.read_one()?;
                 let kind = match (tag.as_deref().map(Tag::core_suffix), style) {
                     (None, ScalarStyle::Plain { implicit: true, .. }) => Kind::Plain(String::new()),
                     (None, ScalarStyle::Plain { .. }) => Kind::Plain(value.into_owned()),
                     (None | Some(Some("str")), _) => Kind::Text(value.into_owned()),
-                    (Some(Some("int" | "float" | "bool" | "null")), _) => Kind::Plain(value.into_owned()),
+                    (Some(Some("int" | "float" | "bool" | "null")), _) => {
+                        Kind::Plain(value.into_owned())
+                    }
                     (Some(_), _) => return unknown_tag(),
                 };
                 self.add(Node { at, kind }, anchor_id, problems)
@@ -94,11 +123,17 @@ impl Loader<'_> {
             Event::SequenceStart { anchor_id, tag, .. } => {
                 self.start(at, anchor_id, tag.as_deref(), "seq", Open::List(Vec::new()))
             }
-            Event::MappingStart { anchor_id, tag, .. } => {
-                self.start(at, anchor_id, tag.as_deref(), "map", Open::Map(Map::default()))
-            }
+            Event::MappingStart { anchor_id, tag, .. } => self.start(
+                at,
+                anchor_id,
+                tag.as_deref(),
+                "map",
+                Open::Map(Map::default()),
+            ),
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                let Some((at, anchor, open)) = self.open.pop() else { return Ok(()) };
+                let Some((at, anchor, open)) = self.open.pop() else {
+                    return Ok(());
+                };
                 let kind = match open {
                     Open::List(elements) => Kind::List(elements),
                     Open::Map(map) => Kind::Map(map.close(self.budget, problems)?),
@@ -130,7 +165,12 @@ impl Loader<'_> {
     }
 
     /// Adds a complete value to the list or map around it.
-    fn add(&mut self, node: Node, anchor: usize, problems: &mut DeckProblems) -> Result<(), FatalError> {
+    fn add(
+        &mut self,
+        node: Node,
+        anchor: usize,
+        problems: &mut DeckProblems,
+    ) -> Result<(), FatalError> {
         self.anchors.define(anchor, &node, self.budget)?;
         match self.open.last_mut() {
             Some((_, _, Open::List(elements))) => elements.push(node),

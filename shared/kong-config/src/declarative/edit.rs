@@ -53,7 +53,11 @@ impl Edit {
         let before = Document::parse(text)?;
         if !before.value.is_object() {
             let hint = "begin it with _format_version: \"3.0\"";
-            return Err(before.refusal(&before.layout, "the file is no declarative configuration", hint));
+            return Err(before.refusal(
+                &before.layout,
+                "the file is no declarative configuration",
+                hint,
+            ));
         }
 
         let Steps { replaced, added } = self.steps(&before)?;
@@ -69,11 +73,19 @@ impl Edit {
 
     /// The differences between the edited file and the running Kong that this edit does not ask for.
     pub fn unplanned(&self, mut differences: Vec<Difference>) -> Vec<Difference> {
-        let named: BTreeSet<_> = self.put.iter().flat_map(|entry| &entry.id).chain(&self.delete).collect();
+        let named: BTreeSet<_> = self
+            .put
+            .iter()
+            .flat_map(|entry| &entry.id)
+            .chain(&self.delete)
+            .collect();
         let removed: BTreeSet<_> = self.withdraw.values().collect();
         differences.retain(|difference| {
-            let Some(plugin) = &difference.plugin else { return true };
-            let is_removed = difference.how == DifferenceKind::OnlyRunning && removed.contains(plugin);
+            let Some(plugin) = &difference.plugin else {
+                return true;
+            };
+            let is_removed =
+                difference.how == DifferenceKind::OnlyRunning && removed.contains(plugin);
             !is_removed && difference.id.as_ref().is_none_or(|id| !named.contains(id))
         });
         differences
@@ -90,18 +102,27 @@ impl Edit {
                     || self.withdraw.contains_key(id) && has_tag(row.fields)
             })
         };
-        let mut gone: BTreeSet<&Path> =
-            entities.plugins().filter(|row| goes(row)).map(|row| &row.path).collect();
+        let mut gone: BTreeSet<&Path> = entities
+            .plugins()
+            .filter(|row| goes(row))
+            .map(|row| &row.path)
+            .collect();
         let mut by_scope: HashMap<_, Vec<&Entity>> = HashMap::new();
         for row in entities.plugins() {
-            by_scope.entry((row.key(), row.parents.clone())).or_default().push(row);
+            by_scope
+                .entry((row.key(), row.parents.clone()))
+                .or_default()
+                .push(row);
         }
 
         for entry in &self.put {
             let subject = entry.scope.subject(&entry.name);
             let parents = parents(document, &entities, entry)?;
             let same = by_scope.get(&(Some(&entry.name), parents.clone()));
-            let former = same.and_then(|rows| rows.iter().min_by_key(|row| (row.id != entry.id, !goes(row))));
+            let former = same.and_then(|rows| {
+                rows.iter()
+                    .min_by_key(|row| (row.id != entry.id, !goes(row)))
+            });
             if let Some(theirs) = former.filter(|row| !self.may_replace(entry, row)) {
                 let message = format!("the file already has {subject}, which kctl does not manage");
                 let hint = "remove it there, or reload Kong and take it over with --adopt";
@@ -109,16 +130,24 @@ impl Edit {
             }
 
             // Only nesting can attach a plugin to an entity without a name and an id.
-            let nameless = parents.values().copied().find(|parent| entities.all[*parent].id.is_none());
+            let nameless = parents
+                .values()
+                .copied()
+                .find(|parent| entities.all[*parent].id.is_none());
             let around = former.map_or(nameless, |row| row.around);
-            let new = finish(row(entry, &entities, &parents, around), self.schemas.get(&entry.name));
+            let new = finish(
+                row(entry, &entities, &parents, around),
+                self.schemas.get(&entry.name),
+            );
             if let Some(former) = former {
                 gone.remove(&former.path);
                 if new.as_object() != Some(former.fields) {
                     steps.replace(&former.path, Some(new));
                 }
             } else {
-                let path = around.map(|around| entities.all[around].path.clone()).unwrap_or_default();
+                let path = around
+                    .map(|around| entities.all[around].path.clone())
+                    .unwrap_or_default();
                 steps.added.entry(path).or_default().push(new);
             }
         }
@@ -128,7 +157,10 @@ impl Edit {
     }
 
     fn may_replace(&self, entry: &Entry, row: &Entity) -> bool {
-        entry.id.as_ref().is_none_or(|id| !self.created.contains(id))
+        entry
+            .id
+            .as_ref()
+            .is_none_or(|id| !self.created.contains(id))
             || row.id == entry.id && has_tag(row.fields)
             || row.id.as_ref().is_some_and(|id| self.delete.contains(id))
     }
@@ -147,19 +179,27 @@ pub fn refit(
     let mut steps = Steps::default();
     for row in Entities::new(&document.value).plugins() {
         if row.id.as_ref().is_some_and(|id| ids.contains(id)) && has_tag(row.fields) {
-            let new = finish(row.fields.clone(), row.key().and_then(|plugin| schemas.get(plugin)));
+            let new = finish(
+                row.fields.clone(),
+                row.key().and_then(|plugin| schemas.get(plugin)),
+            );
             if new.as_object() != Some(row.fields) {
                 steps.replace(&row.path, Some(new));
             }
         }
     }
-    all_or_culprit(&document, &steps.replaced, |lists| replace(&document, lists))
+    all_or_culprit(&document, &steps.replaced, |lists| {
+        replace(&document, lists)
+    })
 }
 
 impl Steps {
     fn replace(&mut self, path: &Path, row: Option<Value>) {
         if let Some(((_, position), around)) = path.split_last() {
-            self.replaced.entry(around.to_vec()).or_default().insert(*position, row);
+            self.replaced
+                .entry(around.to_vec())
+                .or_default()
+                .insert(*position, row);
         }
     }
 }
@@ -171,7 +211,9 @@ fn parents<'a>(
     entry: &Entry,
 ) -> Result<Parents<'a>, DeclarativeError> {
     let find = |(part, text): (ScopeKind, &str)| {
-        let found = entities.find(part.as_str(), text).map(|position| (part.as_str(), position));
+        let found = entities
+            .find(part.as_str(), text)
+            .map(|position| (part.as_str(), position));
         found.ok_or_else(|| {
             let kind = format!("{}s", part.as_str());
             let nameless = entities.iter().find(|entity| entity.kind == kind && entity.id.is_none());
@@ -189,11 +231,18 @@ fn parents<'a>(
 }
 
 /// An entry as it is written inside the entity `around`, or at the top.
-fn row(entry: &Entry, entities: &Entities, parents: &Parents, around: Option<usize>) -> Map<String, Value> {
+fn row(
+    entry: &Entry,
+    entities: &Entities,
+    parents: &Parents,
+    around: Option<usize>,
+) -> Map<String, Value> {
     let mut entry = entry.clone();
     entry.tags.insert(TAG.to_owned());
     for part in ScopeKind::ALL {
-        let Some(&position) = parents.get(part.as_str()) else { continue };
+        let Some(&position) = parents.get(part.as_str()) else {
+            continue;
+        };
         let parent = &entities.all[position];
         if Some(position) == around {
             entry.scope.set(part, None);
@@ -216,13 +265,18 @@ fn finish(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
     row.into()
 }
 
-fn replace(document: &Document, lists: &[(&Path, &BTreeMap<usize, Option<Value>>)]) -> Option<String> {
+fn replace(
+    document: &Document,
+    lists: &[(&Path, &BTreeMap<usize, Option<Value>>)],
+) -> Option<String> {
     let (mut meant, mut patches) = (document.value.clone(), Vec::new());
     for (path, rows) in lists {
         patches.extend(document.replace(document.entity(path).ok()?, rows)?);
         let list = plugins_of(&mut meant, path)?;
         let former = std::mem::take(list).into_iter().enumerate();
-        list.extend(former.filter_map(|(position, row)| rows.get(&position).cloned().unwrap_or(Some(row))));
+        list.extend(
+            former.filter_map(|(position, row)| rows.get(&position).cloned().unwrap_or(Some(row))),
+        );
     }
     proven(document, patches, &meant)
 }
@@ -248,8 +302,13 @@ fn proven(document: &Document, patches: Vec<Patch>, meant: &Value) -> Option<Str
 }
 
 fn plugins_of<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>> {
-    let entity = path.iter().try_fold(root, |map, (kind, position)| map.get_mut(kind)?.get_mut(position))?;
-    let list = entity.as_object_mut()?.entry("plugins").or_insert(Value::Null);
+    let entity = path.iter().try_fold(root, |map, (kind, position)| {
+        map.get_mut(kind)?.get_mut(position)
+    })?;
+    let list = entity
+        .as_object_mut()?
+        .entry("plugins")
+        .or_insert(Value::Null);
     if list.is_null() || list.as_object().is_some_and(Map::is_empty) {
         *list = Value::Array(Vec::new());
     }

@@ -60,7 +60,10 @@ impl<'a> Entity<'a> {
 impl<'a> Entities<'a> {
     pub fn new(root: &'a Value) -> Self {
         let old_format = matches!(root["_format_version"].as_str(), Some("1.1" | "2.1"));
-        let mut entities = Self { old_format, ..Self::default() };
+        let mut entities = Self {
+            old_format,
+            ..Self::default()
+        };
         if let Some(root) = root.as_object() {
             entities.collect(root, &[], None);
         }
@@ -68,7 +71,10 @@ impl<'a> Entities<'a> {
         for position in 0..entities.all.len() {
             for (field, value) in entities.all[position].fields {
                 if let Some(parent) = reference(value).and_then(|text| entities.find(field, text)) {
-                    entities.all[position].parents.entry(field).or_insert(parent);
+                    entities.all[position]
+                        .parents
+                        .entry(field)
+                        .or_insert(parent);
                 }
             }
         }
@@ -85,9 +91,21 @@ impl<'a> Entities<'a> {
 
     /// What a plugin is limited to, for people.
     pub fn scope(&self, plugin: &Entity) -> Scope {
-        Scope::from_fn(|part| match plugin.parents.get(part.as_str()).map(|parent| &self.all[*parent]) {
-            Some(parent) => Some(parent.name().or(parent.id.as_deref()).unwrap_or_default().to_owned()),
-            None => reference(plugin.fields.get(part.as_str())?).map(str::to_owned),
+        Scope::from_fn(|part| {
+            match plugin
+                .parents
+                .get(part.as_str())
+                .map(|parent| &self.all[*parent])
+            {
+                Some(parent) => Some(
+                    parent
+                        .name()
+                        .or(parent.id.as_deref())
+                        .unwrap_or_default()
+                        .to_owned(),
+                ),
+                None => reference(plugin.fields.get(part.as_str())?).map(str::to_owned),
+            }
         })
     }
 
@@ -98,17 +116,39 @@ impl<'a> Entities<'a> {
     }
 
     /// The recursion ends with the depth of the file.
-    fn collect(&mut self, map: &'a Map<String, Value>, path: &[(String, usize)], around: Option<usize>) {
+    fn collect(
+        &mut self,
+        map: &'a Map<String, Value>,
+        path: &[(String, usize)],
+        around: Option<usize>,
+    ) {
         for (kind, list) in map.iter().filter(|(key, value)| holds_entities(key, value)) {
-            let rows = list.as_array().into_iter().flatten().filter_map(Value::as_object);
+            let rows = list
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_object);
             for (number, fields) in rows.enumerate() {
                 let path = [path, &[(kind.clone(), number)]].concat();
-                let parents = around.map(|at| (singular(self.all[at].kind), at)).into_iter().collect();
-                let mut entity = Entity { kind, fields, id: None, path: path.clone(), around, parents };
+                let parents = around
+                    .map(|at| (singular(self.all[at].kind), at))
+                    .into_iter()
+                    .collect();
+                let mut entity = Entity {
+                    kind,
+                    fields,
+                    id: None,
+                    path: path.clone(),
+                    around,
+                    parents,
+                };
                 entity.id = self.id_of(&entity);
 
                 let position = self.all.len();
-                let names = [entity.key().map(str::to_owned), entity.text("custom_id").map(by_custom_id)];
+                let names = [
+                    entity.key().map(str::to_owned),
+                    entity.text("custom_id").map(by_custom_id),
+                ];
                 for name in names.into_iter().flatten().chain(entity.id.clone()) {
                     self.index.insert((singular(kind), name), position);
                 }
@@ -129,7 +169,10 @@ impl<'a> Entities<'a> {
         // Kong derives the id from the references as they are spelt.
         let mut spelt = Scope::default();
         for part in ScopeKind::ALL {
-            let text = match (entity.fields.get(part.as_str()), entity.parents.get(part.as_str())) {
+            let text = match (
+                entity.fields.get(part.as_str()),
+                entity.parents.get(part.as_str()),
+            ) {
                 (Some(value), _) => value.as_str()?,
                 (None, Some(around)) => self.all[*around].id.as_deref()?,
                 (None, None) => continue,
@@ -141,16 +184,26 @@ impl<'a> Entities<'a> {
 }
 
 pub(super) fn holds_entities(key: &str, value: &Value) -> bool {
-    let is_list_of_maps = value.as_array().is_some_and(|list| list.iter().any(Value::is_object));
+    let is_list_of_maps = value
+        .as_array()
+        .is_some_and(|list| list.iter().any(Value::is_object));
     is_list_of_maps && !key.starts_with('_') && !VALUES.contains(&key)
 }
 
 /// The field by which others refer to an entity of this kind.
 pub(super) fn singular(kind: &str) -> &str {
-    if kind == "key_sets" { "set" } else { kind.strip_suffix('s').unwrap_or(kind) }
+    if kind == "key_sets" {
+        "set"
+    } else {
+        kind.strip_suffix('s').unwrap_or(kind)
+    }
 }
 
 /// `r1` or `{id: …}`.
 fn reference(value: &Value) -> Option<&str> {
-    ["id", "name", "username"].into_iter().find_map(|key| value.get(key)).unwrap_or(value).as_str()
+    ["id", "name", "username"]
+        .into_iter()
+        .find_map(|key| value.get(key))
+        .unwrap_or(value)
+        .as_str()
 }

@@ -18,7 +18,12 @@ pub(super) fn whole_config(row: &Map<String, Value>) -> Option<&Map<String, Valu
 
 /// Gives the row's `config` all the values that the schema has fields for, and no others.
 pub(super) fn fit_row(schema: &Schema, row: &mut Map<String, Value>) {
-    let Some(whole) = whole_config(row).or_else(|| row.get("config")?.as_object()).cloned() else { return };
+    let Some(whole) = whole_config(row)
+        .or_else(|| row.get("config")?.as_object())
+        .cloned()
+    else {
+        return;
+    };
     let mut config = whole.clone();
     if !fit(schema, &mut config).is_empty() {
         row.insert(IGNORE.to_owned(), json!([{ KEPT: whole }]));

@@ -15,9 +15,22 @@ use crate::schema::Schema;
 use crate::secret::is_vault_reference;
 
 /// Kinds that Kong does not export, or creates itself.
-const INTERNAL: [&str; 5] = ["workspaces", "parameters", "tags", "sessions", "oauth2_authorization_codes"];
+const INTERNAL: [&str; 5] = [
+    "workspaces",
+    "parameters",
+    "tags",
+    "sessions",
+    "oauth2_authorization_codes",
+];
 /// Fields that Kong sets itself.
-const AUTOMATIC: [&str; 6] = ["id", "created_at", "updated_at", "ws_id", "ttl", "cert_digest"];
+const AUTOMATIC: [&str; 6] = [
+    "id",
+    "created_at",
+    "updated_at",
+    "ws_id",
+    "ttl",
+    "cert_digest",
+];
 
 /// The schemas of the running Kong, for the defaults that a file leaves out.
 #[derive(Debug, Default)]
@@ -53,9 +66,13 @@ impl fmt::Display for Difference {
         let subject = &self.subject;
         match &self.how {
             DifferenceKind::OnlyRunning => write!(f, "{subject} is only in Kong"),
-            DifferenceKind::Changed(fields) => write!(f, "{subject} differs in {}", fields.join(", ")),
+            DifferenceKind::Changed(fields) => {
+                write!(f, "{subject} differs in {}", fields.join(", "))
+            }
             DifferenceKind::OnlyInFile => write!(f, "{subject} is only in the file"),
-            DifferenceKind::ForOtherRelease => write!(f, "{subject} does not fit the loaded plugin"),
+            DifferenceKind::ForOtherRelease => {
+                write!(f, "{subject} does not fit the loaded plugin")
+            }
         }
     }
 }
@@ -65,24 +82,35 @@ pub fn differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Ve
     // Ids cannot pair the entities: many are random, or depend on the spelling.
     let mut by_subject: BTreeMap<String, [Vec<&Entity>; 2]> = BTreeMap::new();
     for (side, entities) in [file, running].into_iter().enumerate() {
-        for entity in entities.iter().filter(|entity| !INTERNAL.contains(&entity.kind)) {
+        for entity in entities
+            .iter()
+            .filter(|entity| !INTERNAL.contains(&entity.kind))
+        {
             by_subject.entry(subject(entities, entity)).or_default()[side].push(entity);
         }
     }
 
-    let compare = |written: &Entity, loaded: &Entity| compare(written, loaded, file.old_format, schemas);
+    let compare =
+        |written: &Entity, loaded: &Entity| compare(written, loaded, file.old_format, schemas);
     let mut found = Vec::new();
     for (subject, [mut written, mut loaded]) in by_subject {
         // Entities that leave values to Kong fit several others, so they choose last.
         written.sort_by_key(|entity| std::cmp::Reverse(entity.fields.len()));
         written.retain(|written| {
-            let same = loaded.iter().position(|loaded| compare(written, loaded).is_none());
+            let same = loaded
+                .iter()
+                .position(|loaded| compare(written, loaded).is_none());
             same.map(|same| loaded.swap_remove(same)).is_none()
         });
 
         let mut add = |entity: &Entity, how| {
             let plugin = plugin(entity).map(str::to_owned);
-            found.push(Difference { how, subject: subject.clone(), id: entity.id.clone(), plugin });
+            found.push(Difference {
+                how,
+                subject: subject.clone(),
+                id: entity.id.clone(),
+                plugin,
+            });
         };
         for written in written {
             match loaded.pop().and_then(|loaded| compare(written, loaded)) {
@@ -92,7 +120,9 @@ pub fn differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Ve
                 None => add(written, DifferenceKind::OnlyInFile),
             }
         }
-        loaded.into_iter().for_each(|loaded| add(loaded, DifferenceKind::OnlyRunning));
+        loaded
+            .into_iter()
+            .for_each(|loaded| add(loaded, DifferenceKind::OnlyRunning));
     }
     found.sort_by(|a, b| a.how.cmp(&b.how));
     found
@@ -107,27 +137,48 @@ fn subject(entities: &Entities, entity: &Entity) -> String {
         Some(name) => format!("{} {name}", singular(entity.kind)),
         None => format!("one of the {}", entity.kind),
     };
-    let parents: Vec<_> = entity.parents.values().map(|parent| named(&entities.all[*parent])).collect();
-    if parents.is_empty() { named(entity) } else { format!("{} of {}", named(entity), parents.join(" and ")) }
+    let parents: Vec<_> = entity
+        .parents
+        .values()
+        .map(|parent| named(&entities.all[*parent]))
+        .collect();
+    if parents.is_empty() {
+        named(entity)
+    } else {
+        format!("{} of {}", named(entity), parents.join(" and "))
+    }
 }
 
 /// `None` if Kong makes `loaded` of `written`.
-fn compare(written: &Entity, loaded: &Entity, old_format: bool, schemas: &Schemas) -> Option<DifferenceKind> {
+fn compare(
+    written: &Entity,
+    loaded: &Entity,
+    old_format: bool,
+    schemas: &Schemas,
+) -> Option<DifferenceKind> {
     let (mut ours, mut theirs) = (values(written), values(loaded));
     shorthand::expand(written.kind, &mut ours, loaded.fields, old_format);
     let config = |fields: &mut Map<String, Value>| {
-        fields.remove("config").and_then(|config| config.as_object().cloned()).unwrap_or_default()
+        fields
+            .remove("config")
+            .and_then(|config| config.as_object().cloned())
+            .unwrap_or_default()
     };
     let (our_config, their_config) = (config(&mut ours), config(&mut theirs));
 
     let schema = plugin(written).and_then(|name| schemas.plugins.get(name));
     if let Some(schema) = schema {
-        ours.entry("protocols").or_insert_with(|| schema.protocols.iter().cloned().collect());
+        ours.entry("protocols")
+            .or_insert_with(|| schema.protocols.iter().cloned().collect());
     }
     let mut fields = changed(schemas.kinds.get(written.kind), ours, theirs);
     let misfits = kept::whole_config(written.fields).is_some()
         || schema.is_some_and(|schema| !check(schema, &our_config).is_empty());
-    fields.extend(changed(schema, our_config, their_config).iter().map(|field| format!("config.{field}")));
+    fields.extend(
+        changed(schema, our_config, their_config)
+            .iter()
+            .map(|field| format!("config.{field}")),
+    );
     if written.text("id").is_some() && written.id != loaded.id {
         fields.push("id".to_owned());
     }
@@ -147,7 +198,12 @@ fn values(entity: &Entity) -> Map<String, Value> {
             || entity.parents.contains_key(key.as_str())
             || holds_entities(key, value))
     };
-    entity.fields.iter().filter(is_value).map(|(key, value)| (key.clone(), value.clone())).collect()
+    entity
+        .fields
+        .iter()
+        .filter(is_value)
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }
 
 /// The fields that differ. Without a schema the defaults are unknown, so only written fields count.
@@ -157,7 +213,10 @@ fn changed(
     mut loaded: Map<String, Value>,
 ) -> Vec<String> {
     if let Some(schema) = schema {
-        written = canonical(schema, &writable(schema, &written, Some(&loaded)).unwrap_or(written));
+        written = canonical(
+            schema,
+            &writable(schema, &written, Some(&loaded)).unwrap_or(written),
+        );
         loaded = canonical(schema, &loaded);
     }
     written.retain(|key, value| !agree(value, loaded.get(key).unwrap_or(&Value::Null)));
@@ -173,13 +232,18 @@ fn agree(written: &Value, loaded: &Value) -> bool {
     match (written, loaded) {
         // Some versions export the secret instead of its reference.
         _ if is_vault_reference(written) && !is_vault_reference(loaded) => true,
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| agree(a, b)),
-        (Value::Object(a), Value::Object(b)) => {
-            a.keys().chain(b.keys()).all(|key| agree(&written[key], &loaded[key]))
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| agree(a, b))
         }
+        (Value::Object(a), Value::Object(b)) => a
+            .keys()
+            .chain(b.keys())
+            .all(|key| agree(&written[key], &loaded[key])),
         (Value::Object(reference), Value::String(_)) => reference.get("id") == Some(loaded),
         // Kong's export leaves some quotes out.
-        (Value::String(text), Value::Number(_) | Value::Bool(_) | Value::Null) => agree(&plain(text), loaded),
+        (Value::String(text), Value::Number(_) | Value::Bool(_) | Value::Null) => {
+            agree(&plain(text), loaded)
+        }
         (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
         _ => written == loaded || is_empty(written) && is_empty(loaded),
     }

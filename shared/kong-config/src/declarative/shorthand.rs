@@ -23,8 +23,16 @@ pub(super) fn expand(kind: &str, written: &mut Fields, loaded: &Fields, old_form
     };
 
     // Versions of Kong differ in which of these they do.
-    for (key, value) in stored.as_ref().and_then(Value::as_object).into_iter().flatten() {
-        if written.get(key).is_none_or(|given| kind == "services" || Some(given) != loaded.get(key)) {
+    for (key, value) in stored
+        .as_ref()
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+    {
+        if written
+            .get(key)
+            .is_none_or(|given| kind == "services" || Some(given) != loaded.get(key))
+        {
             written.insert(key.clone(), value.clone());
         }
     }
@@ -40,25 +48,44 @@ fn address(url: &str) -> Option<Value> {
     let (host, port) = host_and_port(authority.rsplit('@').next()?);
     let port = port.unwrap_or(if protocol == "https" { 443 } else { 80 });
     let path = Some(path).filter(|path| !path.is_empty());
-    Some(json!({"protocol": protocol, "host": host.trim_matches(['[', ']']), "port": port, "path": path}))
+    Some(
+        json!({"protocol": protocol, "host": host.trim_matches(['[', ']']), "port": port, "path": path}),
+    )
 }
 
 fn host_and_port(authority: &str) -> (&str, Option<u16>) {
-    let split = authority.rsplit_once(':').and_then(|(host, port)| Some((host, Some(port.parse().ok()?))));
+    let split = authority
+        .rsplit_once(':')
+        .and_then(|(host, port)| Some((host, Some(port.parse().ok()?))));
     split.unwrap_or((authority, None))
 }
 
 fn route(written: &Fields, old_format: bool) -> Value {
-    let texts =
-        |key| written.get(key).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+    let texts = |key| {
+        written
+            .get(key)
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+    };
     let mut stored = Value::Null;
     if texts("protocols").any(|protocol| protocol.starts_with("grpc")) {
         stored["strip_path"] = false.into();
     }
     if old_format {
         // Since 3.0, a regular expression begins with `~`.
-        let is_plain = |path: &str| path.chars().all(|c| c.is_ascii_alphanumeric() || ".-_~/%".contains(c));
-        let marked = |path: &str| if is_plain(path) { path.to_owned() } else { format!("~{path}") };
+        let is_plain = |path: &str| {
+            path.chars()
+                .all(|c| c.is_ascii_alphanumeric() || ".-_~/%".contains(c))
+        };
+        let marked = |path: &str| {
+            if is_plain(path) {
+                path.to_owned()
+            } else {
+                format!("~{path}")
+            }
+        };
         stored["paths"] = texts("paths").map(marked).collect();
     }
     stored

@@ -24,7 +24,11 @@ pub(super) enum Side {
 impl Document<'_> {
     /// `None` if patches overlap.
     pub fn patched(&self, mut patches: Vec<Patch>) -> Option<String> {
-        let newline = if self.text[..self.line_end(0)].ends_with("\r\n") { "\r\n" } else { "\n" };
+        let newline = if self.text[..self.line_end(0)].ends_with("\r\n") {
+            "\r\n"
+        } else {
+            "\n"
+        };
         patches.sort_by_key(|(range, _)| (range.start, range.end));
 
         let (mut text, mut done) = (String::with_capacity(self.text.len()), 0);
@@ -41,18 +45,30 @@ impl Document<'_> {
     }
 
     /// Replaces entries of the plugins of `entity`, by position; `None` removes one.
-    pub fn replace(&self, entity: &Layout, rows: &BTreeMap<usize, Option<Value>>) -> Option<Vec<Patch>> {
+    pub fn replace(
+        &self,
+        entity: &Layout,
+        rows: &BTreeMap<usize, Option<Value>>,
+    ) -> Option<Vec<Patch>> {
         let [key, list] = self.field(entity, "plugins")?;
-        let first_kept = (0..list.children.len()).find(|position| rows.get(position) != Some(&None));
+        let first_kept =
+            (0..list.children.len()).find(|position| rows.get(position) != Some(&None));
 
         let mut patches = Vec::new();
         for (&position, row) in rows {
             let end = list.children.get(position)?.range.end;
-            let before = position.checked_sub(1).map(|before| list.children[before].range.end);
+            let before = position
+                .checked_sub(1)
+                .map(|before| list.children[before].range.end);
             if list.form == Form::Block {
                 let dash = self.dash_after(before.unwrap_or(key.range.end))?;
-                let new = row.as_ref().map(|row| entries_at(self.column(dash), std::slice::from_ref(row)));
-                patches.push((self.line_start(dash)..self.line_end(end), new.unwrap_or_default()));
+                let new = row
+                    .as_ref()
+                    .map(|row| entries_at(self.column(dash), std::slice::from_ref(row)));
+                patches.push((
+                    self.line_start(dash)..self.line_end(end),
+                    new.unwrap_or_default(),
+                ));
                 continue;
             }
 
@@ -63,17 +79,28 @@ impl Document<'_> {
                 continue;
             }
             let has_comment = self.text[opener..start].contains('#');
-            patches.push((if has_comment { start } else { opener + 1 }..end, String::new()));
-            let comma =
-                if first_kept.is_some_and(|kept| kept < position) { opener } else { self.token_after(end) };
+            patches.push((
+                if has_comment { start } else { opener + 1 }..end,
+                String::new(),
+            ));
+            let comma = if first_kept.is_some_and(|kept| kept < position) {
+                opener
+            } else {
+                self.token_after(end)
+            };
             if self.text[comma..].starts_with(',') {
                 patches.push((comma..comma + 1, String::new()));
             }
         }
 
         if list.form == Form::Block && first_kept.is_none() {
-            let rest = self.text[key.range.end..self.line_end(key.range.end)].split('#').next()?;
-            patches.push(insert(key.range.end + rest.trim_end().len(), " []".to_owned()));
+            let rest = self.text[key.range.end..self.line_end(key.range.end)]
+                .split('#')
+                .next()?;
+            patches.push(insert(
+                key.range.end + rest.trim_end().len(),
+                " []".to_owned(),
+            ));
         }
         Some(patches)
     }
@@ -89,26 +116,41 @@ impl Document<'_> {
             }
             let indent = self.column(first);
             let lines = format!("{:indent$}plugins:\n{}", "", entries_at(indent, rows));
-            return Some(vec![insert(self.edge(first..entity.range.end, side), lines)]);
+            return Some(vec![insert(
+                self.edge(first..entity.range.end, side),
+                lines,
+            )]);
         };
 
         let colon = self.token_after(key.range.end) + 1;
-        let value = if list.range.is_empty() { colon..colon } else { list.range.clone() };
+        let value = if list.range.is_empty() {
+            colon..colon
+        } else {
+            list.range.clone()
+        };
         Some(match list.form {
             Form::Alias => return None,
             Form::Block => {
                 let dash = self.dash_after(key.range.end)?;
-                vec![insert(self.edge(dash..list.range.end, side), entries_at(self.column(dash), rows))]
+                vec![insert(
+                    self.edge(dash..list.range.end, side),
+                    entries_at(self.column(dash), rows),
+                )]
             }
             Form::Flow if !list.children.is_empty() => vec![self.add_in_brackets(list, &flow())?],
             Form::Flow if self.text[value.clone()].contains('#') => {
                 vec![insert(value.start + 1, flow().join(", "))]
             }
-            _ if entity.form == Form::Flow => vec![(colon..value.end, format!(" [{}]", flow().join(", ")))],
+            _ if entity.form == Form::Flow => {
+                vec![(colon..value.end, format!(" [{}]", flow().join(", ")))]
+            }
             _ => {
                 let start = self.text.get(..value.start)?.trim_end_matches(' ').len();
                 let lines = entries_at(self.column(key.range.start), rows);
-                vec![(start..value.end, String::new()), insert(self.line_end(value.end), lines)]
+                vec![
+                    (start..value.end, String::new()),
+                    insert(self.line_end(value.end), lines),
+                ]
             }
         })
     }
@@ -117,8 +159,15 @@ impl Document<'_> {
     fn add_in_brackets(&self, around: &Layout, items: &[String]) -> Option<Patch> {
         let first = around.children.first()?.range.start;
         let indent = &self.text[self.line_start(first)..first];
-        let comma = if indent.trim().is_empty() { format!(",\n{indent}") } else { ", ".to_owned() };
-        Some(insert(around.children.last()?.range.end, format!("{comma}{}", items.join(&comma))))
+        let comma = if indent.trim().is_empty() {
+            format!(",\n{indent}")
+        } else {
+            ", ".to_owned()
+        };
+        Some(insert(
+            around.children.last()?.range.end,
+            format!("{comma}{}", items.join(&comma)),
+        ))
     }
 
     fn edge(&self, range: Range<usize>, side: Side) -> usize {
@@ -135,7 +184,9 @@ impl Document<'_> {
 
     /// The start of the next line.
     fn line_end(&self, at: usize) -> usize {
-        self.text[at..].find('\n').map_or(self.text.len(), |length| at + length + 1)
+        self.text[at..]
+            .find('\n')
+            .map_or(self.text.len(), |length| at + length + 1)
     }
 
     fn column(&self, at: usize) -> usize {

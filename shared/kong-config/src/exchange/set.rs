@@ -42,7 +42,11 @@ pub struct ConfigSet {
 impl ConfigSet {
     /// Drops entries. Their entities in Kong stay as they are.
     pub fn forget(&mut self, is_gone: impl Fn(&Entry) -> bool) {
-        for id in self.entries.extract_if(.., |entry| is_gone(entry)).filter_map(|entry| entry.id) {
+        for id in self
+            .entries
+            .extract_if(.., |entry| is_gone(entry))
+            .filter_map(|entry| entry.id)
+        {
             self.owned.remove(&id);
             self.changed.remove(&id);
             self.created.remove(&id);
@@ -65,18 +69,29 @@ impl ConfigSet {
         follow_renames(&mut set.entries, &self.parents, kong, &index);
 
         // Ids are derived from the scope, so an entity that others created since the plan can have the planned id.
-        for row in
-            kong.rows.iter().filter(|row| self.created.contains(&row.id) && !has_tag(&row.fields.unpack()))
+        for row in kong
+            .rows
+            .iter()
+            .filter(|row| self.created.contains(&row.id) && !has_tag(&row.fields.unpack()))
         {
             set.owned.remove(&row.id);
         }
 
         // Without a database, what the plan adopts can have another id on each node.
-        let is_adopted =
-            |id: &String| kong.declarative && self.adopted.contains_key(id) && !self.created.contains(id);
-        let adopted = set.entries.iter().filter(|entry| entry.id.as_ref().is_some_and(is_adopted));
-        let scopes: BTreeSet<_> = adopted.map(|entry| (&entry.name, index.resolved(&entry.scope))).collect();
-        let twins = kong.rows.iter().filter(|row| scopes.contains(&(&row.plugin, row.scope.clone())));
+        let is_adopted = |id: &String| {
+            kong.declarative && self.adopted.contains_key(id) && !self.created.contains(id)
+        };
+        let adopted = set
+            .entries
+            .iter()
+            .filter(|entry| entry.id.as_ref().is_some_and(is_adopted));
+        let scopes: BTreeSet<_> = adopted
+            .map(|entry| (&entry.name, index.resolved(&entry.scope)))
+            .collect();
+        let twins = kong
+            .rows
+            .iter()
+            .filter(|row| scopes.contains(&(&row.plugin, row.scope.clone())));
         set.owned.extend(twins.map(|row| row.id.clone()));
         set
     }
@@ -101,7 +116,10 @@ impl ConfigSet {
             if except.contains(&entry.name) {
                 edit.withdraw.insert(id.clone(), entry.name.clone());
             } else if is_usable(id) {
-                edit.put.push(Entry { scope: index.portable(&entry.scope), ..entry.clone() });
+                edit.put.push(Entry {
+                    scope: index.portable(&entry.scope),
+                    ..entry.clone()
+                });
             }
         }
         edit
@@ -109,9 +127,16 @@ impl ConfigSet {
 
     /// Whether both sets have the same entries, in any order.
     pub fn has_entries_of(&self, other: &Self) -> bool {
-        let by_id: HashMap<_, _> = other.entries.iter().map(|entry| (&entry.id, entry)).collect();
+        let by_id: HashMap<_, _> = other
+            .entries
+            .iter()
+            .map(|entry| (&entry.id, entry))
+            .collect();
         self.entries.len() == other.entries.len()
-            && self.entries.iter().all(|entry| by_id.get(&entry.id) == Some(&entry))
+            && self
+                .entries
+                .iter()
+                .all(|entry| by_id.get(&entry.id) == Some(&entry))
     }
 
     /// Gives entries the values back that the running releases have no fields for. `whole`: their configurations, by id.
@@ -127,22 +152,44 @@ impl ConfigSet {
     }
 
     fn ids(&self) -> BTreeSet<String> {
-        self.entries.iter().filter_map(|entry| entry.id.clone()).collect()
+        self.entries
+            .iter()
+            .filter_map(|entry| entry.id.clone())
+            .collect()
     }
 }
 
 /// Gives entries the present names of their objects.
-pub(super) fn follow_renames(entries: &mut [Entry], parents: &Parents, kong: &KongSnapshot, index: &Index) {
+pub(super) fn follow_renames(
+    entries: &mut [Entry],
+    parents: &Parents,
+    kong: &KongSnapshot,
+    index: &Index,
+) {
     let rows: HashMap<_, _> = kong.rows.iter().map(|row| (&row.id, row)).collect();
     for entry in entries {
         let Some(id) = &entry.id else { continue };
         for part in ScopeKind::ALL {
-            let Some(named) = entry.scope.get(part).map(|text| index.find(part, text).ok()) else { continue };
-            let stored = parents.get(id).and_then(|scope| index.find(part, scope.get(part)?).ok());
+            let Some(named) = entry
+                .scope
+                .get(part)
+                .map(|text| index.find(part, text).ok())
+            else {
+                continue;
+            };
+            let stored = parents
+                .get(id)
+                .and_then(|scope| index.find(part, scope.get(part)?).ok());
             // Without a database, a renamed object can have a new id too.
-            let live =
-                rows.get(id).filter(|row| row.plugin == entry.name).and_then(|row| row.scope.get(part));
-            if let Some(meant) = stored.or(named).or(live).filter(|meant| Some(*meant) != named) {
+            let live = rows
+                .get(id)
+                .filter(|row| row.plugin == entry.name)
+                .and_then(|row| row.scope.get(part));
+            if let Some(meant) = stored
+                .or(named)
+                .or(live)
+                .filter(|meant| Some(*meant) != named)
+            {
                 entry.scope.set(part, Some(index.reference(part, meant)));
             }
         }

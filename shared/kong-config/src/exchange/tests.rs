@@ -5,40 +5,79 @@ use serde_json::json;
 use super::*;
 
 fn kong() -> KongSnapshot {
-    let schema = json!({"fields": [{"config": {"type": "record", "fields": [{"x": {"type": "number"}}]}}]});
+    let schema =
+        json!({"fields": [{"config": {"type": "record", "fields": [{"x": {"type": "number"}}]}}]});
     let schemas = BTreeMap::from([("p".to_owned(), Schema::parse(&schema).unwrap())]);
     let objects = json!({"routes": [{"id": "a", "name": "ra"}, {"id": "b", "name": "rb"}]});
-    KongSnapshot { schemas, objects: serde_json::from_value(objects).unwrap(), ..KongSnapshot::default() }
+    KongSnapshot {
+        schemas,
+        objects: serde_json::from_value(objects).unwrap(),
+        ..KongSnapshot::default()
+    }
 }
 
 fn request(route: &str) -> Request {
     let entry = json!({"name": "p", "scope": {"route": route}, "config": {"x": 1}});
-    Request { entries: vec![serde_json::from_value(entry).unwrap()], ..Request::default() }
+    Request {
+        entries: vec![serde_json::from_value(entry).unwrap()],
+        ..Request::default()
+    }
 }
 
 #[test]
 fn a_change_that_kong_does_not_have_yet_stays_due_after_the_next_request() {
-    let first = Question { request: request("ra"), ..Question::default() }.answer(&kong()).set;
-    let second =
-        Question { stored: first.clone(), request: request("rb"), ..Question::default() }.answer(&kong());
+    let first = Question {
+        request: request("ra"),
+        ..Question::default()
+    }
+    .answer(&kong())
+    .set;
+    let second = Question {
+        stored: first.clone(),
+        request: request("rb"),
+        ..Question::default()
+    }
+    .answer(&kong());
     assert_eq!(second.comparison.changes.len(), 1);
     assert!(second.set.changed.len() == 2 && second.set.changed.is_superset(&first.changed));
 }
 
 #[test]
 fn secret_fields_that_a_plugin_lacks_are_named() {
-    let paths = ["config.x", "config.y", "config.x.z"].map(str::to_owned).into();
-    let secrets = BTreeMap::from([("p".to_owned(), paths), ("unknown".to_owned(), BTreeSet::new())]);
-    let answer = Question { secrets, ..Question::default() }.answer(&kong());
-    assert_eq!(answer.unknown_secrets, ["p has no field config.x.z", "p has no field config.y"]);
+    let paths = ["config.x", "config.y", "config.x.z"]
+        .map(str::to_owned)
+        .into();
+    let secrets = BTreeMap::from([
+        ("p".to_owned(), paths),
+        ("unknown".to_owned(), BTreeSet::new()),
+    ]);
+    let answer = Question {
+        secrets,
+        ..Question::default()
+    }
+    .answer(&kong());
+    assert_eq!(
+        answer.unknown_secrets,
+        ["p has no field config.x.z", "p has no field config.y"]
+    );
 }
 
 #[test]
 fn a_stored_entry_whose_route_is_gone_blocks_no_request() {
-    let stored = Question { request: request("ra"), ..Question::default() }.answer(&kong()).set;
+    let stored = Question {
+        request: request("ra"),
+        ..Question::default()
+    }
+    .answer(&kong())
+    .set;
     let mut later = kong();
     later.objects.routes.remove(0);
-    let answer = Question { stored, request: request("rb"), ..Question::default() }.answer(&later);
+    let answer = Question {
+        stored,
+        request: request("rb"),
+        ..Question::default()
+    }
+    .answer(&later);
     assert!(answer.comparison.problems.is_empty());
     assert_eq!(answer.set.entries.len(), 1);
 }

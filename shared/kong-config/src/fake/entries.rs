@@ -14,12 +14,17 @@ const OBJECTS: [&str; 3] = ["a", "b", "c"];
 
 /// Services, routes and consumers `a` to `c`. The id of `a` is `a-id`.
 pub(crate) fn objects() -> Objects {
-    let object =
-        |name: &str| Object { id: format!("{name}-id"), name: Some(name.to_owned()), custom_id: None };
+    let object = |name: &str| Object {
+        id: format!("{name}-id"),
+        name: Some(name.to_owned()),
+        custom_id: None,
+    };
     let route = |name: &str| Route {
         id: format!("{name}-id"),
         name: Some(name.to_owned()),
-        service: Some(Id { id: "a-id".to_owned() }),
+        service: Some(Id {
+            id: "a-id".to_owned(),
+        }),
         protocols: ["http", "https"].map(str::to_owned).into(),
     };
     Objects {
@@ -35,32 +40,51 @@ pub(crate) fn objects() -> Objects {
 pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<Entry>> {
     let entry = |(name, schema): (&String, &Value)| {
         let name = name.clone();
-        let config = schema["fields"].as_array().unwrap().iter().find_map(|field| field.get("config"));
+        let config = schema["fields"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find_map(|field| field.get("config"));
         let object = || proptest::option::weighted(0.4, proptest::sample::select(&OBJECTS[..]));
-        let takes_consumer =
-            schema["fields"].as_array().unwrap().iter().all(|field| field.get("consumer").is_none());
-        let tags = proptest::collection::btree_set(proptest::sample::select(&["x", "y y"][..]), 0..2);
-        let parts =
-            (object(), object(), object(), proptest::option::of(0..8_u8), proptest::option::of(0..6_u8));
+        let takes_consumer = schema["fields"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|field| field.get("consumer").is_none());
+        let tags =
+            proptest::collection::btree_set(proptest::sample::select(&["x", "y y"][..]), 0..2);
+        let parts = (
+            object(),
+            object(),
+            object(),
+            proptest::option::of(0..8_u8),
+            proptest::option::of(0..6_u8),
+        );
 
-        (parts, record(config.unwrap()), proptest::bool::weighted(0.8), tags).prop_map(
-            move |((service, route, consumer, id, instance), config, enabled, tags)| Entry {
-                name: name.clone(),
-                id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
-                scope: Scope {
-                    service: service.map(str::to_owned),
-                    route: route.map(str::to_owned),
-                    consumer: consumer.filter(|_| takes_consumer).map(str::to_owned),
-                    consumer_group: None,
-                },
-                instance_name: instance.map(|number| format!("name-{number}")),
-                config: config.into(),
-                enabled,
-                protocols: None,
-                tags: tags.into_iter().map(str::to_owned).collect(),
-                ordering: None,
-            },
+        (
+            parts,
+            record(config.unwrap()),
+            proptest::bool::weighted(0.8),
+            tags,
         )
+            .prop_map(
+                move |((service, route, consumer, id, instance), config, enabled, tags)| Entry {
+                    name: name.clone(),
+                    id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
+                    scope: Scope {
+                        service: service.map(str::to_owned),
+                        route: route.map(str::to_owned),
+                        consumer: consumer.filter(|_| takes_consumer).map(str::to_owned),
+                        consumer_group: None,
+                    },
+                    instance_name: instance.map(|number| format!("name-{number}")),
+                    config: config.into(),
+                    enabled,
+                    protocols: None,
+                    tags: tags.into_iter().map(str::to_owned).collect(),
+                    ordering: None,
+                },
+            )
     };
 
     let entry = proptest::strategy::Union::new(schemas.iter().map(entry).map(Strategy::boxed));
@@ -72,7 +96,10 @@ fn without_conflicts(mut entries: Vec<Entry>) -> Vec<Entry> {
     entries.retain(|entry| scopes.insert((entry.name.clone(), entry.scope.clone())));
     for entry in &mut entries {
         entry.id = entry.id.take().filter(|id| ids.insert(id.clone()));
-        entry.instance_name = entry.instance_name.take().filter(|name| names.insert(name.clone()));
+        entry.instance_name = entry
+            .instance_name
+            .take()
+            .filter(|name| names.insert(name.clone()));
     }
     entries
 }
@@ -84,19 +111,30 @@ fn record(schema: &Value) -> BoxedStrategy<Map<String, Value>> {
         let null = if field["required"] == true { 0 } else { 1 };
         let value = prop_oneof![null => Just(Value::Null), 4 => value(field)];
         fields.push(
-            proptest::option::weighted(0.4, value.prop_map(move |value| (name.clone(), value))).boxed(),
+            proptest::option::weighted(0.4, value.prop_map(move |value| (name.clone(), value)))
+                .boxed(),
         );
     }
     let aliases: Vec<(String, Vec<String>)> = pairs(schema, "shorthand_fields")
         .map(|(name, alias)| {
-            let path = alias["deprecation"]["replaced_with"][0]["path"].as_array().unwrap();
-            (name.to_owned(), path.iter().map(|part| part.as_str().unwrap().to_owned()).collect())
+            let path = alias["deprecation"]["replaced_with"][0]["path"]
+                .as_array()
+                .unwrap();
+            (
+                name.to_owned(),
+                path.iter()
+                    .map(|part| part.as_str().unwrap().to_owned())
+                    .collect(),
+            )
         })
         .collect();
     let only_one_name = move |fields: Vec<Option<(String, Value)>>| {
         let mut record: Map<String, Value> = fields.into_iter().flatten().collect();
         for (alias, path) in &aliases {
-            if record.get(&path[0]).is_some_and(|value| value.get(&path[1]).is_some()) {
+            if record
+                .get(&path[0])
+                .is_some_and(|value| value.get(&path[1]).is_some())
+            {
                 record.remove(alias);
             }
         }
@@ -113,18 +151,28 @@ fn value(field: &Value) -> BoxedStrategy<Value> {
             "[a-c]{1,2}".prop_map(Value::from)
         ]
         .boxed(),
-        "integer" => {
-            prop_oneof![(0..3_i64).prop_map(Value::from), (0..3_u8).prop_map(|n| json!(f64::from(n)))].boxed()
-        }
-        "number" => prop_oneof![(0..3_i64).prop_map(Value::from), Just(json!(0.5)), Just(json!(2.0))].boxed(),
+        "integer" => prop_oneof![
+            (0..3_i64).prop_map(Value::from),
+            (0..3_u8).prop_map(|n| json!(f64::from(n)))
+        ]
+        .boxed(),
+        "number" => prop_oneof![
+            (0..3_i64).prop_map(Value::from),
+            Just(json!(0.5)),
+            Just(json!(2.0))
+        ]
+        .boxed(),
         "boolean" => any::<bool>().prop_map(Value::from).boxed(),
         "array" | "set" => {
-            let elements =
-                vec(value(&field["elements"]).prop_filter("Kong rejects it", |value| value != ""), 0..4);
+            let elements = vec(
+                value(&field["elements"]).prop_filter("Kong rejects it", |value| value != ""),
+                0..4,
+            );
             prop_oneof![1 => Just(json!({})), 6 => elements.prop_map(Value::from)].boxed()
         }
         "map" => {
-            let values = value(&field["values"]).prop_filter("Kong rejects it", |value| value != "");
+            let values =
+                value(&field["values"]).prop_filter("Kong rejects it", |value| value != "");
             let pairs = btree_map("[a-c]", values, 0..3);
             let map = |pairs: BTreeMap<String, Value>| Value::Object(pairs.into_iter().collect());
             prop_oneof![1 => Just(json!([])), 6 => pairs.prop_map(map)].boxed()

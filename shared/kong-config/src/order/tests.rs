@@ -4,7 +4,10 @@ use super::*;
 
 /// A change of the entity `id`, whose scope is a service of the same name.
 fn change(id: &str, action: Action, old: Option<&str>, new: Option<&str>) -> Change {
-    let scope = Scope { service: Some(id.to_owned()), ..Scope::default() };
+    let scope = Scope {
+        service: Some(id.to_owned()),
+        ..Scope::default()
+    };
     Change {
         action,
         entry: None,
@@ -25,7 +28,13 @@ fn written(changes: &[Change]) -> String {
     let writes = order(changes).into_iter().map(|write| match write.body {
         None => format!("{}-", write.id),
         Some(body) => {
-            format!("{}={}", write.id, body.to_value()["instance_name"].as_str().unwrap_or_default())
+            format!(
+                "{}={}",
+                write.id,
+                body.to_value()["instance_name"]
+                    .as_str()
+                    .unwrap_or_default()
+            )
         }
     });
     writes.collect::<Vec<_>>().join(" ")
@@ -43,8 +52,10 @@ fn entities_are_deleted_last() {
 
 #[test]
 fn a_deletion_that_frees_a_name_comes_before_the_creation_that_takes_it() {
-    let changes =
-        [change("a", Action::Delete, Some("n"), Some("n")), change("b", Action::Create, None, Some("n"))];
+    let changes = [
+        change("a", Action::Delete, Some("n"), Some("n")),
+        change("b", Action::Create, None, Some("n")),
+    ];
     assert_eq!(written(&changes), "a- b=n");
 }
 
@@ -77,8 +88,14 @@ fn names_that_move_in_a_circle_leave_one_entity_without_a_name_for_a_moment() {
 fn an_id_or_scope_is_free_before_it_is_taken_again() {
     let mut moved = change("a", Action::Create, None, None);
     moved.scope.service = Some("other".to_owned());
-    assert_eq!(written(&[moved, change("a", Action::Delete, None, None)]), "a- a=");
+    assert_eq!(
+        written(&[moved, change("a", Action::Delete, None, None)]),
+        "a- a="
+    );
     let mut renamed = change("b", Action::Create, None, None);
     renamed.scope.service = Some("a".to_owned());
-    assert_eq!(written(&[renamed, change("a", Action::Delete, None, None)]), "a- b=");
+    assert_eq!(
+        written(&[renamed, change("a", Action::Delete, None, None)]),
+        "a- b="
+    );
 }

@@ -47,31 +47,47 @@ const RENAMED: [(&str, &str); 13] = [
 ];
 
 /// Ends of old names that no longer have an effect.
-const IGNORED: [&str; 4] = ["cookie_renew", "cookie_maxsize", "session_strategy", "session_compressor"];
+const IGNORED: [&str; 4] = [
+    "cookie_renew",
+    "cookie_maxsize",
+    "session_strategy",
+    "session_compressor",
+];
 
 impl Alias {
     pub(super) fn parse(name: &str, value: &Value, fields: &BTreeMap<String, Field>) -> Self {
-        let record = Record { fields: fields.clone(), aliases: BTreeMap::new() };
+        let record = Record {
+            fields: fields.clone(),
+            aliases: BTreeMap::new(),
+        };
         let deprecation = value.get("deprecation");
         let replaced = deprecation.and_then(|deprecation| deprecation.get("replaced_with"));
         let replaced = replaced.and_then(Value::as_array).into_iter().flatten();
         let mut now: Vec<Vec<String>> = replaced.filter_map(|new| path(new.get("path"))).collect();
         if now.is_empty() {
             let message = deprecation.and_then(|deprecation| deprecation.get("message")?.as_str());
-            now = message.map(|message| named_in(message, &record)).unwrap_or_default();
+            now = message
+                .map(|message| named_in(message, &record))
+                .unwrap_or_default();
         }
         if now.is_empty() {
             now = path(value.get("translate_backwards")).into_iter().collect();
         }
         if now.is_empty() {
-            now = renamed(name).filter(|path| record.at(path).is_some()).into_iter().collect();
+            now = renamed(name)
+                .filter(|path| record.at(path).is_some())
+                .into_iter()
+                .collect();
         }
         let now = match now.is_empty() {
             false => AliasTarget::At(now),
             true if IGNORED.iter().any(|end| name.ends_with(end)) => AliasTarget::Ignored,
             true => AliasTarget::Unknown,
         };
-        Self { field: Field::parse(value), now }
+        Self {
+            field: Field::parse(value),
+            now,
+        }
     }
 
     /// Translates a value of the old name for the field `new` at `path`, as Kong's functions do.
@@ -82,8 +98,12 @@ impl Alias {
                 _ => value.clone(),
             },
             (Value::Null, _, "idling_timeout") => json!(0),
-            (Value::String(text), _, "authorization_cookie_same_site") if text == "off" => json!("Default"),
-            (Value::String(text), _, name) if text == "off" && name.ends_with("cookie_same_site") => {
+            (Value::String(text), _, "authorization_cookie_same_site") if text == "off" => {
+                json!("Default")
+            }
+            (Value::String(text), _, name)
+                if text == "off" && name.ends_with("cookie_same_site") =>
+            {
                 json!("Lax")
             }
             _ => value.clone(),
@@ -95,30 +115,50 @@ impl Alias {
 /// records; one names the first field `host`, the other `ip`.
 fn address(value: &Value, record: &Record) -> Value {
     let parts = value.as_str().and_then(|text| text.rsplit_once(':'));
-    let host = ["host", "ip"].into_iter().find(|name| record.fields.contains_key(*name));
+    let host = ["host", "ip"]
+        .into_iter()
+        .find(|name| record.fields.contains_key(*name));
     match (parts, host) {
         (Some((name, port)), Some(host)) => {
-            let port = port.parse::<u16>().map_or_else(|_| json!(port), |port| json!(port));
-            Value::Object(Map::from_iter([(host.to_owned(), json!(name)), ("port".to_owned(), port)]))
+            let port = port
+                .parse::<u16>()
+                .map_or_else(|_| json!(port), |port| json!(port));
+            Value::Object(Map::from_iter([
+                (host.to_owned(), json!(name)),
+                ("port".to_owned(), port),
+            ]))
         }
         _ => value.clone(),
     }
 }
 
 fn path(value: Option<&Value>) -> Option<Vec<String>> {
-    let path = value?.as_array()?.iter().map(|part| part.as_str().map(str::to_owned));
-    path.collect::<Option<Vec<_>>>().filter(|path| !path.is_empty())
+    let path = value?
+        .as_array()?
+        .iter()
+        .map(|part| part.as_str().map(str::to_owned));
+    path.collect::<Option<Vec<_>>>()
+        .filter(|path| !path.is_empty())
 }
 
 /// The fields of `record` that a message like "config.endpoint is deprecated, please use config.traces_endpoint
 /// instead" recommends.
 fn named_in(message: &str, record: &Record) -> Vec<Vec<String>> {
-    let Some((_, advice)) = message.split_once(" use ") else { return Vec::new() };
+    let Some((_, advice)) = message.split_once(" use ") else {
+        return Vec::new();
+    };
     let words = advice.split(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '.' | '-'));
     let found = words.filter_map(|word| {
-        let path: Vec<String> = word.trim_matches('.').split('.').map(str::to_owned).collect();
+        let path: Vec<String> = word
+            .trim_matches('.')
+            .split('.')
+            .map(str::to_owned)
+            .collect();
         // The message names the field from `config` on, the alias can belong to a record further down.
-        (0..path.len()).map(|start| &path[start..]).find(|path| record.at(path).is_some()).map(<[_]>::to_vec)
+        (0..path.len())
+            .map(|start| &path[start..])
+            .find(|path| record.at(path).is_some())
+            .map(<[_]>::to_vec)
     });
     found.collect()
 }

@@ -3,7 +3,9 @@ use serde_json::json;
 use super::*;
 
 fn record(config: Value) -> Record {
-    Schema::parse(&json!({"fields": [{"config": config}]})).unwrap().config
+    Schema::parse(&json!({"fields": [{"config": config}]}))
+        .unwrap()
+        .config
 }
 
 fn alias(config: Value, name: &str) -> AliasTarget {
@@ -27,23 +29,36 @@ fn a_schema_tells_types_defaults_and_flags() {
     ], "entity_checks": []}))
     .unwrap();
     assert_eq!(schema.forbidden, [ScopeKind::Consumer].into());
-    assert_eq!(schema.protocols, ["http", "https"].map(str::to_owned).into());
+    assert_eq!(
+        schema.protocols,
+        ["http", "https"].map(str::to_owned).into()
+    );
     let key_names = &schema.config.fields["key_names"];
     assert!(key_names.required);
     assert_eq!(key_names.default, Some(json!(["apikey"])));
     assert!(matches!(&key_names.kind, Kind::Array(element) if element.kind == Kind::String));
-    assert_eq!(schema.config.fields["anonymous"], Field { kind: Kind::String, ..Field::default() });
+    assert_eq!(
+        schema.config.fields["anonymous"],
+        Field {
+            kind: Kind::String,
+            ..Field::default()
+        }
+    );
 }
 
 #[test]
 fn a_plugin_without_protocols_has_those_of_http() {
-    let schema = Schema::parse(&json!({"fields": [{"config": {"type": "record", "fields": []}}]})).unwrap();
+    let schema =
+        Schema::parse(&json!({"fields": [{"config": {"type": "record", "fields": []}}]})).unwrap();
     assert_eq!(schema.protocols.len(), 4);
 }
 
 #[test]
 fn an_error_message_is_not_a_schema() {
-    assert_eq!(Schema::parse(&json!({"message": "No plugin named 'x'"})), Err(NotASchema));
+    assert_eq!(
+        Schema::parse(&json!({"message": "No plugin named 'x'"})),
+        Err(NotASchema)
+    );
 }
 
 #[test]
@@ -52,7 +67,10 @@ fn kong_3_9_names_the_replacement_of_an_old_name() {
         "fields": [{"redis": {"type": "record", "fields": [{"host": {"type": "string"}}]}}],
         "shorthand_fields": [{"redis_host": {"type": "string", "deprecation": {
             "message": "deprecated", "replaced_with": [{"path": ["redis", "host"]}]}}}]});
-    assert_eq!(alias(config, "redis_host"), AliasTarget::At(vec![path(&["redis", "host"])]));
+    assert_eq!(
+        alias(config, "redis_host"),
+        AliasTarget::At(vec![path(&["redis", "host"])])
+    );
 }
 
 #[test]
@@ -60,7 +78,10 @@ fn kong_3_6_names_the_replacement_in_another_way() {
     let config = json!({"type": "record",
         "fields": [{"redis": {"type": "record", "fields": [{"host": {"type": "string"}}]}}],
         "shorthand_fields": [{"redis_host": {"type": "string", "translate_backwards": ["redis", "host"]}}]});
-    assert_eq!(alias(config, "redis_host"), AliasTarget::At(vec![path(&["redis", "host"])]));
+    assert_eq!(
+        alias(config, "redis_host"),
+        AliasTarget::At(vec![path(&["redis", "host"])])
+    );
 }
 
 #[test]
@@ -69,7 +90,10 @@ fn the_message_tells_the_replacement_if_nothing_else_does() {
     let config = json!({"type": "record", "fields": [{"traces_endpoint": {"type": "string"}}],
         "shorthand_fields": [{"endpoint": {"type": "string", "deprecation": {
             "message": "OpenTelemetry: config.endpoint is deprecated, please use config.traces_endpoint instead"}}}]});
-    assert_eq!(alias(config, "endpoint"), AliasTarget::At(vec![path(&["traces_endpoint"])]));
+    assert_eq!(
+        alias(config, "endpoint"),
+        AliasTarget::At(vec![path(&["traces_endpoint"])])
+    );
     // The Redis settings of Enterprise.
     let field = |name: &str| json!({name: {"type": "integer"}});
     let config = json!({"type": "record",
@@ -83,17 +107,30 @@ fn the_message_tells_the_replacement_if_nothing_else_does() {
 #[test]
 fn old_names_without_any_hint_are_known() {
     let field = |name: &str| json!([{name: {"type": "string"}}]);
-    let config = |new, old| json!({"type": "record", "fields": field(new), "shorthand_fields": field(old)});
+    let config =
+        |new, old| json!({"type": "record", "fields": field(new), "shorthand_fields": field(old)});
     let now = |new: &str| AliasTarget::At(vec![path(&[new])]);
     assert_eq!(alias(config("deny", "blacklist"), "blacklist"), now("deny"));
     assert_eq!(
-        alias(config("rolling_timeout", "cookie_lifetime"), "cookie_lifetime"),
+        alias(
+            config("rolling_timeout", "cookie_lifetime"),
+            "cookie_lifetime"
+        ),
         now("rolling_timeout")
     );
     let old = "session_cookie_lifetime";
-    assert_eq!(alias(config("session_rolling_timeout", old), old), now("session_rolling_timeout"));
-    assert_eq!(alias(config("secret", "cookie_renew"), "cookie_renew"), AliasTarget::Ignored);
-    assert_eq!(alias(config("secret", "something"), "something"), AliasTarget::Unknown);
+    assert_eq!(
+        alias(config("session_rolling_timeout", old), old),
+        now("session_rolling_timeout")
+    );
+    assert_eq!(
+        alias(config("secret", "cookie_renew"), "cookie_renew"),
+        AliasTarget::Ignored
+    );
+    assert_eq!(
+        alias(config("secret", "something"), "something"),
+        AliasTarget::Unknown
+    );
 }
 
 #[test]

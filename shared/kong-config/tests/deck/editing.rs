@@ -11,11 +11,17 @@ const ID: &str = "00000000-0000-4000-8000-000000000001";
 
 fn put(name: &str, scope: Value, note: &str) -> Edit {
     let entry = json!({"name": name, "id": ID, "scope": scope, "config": {"note": note}});
-    Edit { put: vec![serde_json::from_value(entry).unwrap()], ..Edit::default() }
+    Edit {
+        put: vec![serde_json::from_value(entry).unwrap()],
+        ..Edit::default()
+    }
 }
 
 fn delete() -> Edit {
-    Edit { delete: [ID.to_owned()].into(), ..Edit::default() }
+    Edit {
+        delete: [ID.to_owned()].into(),
+        ..Edit::default()
+    }
 }
 
 /// The values of a file without the configurations of `plugin`, and those configurations.
@@ -28,12 +34,18 @@ fn split(text: &str, plugin: &str) -> (Value, Vec<Value>) {
             entity["plugins"].take();
         }
         for kind in ["services", "routes", "consumers"] {
-            entity[kind].as_array_mut().into_iter().flatten().for_each(|inner| take(inner, plugin, taken));
+            entity[kind]
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .for_each(|inner| take(inner, plugin, taken));
         }
     }
 
     let mut root = serde_json::from_str(text).unwrap_or_else(|_| {
-        let first = serde_norway::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next().unwrap();
+        let first = serde_norway::Deserializer::from_str(text.trim_start_matches('\u{feff}'))
+            .next()
+            .unwrap();
         let first = Value::deserialize(first).unwrap_or_else(|error| panic!("{error}:\n{text}"));
         let mut merged = serde_norway::to_value(first).unwrap();
         merged.apply_merge().unwrap();
@@ -49,15 +61,26 @@ fn there_and_back(text: &str, edit: &Edit) -> String {
     let entry = &edit.put[0];
     let (others, _) = split(text, &entry.name);
 
-    let edited = edit.apply(text).unwrap_or_else(|why| panic!("{why}:\n{text}"));
+    let edited = edit
+        .apply(text)
+        .unwrap_or_else(|why| panic!("{why}:\n{text}"));
     let (rest, ours) = split(&edited, &entry.name);
     assert_eq!(rest, others, "{edited}");
-    assert!(ours.len() == 1 && ours[0]["config"] == entry.config.to_value(), "{edited}");
+    assert!(
+        ours.len() == 1 && ours[0]["config"] == entry.config.to_value(),
+        "{edited}"
+    );
     assert_eq!(edit.apply(&edited).unwrap(), edited);
 
-    let back = delete().apply(&edited).unwrap_or_else(|why| panic!("{why}:\n{edited}"));
+    let back = delete()
+        .apply(&edited)
+        .unwrap_or_else(|why| panic!("{why}:\n{edited}"));
     assert_eq!(split(&back, &entry.name), (others, Vec::new()), "{back}");
-    assert_eq!(back.matches("# kept").count(), text.matches("# kept").count(), "{back}");
+    assert_eq!(
+        back.matches("# kept").count(),
+        text.matches("# kept").count(),
+        "{back}"
+    );
     edited
 }
 
@@ -102,12 +125,21 @@ fn only_the_lines_of_the_entry_change() {
 fn what_other_places_share_is_not_edited() {
     for (text, line) in [
         ("_ignore:\n- &all [{name: acl}]\nplugins: *all\n", 3),
-        ("a: 1\nplugins: &all\n- name: acl\nservices:\n- {name: s, plugins: *all}\n", 2),
+        (
+            "a: 1\nplugins: &all\n- name: acl\nservices:\n- {name: s, plugins: *all}\n",
+            2,
+        ),
         ("_ignore:\n- &top {plugins: [{name: acl}]}\n<<: *top\n", 3),
-        ("plugins:\n- {name: stamp, config: &c {a: 1}}\n- {name: acl, config: *c}\n", 1),
+        (
+            "plugins:\n- {name: stamp, config: &c {a: 1}}\n- {name: acl, config: *c}\n",
+            1,
+        ),
     ] {
         let refusal = put("stamp", json!({}), "x").apply(text).unwrap_err();
-        assert!(refusal.line == line && refusal.message.contains("anchor"), "{refusal}: {text}");
+        assert!(
+            refusal.line == line && refusal.message.contains("anchor"),
+            "{refusal}: {text}"
+        );
     }
 }
 
@@ -121,7 +153,10 @@ fn an_entry_is_found_by_what_it_means() {
         "plugins:\n- {name: stamp, service: {id: aaaaaaaa-0000-4000-8000-000000000002}}\n",
         "_ignore: [&m {name: stamp, service: s}]\nplugins:\n- <<: *m\n",
     ] {
-        there_and_back(&format!("{service}{rest}"), &put("stamp", json!({"service": "s"}), "x"));
+        there_and_back(
+            &format!("{service}{rest}"),
+            &put("stamp", json!({"service": "s"}), "x"),
+        );
     }
 
     let edit = put("stamp", json!({"consumer": "custom_id=7"}), "x");
@@ -134,7 +169,10 @@ fn a_tag_or_a_scope_alone_does_not_make_an_entry_ours() {
     let text = "plugins:\n- name: acl\n  tags: [kctl]\n";
     there_and_back(text, &put("stamp", json!({}), "x"));
 
-    let create = Edit { created: [ID.to_owned()].into(), ..put("acl", json!({}), "x") };
+    let create = Edit {
+        created: [ID.to_owned()].into(),
+        ..put("acl", json!({}), "x")
+    };
     assert_eq!(create.apply(text).unwrap_err().line, 2);
 }
 
@@ -148,46 +186,75 @@ fn list(prefix: &'static str, indent: usize) -> impl Strategy<Value = String> {
         "- name: NAME\n  config:\n    code: |\n      - a\n      # b\n  enabled: true\n",
         "- <<: *defaults\n  name: \"NAME\"\n",
     ];
-    (prop::collection::vec(prop::sample::select(rows), 0..4), 0..6).prop_map(move |(rows, style)| {
-        let names = (0..rows.len()).map(|n| format!("{prefix}{n}"));
-        let block: String =
-            rows.iter().zip(names.clone()).map(|(row, name)| row.replace("NAME", &name)).collect();
-        let flow: Vec<_> = names.map(|name| format!("{{name: {name}}}")).collect();
-        let text = match style {
-            0 => String::new(),
-            1 => format!("plugins: [{}] # kept\n", flow.join(", ")),
-            2 => format!(
-                "plugins: [\n{}  ]\n",
-                flow.iter().map(|row| format!("  {row}, # kept, ]\n")).collect::<String>()
-            ),
-            3 => format!("plugins: # kept\n{}", indented(&block, 3)),
-            4 => format!("plugins: &shared\n{block}"),
-            _ => "plugins: *shared\n".to_owned(),
-        };
-        indented(&text, indent)
-    })
+    (
+        prop::collection::vec(prop::sample::select(rows), 0..4),
+        0..6,
+    )
+        .prop_map(move |(rows, style)| {
+            let names = (0..rows.len()).map(|n| format!("{prefix}{n}"));
+            let block: String = rows
+                .iter()
+                .zip(names.clone())
+                .map(|(row, name)| row.replace("NAME", &name))
+                .collect();
+            let flow: Vec<_> = names.map(|name| format!("{{name: {name}}}")).collect();
+            let text = match style {
+                0 => String::new(),
+                1 => format!("plugins: [{}] # kept\n", flow.join(", ")),
+                2 => format!(
+                    "plugins: [\n{}  ]\n",
+                    flow.iter()
+                        .map(|row| format!("  {row}, # kept, ]\n"))
+                        .collect::<String>()
+                ),
+                3 => format!("plugins: # kept\n{}", indented(&block, 3)),
+                4 => format!("plugins: &shared\n{block}"),
+                _ => "plugins: *shared\n".to_owned(),
+            };
+            indented(&text, indent)
+        })
 }
 
 fn indented(text: &str, indent: usize) -> String {
-    text.lines().map(|line| format!("{:indent$}{line}\n", "")).collect()
+    text.lines()
+        .map(|line| format!("{:indent$}{line}\n", ""))
+        .collect()
 }
 
 fn file() -> impl Strategy<Value = String> {
     let parts = (list("g", 0), list("s", 2), list("r", 4), list("c", 2)).prop_map(
         |(top, service, route, consumer)| {
-            let services = format!("services:\n- name: s\n{service}  routes:\n  - name: r\n{route}");
-            vec![top, services, format!("consumers:\n- custom_id: c\n{consumer}")]
+            let services =
+                format!("services:\n- name: s\n{service}  routes:\n  - name: r\n{route}");
+            vec![
+                top,
+                services,
+                format!("consumers:\n- custom_id: c\n{consumer}"),
+            ]
         },
     );
-    let starts = prop::sample::select(vec!["", "---\n", "\u{feff}", "%YAML 1.1\n--- # kept\n", "\n# kept\n"]);
+    let starts = prop::sample::select(vec![
+        "",
+        "---\n",
+        "\u{feff}",
+        "%YAML 1.1\n--- # kept\n",
+        "\n# kept\n",
+    ]);
     let ends = prop::sample::select(vec!["", "...\n", "---\n", "# kept", "---\nplugins: []\n"]);
 
     (parts.prop_shuffle(), starts, ends, 0..8).prop_map(|(parts, start, end, form)| {
-        let body =
-            format!("_ignore: [&defaults {{enabled: false}}, &shared [{{name: acl}}]]\n{}", parts.concat());
+        let body = format!(
+            "_ignore: [&defaults {{enabled: false}}, &shared [{{name: acl}}]]\n{}",
+            parts.concat()
+        );
         // The reader of these tests confuses anchors that are defined more than twice.
-        let body = body.replacen(": &shared", ":  &shared", 1).replace(": &shared", ":");
-        let text = format!("{start}{}{end}", indented(&body, if form == 0 { 2 } else { 0 }));
+        let body = body
+            .replacen(": &shared", ":  &shared", 1)
+            .replace(": &shared", ":");
+        let text = format!(
+            "{start}{}{end}",
+            indented(&body, if form == 0 { 2 } else { 0 })
+        );
         match form {
             1 => text.replace('\n', "\r\n"),
             2 => text.trim_end().to_owned(),

@@ -15,7 +15,11 @@ fn quickly(bytes: &[u8]) -> Result<DeckContents, Vec<DeckProblem>> {
     let start = Instant::now();
     let result = read(&[Source { name: "f", bytes }], &env);
     let beginning = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]);
-    assert!(start.elapsed() < QUICK, "{beginning}… took {:?}", start.elapsed());
+    assert!(
+        start.elapsed() < QUICK,
+        "{beginning}… took {:?}",
+        start.elapsed()
+    );
     result
 }
 
@@ -31,11 +35,17 @@ fn bombs_of_anchors_and_shared_configurations_are_rejected() {
         "1, ".repeat(5000)
     );
     let shared = shared + &"- {name: x, _config: p}\n".repeat(5000);
-    let merged = format!("a: &a {{{}}}\nb:\n", (0..5000).map(|i| format!("k{i}: 1, ")).collect::<String>());
+    let merged = format!(
+        "a: &a {{{}}}\nb:\n",
+        (0..5000).map(|i| format!("k{i}: 1, ")).collect::<String>()
+    );
     let merged = merged + &"- <<: *a\n".repeat(5000);
     for text in [laughs, shared, merged] {
         let problems = quickly(text.as_bytes()).unwrap_err();
-        assert!(problems[0].message.contains("a million copies"), "{problems:?}");
+        assert!(
+            problems[0].message.contains("a million copies"),
+            "{problems:?}"
+        );
     }
 }
 
@@ -45,10 +55,16 @@ fn deep_nesting_is_rejected_without_overflowing_the_stack() {
     for level in 1..200 {
         chain += &format!("a{level}: &a{level} [*a{}]\n", level - 1);
     }
-    let block: String = (0..2000).map(|depth| format!("{:depth$}a:\n", "")).collect();
-    for text in
-        ["a: ".to_owned() + &"[".repeat(100_000), "{a: ".repeat(100_000), "- ".repeat(100_000), block, chain]
-    {
+    let block: String = (0..2000)
+        .map(|depth| format!("{:depth$}a:\n", ""))
+        .collect();
+    for text in [
+        "a: ".to_owned() + &"[".repeat(100_000),
+        "{a: ".repeat(100_000),
+        "- ".repeat(100_000),
+        block,
+        chain,
+    ] {
         let problems = quickly(text.as_bytes()).unwrap_err();
         assert!(problems[0].message.contains("100 levels"), "{problems:?}");
     }
@@ -84,13 +100,22 @@ fn long_repetitions_end_quickly() {
         "<<: {a: 1}\n",
     ] {
         let _ = quickly(piece.repeat(10_000).as_bytes());
-        let _ = quickly(format!("_format_version: \"3.0\"\nplugins:\n{}", piece.repeat(10_000)).as_bytes());
+        let _ = quickly(
+            format!(
+                "_format_version: \"3.0\"\nplugins:\n{}",
+                piece.repeat(10_000)
+            )
+            .as_bytes(),
+        );
     }
 }
 
 #[test]
 fn a_file_with_a_mistake_in_every_line_gives_a_readable_number_of_problems() {
-    let text = format!("_format_version: \"3.0\"\nplugins:\n{}", "- nme: x\n".repeat(1000));
+    let text = format!(
+        "_format_version: \"3.0\"\nplugins:\n{}",
+        "- nme: x\n".repeat(1000)
+    );
     assert_eq!(quickly(text.as_bytes()).unwrap_err().len(), 100);
 }
 

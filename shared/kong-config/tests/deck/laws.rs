@@ -77,7 +77,11 @@ fn text() -> impl Strategy<Value = String> {
         "on ",
         "...",
     ]);
-    prop_oneof![pieces.prop_map(|pieces| pieces.concat()), words.prop_map(str::to_owned), any::<String>()]
+    prop_oneof![
+        pieces.prop_map(|pieces| pieces.concat()),
+        words.prop_map(str::to_owned),
+        any::<String>()
+    ]
 }
 
 fn value() -> impl Strategy<Value = Value> {
@@ -92,7 +96,8 @@ fn value() -> impl Strategy<Value = Value> {
     leaf.prop_recursive(5, 24, 4, |inner| {
         prop_oneof![
             vec(inner.clone(), 0..4).prop_map(Value::from),
-            vec((text(), inner), 0..4).prop_map(|fields| Value::Object(fields.into_iter().collect())),
+            vec((text(), inner), 0..4)
+                .prop_map(|fields| Value::Object(fields.into_iter().collect())),
         ]
     })
 }

@@ -42,18 +42,46 @@ fn broken_yaml_is_explained_in_plain_words() {
         ("a: b: c", 1, "a second `: ` follows in the same value"),
         ("a: 'x", 1, "a quote is not closed"),
         ("a: [1, 2", 1, "a bracket is not closed"),
-        ("a: *x", 1, "a value that begins with * names an unknown anchor"),
+        (
+            "a: *x",
+            1,
+            "a value that begins with * names an unknown anchor",
+        ),
         ("```yaml\na: 1\n```", 1, "a value cannot begin with `"),
-        ("a: 1\nb:\u{a0}1\nc: 1", 2, "a no-break space is used instead of a space"),
+        (
+            "a: 1\nb:\u{a0}1\nc: 1",
+            2,
+            "a no-break space is used instead of a space",
+        ),
         ("a: @x", 1, "a value cannot begin with '@'"),
         ("a: {{ x }}", 1, "a key is a list or a map"),
         ("a: 1\nb:2", 2, "a key has no `: `"),
-        (" a: 1\nb: 2", 2, "the indentation does not fit the first line"),
-        ("a:\n  b: 1\n c: 2", 3, "the indentation does not fit the lines above"),
+        (
+            " a: 1\nb: 2",
+            2,
+            "the indentation does not fit the first line",
+        ),
+        (
+            "a:\n  b: 1\n c: 2",
+            3,
+            "the indentation does not fit the lines above",
+        ),
         ("a: &x [*x]", 1, "an anchor contains itself"),
-        ("a: !Ref x", 1, "a value has a tag (`!…`) that neither decK nor Kong knows"),
-        ("a: 1\n---\nb: 1", 3, "the file has a second document, which decK ignores"),
-        ("_comment: 1\nplugins:\n_comment: 2", 3, "the key _comment is already in line 1"),
+        (
+            "a: !Ref x",
+            1,
+            "a value has a tag (`!…`) that neither decK nor Kong knows",
+        ),
+        (
+            "a: 1\n---\nb: 1",
+            3,
+            "the file has a second document, which decK ignores",
+        ),
+        (
+            "_comment: 1\nplugins:\n_comment: 2",
+            3,
+            "the key _comment is already in line 1",
+        ),
         (
             "_comment: &x {a: 1}\n_ignore:\n  a: 2\n  <<: *x",
             4,
@@ -62,10 +90,18 @@ fn broken_yaml_is_explained_in_plain_words() {
         ("<<: 1", 1, "<< needs a map or a list of maps"),
         ("- a", 1, "expected a map, found a list"),
         ("", 1, "no file has a _format_version"),
-        ("services: {web: {image: nginx}}", 1, "expected a list, found a map"),
+        (
+            "services: {web: {image: nginx}}",
+            1,
+            "expected a list, found a map",
+        ),
     ] {
         let problems = read_one(text).unwrap_err();
-        assert_eq!((problems[0].message.as_str(), problems[0].place.line), (message, line), "{text}");
+        assert_eq!(
+            (problems[0].message.as_str(), problems[0].place.line),
+            (message, line),
+            "{text}"
+        );
         assert!(problems.iter().all(|problem| !problem.hint.is_empty()));
     }
 }
@@ -91,7 +127,10 @@ fn values_that_decks_and_kongs_readers_understand_differently_need_quotes() {
 #[test]
 fn files_that_contradict_each_other_are_reported() {
     let problems = told(read_all(&[
-        ("a.yml", "_format_version: \"3.0\"\n_workspace: one\n_plugin_configs: {p: {}}\n"),
+        (
+            "a.yml",
+            "_format_version: \"3.0\"\n_workspace: one\n_plugin_configs: {p: {}}\n",
+        ),
         (
             "b.yml",
             "_format_version: \"4.0\"\n_workspace: two\n_plugin_configs: {p: {}}\n_konnect: {control_plane_name: x}\n",
@@ -125,7 +164,17 @@ fn kctls_own_extension_is_strict() {
 
 #[test]
 fn other_encodings_are_rejected_with_the_line() {
-    let source = Source { name: "latin1.yml", bytes: b"_format_version: \"3.0\"\n# caf\xe9\n" };
-    assert_eq!(told(read(&[source], &env)), ["CONFIG_FILE_INVALID latin1.yml:2: the file is not UTF-8 text"]);
-    assert_eq!(read(&[], &env).unwrap_err().len(), 1, "no files are not an empty configuration");
+    let source = Source {
+        name: "latin1.yml",
+        bytes: b"_format_version: \"3.0\"\n# caf\xe9\n",
+    };
+    assert_eq!(
+        told(read(&[source], &env)),
+        ["CONFIG_FILE_INVALID latin1.yml:2: the file is not UTF-8 text"]
+    );
+    assert_eq!(
+        read(&[], &env).unwrap_err().len(),
+        1,
+        "no files are not an empty configuration"
+    );
 }

@@ -70,20 +70,40 @@ fn scopes(file: &DeckContents) -> Vec<String> {
             ("c", &scope.consumer),
             ("g", &scope.consumer_group),
         ];
-        let fields = fields.iter().filter_map(|(kind, name)| Some(format!("{kind}={}", name.as_ref()?)));
+        let fields = fields
+            .iter()
+            .filter_map(|(kind, name)| Some(format!("{kind}={}", name.as_ref()?)));
         fields.collect::<Vec<_>>().join(" ")
     };
-    file.entries.iter().map(|located| scope(&located.entry.scope)).collect()
+    file.entries
+        .iter()
+        .map(|located| scope(&located.entry.scope))
+        .collect()
 }
 
 #[test]
 fn plugins_are_found_at_the_top_and_under_every_parent() {
     let file = read_one(TEAM).unwrap();
     let route = "r=11111111-2222-4333-8444-555555555555";
-    assert_eq!(scopes(&file), ["", "s=billing c=ana", "s=billing", "r=pay c=bob", route, "c=ana", "g=gold"]);
+    assert_eq!(
+        scopes(&file),
+        [
+            "",
+            "s=billing c=ana",
+            "s=billing",
+            "r=pay c=bob",
+            route,
+            "c=ana",
+            "g=gold"
+        ]
+    );
     assert_eq!(file.workspace.as_deref(), Some("shop"));
     assert_eq!(file.select_tags, BTreeSet::from(["team-a".to_owned()]));
-    assert!(file.entries.iter().all(|located| located.entry.tags.contains("team-a")));
+    assert!(
+        file.entries
+            .iter()
+            .all(|located| located.entry.tags.contains("team-a"))
+    );
     assert_eq!(file.entries[1].entry.tags.len(), 2);
     assert!(!file.entries[1].entry.enabled);
     let others = [
@@ -95,13 +115,17 @@ fn plugins_are_found_at_the_top_and_under_every_parent() {
         ("targets", 1),
         ("upstreams", 1),
     ];
-    assert_eq!(file.left_alone, BTreeMap::from(others.map(|(kind, count)| (kind.to_owned(), count))));
+    assert_eq!(
+        file.left_alone,
+        BTreeMap::from(others.map(|(kind, count)| (kind.to_owned(), count)))
+    );
 }
 
 #[test]
 fn shared_configurations_fill_what_a_plugin_leaves_open() {
     let file = read_one(TEAM).unwrap();
-    let expected = json!({"minute": 9, "redis": {"host": "redis.internal", "port": 6380}, "headers": ["c"]});
+    let expected =
+        json!({"minute": 9, "redis": {"host": "redis.internal", "port": 6380}, "headers": ["c"]});
     assert_eq!(file.entries[0].entry.config.to_value(), expected);
 }
 
@@ -110,7 +134,10 @@ fn versions_of_wanted_plugins_are_taken_as_they_are_written() {
     let plugins = read_one(TEAM).unwrap().plugins;
     assert_eq!(plugins[0].version.as_deref(), Some("1.10"));
     assert_eq!(plugins[0].source.as_deref(), Some("../stamp"));
-    assert_eq!((plugins[0].place.line, plugins[1].name.as_str()), (8, "rate-limiting"));
+    assert_eq!(
+        (plugins[0].place.line, plugins[1].name.as_str()),
+        (8, "rate-limiting")
+    );
 }
 
 #[test]
@@ -120,12 +147,23 @@ fn every_field_has_its_line() {
     assert_eq!(file.entries[0].place.line, 16);
     assert_eq!(line(0, "config.minute"), 19);
     assert_eq!(line(0, "config.redis.port"), 21);
-    assert_eq!(line(0, "config.redis.host"), 13, "from the shared configuration");
+    assert_eq!(
+        line(0, "config.redis.host"),
+        13,
+        "from the shared configuration"
+    );
     assert_eq!(line(0, "config.headers[0]"), 22);
-    assert_eq!(line(0, "config.redis.password"), 20, "the nearest field around it");
+    assert_eq!(
+        line(0, "config.redis.password"),
+        20,
+        "the nearest field around it"
+    );
     assert_eq!(line(1, "tags"), 27);
     let place = file.entries[3].place_of("instance_name");
-    assert_eq!(place.to_string(), "kong.yml:38: services[0].routes[0].plugins[0].instance_name");
+    assert_eq!(
+        place.to_string(),
+        "kong.yml:38: services[0].routes[0].plugins[0].instance_name"
+    );
 }
 
 #[test]
@@ -135,7 +173,10 @@ fn several_files_are_one_configuration() {
             "a.yml",
             "_format_version: '3.0'\n_info: {select_tags: [a]}\n_plugin_configs: {p: {x: 1}}\nplugins: [{name: one}]",
         ),
-        ("b.json", r#"{"_info": {"select_tags": ["b"]}, "plugins": [{"name": "two", "_config": "p"}]}"#),
+        (
+            "b.json",
+            r#"{"_info": {"select_tags": ["b"]}, "plugins": [{"name": "two", "_config": "p"}]}"#,
+        ),
     ];
     let file = read_all(&files).unwrap();
     assert_eq!(file.entries[1].entry.config.unpack()["x"], 1);
@@ -156,12 +197,21 @@ fn a_declarative_file_of_kong_is_read_too() {
     );
     let file = file.unwrap();
     let entry = &file.entries[0].entry;
-    assert_eq!(entry.scope.service.as_deref(), Some("356ebaf8-b7af-5cba-99a1-f392e34730ab"));
-    assert_eq!(entry.id.as_deref(), Some("4726a05a-d550-537e-9fc3-a07c7a1188c7"));
+    assert_eq!(
+        entry.scope.service.as_deref(),
+        Some("356ebaf8-b7af-5cba-99a1-f392e34730ab")
+    );
+    assert_eq!(
+        entry.id.as_deref(),
+        Some("4726a05a-d550-537e-9fc3-a07c7a1188c7")
+    );
     assert_eq!(entry.protocols.as_ref().map(BTreeSet::len), Some(2));
     assert_eq!(entry.config.unpack()["redis"], Value::Null);
     assert_eq!(file.entries[1].entry.scope.service.as_deref(), Some("tls"));
-    assert_eq!(file.left_alone.keys().collect::<Vec<_>>(), ["acme_storage", "certificates", "services"]);
+    assert_eq!(
+        file.left_alone.keys().collect::<Vec<_>>(),
+        ["acme_storage", "certificates", "services"]
+    );
 }
 
 #[test]
@@ -169,20 +219,33 @@ fn a_file_means_the_same_however_it_was_saved() {
     let text = "_format_version: \"3.0\"\nplugins:\n- name: x\n  config:\n    text: |\n      a\n      é\n    \
                 list: [1, 2]\n";
     let expected = read_one(text).unwrap();
-    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    let utf16 = |text: &str| {
+        text.encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect::<Vec<u8>>()
+    };
     for bytes in [
         format!("\u{feff}{text}").into_bytes(),
         text.replace('\n', "\r\n").into_bytes(),
         utf16(&format!("\u{feff}{}", text.replace('\n', "\r\n"))),
         format!("---\n{text}...\n").into_bytes(),
-        format!("# comment\n\n%YAML 1.1\n---\n{text}---\n").replace("# comment\n\n", "").into_bytes(),
+        format!("# comment\n\n%YAML 1.1\n---\n{text}---\n")
+            .replace("# comment\n\n", "")
+            .into_bytes(),
         text.replace("\n", "   \n")
             .replace("|   ", "|")
             .replace("a   ", "a")
             .replace("é   ", "é")
             .into_bytes(),
     ] {
-        let file = read(&[Source { name: "kong.yml", bytes: &bytes }], &env).unwrap();
+        let file = read(
+            &[Source {
+                name: "kong.yml",
+                bytes: &bytes,
+            }],
+            &env,
+        )
+        .unwrap();
         assert_eq!(file.entries[0].entry, expected.entries[0].entry);
     }
 }
@@ -194,10 +257,17 @@ fn anchors_and_merge_keys_are_followed() {
          - name: c\n  config:\n    <<: [*deep, *base]\n    again: *deep\n",
     );
     let entries = file.unwrap().entries;
-    assert_eq!(entries[1].entry.config.to_value(), json!({"x": 2, "deep": {"z": [1]}}));
+    assert_eq!(
+        entries[1].entry.config.to_value(),
+        json!({"x": 2, "deep": {"z": [1]}})
+    );
     let expected = json!({"z": [1], "x": 1, "deep": {"z": [1]}, "again": {"z": [1]}});
     assert_eq!(entries[2].entry.config.to_value(), expected);
-    assert_eq!(entries[1].place_of("config.deep.z").line, 4, "where it can be corrected");
+    assert_eq!(
+        entries[1].place_of("config.deep.z").line,
+        4,
+        "where it can be corrected"
+    );
 }
 
 #[test]
@@ -210,7 +280,10 @@ fn references_have_three_forms() {
         (format!("{{id: {id}, name: billing}}"), "billing"),
     ] {
         let file = read_plugins(&format!("- name: x\n  service: {written}\n")).unwrap();
-        assert_eq!(file.entries[0].entry.scope.service.as_deref(), Some(expected));
+        assert_eq!(
+            file.entries[0].entry.scope.service.as_deref(),
+            Some(expected)
+        );
     }
 }
 

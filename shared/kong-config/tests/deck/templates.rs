@@ -12,8 +12,15 @@ fn expressions_are_evaluated_before_yaml_is_read() {
     assert!(located.entry.enabled);
     assert_eq!(located.entry.config.unpack()["key"], "s3cr3t");
     assert_eq!(located.entry.config.unpack()["port"], 6379);
-    assert_eq!(located.entry.config.unpack()["cert"], "-----BEGIN-----\nMIIB\n-----END-----\n");
-    assert_eq!(located.place_of("config.last").line, 10, "the line in the file, not in the evaluated text");
+    assert_eq!(
+        located.entry.config.unpack()["cert"],
+        "-----BEGIN-----\nMIIB\n-----END-----\n"
+    );
+    assert_eq!(
+        located.place_of("config.last").line,
+        10,
+        "the line in the file, not in the evaluated text"
+    );
 }
 
 #[test]
@@ -34,13 +41,19 @@ fn unset_variables_are_all_reported_with_their_lines() {
 
 #[test]
 fn an_empty_variable_does_not_make_a_plugin_global() {
-    let problems = told(read_plugins("- name: x\n  service: ${{ env \"DECK_EMPTY\" }}\n"));
-    assert_eq!(problems, ["CONFIG_FIELD_INVALID kong.yml:4: plugins[0].service: the field has no value"]);
+    let problems = told(read_plugins(
+        "- name: x\n  service: ${{ env \"DECK_EMPTY\" }}\n",
+    ));
+    assert_eq!(
+        problems,
+        ["CONFIG_FIELD_INVALID kong.yml:4: plugins[0].service: the field has no value"]
+    );
 }
 
 #[test]
 fn a_value_that_breaks_yaml_is_explained_without_showing_it() {
-    let problems = read_plugins("- name: x\n  config:\n    key: '${{ env \"DECK_QUOTE\" }}'\n").unwrap_err();
+    let problems =
+        read_plugins("- name: x\n  config:\n    key: '${{ env \"DECK_QUOTE\" }}'\n").unwrap_err();
     assert_eq!(problems[0].place.line, 5);
     assert!(problems[0].hint.contains("${{ … }}"), "{problems:?}");
     assert!(!format!("{problems:?}").contains("it's"));

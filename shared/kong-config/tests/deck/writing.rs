@@ -49,12 +49,19 @@ plugins:
       - key-auth
 "#;
     let file = read_one(text).unwrap();
-    let mut entries: Vec<_> = file.entries.into_iter().map(|located| located.entry).collect();
+    let mut entries: Vec<_> = file
+        .entries
+        .into_iter()
+        .map(|located| located.entry)
+        .collect();
     entries.reverse();
     assert_eq!(write(&entries, &file.select_tags), text);
 }
 
 #[test]
 fn nothing_to_write_is_a_file_without_plugins() {
-    assert_eq!(write(&[], &BTreeSet::new()), "_format_version: \"3.0\"\nplugins: []\n");
+    assert_eq!(
+        write(&[], &BTreeSet::new()),
+        "_format_version: \"3.0\"\nplugins: []\n"
+    );
 }

@@ -8,8 +8,9 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData, SanType,
 };
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
@@ -66,7 +67,10 @@ impl Authority {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid)?;
         // Authorities must not share a name. The hash of the key is as unique as the key.
         let unique = Digest::of(key.public_key_raw());
-        let mut params = params(format!("kctl cluster {}", &hex::encode(unique.0)[..8]), AUTHORITY_LIFETIME);
+        let mut params = params(
+            format!("kctl cluster {}", &hex::encode(unique.0)[..8]),
+            AUTHORITY_LIFETIME,
+        );
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(invalid)?.pem();
@@ -77,17 +81,28 @@ impl Authority {
             }
             None => String::new(),
         };
-        Ok(Self { certificate, cross, key: key.serialize_pem() })
+        Ok(Self {
+            certificate,
+            cross,
+            key: key.serialize_pem(),
+        })
     }
 
     /// PEM: what a successor shows of this authority and its predecessors.
     fn lineage(&self) -> String {
-        let mut blocks: Vec<&str> = self.cross.split_inclusive("-----END CERTIFICATE-----\n").collect();
+        let mut blocks: Vec<&str> = self
+            .cross
+            .split_inclusive("-----END CERTIFICATE-----\n")
+            .collect();
         if blocks.len() >= 2 * PREDECESSORS {
             // The two certificates that lead to the oldest authority are in the middle.
             blocks.drain(PREDECESSORS - 1..=blocks.len() - PREDECESSORS);
         }
-        format!("{}{}\n", blocks.concat(), self.certificate.replace('\r', "").trim())
+        format!(
+            "{}{}\n",
+            blocks.concat(),
+            self.certificate.replace('\r', "").trim()
+        )
     }
 
     /// An operator's authority, if a cluster can work with it. `certificate`: its own, followed by those up to the root.
@@ -96,7 +111,11 @@ impl Authority {
     /// `CERTIFICATE_INVALID`, with the reason.
     pub fn given(certificate: &str, key: String) -> Result<Self, Fault> {
         let certificate = format!("{}\n", certificate.replace('\r', "").trim());
-        let authority = Self { certificate, cross: String::new(), key };
+        let authority = Self {
+            certificate,
+            cross: String::new(),
+            key,
+        };
         for certificate in certificates(&authority.certificate)? {
             check_usable(&certificate)?;
         }
@@ -117,7 +136,9 @@ impl Authority {
     /// # Errors
     /// `CERTIFICATE_INVALID`.
     pub fn check_successor(&self, next: &Self) -> Result<(), Fault> {
-        let root = certificates(&self.certificate)?.pop().ok_or_else(no_certificate)?;
+        let root = certificates(&self.certificate)?
+            .pop()
+            .ok_or_else(no_certificate)?;
         verify::chain(&next.trial(&[])?, root).map_err(|_| {
             invalid("clients of the present authority would reject the new one: their files end with different roots")
                 .hint("add the common root to the file; or lock out absent nodes and all logins with --force")
@@ -128,17 +149,24 @@ impl Authority {
     fn check_can_vouch(&self) -> Result<(), Fault> {
         for (below, certificate) in certificates(&self.certificate)?.iter().enumerate() {
             let certificate = parse(certificate)?;
-            let length =
-                certificate.basic_constraints().ok().flatten().and_then(|c| c.value.path_len_constraint);
+            let length = certificate
+                .basic_constraints()
+                .ok()
+                .flatten()
+                .and_then(|c| c.value.path_len_constraint);
             let limit = match length {
                 Some(length) if (length as usize) < below + PREDECESSORS => {
                     format!("a path length of {length}")
                 }
-                _ if certificate.name_constraints().is_ok_and(|c| c.is_some()) => "name constraints".into(),
+                _ if certificate.name_constraints().is_ok_and(|c| c.is_some()) => {
+                    "name constraints".into()
+                }
                 _ => continue,
             };
-            let message =
-                format!("{} has {limit}, so clients would reject its successors", certificate.subject());
+            let message = format!(
+                "{} has {limit}, so clients would reject its successors",
+                certificate.subject()
+            );
             return Err(invalid(message).hint(
                 "bring your next authority: kctl cluster ca rotate --ca-file FILE --ca-key-file FILE",
             ));
@@ -147,7 +175,12 @@ impl Authority {
     }
 
     fn signer(&self) -> Result<Signer, Fault> {
-        Signer::new(certificates(&self.certificate)?.first().ok_or_else(no_certificate)?, &self.key)
+        Signer::new(
+            certificates(&self.certificate)?
+                .first()
+                .ok_or_else(no_certificate)?,
+            &self.key,
+        )
     }
 
     /// A member's certificate whose key is thrown away.
@@ -159,7 +192,9 @@ impl Authority {
     /// The hosts that the name constraints of this authority permit.
     fn permitted<'a>(&self, mut hosts: Vec<&'a str>) -> Result<Vec<&'a str>, Fault> {
         let mut anchors = certificates(&self.certificate)?;
-        anchors.retain(|anchor| parse(anchor).is_ok_and(|a| a.name_constraints().is_ok_and(|c| c.is_some())));
+        anchors.retain(|anchor| {
+            parse(anchor).is_ok_and(|a| a.name_constraints().is_ok_and(|c| c.is_some()))
+        });
         for anchor in anchors {
             let is_accepted = |trial: Vec<_>| verify::chain(&trial, anchor.clone()).is_ok();
             hosts.retain(|host| self.trial(&[host]).is_ok_and(is_accepted));
@@ -179,7 +214,8 @@ impl Authority {
         hosts: &[String],
         valid: Duration,
     ) -> Result<String, Fault> {
-        let request = CertificateSigningRequestParams::from_der(&request.into()).map_err(invalid)?;
+        let request =
+            CertificateSigningRequestParams::from_der(&request.into()).map_err(invalid)?;
         let hosts = match holder.subject {
             Subject::Member(_) => {
                 self.permitted(hosts.iter().map(String::as_str).chain([MEMBER]).collect())?
@@ -191,19 +227,26 @@ impl Authority {
 
     fn certify(
         &self,
-        Holder { subject, installation }: &Holder,
+        Holder {
+            subject,
+            installation,
+        }: &Holder,
         key: &impl PublicKeyData,
         hosts: &[&str],
         valid: Duration,
     ) -> Result<String, Fault> {
         let mut params = params(subject.to_string(), valid);
         if let Some(installation) = installation {
-            params.distinguished_name.push(DnType::OrganizationalUnitName, installation.hex());
+            params
+                .distinguished_name
+                .push(DnType::OrganizationalUnitName, installation.hex());
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if let Subject::Member(_) = subject {
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            params
+                .extended_key_usages
+                .push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         for &host in hosts {
             params.subject_alt_names.push(match host.parse() {
@@ -247,7 +290,9 @@ fn check_usable(certificate: &CertificateDer<'_>) -> Result<(), Fault> {
 /// `CERTIFICATE_INVALID`.
 pub fn new_key() -> Result<(String, Vec<u8>), Fault> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid)?;
-    let request = CertificateParams::default().serialize_request(&key).map_err(invalid)?;
+    let request = CertificateParams::default()
+        .serialize_request(&key)
+        .map_err(invalid)?;
     Ok((key.serialize_pem(), request.der().to_vec()))
 }
 
@@ -259,7 +304,9 @@ mod tests {
     async fn accepts(client: Material, member: &Keys) -> bool {
         let (client, (near, far)) = (Keys::new(client).unwrap(), tokio::io::duplex(1 << 16));
         let connecting = client.connect("localhost", Box::new(near), Alpn::Grpc);
-        tokio::join!(connecting, member.accept(Box::new(far), Alpn::Grpc)).0.is_ok()
+        tokio::join!(connecting, member.accept(Box::new(far), Alpn::Grpc))
+            .0
+            .is_ok()
     }
 
     #[tokio::test]
@@ -268,12 +315,24 @@ mod tests {
         for _ in 0..PREDECESSORS + 2 {
             line.insert(0, Authority::new(line.first()).unwrap());
             let (key, request) = new_key().unwrap();
-            let chain = line[0].issue(&Subject::Member(1).into(), &request, &[], LIFETIME).unwrap();
-            let member = Keys::new(Material { chain, key, ..Material::default() }).unwrap();
+            let chain = line[0]
+                .issue(&Subject::Member(1).into(), &request, &[], LIFETIME)
+                .unwrap();
+            let member = Keys::new(Material {
+                chain,
+                key,
+                ..Material::default()
+            })
+            .unwrap();
             for (age, Authority { certificate, .. }) in line.iter().enumerate() {
-                let trusting = Material { trusted: certificate.clone(), ..Material::default() };
-                let pinning =
-                    Material { pins: vec![fingerprint(certificate).unwrap()], ..Material::default() };
+                let trusting = Material {
+                    trusted: certificate.clone(),
+                    ..Material::default()
+                };
+                let pinning = Material {
+                    pins: vec![fingerprint(certificate).unwrap()],
+                    ..Material::default()
+                };
                 for client in [trusting, pinning] {
                     assert_eq!(
                         accepts(client, &member).await,

@@ -12,7 +12,10 @@ use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use super::{Keys, Material, Token, new_key};
 use crate::network::{Network, Timeouts, dialer};
 
-const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
+const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(2),
+    keepalive: Duration::from_secs(5),
+};
 const PAUSE: Duration = Duration::from_secs(1);
 /// Environment variable with the token.
 pub const JOIN_TOKEN: &str = "KCTL_JOIN_TOKEN";
@@ -53,17 +56,28 @@ pub async fn certify(
 ) -> Result<Material, Fault> {
     let (key, request) = new_key()?;
     let pins = token.pin().into_iter().collect();
-    let dialer = dialer(network, false).with_keys(Keys::new(Material { pins, ..Material::default() })?);
-    let request =
-        CertifyRequest { token: token.to_string(), subject: subject.to_string(), request, hosts, nonce };
+    let dialer = dialer(network, false).with_keys(Keys::new(Material {
+        pins,
+        ..Material::default()
+    })?);
+    let request = CertifyRequest {
+        token: token.to_string(),
+        subject: subject.to_string(),
+        request,
+        hosts,
+        nonce,
+    };
 
     let mut members = token.members.iter().cycle();
     let mut leader = None;
     let mut said = std::collections::BTreeSet::new();
     loop {
         let Some(url) = leader.take().or_else(|| members.next().cloned()) else {
-            return Err(Fault::new(Code::TOKEN_WRONG_PURPOSE, "the token does not let a machine join")
-                .hint("nodes: kctl node token create; members: kctl cluster token create"));
+            return Err(Fault::new(
+                Code::TOKEN_WRONG_PURPOSE,
+                "the token does not let a machine join",
+            )
+            .hint("nodes: kctl node token create; members: kctl cluster token create"));
         };
 
         let asked = async {
@@ -90,7 +104,12 @@ pub async fn certify(
                     ..Material::default()
                 });
             }
-            Err(fault) if matches!(fault.code, Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE) => {
+            Err(fault)
+                if matches!(
+                    fault.code,
+                    Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE
+                ) =>
+            {
                 if leader.is_none() {
                     // Once for each member and cause, because the members may be down for hours.
                     if said.insert((url.clone(), fault.code.to_string())) {

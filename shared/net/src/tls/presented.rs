@@ -38,17 +38,22 @@ impl CertificateStatus {
         chain: &[CertificateDer<'_>],
         clients: Option<&dyn ClientCertVerifier>,
     ) -> Result<Self, Fault> {
-        let (own, others) =
-            chain.split_first().ok_or_else(|| invalid("the list of certificates is empty"))?;
-        let shown =
-            VerifiedCertificate { holder: holder(own)?, authority: Digest::of(others.last().unwrap_or(own)) };
+        let (own, others) = chain
+            .split_first()
+            .ok_or_else(|| invalid("the list of certificates is empty"))?;
+        let shown = VerifiedCertificate {
+            holder: holder(own)?,
+            authority: Digest::of(others.last().unwrap_or(own)),
+        };
         let whose = shown.holder.subject.to_string();
         let verify = |time| match clients {
             Some(clients) => clients.verify_client_cert(own, others, time).map(drop),
             None => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
         };
 
-        let Err(error) = verify(UnixTime::now()) else { return Ok(Self::Valid(shown)) };
+        let Err(error) = verify(UnixTime::now()) else {
+            return Ok(Self::Valid(shown));
+        };
         let (fault, at) = (refusal(&error, &whose), validity::of(&parse(own)?).until);
         if at >= Timestamp::now() {
             return Err(fault);

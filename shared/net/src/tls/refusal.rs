@@ -9,8 +9,14 @@ use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error};
 
 /// Replaces the TLS error inside `error` by its explanation.
-pub(super) fn explained(error: io::Error, explain: impl FnOnce(&Error) -> Option<Fault>) -> io::Error {
-    let fault = error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(explain);
+pub(super) fn explained(
+    error: io::Error,
+    explain: impl FnOnce(&Error) -> Option<Fault>,
+) -> io::Error {
+    let fault = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref())
+        .and_then(explain);
     fault.map_or(error, io::Error::other)
 }
 
@@ -23,11 +29,17 @@ pub(super) fn complaint(error: &Error) -> Option<Fault> {
                 "by a client's clock, this member's certificate has expired or is not valid yet; the clock here says {}",
                 Timestamp::now()
             );
-            Some(Fault::new(Code::CERTIFICATE_EXPIRED, message).hint("compare the clocks of both machines"))
+            Some(
+                Fault::new(Code::CERTIFICATE_EXPIRED, message)
+                    .hint("compare the clocks of both machines"),
+            )
         }
         Error::AlertReceived(AlertDescription::UnknownCA) => Some(
-            Fault::new(Code::CERTIFICATE_FOREIGN, "a client does not trust this cluster's authority")
-                .hint("check the address that it uses; to give it the authority: kctl cluster ca show"),
+            Fault::new(
+                Code::CERTIFICATE_FOREIGN,
+                "a client does not trust this cluster's authority",
+            )
+            .hint("check the address that it uses; to give it the authority: kctl cluster ca show"),
         ),
         _ => None,
     }

@@ -4,7 +4,9 @@
 //! `DC=example, DC=com`. So rustls reads the key, and the name is copied byte for byte.
 
 use kctl_shared::fault::Fault;
-use rcgen::{CertificateParams, Issuer, KeyIdMethod, PublicKeyData, SignatureAlgorithm, SigningKey};
+use rcgen::{
+    CertificateParams, Issuer, KeyIdMethod, PublicKeyData, SignatureAlgorithm, SigningKey,
+};
 use rustls::SignatureScheme;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -13,8 +15,14 @@ use x509_parser::extensions::ParsedExtension;
 use super::{invalid, parse, provider};
 
 const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
-    (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
-    (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
+    (
+        SignatureScheme::ECDSA_NISTP256_SHA256,
+        &rcgen::PKCS_ECDSA_P256_SHA256,
+    ),
+    (
+        SignatureScheme::ECDSA_NISTP384_SHA384,
+        &rcgen::PKCS_ECDSA_P384_SHA384,
+    ),
     (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
     (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
 ];
@@ -37,24 +45,47 @@ impl Signer {
             return Err(invalid("the authority's key has a password")
                 .hint("write it without one: openssl pkey -in KEY -out PLAIN-KEY"));
         }
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|_| invalid("the authority's key is no PEM key in PKCS #8, PKCS #1 or SEC 1"))?;
-        let unsupported =
-            || invalid("the authority's key must be RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519");
-        let key = provider().key_provider.load_private_key(key).map_err(|_| unsupported())?;
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| {
+            invalid("the authority's key is no PEM key in PKCS #8, PKCS #1 or SEC 1")
+        })?;
+        let unsupported = || {
+            invalid(
+                "the authority's key must be RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519",
+            )
+        };
+        let key = provider()
+            .key_provider
+            .load_private_key(key)
+            .map_err(|_| unsupported())?;
 
         let certificate = parse(certificate)?;
-        if key.public_key().is_none_or(|own| own.as_ref() != certificate.public_key().raw) {
-            return Err(invalid("the key does not belong to the first certificate of the authority"));
+        if key
+            .public_key()
+            .is_none_or(|own| own.as_ref() != certificate.public_key().raw)
+        {
+            return Err(invalid(
+                "the key does not belong to the first certificate of the authority",
+            ));
         }
         let usable = |(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm));
-        let (key, algorithm) = ALGORITHMS.into_iter().find_map(usable).ok_or_else(unsupported)?;
-        let key_id = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
-            _ => None,
+        let (key, algorithm) = ALGORITHMS
+            .into_iter()
+            .find_map(usable)
+            .ok_or_else(unsupported)?;
+        let key_id = certificate.iter_extensions().find_map(|extension| {
+            match extension.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+                _ => None,
+            }
         });
         let public_key = certificate.public_key().subject_public_key.data.to_vec();
-        Ok(Self { key, algorithm, public_key, name: certificate.subject().as_raw().to_vec(), key_id })
+        Ok(Self {
+            key,
+            algorithm,
+            public_key,
+            name: certificate.subject().as_raw().to_vec(),
+            key_id,
+        })
     }
 
     /// The certificate for `key`, as PEM.
@@ -65,8 +96,11 @@ impl Signer {
     ) -> Result<String, Fault> {
         let mut own = CertificateParams::default();
         params.use_authority_key_identifier_extension = self.key_id.is_some();
-        own.key_identifier_method = KeyIdMethod::PreSpecified(self.key_id.clone().unwrap_or_default());
-        let draft = params.signed_by(key, &Issuer::new(own, Unsigned(self))).map_err(invalid)?;
+        own.key_identifier_method =
+            KeyIdMethod::PreSpecified(self.key_id.clone().unwrap_or_default());
+        let draft = params
+            .signed_by(key, &Issuer::new(own, Unsigned(self)))
+            .map_err(invalid)?;
 
         let parts = fields(draft.der())?;
         let mut signed = fields(&parts[0])?;
@@ -74,14 +108,24 @@ impl Signer {
         let signed = sequence(&signed);
 
         let signature = self.key.sign(&signed).map_err(invalid)?;
-        let signature = yasna::construct_der(|out| out.write_bitvec_bytes(&signature, signature.len() * 8));
-        let certificate = pem::Pem::new("CERTIFICATE", sequence(&[signed, parts[1].clone(), signature]));
-        Ok(pem::encode_config(&certificate, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)))
+        let signature =
+            yasna::construct_der(|out| out.write_bitvec_bytes(&signature, signature.len() * 8));
+        let certificate = pem::Pem::new(
+            "CERTIFICATE",
+            sequence(&[signed, parts[1].clone(), signature]),
+        );
+        Ok(pem::encode_config(
+            &certificate,
+            pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
+        ))
     }
 }
 
 fn fields(sequence: &[u8]) -> Result<Vec<Vec<u8>>, Fault> {
-    yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|field| field.read_der())).map_err(invalid)
+    yasna::parse_der(sequence, |reader| {
+        reader.collect_sequence_of(|field| field.read_der())
+    })
+    .map_err(invalid)
 }
 
 fn sequence(fields: &[Vec<u8>]) -> Vec<u8> {

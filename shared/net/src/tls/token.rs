@@ -33,7 +33,12 @@ impl Token {
         let (mut id, mut secret) = ([0; ID], [0; SECRET]);
         id.copy_from_slice(&random[..ID]);
         secret.copy_from_slice(&random[ID..]);
-        Self { id, secret, pin: authority.map(|d| d.0).unwrap_or_default(), members }
+        Self {
+            id,
+            secret,
+            pin: authority.map(|d| d.0).unwrap_or_default(),
+            members,
+        }
     }
 
     /// The public name of the token.
@@ -61,7 +66,13 @@ impl fmt::Debug for Token {
 /// The text with the secret.
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = [&self.id[..], &self.secret, &self.pin, self.members.join(",").as_bytes()].concat();
+        let mut bytes = [
+            &self.id[..],
+            &self.secret,
+            &self.pin,
+            self.members.join(",").as_bytes(),
+        ]
+        .concat();
         bytes.extend(checksum(&bytes));
         write!(f, "{PREFIX}{}", BASE64.encode(bytes))
     }
@@ -80,7 +91,10 @@ impl FromStr for Token {
             Fault::new(Code::TOKEN_MISTYPED, "this is not a complete token of kctl")
                 .hint("copy it again, from kctl_ to its last character")
         };
-        let bytes = text.trim().strip_prefix(PREFIX).and_then(|rest| BASE64.decode(rest).ok());
+        let bytes = text
+            .trim()
+            .strip_prefix(PREFIX)
+            .and_then(|rest| BASE64.decode(rest).ok());
         let bytes = bytes.ok_or_else(mistyped)?;
         let (body, sum) = bytes.split_last_chunk::<CHECKSUM>().ok_or_else(mistyped)?;
         if checksum(body) != *sum {
@@ -90,8 +104,17 @@ impl FromStr for Token {
         let (secret, rest) = rest.split_first_chunk::<SECRET>().ok_or_else(mistyped)?;
         let (pin, members) = rest.split_first_chunk::<PIN>().ok_or_else(mistyped)?;
         let members = std::str::from_utf8(members).map_err(|_| mistyped())?;
-        let members = members.split(',').filter(|url| !url.is_empty()).map(str::to_owned).collect();
-        Ok(Self { id: *id, secret: *secret, pin: *pin, members })
+        let members = members
+            .split(',')
+            .filter(|url| !url.is_empty())
+            .map(str::to_owned)
+            .collect();
+        Ok(Self {
+            id: *id,
+            secret: *secret,
+            pin: *pin,
+            members,
+        })
     }
 }
 
@@ -101,7 +124,10 @@ mod tests {
 
     #[test]
     fn a_token_is_read_back_and_a_mistyped_one_is_told_apart() {
-        let members = vec!["https://10.0.0.1:7101".to_owned(), "https://[::1]:7101".to_owned()];
+        let members = vec![
+            "https://10.0.0.1:7101".to_owned(),
+            "https://[::1]:7101".to_owned(),
+        ];
         let token = Token::new([7; ID + SECRET], Some(Digest([9; 32])), members);
         let text = token.to_string();
         assert_eq!(text.parse::<Token>().unwrap(), token);

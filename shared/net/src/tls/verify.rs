@@ -60,7 +60,10 @@ impl ServerCertVerifier for MemberCheck {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let mut roots = (*self.roots).clone();
-        for pinned in intermediates.iter().filter(|c| self.pins.contains(&Digest::of(c))) {
+        for pinned in intermediates
+            .iter()
+            .filter(|c| self.pins.contains(&Digest::of(c)))
+        {
             roots.add(pinned.clone())?;
         }
         let certificate = ParsedCertificate::try_from(end_entity)?;

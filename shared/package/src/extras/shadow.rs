@@ -20,7 +20,9 @@ pub fn module_name(path: &str) -> String {
 /// Whether all of `kongs` have the module, so that a plugin needs no copy of it.
 pub(crate) fn is_on_all(path: &str, kongs: &[KnownKong]) -> bool {
     let (module, in_use) = (module_name(path), IN_USE.map(KnownKong::of_line));
-    if kongs.is_empty() { &in_use } else { kongs }.iter().all(|kong| kong.has(&module))
+    if kongs.is_empty() { &in_use } else { kongs }
+        .iter()
+        .all(|kong| kong.has(&module))
 }
 
 /// The Kong whose module the file would replace, for people; `None` if it replaces none.
@@ -29,7 +31,10 @@ pub fn shadows(path: &str, kongs: &[KnownKong]) -> Option<String> {
         return is_on_all(path, kongs).then(|| "Kong".to_owned());
     }
     let module = module_name(path);
-    kongs.iter().find(|kong| kong.has(&module)).map(KnownKong::to_string)
+    kongs
+        .iter()
+        .find(|kong| kong.has(&module))
+        .map(KnownKong::to_string)
 }
 
 /// # Errors
@@ -38,8 +43,12 @@ pub fn refuse_shadows<'a>(
     paths: impl IntoIterator<Item = &'a str>,
     kongs: &[KnownKong],
 ) -> Result<(), Fault> {
-    let found = paths.into_iter().find_map(|path| Some((path, shadows(path, kongs)?)));
-    let Some((path, owner)) = found else { return Ok(()) };
+    let found = paths
+        .into_iter()
+        .find_map(|path| Some((path, shadows(path, kongs)?)));
+    let Some((path, owner)) = found else {
+        return Ok(());
+    };
     let message = format!(
         "{owner} has the module {}, and all code in it would load {} instead",
         module_name(path),
@@ -81,8 +90,13 @@ mod tests {
     #[test]
     fn one_kong_of_a_group_is_enough_to_shadow_but_not_to_leave_out() {
         let group = [(3, 3), (3, 9)].map(KnownKong::of_line);
-        assert_eq!(shadows("resty/mlcache.lua", &group).as_deref(), Some("Kong 3.3"));
+        assert_eq!(
+            shadows("resty/mlcache.lua", &group).as_deref(),
+            Some("Kong 3.3")
+        );
         assert_eq!(shadows("resty/mlcache.lua", &group[1..]), None);
-        assert!(!is_on_all("resty/mlcache.lua", &group) && is_on_all("resty/mlcache.lua", &group[..1]));
+        assert!(
+            !is_on_all("resty/mlcache.lua", &group) && is_on_all("resty/mlcache.lua", &group[..1])
+        );
     }
 }

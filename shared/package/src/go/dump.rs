@@ -40,13 +40,19 @@ impl Dump {
         let mut all: Value =
             serde_json::from_slice(text).map_err(|error| format!("is not JSON ({error})"))?;
         let is_whole = |plugin: &Value| {
-            plugin["Name"].is_string() && plugin["Priority"].is_number() && plugin["Schema"].is_object()
+            plugin["Name"].is_string()
+                && plugin["Priority"].is_number()
+                && plugin["Schema"].is_object()
         };
-        if !all["Plugins"].as_array().is_some_and(|plugins| matches!(&plugins[..], [one] if is_whole(one))) {
+        if !all["Plugins"]
+            .as_array()
+            .is_some_and(|plugins| matches!(&plugins[..], [one] if is_whole(one)))
+        {
             return Err("does not describe one plugin in the way of go-pdk 0.7 and later".into());
         }
 
-        all.as_object_mut().and_then(|keys| keys.remove("SocketPath"));
+        all.as_object_mut()
+            .and_then(|keys| keys.remove("SocketPath"));
         all.sort_all_objects();
         Ok(Self(all))
     }
@@ -65,7 +71,8 @@ impl Dump {
             match spawn(executable, user, variables) {
                 // Another thread's child may hold the file that was just written, until it runs its own program.
                 Err(error)
-                    if error.kind() == io::ErrorKind::ExecutableFileBusy && Instant::now() < deadline =>
+                    if error.kind() == io::ErrorKind::ExecutableFileBusy
+                        && Instant::now() < deadline =>
                 {
                     thread::sleep(POLL);
                 }
@@ -88,8 +95,10 @@ impl Dump {
         let [output, errors] =
             [output, errors].map(|stream| stream.recv_timeout(100 * POLL).unwrap_or_default());
         let errors = String::from_utf8_lossy(&errors);
-        let said =
-            errors.lines().find(|line| !line.trim().is_empty()).map(|line| format!(": {}", shown(line)));
+        let said = errors
+            .lines()
+            .find(|line| !line.trim().is_empty())
+            .map(|line| format!(": {}", shown(line)));
         match status {
             None => Err(format!("did not end within {TIME_LIMIT:?}")),
             Some(status) if status.success() => {
@@ -124,8 +133,17 @@ fn spawn(
     variables: &BTreeMap<String, String>,
 ) -> io::Result<Child> {
     let mut command = Command::new("/proc/self/fd/0");
-    command.arg0(executable).arg("-dump").env_clear().envs(variables).current_dir("/").process_group(0);
-    command.stdin(File::open(executable)?).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .arg0(executable)
+        .arg("-dump")
+        .env_clear()
+        .envs(variables)
+        .current_dir("/")
+        .process_group(0);
+    command
+        .stdin(File::open(executable)?)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     if geteuid().is_root() {
         let (user, group) = user.filter(|(user, _)| *user != 0).unwrap_or(NOBODY);
         command.uid(user).gid(group);

@@ -54,7 +54,14 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
             Fault::new(Code::NO_PLUGIN_FOUND, format!("{DUMP} {why}"))
                 .hint("delete it, or write it again with -dump")
         })?,
-        None => query(&options.name.clone().map_or_else(|| plugin_name(&stem), Ok)?, &executables, &found)?,
+        None => query(
+            &options
+                .name
+                .clone()
+                .map_or_else(|| plugin_name(&stem), Ok)?,
+            &executables,
+            &found,
+        )?,
     };
     let plugin = plugin_name(dump.name())?;
     if let Some(name) = options.name.as_ref().filter(|name| **name != plugin) {
@@ -67,12 +74,18 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
     files.extend(declaration.map(|bytes| (DECLARATION.to_owned(), bytes)));
     for (architecture, origin) in executables {
         let place = architecture.executable(&plugin);
-        files.push((place.clone(), found.files.remove(&origin).unwrap_or_default()));
+        files.push((
+            place.clone(),
+            found.files.remove(&origin).unwrap_or_default(),
+        ));
         origins.push((full_path(&plugin, &place), origin));
     }
     let package = Package::new(plugin, files)?;
     package.nginx()?;
-    Ok(Some(LoadedPackage { origins, ..package.into() }))
+    Ok(Some(LoadedPackage {
+        origins,
+        ..package.into()
+    }))
 }
 
 /// Whether the content of a file that begins with `head` matters.
@@ -84,7 +97,10 @@ pub fn is_kept(path: &str, head: &[u8]) -> bool {
 
 impl Found {
     fn read(path: &Path) -> Result<Self, Fault> {
-        let (mut found, name) = (Self::default(), path.file_name().unwrap_or_default().to_string_lossy());
+        let (mut found, name) = (
+            Self::default(),
+            path.file_name().unwrap_or_default().to_string_lossy(),
+        );
         if path.is_dir() {
             found.walk(path, "")?;
         } else if path.is_file() {
@@ -97,7 +113,9 @@ impl Found {
         }
 
         let is_own = |path: &str| [DUMP, DECLARATION].contains(&path::file_name(path));
-        found.files.retain(|path, bytes| is_own(path) || memchr::memmem::find(bytes, MARK).is_some());
+        found
+            .files
+            .retain(|path, bytes| is_own(path) || memchr::memmem::find(bytes, MARK).is_some());
         Ok(found)
     }
 
@@ -122,14 +140,21 @@ impl Found {
     fn add(&mut self, real: &Path, path: &str) -> Result<(), Fault> {
         let failed = |error: io::Error| unreadable(&error, path);
         self.note(path);
-        let (Ok(file), mut bytes) = (File::open(real), Vec::new()) else { return Ok(()) };
-        (&file).take(HEAD as u64).read_to_end(&mut bytes).map_err(failed)?;
+        let (Ok(file), mut bytes) = (File::open(real), Vec::new()) else {
+            return Ok(());
+        };
+        (&file)
+            .take(HEAD as u64)
+            .read_to_end(&mut bytes)
+            .map_err(failed)?;
         if !is_kept(path, &bytes) {
             return Ok(());
         }
 
         at_most(path, file.metadata().map_err(failed)?.len(), MAX_EXECUTABLE)?;
-        file.take(MAX_EXECUTABLE).read_to_end(&mut bytes).map_err(failed)?;
+        file.take(MAX_EXECUTABLE)
+            .read_to_end(&mut bytes)
+            .map_err(failed)?;
         self.files.insert(path.to_owned(), bytes);
         Ok(())
     }
@@ -137,7 +162,8 @@ impl Found {
     /// Finds nothing in an archive that it cannot read. The reader for Lua has said why.
     fn unpack(&mut self, path: &Path) {
         let (mut tree, mut unpacked) = (Tree::for_executables(), MAX_ARTIFACT + MAX_UNPACKED);
-        if !File::open(path).is_ok_and(|file| archive::read(file, &mut tree, &mut unpacked).is_ok()) {
+        if !File::open(path).is_ok_and(|file| archive::read(file, &mut tree, &mut unpacked).is_ok())
+        {
             return;
         }
         for (path, node) in tree.nodes {
@@ -150,28 +176,42 @@ impl Found {
 
     fn note(&mut self, path: &str) {
         if path.ends_with(".go") && !path.contains("vendor/") {
-            self.sources.insert(path.rsplit_once('/').map_or("", |(dir, _)| dir).to_owned());
+            self.sources
+                .insert(path.rsplit_once('/').map_or("", |(dir, _)| dir).to_owned());
         }
     }
 
     /// The topmost file of this name.
     fn take(&mut self, name: &str) -> Option<Vec<u8>> {
-        let paths = self.files.keys().filter(|path| path::file_name(path) == name);
+        let paths = self
+            .files
+            .keys()
+            .filter(|path| path::file_name(path) == name);
         let topmost = paths.min_by_key(|path| path::parts(path).count())?.clone();
         self.files.remove(&topmost)
     }
 
     /// The name of one plugin, and the paths of its executables. `name` chooses among several.
-    fn choose(&self, name: Option<&PluginName>) -> Result<(String, BTreeMap<Architecture, String>), Fault> {
+    fn choose(
+        &self,
+        name: Option<&PluginName>,
+    ) -> Result<(String, BTreeMap<Architecture, String>), Fault> {
         let mut plugins: BTreeMap<&str, Vec<(Architecture, &String)>> = BTreeMap::new();
         for (path, bytes) in &self.files {
             if let Some(Format::Linux(architecture)) = Format::of(bytes) {
-                plugins.entry(stem(path)).or_default().push((architecture, path));
+                plugins
+                    .entry(stem(path))
+                    .or_default()
+                    .push((architecture, path));
             }
         }
         let chosen = name.and_then(|name| plugins.remove_entry(name.as_str()));
         if chosen.is_none() && plugins.len() > 1 {
-            let message = format!("it contains {} plugins: {}", plugins.len(), shown_all(plugins.keys()));
+            let message = format!(
+                "it contains {} plugins: {}",
+                plugins.len(),
+                shown_all(plugins.keys())
+            );
             return Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"));
         }
 
@@ -180,11 +220,13 @@ impl Found {
         for (architecture, path) in paths {
             let other = executables.insert(architecture, path.clone());
             if let Some(other) = other.filter(|other| self.files[other] != self.files[path]) {
-                let message =
-                    format!("{} and {} are different builds for {architecture}", shown(&other), shown(path));
-                return Err(
-                    Fault::new(Code::PLUGIN_TWICE, message).hint("delete one, or name the other one alone")
+                let message = format!(
+                    "{} and {} are different builds for {architecture}",
+                    shown(&other),
+                    shown(path)
                 );
+                return Err(Fault::new(Code::PLUGIN_TWICE, message)
+                    .hint("delete one, or name the other one alone"));
             }
         }
         Ok((stem.to_owned(), executables))
@@ -199,10 +241,13 @@ impl Found {
                 "in the directory of its main package, run: {command} . && kctl plugin install ./{name} --all-nodes"
             )
         };
-        let foreign = self.files.iter().find_map(|(path, bytes)| match Format::of(bytes)? {
-            Format::Other(system) => Some((path, system)),
-            Format::Linux(_) => None,
-        });
+        let foreign = self
+            .files
+            .iter()
+            .find_map(|(path, bytes)| match Format::of(bytes)? {
+                Format::Other(system) => Some((path, system)),
+                Format::Linux(_) => None,
+            });
         if let Some((file, system)) = foreign {
             let message = format!("{} is built for {system}", shown(file));
             return Some(Fault::new(Code::ARCHITECTURE_MISSING, message).hint(build(stem(file))));
@@ -210,9 +255,14 @@ impl Found {
 
         self.sources.first()?;
         let real = fs::canonicalize(path).ok()?;
-        let named = if real.extension().is_some_and(|end| end == "go") { real.parent()? } else { &real };
+        let named = if real.extension().is_some_and(|end| end == "go") {
+            real.parent()?
+        } else {
+            &real
+        };
         let name = named.file_name().unwrap_or_default().to_string_lossy();
-        let message = "it has Go sources, but no executable that is built with go-pdk; kctl compiles nothing";
+        let message =
+            "it has Go sources, but no executable that is built with go-pdk; kctl compiles nothing";
         Some(Fault::new(Code::NO_PLUGIN_FOUND, message).hint(build(crate::naming::stem(&name))))
     }
 }
@@ -221,15 +271,21 @@ impl Found {
 pub(super) fn stem(path: &str) -> &str {
     let is_version = |word: &str| {
         let numbers = word.strip_prefix('v').unwrap_or(word);
-        numbers.contains('.') && numbers.split('.').all(|number| number.parse::<u32>().is_ok())
+        numbers.contains('.')
+            && numbers
+                .split('.')
+                .all(|number| number.parse::<u32>().is_ok())
     };
     let is_suffix = |suffix: &str| {
-        let is_known = |word: &str| is_version(word) || word.split('.').all(|part| PLATFORM.contains(&part));
+        let is_known =
+            |word: &str| is_version(word) || word.split('.').all(|part| PLATFORM.contains(&part));
         suffix != "64" && suffix.split(['-', '_']).all(is_known)
     };
 
     let name = path::file_name(path);
-    let cut = name.match_indices(['-', '_', '.']).find(|(at, _)| is_suffix(&name[at + 1..]));
+    let cut = name
+        .match_indices(['-', '_', '.'])
+        .find(|(at, _)| is_suffix(&name[at + 1..]));
     cut.map_or(name, |(at, _)| &name[..at])
 }
 
@@ -241,14 +297,20 @@ fn query(
 ) -> Result<Dump, Fault> {
     let by_hand = format!("put it into a directory, with the output of its -dump as {DUMP}");
     let Some(path) = Architecture::own().and_then(|own| executables.get(&own)) else {
-        let (own, built) = (Architecture::own_name(), Vec::from_iter(executables.keys().map(|a| a.as_str())));
+        let (own, built) = (
+            Architecture::own_name(),
+            Vec::from_iter(executables.keys().map(|a| a.as_str())),
+        );
         let message = format!(
             "{name} is built only for {}, so this machine ({own}) cannot run its -dump",
             built.join(", ")
         );
         let command = Architecture::build_command(own, &format!("{name}-linux-{own}"));
-        return Err(Fault::new(Code::ARCHITECTURE_MISSING, message)
-            .hint(format!("name a directory that also has this build: {command}; or {by_hand}")));
+        return Err(
+            Fault::new(Code::ARCHITECTURE_MISSING, message).hint(format!(
+                "name a directory that also has this build: {command}; or {by_hand}"
+            )),
+        );
     };
 
     let copy = || -> io::Result<_> {
@@ -258,8 +320,8 @@ fn query(
         fs::set_permissions(&file, Permissions::from_mode(0o755))?;
         Ok((dir, file))
     };
-    let (_dir, file) =
-        copy().map_err(|error| refused(Code::IO, format!("cannot copy {}: {error}", shown(path))))?;
+    let (_dir, file) = copy()
+        .map_err(|error| refused(Code::IO, format!("cannot copy {}: {error}", shown(path))))?;
 
     Dump::query(&file, None, &BTreeMap::new()).map_err(|why| {
         Fault::new(Code::NO_PLUGIN_FOUND, format!("{} with -dump {why}", shown(path))).hint(format!(

@@ -17,10 +17,28 @@ impl Format {
     pub fn of(head: &[u8]) -> Option<Self> {
         match *head.get(..HEAD)? {
             // 64 bits, little-endian, for System V or Linux; a program, with fixed addresses or not.
-            [0x7f, b'E', b'L', b'F', 2, 1, _, 0 | 3, .., 2 | 3, 0, machine @ (0x3e | 0xb7), 0] => {
-                Some(Self::Linux(if machine == 0x3e { Architecture::Amd64 } else { Architecture::Arm64 }))
+            [
+                0x7f,
+                b'E',
+                b'L',
+                b'F',
+                2,
+                1,
+                _,
+                0 | 3,
+                ..,
+                2 | 3,
+                0,
+                machine @ (0x3e | 0xb7),
+                0,
+            ] => Some(Self::Linux(if machine == 0x3e {
+                Architecture::Amd64
+            } else {
+                Architecture::Arm64
+            })),
+            [0x7f, b'E', b'L', b'F', ..] => {
+                Some(Self::Other("another system than Linux on amd64 or arm64"))
             }
-            [0x7f, b'E', b'L', b'F', ..] => Some(Self::Other("another system than Linux on amd64 or arm64")),
             [0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe, 0, 0, 0, ..=8, ..] => {
                 Some(Self::Other("macOS"))
             }

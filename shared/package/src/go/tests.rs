@@ -11,7 +11,9 @@ fn executable(machine: u8, size: usize) -> Vec<u8> {
 }
 
 fn dump(name: &str) -> Vec<u8> {
-    let text = format!(r#"{{"Plugins":[{{"Name":"{name}","Version":"1.2.0","Priority":5,"Schema":{{}}}}]}}"#);
+    let text = format!(
+        r#"{{"Plugins":[{{"Name":"{name}","Version":"1.2.0","Priority":5,"Schema":{{}}}}]}}"#
+    );
     Dump::parse(text.as_bytes()).unwrap().to_bytes()
 }
 
@@ -21,8 +23,11 @@ fn package(size: usize) -> Package {
         ("linux-amd64/x", executable(0x3e, size)),
         ("linux-arm64/x", executable(0xb7, 3)),
     ];
-    Package::new(PluginName::parse("x").unwrap(), files.map(|(path, bytes)| (path.to_owned(), bytes)).into())
-        .unwrap()
+    Package::new(
+        PluginName::parse("x").unwrap(),
+        files.map(|(path, bytes)| (path.to_owned(), bytes)).into(),
+    )
+    .unwrap()
 }
 
 fn load_files(files: &[(&str, Vec<u8>)]) -> Result<Option<Package>, Fault> {
@@ -49,7 +54,8 @@ proptest! {
 fn only_the_canonical_bytes_have_the_digest() {
     let package = package(600);
     let mut bytes = package.to_artifact();
-    let is_same = |bytes: &[u8]| Package::outline(bytes).is_ok_and(|read| read.digest() == package.digest());
+    let is_same =
+        |bytes: &[u8]| Package::outline(bytes).is_ok_and(|read| read.digest() == package.digest());
     for at in 0..bytes.len() {
         assert!(!is_same(&bytes[..at]), "cut at {at}");
         bytes[at] ^= 1;
@@ -63,8 +69,17 @@ fn only_the_canonical_bytes_have_the_digest() {
 fn the_archive_of_a_release_gives_the_same_release() {
     let (package, file) = (package(10), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&file, archive(&package).unwrap()).unwrap();
-    assert_eq!(load(file.path(), &LoadOptions::default()).unwrap().unwrap().package, package);
-    assert_eq!((package.version.as_str(), package.architectures()), ("1.2.0", Architecture::ALL.to_vec()));
+    assert_eq!(
+        load(file.path(), &LoadOptions::default())
+            .unwrap()
+            .unwrap()
+            .package,
+        package
+    );
+    assert_eq!(
+        (package.version.as_str(), package.architectures()),
+        ("1.2.0", Architecture::ALL.to_vec())
+    );
 }
 
 #[test]
@@ -86,13 +101,19 @@ fn sources_that_give_no_release_say_why() {
     let refusal = |files: &[(&str, Vec<u8>)]| load_files(files).unwrap_err();
 
     let sources = refusal(&[("main.go", Vec::new())]);
-    assert!(sources.code == Code::NO_PLUGIN_FOUND && sources.hint.contains("go build"), "{sources:?}");
+    assert!(
+        sources.code == Code::NO_PLUGIN_FOUND && sources.hint.contains("go build"),
+        "{sources:?}"
+    );
     assert!(refusal(&[("x", mac)]).message.contains("macOS"));
     assert_eq!(
         refusal(&[("x", executable(0x3e, 1)), ("y", executable(0x3e, 2))]).code,
         Code::MULTIPLE_PLUGINS
     );
-    assert_eq!(refusal(&[("x", executable(0x3e, 1)), ("a/x", executable(0x3e, 2))]).code, Code::PLUGIN_TWICE);
+    assert_eq!(
+        refusal(&[("x", executable(0x3e, 1)), ("a/x", executable(0x3e, 2))]).code,
+        Code::PLUGIN_TWICE
+    );
 }
 
 #[test]

@@ -90,7 +90,9 @@ fn listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidat
     let mut found: Vec<(usize, Candidate)> = Vec::new();
     for (number, rockspec) in rockspecs.iter().enumerate() {
         for name in rockspec.plugins().collect::<BTreeSet<_>>() {
-            let Some(candidate) = locate(tree, search, rockspec, name) else { continue };
+            let Some(candidate) = locate(tree, search, rockspec, name) else {
+                continue;
+            };
             // Rockspecs of old versions often stay beside the current one.
             let is_old = found.iter().any(|(by, other)| {
                 let package = |number: usize| rockspecs[number].package.to_lowercase();
@@ -109,18 +111,25 @@ fn listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidat
 fn locate(tree: &Tree, search: &Search, rockspec: &Rockspec, name: &str) -> Option<Candidate> {
     let files: Vec<(String, &str)> = rockspec.files(name).collect();
     let near = search.bases(tree, rockspec);
-    let far =
-        std::iter::successors(Some(parent(&rockspec.dir)), |dir| (!dir.is_empty()).then(|| parent(dir)));
+    let far = std::iter::successors(Some(parent(&rockspec.dir)), |dir| {
+        (!dir.is_empty()).then(|| parent(dir))
+    });
     let far: Vec<String> = far.map(str::to_owned).collect();
 
     let at = |base: &str, file: &str| present(tree, rockspec, base, file);
     let mark = |base: &str| {
-        let listed = MARKS.iter().filter_map(|mark| files.iter().find(|(rest, _)| rest == mark));
-        listed.into_iter().find_map(|(rest, file)| Some((rest.as_str(), at(base, file)?)))
+        let listed = MARKS
+            .iter()
+            .filter_map(|mark| files.iter().find(|(rest, _)| rest == mark));
+        listed
+            .into_iter()
+            .find_map(|(rest, file)| Some((rest.as_str(), at(base, file)?)))
     };
 
-    let complete =
-        near.iter().chain(&far).find(|base| files.iter().all(|(_, file)| at(base, file).is_some()));
+    let complete = near
+        .iter()
+        .chain(&far)
+        .find(|base| files.iter().all(|(_, file)| at(base, file).is_some()));
     let base = complete.or_else(|| near.iter().find(|base| mark(base).is_some()))?;
     let (rest, file) = mark(base)?;
 
@@ -130,17 +139,27 @@ fn locate(tree: &Tree, search: &Search, rockspec: &Rockspec, name: &str) -> Opti
     };
     // All modules are where Kong would look for them, except perhaps for the plugin's name.
     let in_place = |(rest, listed): &(String, &str)| {
-        at(base, listed)
-            .is_none_or(|path| path.strip_prefix(folder).is_none_or(|p| p.strip_prefix('/') == Some(rest)))
+        at(base, listed).is_none_or(|path| {
+            path.strip_prefix(folder)
+                .is_none_or(|p| p.strip_prefix('/') == Some(rest))
+        })
     };
-    let whole = path::canonical(&file).is_some_and(|c| c.rest == rest) && files.iter().all(in_place);
+    let whole =
+        path::canonical(&file).is_some_and(|c| c.rest == rest) && files.iter().all(in_place);
 
     Some(Candidate {
         name: name.to_owned(),
-        layout: if whole { Layout::Placed } else { Layout::Listed },
+        layout: if whole {
+            Layout::Placed
+        } else {
+            Layout::Listed
+        },
         folder: folder.to_owned(),
         home: base.clone(),
-        rockspec: Some(Rockspec { dir: base.clone(), ..rockspec.clone() }),
+        rockspec: Some(Rockspec {
+            dir: base.clone(),
+            ..rockspec.clone()
+        }),
     })
 }
 
@@ -154,11 +173,16 @@ fn canonical(
 ) -> Vec<Candidate> {
     let mut found: BTreeMap<&str, Candidate> = BTreeMap::new();
     for file in search.files(tree) {
-        let Some(place) = path::canonical(file).filter(|c| MARKS.contains(&c.rest)) else { continue };
+        let Some(place) = path::canonical(file).filter(|c| MARKS.contains(&c.rest)) else {
+            continue;
+        };
         let folder = &file[..file.len() - place.rest.len() - 1];
         let named = |c: &&Candidate| c.name == place.name;
         let is_settled = match listed.iter().find(named) {
-            Some(_) => listed.iter().filter(named).any(|c| over(&c.home, place.above)),
+            Some(_) => listed
+                .iter()
+                .filter(named)
+                .any(|c| over(&c.home, place.above)),
             None if wanted.is_some_and(|w| w.as_str() == place.name) => false,
             None => listed.iter().any(|c| c.folder == folder),
         };
@@ -181,37 +205,69 @@ fn bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
     let mut scores: BTreeMap<&str, u8> = BTreeMap::new();
     for file in search.files(tree).filter(|f| path::canonical(f).is_none()) {
         for mark in MARKS {
-            let folder = file.strip_suffix(mark).filter(|d| d.is_empty() || d.ends_with('/'));
+            let folder = file
+                .strip_suffix(mark)
+                .filter(|d| d.is_empty() || d.ends_with('/'));
             let folder = folder.map(|d| d.trim_end_matches('/'));
             if let Some(folder) = folder.filter(|d| depth(d) <= MAX_BARE_DEPTH) {
-                *scores.entry(folder).or_default() |= if mark.starts_with("handler") { 2 } else { 1 };
+                *scores.entry(folder).or_default() |=
+                    if mark.starts_with("handler") { 2 } else { 1 };
             }
         }
     }
 
     // A schema.lua alone is no plugin if there is a handler elsewhere.
-    let least = if others.is_empty() { scores.values().copied().max().unwrap_or(0) } else { 3 };
+    let least = if others.is_empty() {
+        scores.values().copied().max().unwrap_or(0)
+    } else {
+        3
+    };
     scores.retain(|_, score| *score >= least);
-    let is_inner = |folder: &str| scores.keys().any(|outer| *outer != folder && over(outer, folder));
-    let outermost: Vec<&str> = scores.keys().copied().filter(|folder| !is_inner(folder)).collect();
+    let is_inner = |folder: &str| {
+        scores
+            .keys()
+            .any(|outer| *outer != folder && over(outer, folder))
+    };
+    let outermost: Vec<&str> = scores
+        .keys()
+        .copied()
+        .filter(|folder| !is_inner(folder))
+        .collect();
 
     let is_linked = |folder: &str| tree.linked.iter().any(|link| over(link, folder));
     // Whether a link gives the same files another name.
     let is_copy = |folder: &str| {
-        let mut known =
-            others.iter().map(|c| c.folder.as_str()).filter(|o| is_linked(folder) || is_linked(o));
-        let mut real = outermost.iter().filter(|other| is_linked(folder) && !is_linked(other));
+        let mut known = others
+            .iter()
+            .map(|c| c.folder.as_str())
+            .filter(|o| is_linked(folder) || is_linked(o));
+        let mut real = outermost
+            .iter()
+            .filter(|other| is_linked(folder) && !is_linked(other));
         known.any(|other| same(tree, folder, other)) || real.any(|other| same(tree, folder, other))
     };
-    let apart = |folder: &str| !others.iter().any(|c| over(&c.folder, folder) || over(folder, &c.folder));
+    let apart = |folder: &str| {
+        !others
+            .iter()
+            .any(|c| over(&c.folder, folder) || over(folder, &c.folder))
+    };
     let is_new = |folder: &str, name: &str| {
         let known = |name: &str| others.iter().any(|c| c.name == name);
-        let schema = naming::is_plain_folder(folder).then(|| schema_name(tree, folder)).flatten();
-        !path::is_example(folder) && !name.is_empty() && !known(name) && !schema.is_some_and(|s| known(&s))
+        let schema = naming::is_plain_folder(folder)
+            .then(|| schema_name(tree, folder))
+            .flatten();
+        !path::is_example(folder)
+            && !name.is_empty()
+            && !known(name)
+            && !schema.is_some_and(|s| known(&s))
     };
 
-    let named = outermost.iter().filter(|folder| !is_copy(folder)).map(|f| (*f, naming::folder_name(f)));
-    let taken = named.filter(|(folder, name)| others.is_empty() || apart(folder) && is_new(folder, name));
+    let named = outermost
+        .iter()
+        .filter(|folder| !is_copy(folder))
+        .map(|f| (*f, naming::folder_name(f)));
+    let taken =
+        named.filter(|(folder, name)| others.is_empty() || apart(folder) && is_new(folder, name));
     let candidate = |(folder, name): (&str, &str)| Candidate {
         name: name.to_owned(),
         layout: Layout::Bare,
@@ -225,7 +281,9 @@ fn bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
 /// The plugin's name in the schema of a folder.
 fn schema_name(tree: &Tree, folder: &str) -> Option<String> {
     let files = below(&tree.nodes, folder).filter_map(|(_, rest, node)| match node {
-        Node::File(Body::Kept(bytes)) if rest.starts_with("schema") => Some((rest.to_owned(), bytes.clone())),
+        Node::File(Body::Kept(bytes)) if rest.starts_with("schema") => {
+            Some((rest.to_owned(), bytes.clone()))
+        }
         _ => None,
     });
     naming::schema_name(&files.collect::<Vec<_>>())
@@ -241,26 +299,41 @@ pub(super) fn pick<'c>(
     wanted: Option<&PluginName>,
 ) -> Result<Option<&'c Candidate>, Fault> {
     // A bare plugin can have any name.
-    if let [only @ Candidate { layout: Layout::Bare, .. }] = all {
+    if let [
+        only @ Candidate {
+            layout: Layout::Bare,
+            ..
+        },
+    ] = all
+    {
         return Ok(Some(only));
     }
 
     let is_called = |c: &Candidate, name: &str| {
         c.name == name || c.layout == Layout::Bare && path::file_name(&c.folder) == name
     };
-    let mut meant: Vec<&Candidate> =
-        all.iter().filter(|c| wanted.is_none_or(|wanted| is_called(c, wanted.as_str()))).collect();
+    let mut meant: Vec<&Candidate> = all
+        .iter()
+        .filter(|c| wanted.is_none_or(|wanted| is_called(c, wanted.as_str())))
+        .collect();
     if let (Some(wanted), [], false) = (wanted, meant.as_slice(), all.is_empty()) {
         let names: BTreeSet<&str> = all.iter().map(|c| c.name.as_str()).collect();
         let message = format!("it does not contain {wanted}, only {}", shown_all(names));
-        return Err(Fault::new(Code::NAME_MISMATCH, message).hint("give one of these names, or none"));
+        return Err(
+            Fault::new(Code::NAME_MISMATCH, message).hint("give one of these names, or none")
+        );
     }
 
     // Copies in examples and test setups are deeper in the tree. Different copies at the same depth are ambiguous.
     let least = meant.iter().map(|c| depth(&c.home)).min().unwrap_or(0);
     meant.retain(|c| depth(&c.home) == least);
-    let [first, others @ ..] = meant.as_slice() else { return Ok(None) };
-    match others.iter().find(|o| !same(tree, &first.folder, &o.folder)) {
+    let [first, others @ ..] = meant.as_slice() else {
+        return Ok(None);
+    };
+    match others
+        .iter()
+        .find(|o| !same(tree, &first.folder, &o.folder))
+    {
         None => Ok(Some(*first)),
         Some(other) => {
             let message = format!(

@@ -41,15 +41,27 @@ pub(super) fn sources(
             if let Some(spec) = rockspec {
                 complete(tree, search, spec, name, &mut list)?;
             }
-            Ok(Sources { list, rockspec: rockspec.cloned(), above })
+            Ok(Sources {
+                list,
+                rockspec: rockspec.cloned(),
+                above,
+            })
         }
         (Layout::Listed, Some(spec)) => {
             let list = listed(tree, search, spec, name)?;
-            Ok(Sources { list, rockspec: Some(spec.clone()), above: folder.clone() })
+            Ok(Sources {
+                list,
+                rockspec: Some(spec.clone()),
+                above: folder.clone(),
+            })
         }
         (Layout::Listed | Layout::Bare, _) => {
             let rockspec = fitting(rockspecs, "", folder)?.cloned();
-            Ok(Sources { list: below(tree, folder, true), rockspec, above: folder.clone() })
+            Ok(Sources {
+                list: below(tree, folder, true),
+                rockspec,
+                above: folder.clone(),
+            })
         }
     }
 }
@@ -67,11 +79,20 @@ fn fitting<'r>(
 ) -> Result<Option<&'r Rockspec>, Fault> {
     let read = || rockspecs.iter().filter_map(|f| f.read.as_ref().ok());
     let around = |r: &&Rockspec| over(&r.dir, above) || over(parent(&r.dir), above);
-    if let Some(spec) = read().filter(|r| r.knows(plugin)).filter(around).min_by_key(|r| search::rank(r)) {
+    if let Some(spec) = read()
+        .filter(|r| r.knows(plugin))
+        .filter(around)
+        .min_by_key(|r| search::rank(r))
+    {
         return Ok(Some(spec));
     }
-    let failed = rockspecs.iter().filter(|f| over(&f.dir, above)).find_map(|f| f.read.as_ref().err());
-    let silent = read().filter(|r| over(&r.dir, above) && r.is_silent()).min_by_key(|r| search::rank(r));
+    let failed = rockspecs
+        .iter()
+        .filter(|f| over(&f.dir, above))
+        .find_map(|f| f.read.as_ref().err());
+    let silent = read()
+        .filter(|r| over(&r.dir, above) && r.is_silent())
+        .min_by_key(|r| search::rank(r));
     match (silent, failed) {
         (Some(spec), _) => Ok(Some(spec)),
         (None, Some(error)) if error.code != Code::ROCKSPEC_UNREAD => Err(error.clone()),
@@ -90,8 +111,9 @@ pub(super) fn version(
     if let Some(spec) = rockspec.filter(|r| r.knows(plugin)) {
         return spec.release().map(|version| (version, true));
     }
-    let is_open =
-        |f: &&RockspecFile| over(&f.dir, above) && f.read.as_ref().map_or(true, Rockspec::is_silent);
+    let is_open = |f: &&RockspecFile| {
+        over(&f.dir, above) && f.read.as_ref().map_or(true, Rockspec::is_silent)
+    };
     let mut open = rockspecs.iter().filter(is_open);
     match (open.next(), open.next()) {
         (Some(one), None) => one.release().map(|version| (version, false)),
@@ -113,7 +135,12 @@ pub(super) fn nothing_listed(spec: &Rockspec) -> Fault {
     if let Some(refusal) = &spec.refusal {
         return refusal.clone();
     }
-    match spec.plugins().next().and_then(|name| spec.files(name).next()).map(|(_, file)| file) {
+    match spec
+        .plugins()
+        .next()
+        .and_then(|name| spec.files(name).next())
+        .map(|(_, file)| file)
+    {
         Some(file) => missing(spec, file),
         None => {
             let message = format!("{}.rockspec lists no plugin's handler", spec.stem);
@@ -137,10 +164,15 @@ fn complete(
 ) -> Result<(), Fault> {
     let bases = search.bases(tree, spec);
     for (rest, file) in spec.files(plugin) {
-        if list.iter().any(|(r, _)| *r == rest || *r == as_package(&rest)) {
+        if list
+            .iter()
+            .any(|(r, _)| *r == rest || *r == as_package(&rest))
+        {
             continue;
         }
-        let from = bases.iter().find_map(|base| search::present(tree, spec, base, file));
+        let from = bases
+            .iter()
+            .find_map(|base| search::present(tree, spec, base, file));
         list.push((rest, from.ok_or_else(|| missing(spec, file))?));
     }
     Ok(())
@@ -158,7 +190,9 @@ fn listed(tree: &Tree, search: &Search, spec: &Rockspec, plugin: &str) -> Result
         list.push((rest, full));
     }
     let mark = list.iter().find(|(rest, _)| MARKS.contains(&rest.as_str()));
-    let Some(root) = mark.and_then(|(rest, full)| full.strip_suffix(rest.as_str())) else { return Ok(list) };
+    let Some(root) = mark.and_then(|(rest, full)| full.strip_suffix(rest.as_str())) else {
+        return Ok(list);
+    };
     let root = root.trim_end_matches('/');
     // Files that the rockspec installs under another name are not added again.
     let places = spec.modules.iter().filter_map(|(_, f)| spec.place(base, f));
@@ -166,7 +200,10 @@ fn listed(tree: &Tree, search: &Search, spec: &Rockspec, plugin: &str) -> Result
     let nested = |rest: &str| {
         let inside = |mark: &str| {
             let ends = rest.match_indices('/').map(|(at, _)| &rest[..at]);
-            ends.into_iter().any(|dir| tree.nodes.contains_key(&join(root, &format!("{dir}/{mark}"))))
+            ends.into_iter().any(|dir| {
+                tree.nodes
+                    .contains_key(&join(root, &format!("{dir}/{mark}")))
+            })
         };
         inside("handler.lua") || inside("schema.lua") && !rest.starts_with("handler/")
     };
@@ -189,6 +226,10 @@ fn as_package(rest: &str) -> String {
 }
 
 fn missing(spec: &Rockspec, file: &str) -> Fault {
-    let message = format!("{}.rockspec lists {}, which does not exist", spec.stem, shown(file));
+    let message = format!(
+        "{}.rockspec lists {}, which does not exist",
+        spec.stem,
+        shown(file)
+    );
     refused(Code::ROCKSPEC_MODULE_MISSING, message)
 }

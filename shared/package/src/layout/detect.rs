@@ -13,22 +13,30 @@ pub(super) fn modules(tree: &Tree, search: &Search, rockspec: &mut Rockspec) {
         return;
     }
     for base in [rockspec.dir.clone(), parent(&rockspec.dir).to_owned()] {
-        let is_there = |folder: &&str| matches!(tree.nodes.get(&join(&base, folder)), Some(Node::Directory));
-        let start =
-            ["src/", "lua/"].into_iter().find(|folder| is_there(&folder.trim_end_matches('/'))).unwrap_or("");
+        let is_there =
+            |folder: &&str| matches!(tree.nodes.get(&join(&base, folder)), Some(Node::Directory));
+        let start = ["src/", "lua/"]
+            .into_iter()
+            .find(|folder| is_there(&folder.trim_end_matches('/')))
+            .unwrap_or("");
         let files = below(&tree.nodes, &base)
             .filter(|(full, _, node)| !matches!(node, Node::Directory) && search.usable(full));
         let placed = files.filter_map(|(_, rest, _)| {
             let place = path::in_root(rest.strip_prefix(start)?)?;
             Some((place, rest.to_owned()))
         });
-        let placed: Vec<_> = placed.filter(|(place, _)| place.rest.ends_with(".lua")).collect();
+        let placed: Vec<_> = placed
+            .filter(|(place, _)| place.rest.ends_with(".lua"))
+            .collect();
         if placed.iter().any(|(place, _)| MARKS.contains(&place.rest)) {
             let module = |place: path::PluginPath<'_>| {
                 let rest = place.rest.trim_end_matches(".lua").replace('/', ".");
                 format!("kong.plugins.{}.{rest}", place.name)
             };
-            rockspec.modules = placed.into_iter().map(|(place, file)| (module(place), file)).collect();
+            rockspec.modules = placed
+                .into_iter()
+                .map(|(place, file)| (module(place), file))
+                .collect();
             rockspec.dir = base;
             return;
         }

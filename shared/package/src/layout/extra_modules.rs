@@ -49,8 +49,11 @@ pub(super) fn find(
         extras::fits(source.plugin, path).is_ok()
             && (required.contains(path) || check::extra(path, bytes).is_ok())
     });
-    let module =
-        |(path, (from, bytes)): (String, (String, &[u8]))| ExtraModule { path, from, bytes: bytes.to_vec() };
+    let module = |(path, (from, bytes)): (String, (String, &[u8]))| ExtraModule {
+        path,
+        from,
+        bytes: bytes.to_vec(),
+    };
     (candidates.into_iter().map(module).collect(), all)
 }
 
@@ -83,32 +86,48 @@ impl<'t> Source<'t> {
             let bases = search.bases(self.tree, spec);
             for (module, file) in spec.placed() {
                 let places = bases.iter().filter_map(|b| spec.place(b, file));
-                if let Some(there) = places.into_iter().find_map(|p| self.content(&p).map(|b| (p, b))) {
+                if let Some(there) = places
+                    .into_iter()
+                    .find_map(|p| self.content(&p).map(|b| (p, b)))
+                {
                     found.insert(module, there);
                 }
             }
         }
-        let mut others: BTreeSet<String> =
-            found.keys().filter_map(|m| marked_plugin(m)).map(str::to_owned).collect();
+        let mut others: BTreeSet<String> = found
+            .keys()
+            .filter_map(|m| marked_plugin(m))
+            .map(str::to_owned)
+            .collect();
         others.insert(self.plugin.to_string());
-        found.retain(|module, _| path::in_root(module).is_none_or(|place| !others.contains(place.name)));
+        found.retain(|module, _| {
+            path::in_root(module).is_none_or(|place| !others.contains(place.name))
+        });
         found
     }
 
     /// The modules among `candidates` that the code requires; adds those that lie in the plugin's Lua root.
     fn required(&self, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
         let mut required = BTreeSet::new();
-        let mut todo: Vec<&[u8]> =
-            self.files.iter().filter(|(p, _)| p.ends_with(".lua")).map(|(_, b)| b.as_slice()).collect();
+        let mut todo: Vec<&[u8]> = self
+            .files
+            .iter()
+            .filter(|(p, _)| p.ends_with(".lua"))
+            .map(|(_, b)| b.as_slice())
+            .collect();
         while let Some(source) = todo.pop() {
             for module in Scan::of(source).modules() {
                 let path = module.replace('.', "/");
                 for file in [format!("{path}.lua"), format!("{path}/init.lua")] {
                     if !candidates.contains_key(&file) {
-                        let Some(there) = self.in_root(&file) else { continue };
+                        let Some(there) = self.in_root(&file) else {
+                            continue;
+                        };
                         candidates.insert(file.clone(), there);
                     }
-                    if let (true, Some((_, bytes))) = (required.insert(file.clone()), candidates.get(&file)) {
+                    if let (true, Some((_, bytes))) =
+                        (required.insert(file.clone()), candidates.get(&file))
+                    {
                         todo.push(bytes);
                     }
                     break;
@@ -123,17 +142,20 @@ impl<'t> Source<'t> {
         // Another plugin's modules are installed with that plugin.
         let place = path::in_root(file);
         let marked = |name: &str| {
-            MARKS
-                .iter()
-                .any(|mark| self.tree.nodes.contains_key(&format!("{root}kong/plugins/{name}/{mark}")))
+            MARKS.iter().any(|mark| {
+                self.tree
+                    .nodes
+                    .contains_key(&format!("{root}kong/plugins/{name}/{mark}"))
+            })
         };
         if place.is_some_and(|c| c.name == self.plugin.as_str() || marked(c.name)) {
             return None;
         }
         let from = format!("{root}{file}");
         let plain = path::clean(file.as_bytes()).is_ok_and(|p| p == file);
-        let bytes =
-            self.content(&from).filter(|_| plain && !path::hidden(file) && !path::is_ignored_module(file))?;
+        let bytes = self
+            .content(&from)
+            .filter(|_| plain && !path::hidden(file) && !path::is_ignored_module(file))?;
         Some((from, bytes))
     }
 }

@@ -26,7 +26,10 @@ type Text<'t> = (&'t str, &'t [u8]);
 
 impl Search {
     pub fn new(tree: &Tree, archive: bool) -> Self {
-        let mut top = tree.nodes.iter().filter(|(p, _)| !p.contains('/') && !p.starts_with('.'));
+        let mut top = tree
+            .nodes
+            .iter()
+            .filter(|(p, _)| !p.contains('/') && !p.starts_with('.'));
         let wrapping = match (top.next(), top.next()) {
             (Some((name, Node::Directory)), None) if archive => name.clone(),
             _ => String::new(),
@@ -52,7 +55,10 @@ impl Search {
                 && path.ends_with(".rockspec")
                 && self.usable(path)
             {
-                folders.entry((depth(path), parent(path))).or_default().push((path, bytes));
+                folders
+                    .entry((depth(path), parent(path)))
+                    .or_default()
+                    .push((path, bytes));
             }
         }
         for folder in folders.values_mut() {
@@ -60,20 +66,25 @@ impl Search {
             folder.drain(..folder.len().saturating_sub(MAX_ROCKSPECS));
         }
         let all = folders.into_values().flatten().take(MAX_ALL_ROCKSPECS);
-        all.map(|(path, bytes)| RockspecFile::read(path, bytes, lua)).collect()
+        all.map(|(path, bytes)| RockspecFile::read(path, bytes, lua))
+            .collect()
     }
 
     /// All files that may be a plugin's.
     pub fn files<'t>(&'t self, tree: &'t Tree) -> impl Iterator<Item = &'t str> {
-        let files = tree.nodes.iter().filter(|(_, n)| matches!(n, Node::File(_)));
+        let files = tree
+            .nodes
+            .iter()
+            .filter(|(_, n)| matches!(n, Node::File(_)));
         files.map(|(p, _)| p.as_str()).filter(|p| self.usable(p))
     }
 
     /// The directories that the paths of a rockspec may be relative to: its own; the one above, because `luarocks make`
     /// is run there if rockspecs have a folder; and those beside it, as in source rocks.
     pub fn bases(&self, tree: &Tree, rockspec: &Rockspec) -> Vec<String> {
-        let beside = below(&tree.nodes, &rockspec.dir)
-            .filter(|(_, rest, n)| matches!(n, Node::Directory) && !rest.contains('/') && self.usable(rest));
+        let beside = below(&tree.nodes, &rockspec.dir).filter(|(_, rest, n)| {
+            matches!(n, Node::Directory) && !rest.contains('/') && self.usable(rest)
+        });
         let above = (!rockspec.dir.is_empty()).then(|| parent(&rockspec.dir).to_owned());
         std::iter::once(rockspec.dir.clone())
             .chain(above)
@@ -89,12 +100,19 @@ pub(super) fn parent(path: &str) -> &str {
 
 /// A path below a directory, which is empty for the root.
 pub(super) fn join(root: &str, rest: &str) -> String {
-    if root.is_empty() { rest.to_owned() } else { format!("{root}/{rest}") }
+    if root.is_empty() {
+        rest.to_owned()
+    } else {
+        format!("{root}/{rest}")
+    }
 }
 
 /// Whether `dir` is `path` or a directory above it.
 pub(super) fn over(dir: &str, path: &str) -> bool {
-    dir.is_empty() || path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    dir.is_empty()
+        || path
+            .strip_prefix(dir)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// How many directories a path has.
@@ -104,7 +122,10 @@ pub(super) fn depth(path: &str) -> usize {
 
 /// Sorts rockspecs: those nearest to the root first, and of those the newest.
 pub(super) fn rank(rockspec: &Rockspec) -> (usize, Reverse<Vec<(u64, String)>>) {
-    (depth(&rockspec.dir), Reverse(version_key(&rockspec.version)))
+    (
+        depth(&rockspec.dir),
+        Reverse(version_key(&rockspec.version)),
+    )
 }
 
 /// A file that a rockspec lists, if it is there.
@@ -121,17 +142,21 @@ pub(super) fn below<'t>(
     let start = join(root, "");
     let from = nodes.range::<str, _>((Bound::Included(start.as_str()), Bound::Unbounded));
     let length = start.len();
-    from.take_while(move |(p, _)| p.starts_with(&start)).map(move |(p, n)| (p.as_str(), &p[length..], n))
+    from.take_while(move |(p, _)| p.starts_with(&start))
+        .map(move |(p, n)| (p.as_str(), &p[length..], n))
 }
 
 /// Whether two directories have the same files. Files that were too large to be kept never count as the same.
 pub(super) fn same(tree: &Tree, one: &str, other: &str) -> bool {
     let files = |root| {
-        below(&tree.nodes, root).filter(|(_, rest, n)| !path::hidden(rest) && !matches!(n, Node::Directory))
+        below(&tree.nodes, root)
+            .filter(|(_, rest, n)| !path::hidden(rest) && !matches!(n, Node::Directory))
     };
     files(one).count() == files(other).count()
-        && files(one).zip(files(other)).all(|((_, a, x), (_, b, y))| match (x, y) {
-            (Node::File(Body::Kept(x)), Node::File(Body::Kept(y))) => a == b && x == y,
-            _ => false,
-        })
+        && files(one)
+            .zip(files(other))
+            .all(|((_, a, x), (_, b, y))| match (x, y) {
+                (Node::File(Body::Kept(x)), Node::File(Body::Kept(y))) => a == b && x == y,
+                _ => false,
+            })
 }

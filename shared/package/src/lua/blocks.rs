@@ -19,7 +19,12 @@ impl Blocks {
     /// Opens or closes a block if the last of `tokens` is a keyword for that.
     pub fn follow(&mut self, tokens: &[Token<'_>]) {
         match tokens {
-            [.., Token::Name("pcall" | "xpcall"), Token::Sign(b'('), Token::Name("function")] => {
+            [
+                ..,
+                Token::Name("pcall" | "xpcall"),
+                Token::Sign(b'('),
+                Token::Name("function"),
+            ] => {
                 self.0.push(Block::Protected);
             }
             [.., Token::Name("function")] => self.0.push(Block::Function),
@@ -32,7 +37,10 @@ impl Blocks {
 
     /// The kind of the innermost function; `None` in the main chunk.
     pub fn function(&self) -> Option<Block> {
-        self.0.iter().copied().rfind(|block| matches!(block, Block::Function | Block::Protected))
+        self.0
+            .iter()
+            .copied()
+            .rfind(|block| matches!(block, Block::Function | Block::Protected))
     }
 
     pub fn is_in_if(&self) -> bool {

@@ -9,10 +9,19 @@ const MAX_DEPTH: usize = 16;
 ///
 /// # Errors
 /// The number of the first line that is no such assignment.
-pub fn visit_strings(source: &[u8], visit: impl FnMut(&[&str], &str)) -> Result<Vec<String>, usize> {
+pub fn visit_strings(
+    source: &[u8],
+    visit: impl FnMut(&[&str], &str),
+) -> Result<Vec<String>, usize> {
     let text = String::from_utf8_lossy(source);
-    let mut reader = Reader { rest: text.trim_start_matches('\u{feff}'), keys: Vec::new(), visit };
-    reader.assignments().ok_or_else(|| text[..text.len() - reader.rest.len()].matches('\n').count() + 1)
+    let mut reader = Reader {
+        rest: text.trim_start_matches('\u{feff}'),
+        keys: Vec::new(),
+        visit,
+    };
+    reader
+        .assignments()
+        .ok_or_else(|| text[..text.len() - reader.rest.len()].matches('\n').count() + 1)
 }
 
 struct Reader<'a, V> {
@@ -78,7 +87,11 @@ impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
     /// Reads a name or a number.
     fn word(&mut self) -> Option<&'a str> {
         self.peek()?;
-        let end = self.rest.bytes().take_while(|b| b.is_ascii_alphanumeric() || b"_.+-".contains(b)).count();
+        let end = self
+            .rest
+            .bytes()
+            .take_while(|b| b.is_ascii_alphanumeric() || b"_.+-".contains(b))
+            .count();
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
         (end > 0).then_some(word)

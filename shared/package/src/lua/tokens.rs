@@ -40,11 +40,15 @@ pub fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
             b'"' | b'\'' => quoted(rest),
             b if b.is_ascii_alphabetic() || b == b'_' => {
                 let used = word(rest, |b| b.is_ascii_alphanumeric() || b == b'_');
-                (std::str::from_utf8(&rest[..used]).ok().map(Token::Name), used)
+                (
+                    std::str::from_utf8(&rest[..used]).ok().map(Token::Name),
+                    used,
+                )
             }
-            b if b.is_ascii_digit() => {
-                (Some(Token::Other), word(rest, |b| b.is_ascii_alphanumeric() || b == b'.'))
-            }
+            b if b.is_ascii_digit() => (
+                Some(Token::Other),
+                word(rest, |b| b.is_ascii_alphanumeric() || b == b'.'),
+            ),
             b'.' if rest.starts_with(b"...") => (Some(Token::Other), 3),
             b'.' if rest.starts_with(b"..") => (Some(Token::Concat), 2),
             b'=' | b'~' | b'<' | b'>' if rest.get(1) == Some(&b'=') => (Some(Token::Other), 2),
@@ -56,7 +60,10 @@ pub fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
         if let Some(token) = token {
             found.push(token);
             let start = source.len() - rest.len();
-            spans.push(Span { line, bytes: start..start + used });
+            spans.push(Span {
+                line,
+                bytes: start..start + used,
+            });
         }
         line += rest[..used].iter().filter(|b| **b == b'\n').count();
         rest = &rest[used..];
@@ -65,7 +72,10 @@ pub fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
 }
 
 fn word(source: &[u8], part: impl Fn(u8) -> bool) -> usize {
-    source.iter().position(|b| !part(*b)).unwrap_or(source.len())
+    source
+        .iter()
+        .position(|b| !part(*b))
+        .unwrap_or(source.len())
 }
 
 /// Length of the comment that `source` begins with.
@@ -85,11 +95,17 @@ fn long(source: &[u8]) -> Option<(String, usize)> {
     let start = level + 2;
     let mut close = vec![b'='; level + 2];
     (close[0], close[level + 1]) = (b']', b']');
-    let found = source[start..].windows(close.len()).position(|w| w == close);
+    let found = source[start..]
+        .windows(close.len())
+        .position(|w| w == close);
     let end = found.map_or(source.len(), |n| start + n);
     let text = String::from_utf8_lossy(&source[start..end]);
     // A line break right after the bracket does not belong to the string.
-    let text = text.strip_prefix("\r\n").or_else(|| text.strip_prefix('\n')).unwrap_or(&text).to_owned();
+    let text = text
+        .strip_prefix("\r\n")
+        .or_else(|| text.strip_prefix('\n'))
+        .unwrap_or(&text)
+        .to_owned();
     Some((text, found.map_or(source.len(), |_| end + close.len())))
 }
 
@@ -104,14 +120,18 @@ fn quoted(source: &[u8]) -> (Option<Token<'_>>, usize) {
         match b {
             b'\n' => return (Some(Token::Other), at),
             b'\\' => {
-                let Some(&escaped) = source.get(at) else { break };
+                let Some(&escaped) = source.get(at) else {
+                    break;
+                };
                 at += 1;
                 match escaped {
                     b'n' => text.push(b'\n'),
                     b't' => text.push(b'\t'),
                     b'r' => text.push(b'\r'),
                     b'0'..=b'9' => {
-                        let digits = word(&source[at - 1..source.len().min(at + 2)], |b| b.is_ascii_digit());
+                        let digits = word(&source[at - 1..source.len().min(at + 2)], |b| {
+                            b.is_ascii_digit()
+                        });
                         let code = source[at - 1..at - 1 + digits]
                             .iter()
                             .fold(0u32, |n, d| n * 10 + u32::from(d - b'0'));
@@ -121,7 +141,12 @@ fn quoted(source: &[u8]) -> (Option<Token<'_>>, usize) {
                     other => text.push(other),
                 }
             }
-            b if b == quote => return (Some(Token::Text(String::from_utf8_lossy(&text).into_owned())), at),
+            b if b == quote => {
+                return (
+                    Some(Token::Text(String::from_utf8_lossy(&text).into_owned())),
+                    at,
+                );
+            }
             b => text.push(b),
         }
     }

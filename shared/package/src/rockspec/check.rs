@@ -32,7 +32,11 @@ const TOP: &[(&str, Shape, Format)] = &[
     ("external_dependencies", Table, V1_0),
     ("source", Fields(SOURCE), V1_0),
     ("build", Open(BUILD), V1_0),
-    ("hooks", Fields(&[("platforms", Table), ("post_install", Text)]), V1_0),
+    (
+        "hooks",
+        Fields(&[("platforms", Table), ("post_install", Text)]),
+        V1_0,
+    ),
     ("deploy", Fields(&[("wrap_bin_scripts", Bool)]), (1, 1)),
     ("build_dependencies", Texts, V3_0),
     ("test_dependencies", Texts, V3_0),
@@ -62,7 +66,15 @@ const SOURCE: &[(&str, Shape)] = &[
 const BUILD: &[(&str, Shape)] = &[
     ("platforms", Table),
     ("type", Text),
-    ("install", Fields(&[("lua", Table), ("lib", Table), ("conf", Table), ("bin", Table)])),
+    (
+        "install",
+        Fields(&[
+            ("lua", Table),
+            ("lib", Table),
+            ("conf", Table),
+            ("bin", Table),
+        ]),
+    ),
     ("copy_directories", Texts),
 ];
 
@@ -80,16 +92,27 @@ pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault>
     let format = match globals.get("rockspec_format") {
         None => V1_0,
         Some(value) => value.text().and_then(parse).ok_or_else(|| {
-            invalid("rockspec_format is not the version of a rockspec format, such as \"3.0\"".into())
+            invalid(
+                "rockspec_format is not the version of a rockspec format, such as \"3.0\"".into(),
+            )
         })?,
     };
     if format > NEWEST {
-        return Err(invalid(format!("rockspec format {}.{} is not known", format.0, format.1)));
+        return Err(invalid(format!(
+            "rockspec format {}.{} is not known",
+            format.0, format.1
+        )));
     }
 
-    let known = |name: &str| TOP.iter().find(|(n, _, since)| *n == name && *since <= format);
+    let known = |name: &str| {
+        TOP.iter()
+            .find(|(n, _, since)| *n == name && *since <= format)
+    };
     if let Some(name) = globals.undefined.iter().find(|n| known(n).is_none()) {
-        return Err(invalid(format!("it reads {}, which is not defined in a rockspec", shown(name))));
+        return Err(invalid(format!(
+            "it reads {}, which is not defined in a rockspec",
+            shown(name)
+        )));
     }
     for (name, value) in &globals.globals {
         let Some((_, shape, _)) = known(name) else {
@@ -110,11 +133,20 @@ pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault>
     if format < V3_0 {
         globals.get("build").ok_or_else(|| missing("build"))?;
     }
-    globals.get("source").and_then(|s| s.get("url")).ok_or_else(|| missing("source.url"))?;
+    globals
+        .get("source")
+        .and_then(|s| s.get("url"))
+        .ok_or_else(|| missing("source.url"))?;
 
-    let version = globals.get("version").and_then(Value::text).unwrap_or_default();
+    let version = globals
+        .get("version")
+        .and_then(Value::text)
+        .unwrap_or_default();
     if !is_rock_version(version) {
-        return Err(invalid(format!("{} is not VERSION-REVISION, such as 1.0.0-1", shown(version))));
+        return Err(invalid(format!(
+            "{} is not VERSION-REVISION, such as 1.0.0-1",
+            shown(version)
+        )));
     }
     Ok(())
 }
@@ -127,7 +159,10 @@ fn parse(text: &str) -> Option<Format> {
 /// `[%w.]+-[%d]+`
 fn is_rock_version(text: &str) -> bool {
     text.rsplit_once('-').is_some_and(|(version, revision)| {
-        let is_word = !version.is_empty() && version.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.');
+        let is_word = !version.is_empty()
+            && version
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b == b'.');
         is_word && !revision.is_empty() && revision.bytes().all(|b| b.is_ascii_digit())
     })
 }
@@ -139,9 +174,14 @@ fn fits(name: &str, value: &Value, shape: Shape) -> Result<(), String> {
         (Text, _) => return wrong("string"),
         (Bool, _) => return wrong("boolean"),
         (Texts, Value::Table(entries)) => {
-            let bad = entries.iter().find(|(k, v)| v.text().is_none() && *k != Key::Name("platforms".into()));
+            let bad = entries
+                .iter()
+                .find(|(k, v)| v.text().is_none() && *k != Key::Name("platforms".into()));
             return match bad {
-                Some((_, v)) => Err(format!("{name} contains a {}, but only strings are allowed", v.kind())),
+                Some((_, v)) => Err(format!(
+                    "{name} contains a {}, but only strings are allowed",
+                    v.kind()
+                )),
                 None => Ok(()),
             };
         }

@@ -18,8 +18,8 @@ const MAX_SOURCE: usize = 128 << 10;
 const MAX_COPIED: usize = 1 << 20;
 const MAX_DEPTH: usize = 16;
 const KEYWORDS: [&str; 21] = [
-    "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local", "nil",
-    "not", "or", "repeat", "return", "then", "true", "until", "while",
+    "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local",
+    "nil", "not", "or", "repeat", "return", "then", "true", "until", "while",
 ];
 
 /// # Errors
@@ -27,20 +27,37 @@ const KEYWORDS: [&str; 21] = [
 pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
     let unread = |why: String| refused(Code::ROCKSPEC_UNREAD, format!("{} {why}", shown(name)));
     if source.len() > MAX_SOURCE {
-        return Err(unread(format!("has more than {MAX_SOURCE} bytes, too many to read without Lua")));
+        return Err(unread(format!(
+            "has more than {MAX_SOURCE} bytes, too many to read without Lua"
+        )));
     }
 
     let (tokens, spans) = tokens(source);
-    let mut reader = Reader { source, tokens: &tokens, spans: &spans, ..Reader::default() };
+    let mut reader = Reader {
+        source,
+        tokens: &tokens,
+        spans: &spans,
+        ..Reader::default()
+    };
     while reader.at < tokens.len() {
         if reader.statement().is_none() {
-            let line = spans.get(reader.at).or(spans.last()).map_or(1, |span| span.line);
+            let line = spans
+                .get(reader.at)
+                .or(spans.last())
+                .map_or(1, |span| span.line);
             return Err(unread(format!("needs Lua to evaluate line {line}")));
         }
     }
 
-    let globals = reader.globals.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    Ok(RockspecGlobals { globals, undefined: Vec::new() })
+    let globals = reader
+        .globals
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect();
+    Ok(RockspecGlobals {
+        globals,
+        undefined: Vec::new(),
+    })
 }
 
 #[derive(Default)]
@@ -65,7 +82,12 @@ impl<'a> Reader<'a> {
         self.eat(";");
 
         let is_local = is_local || self.locals.contains_key(name);
-        if is_local { &mut self.locals } else { &mut self.globals }.insert(name, value);
+        if is_local {
+            &mut self.locals
+        } else {
+            &mut self.globals
+        }
+        .insert(name, value);
         Some(())
     }
 
@@ -126,17 +148,28 @@ impl<'a> Reader<'a> {
         let written = self.written(self.at)?;
         let value = match self.tokens.get(self.at)? {
             // The tokenizer does not decode the other escapes exactly.
-            Token::Text(text) if written.windows(2).all(|w| w[0] != b'\\' || b"nrt\\\"'".contains(&w[1])) => {
+            Token::Text(text)
+                if written
+                    .windows(2)
+                    .all(|w| w[0] != b'\\' || b"nrt\\\"'".contains(&w[1])) =>
+            {
                 Value::Text(text.clone())
             }
             Token::Name("true") => Value::Bool(true),
             Token::Name("false") => Value::Bool(false),
             Token::Name(name) => {
                 let value = self.locals.get(name).or_else(|| self.globals.get(name))?;
-                self.copied = Some(self.copied + size(value)).filter(|copied| *copied <= MAX_COPIED)?;
+                self.copied =
+                    Some(self.copied + size(value)).filter(|copied| *copied <= MAX_COPIED)?;
                 value.clone()
             }
-            _ => Value::Number(std::str::from_utf8(written).ok()?.parse::<u32>().ok()?.into()),
+            _ => Value::Number(
+                std::str::from_utf8(written)
+                    .ok()?
+                    .parse::<u32>()
+                    .ok()?
+                    .into(),
+            ),
         };
         self.at += 1;
         Some(value)
@@ -175,7 +208,12 @@ impl<'a> Reader<'a> {
 
         let list = (1..).map(Key::Index).zip(list);
         Some(Value::Table(
-            list.chain(fields.into_iter().map(|(key, value)| (Key::Name(key), value))).collect(),
+            list.chain(
+                fields
+                    .into_iter()
+                    .map(|(key, value)| (Key::Name(key), value)),
+            )
+            .collect(),
         ))
     }
 

@@ -51,23 +51,43 @@ impl RockspecInfo {
                 .last()
                 .map(str::to_owned)
         };
-        let license = globals.get("description").and_then(|d| d.get("license")).and_then(Value::text);
+        let license = globals
+            .get("description")
+            .and_then(|d| d.get("license"))
+            .and_then(Value::text);
         let native = spec.native.map(|module| {
-            refused(Code::NATIVE_NOT_ALLOWED, format!("its module {} is built from C", shown(&module)))
+            refused(
+                Code::NATIVE_NOT_ALLOWED,
+                format!("its module {} is built from C", shown(&module)),
+            )
         });
         let has = |field: &&str| {
             for_linux(globals.get("build")).any(|build| {
-                build.get(field).and_then(Value::table).is_some_and(|entries| !entries.is_empty())
+                build
+                    .get(field)
+                    .and_then(Value::table)
+                    .is_some_and(|entries| !entries.is_empty())
             })
         };
-        let changes = ["patches", "extra_files"].into_iter().find(has).map(|field| {
-            refused(Code::ROCKSPEC_BUILD_TYPE, format!("its rockspec changes the sources with build.{field}"))
-        });
+        let changes = ["patches", "extra_files"]
+            .into_iter()
+            .find(has)
+            .map(|field| {
+                refused(
+                    Code::ROCKSPEC_BUILD_TYPE,
+                    format!("its rockspec changes the sources with build.{field}"),
+                )
+            });
 
         Ok(Self {
             name: spec.package.to_lowercase(),
             version: spec.version,
-            license: license.unwrap_or_default().chars().filter(|c| !c.is_control()).take(80).collect(),
+            license: license
+                .unwrap_or_default()
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(80)
+                .collect(),
             dependencies: spec.dependencies,
             source: RockSource {
                 url: source("url").unwrap_or_default(),

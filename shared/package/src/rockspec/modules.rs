@@ -8,20 +8,35 @@ use crate::error::{refused, shown};
 use crate::path;
 
 /// Fields of a rockspec that people put into `build`, where LuaRocks ignores them.
-const MISPLACED: [&str; 4] = ["dependencies", "description", "source", "supported_platforms"];
+const MISPLACED: [&str; 4] = [
+    "dependencies",
+    "description",
+    "source",
+    "supported_platforms",
+];
 
 pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
     let empty = Value::Table(Vec::new());
     let build = globals.get("build").unwrap_or(&empty);
     let kind = build.get("type").and_then(Value::text).unwrap_or("builtin");
     if !matches!(kind, "builtin" | "module" | "none") {
-        let message = format!("{}.rockspec builds with {}, which runs commands", spec.stem, shown(kind));
+        let message = format!(
+            "{}.rockspec builds with {}, which runs commands",
+            spec.stem,
+            shown(kind)
+        );
         spec.refusal = Some(refused(Code::ROCKSPEC_BUILD_TYPE, message));
     }
 
-    let is_new = globals.get("rockspec_format").and_then(Value::text).is_some_and(|f| f.starts_with("3."));
+    let is_new = globals
+        .get("rockspec_format")
+        .and_then(Value::text)
+        .is_some_and(|f| f.starts_with("3."));
     spec.detects = is_new && matches!(kind, "builtin" | "module") && build.get("modules").is_none();
-    let hooks = globals.get("hooks").and_then(Value::table).unwrap_or_default();
+    let hooks = globals
+        .get("hooks")
+        .and_then(Value::table)
+        .unwrap_or_default();
     if !hooks.is_empty() && spec.refusal.is_none() {
         let message = format!("{}.rockspec has a hook, which runs commands", spec.stem);
         spec.refusal = Some(refused(Code::ROCKSPEC_HOOKS, message));
@@ -36,8 +51,14 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
         // `none` copies nothing of build.modules.
         let modules = part.get("modules").filter(|_| kind != "none");
         let install = part.get("install").and_then(|i| i.get("lua"));
-        let copied = part.get("copy_directories").and_then(Value::table).unwrap_or_default();
-        if copied.iter().any(|(_, directory)| directory.text() == Some("lua")) {
+        let copied = part
+            .get("copy_directories")
+            .and_then(Value::table)
+            .unwrap_or_default();
+        if copied
+            .iter()
+            .any(|(_, directory)| directory.text() == Some("lua"))
+        {
             spec.unnamed.push("lua/".into());
         }
         for list in [modules, install].into_iter().flatten() {
@@ -67,7 +88,9 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
             if let (Key::Name(name), true) = (key, files.iter().any(|f| f.ends_with(".c"))) {
                 spec.native = Some(name.clone());
             }
-            return spec.unnamed.extend(files.iter().map(|file| (*file).to_owned()));
+            return spec
+                .unnamed
+                .extend(files.iter().map(|file| (*file).to_owned()));
         }
     };
 
@@ -76,7 +99,11 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
         // In a list of files, the path of a file gives the name of its module.
         Key::Index(_) => match path::canonical(file) {
             Some(place) => {
-                let rest = place.rest.strip_suffix(".lua").unwrap_or(place.rest).replace('/', ".");
+                let rest = place
+                    .rest
+                    .strip_suffix(".lua")
+                    .unwrap_or(place.rest)
+                    .replace('/', ".");
                 let rest = rest.strip_suffix(".init").unwrap_or(&rest);
                 format!("kong.plugins.{}.{rest}", place.name)
             }

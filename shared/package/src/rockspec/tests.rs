@@ -7,11 +7,21 @@ fn text(s: &str) -> Value {
 }
 
 fn table(fields: &[(&str, Value)]) -> Value {
-    Value::Table(fields.iter().map(|(k, v)| (Key::Name((*k).into()), v.clone())).collect())
+    Value::Table(
+        fields
+            .iter()
+            .map(|(k, v)| (Key::Name((*k).into()), v.clone()))
+            .collect(),
+    )
 }
 
 fn list(items: &[&str]) -> Value {
-    Value::Table((1..).zip(items).map(|(at, v)| (Key::Index(at), text(v))).collect())
+    Value::Table(
+        (1..)
+            .zip(items)
+            .map(|(at, v)| (Key::Index(at), text(v)))
+            .collect(),
+    )
 }
 
 /// A good rockspec with some globals replaced or added.
@@ -26,7 +36,10 @@ fn globals(changes: &[(&str, Option<Value>)]) -> RockspecGlobals {
         globals.retain(|(n, _)| n != name);
         globals.extend(value.clone().map(|v| ((*name).to_owned(), v)));
     }
-    RockspecGlobals { globals, undefined: Vec::new() }
+    RockspecGlobals {
+        globals,
+        undefined: Vec::new(),
+    }
 }
 
 fn read(changes: &[(&str, Option<Value>)]) -> Result<Rockspec, Fault> {
@@ -45,10 +58,16 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
         ("version", Some(text("1_0-1"))),
         ("source", Some(text("git://x"))),
         ("source", Some(table(&[]))),
-        ("source", Some(table(&[("url", text("git://x")), ("commit", text("abc"))]))),
+        (
+            "source",
+            Some(table(&[("url", text("git://x")), ("commit", text("abc"))])),
+        ),
         ("dependancies", Some(list(&["lua"]))),
         ("dependencies", Some(text("lua >= 5.1"))),
-        ("dependencies", Some(Value::Table(vec![(Key::Index(1), Value::Bool(true))]))),
+        (
+            "dependencies",
+            Some(Value::Table(vec![(Key::Index(1), Value::Bool(true))])),
+        ),
         ("description", Some(table(&[("author", text("x"))]))),
         ("build", Some(text("builtin"))),
         ("build", Some(table(&[("copy_directories", text("doc"))]))),
@@ -61,9 +80,14 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
         assert_eq!(error.code, Code::ROCKSPEC_INVALID, "{field}: {value:?}");
         assert!(!error.hint.is_empty());
     }
-    let undefined = RockspecGlobals { undefined: vec!["os".into()], ..globals(&[]) };
+    let undefined = RockspecGlobals {
+        undefined: vec!["os".into()],
+        ..globals(&[])
+    };
     assert_eq!(
-        Rockspec::of("", "kong-plugin-x-1.0.0-1", &undefined).unwrap_err().code,
+        Rockspec::of("", "kong-plugin-x-1.0.0-1", &undefined)
+            .unwrap_err()
+            .code,
         Code::ROCKSPEC_INVALID
     );
     for format in ["3.0", "3.1"] {
@@ -81,25 +105,45 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
 fn commands_are_never_run() {
     for kind in ["make", "cmake", "command", "rust-mlua"] {
         let spec = read(&[("build", Some(table(&[("type", text(kind))])))]).unwrap();
-        assert_eq!(spec.refusal.unwrap().code, Code::ROCKSPEC_BUILD_TYPE, "{kind}");
+        assert_eq!(
+            spec.refusal.unwrap().code,
+            Code::ROCKSPEC_BUILD_TYPE,
+            "{kind}"
+        );
     }
     let hook = table(&[("post_install", text("touch /tmp/x"))]);
-    assert_eq!(read(&[("hooks", Some(hook))]).unwrap().refusal.unwrap().code, Code::ROCKSPEC_HOOKS);
+    assert_eq!(
+        read(&[("hooks", Some(hook))])
+            .unwrap()
+            .refusal
+            .unwrap()
+            .code,
+        Code::ROCKSPEC_HOOKS
+    );
 }
 
 #[test]
 fn the_file_name_must_match_the_package() {
     let of = |stem: &str| Rockspec::of("", stem, &globals(&[]));
     assert_eq!(of("kong-plugin-x-1.0.0-1").unwrap().oddities, []);
-    assert_eq!(of("kong-plugin-x-0.9.0-1").unwrap().oddities[0].0, Code::ROCKSPEC_VERSION_MISMATCH);
-    assert_eq!(of("kong-plugin-y-1.0.0-1").unwrap_err().code, Code::ROCKSPEC_NAME_MISMATCH);
+    assert_eq!(
+        of("kong-plugin-x-0.9.0-1").unwrap().oddities[0].0,
+        Code::ROCKSPEC_VERSION_MISMATCH
+    );
+    assert_eq!(
+        of("kong-plugin-y-1.0.0-1").unwrap_err().code,
+        Code::ROCKSPEC_NAME_MISMATCH
+    );
 }
 
 #[test]
 fn modules_in_every_form() {
     let modules = |build: &[(&str, Value)]| {
         let spec = read(&[("build", Some(table(build)))]).unwrap();
-        let files: Vec<_> = spec.files("x").map(|(to, from)| format!("{to} {from}")).collect();
+        let files: Vec<_> = spec
+            .files("x")
+            .map(|(to, from)| format!("{to} {from}"))
+            .collect();
         files
     };
     let pairs = table(&[
@@ -117,35 +161,73 @@ fn modules_in_every_form() {
     ];
     assert_eq!(modules(&[("modules", pairs.clone())]), all);
     let install = table(&[("lua", pairs)]);
-    assert_eq!(modules(&[("type", text("none")), ("install", install)]), all);
-    let listed = list(&["kong/plugins/x/handler.lua", "lua/kong/plugins/x/sub/init.lua", "other.lua"]);
+    assert_eq!(
+        modules(&[("type", text("none")), ("install", install)]),
+        all
+    );
+    let listed = list(&[
+        "kong/plugins/x/handler.lua",
+        "lua/kong/plugins/x/sub/init.lua",
+        "other.lua",
+    ]);
     assert_eq!(
         modules(&[("modules", listed)]),
-        ["handler.lua kong/plugins/x/handler.lua", "sub/init.lua lua/kong/plugins/x/sub/init.lua"]
+        [
+            "handler.lua kong/plugins/x/handler.lua",
+            "sub/init.lua lua/kong/plugins/x/sub/init.lua"
+        ]
     );
     let sources = table(&[
         ("kong.plugins.x.handler", list(&["h.lua"])),
-        ("kong.plugins.x.schema", table(&[("sources", text("s.lua"))])),
+        (
+            "kong.plugins.x.schema",
+            table(&[("sources", text("s.lua"))]),
+        ),
         ("kong.plugins.x.c", list(&["a.c", "b.c"])),
     ]);
-    assert_eq!(modules(&[("modules", sources)]), ["handler.lua h.lua", "schema.lua s.lua"]);
+    assert_eq!(
+        modules(&[("modules", sources)]),
+        ["handler.lua h.lua", "schema.lua s.lua"]
+    );
     let general = table(&[("kong.plugins.x.handler", text("a.lua"))]);
-    let linux = table(&[("modules", table(&[("kong.plugins.x.handler", text("b.lua"))]))]);
-    let platforms = table(&[("linux", linux), ("win32", table(&[("modules", table(&[]))]))]);
-    assert_eq!(modules(&[("modules", general), ("platforms", platforms)]), ["handler.lua b.lua"]);
+    let linux = table(&[(
+        "modules",
+        table(&[("kong.plugins.x.handler", text("b.lua"))]),
+    )]);
+    let platforms = table(&[
+        ("linux", linux),
+        ("win32", table(&[("modules", table(&[]))])),
+    ]);
+    assert_eq!(
+        modules(&[("modules", general), ("platforms", platforms)]),
+        ["handler.lua b.lua"]
+    );
     assert_eq!(modules(&[("modules", text("src"))]), [""; 0]);
 }
 
 #[test]
 fn misplaced_fields_are_reported() {
     let build = table(&[("dependencies", list(&["lua-resty-http"]))]);
-    assert_eq!(read(&[("build", Some(build))]).unwrap().oddities[0].0, Code::ROCKSPEC_MISPLACED);
+    assert_eq!(
+        read(&[("build", Some(build))]).unwrap().oddities[0].0,
+        Code::ROCKSPEC_MISPLACED
+    );
 }
 
 #[test]
 fn newer_versions() {
-    let of = |version: &str| Rockspec { version: version.into(), ..read(&[]).unwrap() };
-    for (newer, older) in [("1.10.0-1", "1.9.0-1"), ("1.0-2", "1.0-1"), ("2-1", "1.9-9")] {
-        assert!(version_key(&of(newer).version) > version_key(&of(older).version), "{newer} {older}");
+    let of = |version: &str| Rockspec {
+        version: version.into(),
+        ..read(&[]).unwrap()
+    };
+    for (newer, older) in [
+        ("1.10.0-1", "1.9.0-1"),
+        ("1.0-2", "1.0-1"),
+        ("2-1", "1.9-9"),
+    ] {
+        assert!(
+            version_key(&of(newer).version) > version_key(&of(older).version),
+            "{newer} {older}"
+        );
     }
 }

@@ -54,7 +54,10 @@ impl Value {
 
     /// The field of a table.
     pub fn get(&self, name: &str) -> Option<&Self> {
-        self.table()?.iter().find(|(key, _)| matches!(key, Key::Name(n) if n == name)).map(|(_, value)| value)
+        self.table()?
+            .iter()
+            .find(|(key, _)| matches!(key, Key::Name(n) if n == name))
+            .map(|(_, value)| value)
     }
 
     /// Lua's name of its type.

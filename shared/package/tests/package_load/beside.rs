@@ -14,7 +14,11 @@ fn directory(code: &str, files: &[(&str, &str)], options: &LoadOptions) -> Packa
         (format!("{OWN}handler.lua"), handler.into_bytes()),
         (format!("{OWN}schema.lua"), SCHEMA.as_bytes().to_vec()),
     ];
-    all.extend(files.iter().map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec())));
+    all.extend(
+        files
+            .iter()
+            .map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec())),
+    );
     write_tree(dir.path(), &all);
     load(dir.path(), options, &Lua).unwrap()
 }
@@ -30,7 +34,11 @@ fn spec(modules: &str) -> String {
 }
 
 fn beside(package: &Package) -> Vec<&str> {
-    package.extras.iter().map(|f| f.entry.path.as_str()).collect()
+    package
+        .extras
+        .iter()
+        .map(|f| f.entry.path.as_str())
+        .collect()
 }
 
 #[test]
@@ -49,7 +57,11 @@ fn packed_and_left_out_extra_modules() {
             "required, and required by that, in the same Lua root",
             "require 'acme.a'",
             "",
-            &[("acme/a.lua", "pcall(require, 'acme.b')"), ("acme/b/init.lua", ""), ("acme/c.lua", "")],
+            &[
+                ("acme/a.lua", "pcall(require, 'acme.b')"),
+                ("acme/b/init.lua", ""),
+                ("acme/c.lua", ""),
+            ],
             &["acme/a.lua", "acme/b/init.lua"],
             &["acme/c.lua"],
         ),
@@ -69,7 +81,11 @@ fn packed_and_left_out_extra_modules() {
             "in the place of Kong's own, needed or not",
             "require 'resty.http'",
             "['resty.http'] = 'lib/http.lua', ['kong.tools.utils'] = 'lib/utils.lua'",
-            &[("lib/http.lua", ""), ("lib/utils.lua", ""), ("cjson.lua", "")],
+            &[
+                ("lib/http.lua", ""),
+                ("lib/utils.lua", ""),
+                ("cjson.lua", ""),
+            ],
             nothing,
             &["cjson.lua", "lib/http.lua", "lib/utils.lua"],
         ),
@@ -78,7 +94,12 @@ fn packed_and_left_out_extra_modules() {
             "",
             "['kong.plugins.key-auth.more'] = 'a.lua', ['kong.plugins.other.handler'] = 'b.lua', \
              ['kong.plugins.other.more'] = 'c.lua', ['acme.bin'] = 'e.lua'",
-            &[("a.lua", ""), ("b.lua", ""), ("c.lua", ""), ("e.lua", "\x1bLJ\x02")],
+            &[
+                ("a.lua", ""),
+                ("b.lua", ""),
+                ("c.lua", ""),
+                ("e.lua", "\x1bLJ\x02"),
+            ],
             nothing,
             &["a.lua", "b.lua", "c.lua", "e.lua"],
         ),
@@ -100,8 +121,13 @@ fn packed_and_left_out_extra_modules() {
         ),
     ] {
         let spec = spec(modules);
-        let files: Vec<_> = std::iter::once((SPEC, spec.as_str())).chain(files.iter().copied()).collect();
-        let options = LoadOptions { name: Some("probe".parse().unwrap()), ..Default::default() };
+        let files: Vec<_> = std::iter::once((SPEC, spec.as_str()))
+            .chain(files.iter().copied())
+            .collect();
+        let options = LoadOptions {
+            name: Some("probe".parse().unwrap()),
+            ..Default::default()
+        };
         let package = directory(code, &files, &options);
         assert_eq!(beside(&package), with, "{case}");
         assert_eq!(package.left_out, left, "{case}");
@@ -112,13 +138,23 @@ fn packed_and_left_out_extra_modules() {
 #[test]
 fn copies_of_kongs_modules_need_allow_shadow() {
     let files = [("resty/http.lua", "return {}")];
-    let allowed = LoadOptions { allow_shadow: true, ..Default::default() };
-    assert_eq!(beside(&directory("require 'resty.http'", &files, &allowed)), ["resty/http.lua"]);
+    let allowed = LoadOptions {
+        allow_shadow: true,
+        ..Default::default()
+    };
+    assert_eq!(
+        beside(&directory("require 'resty.http'", &files, &allowed)),
+        ["resty/http.lua"]
+    );
     assert_eq!(beside(&directory("", &files, &allowed)), [""; 0]);
     // Kong has many modules below `resty`, but not all.
     let foreign = [("resty/cookie.lua", "return {}")];
     assert_eq!(
-        beside(&directory("require 'resty.cookie'", &foreign, &LoadOptions::default())),
+        beside(&directory(
+            "require 'resty.cookie'",
+            &foreign,
+            &LoadOptions::default()
+        )),
         ["resty/cookie.lua"]
     );
 }
@@ -136,8 +172,14 @@ fn all_modules_of_a_rock_are_packed() {
         .file(b"lua/acme/a.lua", b"return 1")
         .file(b"lua/resty/core.lua", b"return 1")
         .end();
-    let options = LoadOptions { name: Some("probe".parse().unwrap()), ..Default::default() };
+    let options = LoadOptions {
+        name: Some("probe".parse().unwrap()),
+        ..Default::default()
+    };
     let package = load_bytes("kong-plugin-probe-1.2.0-1.all.rock", &tar, &options).unwrap();
     assert_eq!(beside(&package), ["acme/a.lua"]);
-    assert_eq!(package.left_out, ["lua/kong/plugins/key-auth/more.lua", "lua/resty/core.lua"]);
+    assert_eq!(
+        package.left_out,
+        ["lua/kong/plugins/key-auth/more.lua", "lua/resty/core.lua"]
+    );
 }

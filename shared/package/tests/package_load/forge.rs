@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use kctl_package::{Evaluator, Key, LoadOptions, Package, RockspecGlobals, Value, load, read, refused};
+use kctl_package::{
+    Evaluator, Key, LoadOptions, Package, RockspecGlobals, Value, load, read, refused,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
@@ -34,7 +36,11 @@ pub fn load_bytes(name: &str, bytes: &[u8], options: &LoadOptions) -> Result<Pac
 
 /// The names of the plugins in a directory that has several.
 pub fn plugins_in(path: &Path) -> Vec<String> {
-    read(path, &LoadOptions::default(), &Lua).unwrap().several().unwrap().to_vec()
+    read(path, &LoadOptions::default(), &Lua)
+        .unwrap()
+        .several()
+        .unwrap()
+        .to_vec()
 }
 
 /// Runs rockspecs like kctl, but in this process: these tests are about what is made of the result.
@@ -43,11 +49,18 @@ pub struct Lua;
 
 impl Evaluator for Lua {
     fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
-        let invalid =
-            |e: mlua::Error| refused(Code::ROCKSPEC_INVALID, format!("{name}: {e}").replace('\n', " "));
+        let invalid = |e: mlua::Error| {
+            refused(
+                Code::ROCKSPEC_INVALID,
+                format!("{name}: {e}").replace('\n', " "),
+            )
+        };
         let lua = mlua::Lua::new();
         let globals = lua.create_table().map_err(invalid)?;
-        lua.load(source).set_environment(globals.clone()).exec().map_err(invalid)?;
+        lua.load(source)
+            .set_environment(globals.clone())
+            .exec()
+            .map_err(invalid)?;
         let all = plain(&mlua::Value::Table(globals));
         let named = |(key, value)| match key {
             Key::Name(name) => Some((name, value)),
@@ -57,7 +70,10 @@ impl Evaluator for Lua {
             Value::Table(entries) => entries.into_iter().filter_map(named).collect(),
             _ => Vec::new(),
         };
-        Ok(RockspecGlobals { globals, undefined: Vec::new() })
+        Ok(RockspecGlobals {
+            globals,
+            undefined: Vec::new(),
+        })
     }
 }
 
@@ -76,7 +92,9 @@ fn plain(value: &mlua::Value) -> Value {
             });
             Value::Table(entries.collect())
         }
-        other => other.as_f64().map_or_else(|| Value::Other(other.type_name().into()), Value::Number),
+        other => other
+            .as_f64()
+            .map_or_else(|| Value::Other(other.type_name().into()), Value::Number),
     }
 }
 
@@ -94,7 +112,10 @@ pub fn assert_refused(case: &str, result: Result<Package, Fault>, code: &str) {
     let error = match result {
         Err(error) => error,
         Ok(package) => {
-            panic!("{case}: taken as {} {}, not refused with {code}", package.plugin, package.version)
+            panic!(
+                "{case}: taken as {} {}, not refused with {code}",
+                package.plugin, package.version
+            )
         }
     };
     assert_eq!(error.code, Code::parse(code), "{case}: {}", error.message);
@@ -133,7 +154,13 @@ pub struct Header<'a> {
 
 impl<'a> Header<'a> {
     pub fn file(name: &'a [u8], size: u64) -> Self {
-        Self { name, kind: b'0', mode: 0o644, size, link: b"" }
+        Self {
+            name,
+            kind: b'0',
+            mode: 0o644,
+            size,
+            link: b"",
+        }
     }
 
     pub fn bytes(&self) -> [u8; 512] {
@@ -166,7 +193,9 @@ impl Tar {
     }
 
     pub fn of(files: &[(String, Vec<u8>)]) -> Self {
-        files.iter().fold(Self::default(), |tar, (path, bytes)| tar.file(path.as_bytes(), bytes))
+        files.iter().fold(Self::default(), |tar, (path, bytes)| {
+            tar.file(path.as_bytes(), bytes)
+        })
     }
 
     pub fn header(mut self, header: &Header<'_>) -> Self {
@@ -181,17 +210,26 @@ impl Tar {
     }
 
     pub fn file(self, name: &[u8], bytes: &[u8]) -> Self {
-        self.header(&Header::file(name, bytes.len() as u64)).data(bytes)
+        self.header(&Header::file(name, bytes.len() as u64))
+            .data(bytes)
     }
 
     /// An entry without content, of any type.
     pub fn odd(self, name: &[u8], kind: u8, link: &[u8]) -> Self {
-        self.header(&Header { kind, link, ..Header::file(name, 0) })
+        self.header(&Header {
+            kind,
+            link,
+            ..Header::file(name, 0)
+        })
     }
 
     /// An extended header before the next entry.
     pub fn extension(self, kind: u8, body: &[u8]) -> Self {
-        self.header(&Header { kind, ..Header::file(b"extension", body.len() as u64) }).data(body)
+        self.header(&Header {
+            kind,
+            ..Header::file(b"extension", body.len() as u64)
+        })
+        .data(body)
     }
 
     pub fn pax(self, key: &str, value: &[u8]) -> Self {
@@ -211,7 +249,10 @@ impl Tar {
 /// One pax record; its length counts itself.
 pub fn record(key: &str, value: &[u8]) -> Vec<u8> {
     let body = key.len() + value.len() + 3;
-    let length = (1..).find(|d| format!("{}", body + d).len() == *d).map(|d| body + d).unwrap();
+    let length = (1..)
+        .find(|d| format!("{}", body + d).len() == *d)
+        .map(|d| body + d)
+        .unwrap();
     [format!("{length} {key}=").as_bytes(), value, b"\n"].concat()
 }
 
@@ -252,12 +293,19 @@ impl Member {
     pub fn deflated(name: &[u8], bytes: &[u8]) -> Self {
         let mut encoder = flate2::write::DeflateEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(bytes).unwrap();
-        Self { data: encoder.finish().unwrap(), method: 8, ..Self::stored(name, bytes) }
+        Self {
+            data: encoder.finish().unwrap(),
+            method: 8,
+            ..Self::stored(name, bytes)
+        }
     }
 }
 
 pub fn probe_members(prefix: &str) -> Vec<Member> {
-    probe(prefix).iter().map(|(p, b)| Member::deflated(p.as_bytes(), b)).collect()
+    probe(prefix)
+        .iter()
+        .map(|(p, b)| Member::deflated(p.as_bytes(), b))
+        .collect()
 }
 
 pub fn zip(members: &[Member]) -> Vec<u8> {
@@ -277,18 +325,43 @@ pub fn zip(members: &[Member]) -> Vec<u8> {
         ]
         .concat();
         out.extend([b"PK\x03\x04", &20u16.to_le_bytes()[..], &middle].concat());
-        out.extend([&(name.len() as u16).to_le_bytes()[..], &[0; 2], name, &m.data].concat());
+        out.extend(
+            [
+                &(name.len() as u16).to_le_bytes()[..],
+                &[0; 2],
+                name,
+                &m.data,
+            ]
+            .concat(),
+        );
         list.extend([b"PK\x01\x02", &[20, 3, 20, 0][..], &middle].concat());
         list.extend([&(m.name.len() as u16).to_le_bytes()[..], &[0; 8]].concat());
         list.extend(
-            [&(m.mode << 16).to_le_bytes()[..], &m.offset.unwrap_or(at).to_le_bytes(), &m.name].concat(),
+            [
+                &(m.mode << 16).to_le_bytes()[..],
+                &m.offset.unwrap_or(at).to_le_bytes(),
+                &m.name,
+            ]
+            .concat(),
         );
     }
-    let (start, size, count) = (out.len() as u32, list.len() as u32, (members.len() as u16).to_le_bytes());
+    let (start, size, count) = (
+        out.len() as u32,
+        list.len() as u32,
+        (members.len() as u16).to_le_bytes(),
+    );
     out.extend(list);
     out.extend(
-        [b"PK\x05\x06", &[0; 4][..], &count, &count, &size.to_le_bytes(), &start.to_le_bytes(), &[0; 2]]
-            .concat(),
+        [
+            b"PK\x05\x06",
+            &[0; 4][..],
+            &count,
+            &count,
+            &size.to_le_bytes(),
+            &start.to_le_bytes(),
+            &[0; 2],
+        ]
+        .concat(),
     );
     out
 }

@@ -12,15 +12,23 @@ use crate::forge::{Lua, write_tree};
 
 /// A plugin's handler with this VERSION, or without one.
 fn handler(version: &str) -> String {
-    let version = if version.is_empty() { String::new() } else { format!(", VERSION = '{version}'") };
+    let version = if version.is_empty() {
+        String::new()
+    } else {
+        format!(", VERSION = '{version}'")
+    };
     format!("return {{ PRIORITY = 7{version} }}\n")
 }
 
 /// A rockspec of `NAME-VERSION-1` with this `build`, in Lua.
 fn spec(stem: &str, build: &str) -> (String, String) {
     let (package, version) = stem.rsplit_once('-').unwrap();
-    let head = format!("package = '{package}' version = '{version}-1' source = {{ url = 'git://x' }}");
-    (format!("{stem}-1.rockspec"), format!("{head}\nbuild = {build}\n"))
+    let head =
+        format!("package = '{package}' version = '{version}-1' source = {{ url = 'git://x' }}");
+    (
+        format!("{stem}-1.rockspec"),
+        format!("{head}\nbuild = {build}\n"),
+    )
 }
 
 /// A rockspec that lists handler and schema of `plugin` in `folder`.
@@ -28,18 +36,31 @@ fn listing(stem: &str, plugin: &str, folder: &str) -> (String, String) {
     let module = |part: &str| format!("['kong.plugins.{plugin}.{part}'] = '{folder}/{part}.lua'");
     spec(
         stem,
-        &format!("{{ type = 'builtin', modules = {{ {}, {} }} }}", module("handler"), module("schema")),
+        &format!(
+            "{{ type = 'builtin', modules = {{ {}, {} }} }}",
+            module("handler"),
+            module("schema")
+        ),
     )
 }
 
 /// Handler and schema in a folder.
 fn plugin(folder: &str, version: &str) -> [(String, String); 2] {
     let schema = "return { name = 'any', fields = {} }".to_owned();
-    [(format!("{folder}/handler.lua"), handler(version)), (format!("{folder}/schema.lua"), schema)]
+    [
+        (format!("{folder}/handler.lua"), handler(version)),
+        (format!("{folder}/schema.lua"), schema),
+    ]
 }
 
 fn write(root: &Path, files: impl IntoIterator<Item = (String, String)>) {
-    write_tree(root, &files.into_iter().map(|(path, text)| (path, text.into_bytes())).collect::<Vec<_>>());
+    write_tree(
+        root,
+        &files
+            .into_iter()
+            .map(|(path, text)| (path, text.into_bytes()))
+            .collect::<Vec<_>>(),
+    );
 }
 
 fn under(folder: &str, (name, text): (String, String)) -> (String, String) {
@@ -52,7 +73,10 @@ fn read(path: &Path) -> Result<Package, Fault> {
 
 /// `NAME VERSION`, or the code of the error.
 fn said(path: &Path) -> String {
-    read(path).map_or_else(|e| e.code.to_string(), |p| format!("{} {}", p.plugin, p.version))
+    read(path).map_or_else(
+        |e| e.code.to_string(),
+        |p| format!("{} {}", p.plugin, p.version),
+    )
 }
 
 #[test]
@@ -81,17 +105,48 @@ fn a_rockspec_decides_the_name() {
     write(dir.path(), plugin("kong/plugins/mark", "0.3.0"));
     write(
         dir.path(),
-        [("kong/plugins/mark/more/data.json".into(), "{}".into()), ("acme/util.lua".into(), String::new())],
+        [
+            ("kong/plugins/mark/more/data.json".into(), "{}".into()),
+            ("acme/util.lua".into(), String::new()),
+        ],
     );
-    write(dir.path(), [("kong/plugins/mark/access.lua".into(), "require 'acme.util'".into())]);
-    write(dir.path(), [listing("acme-mark-0.3.0", "acme-mark", "kong/plugins/mark")]);
+    write(
+        dir.path(),
+        [(
+            "kong/plugins/mark/access.lua".into(),
+            "require 'acme.util'".into(),
+        )],
+    );
+    write(
+        dir.path(),
+        [listing("acme-mark-0.3.0", "acme-mark", "kong/plugins/mark")],
+    );
     let package = read(dir.path()).unwrap();
-    assert_eq!((package.plugin.as_str(), package.files.len(), package.extras.len()), ("acme-mark", 4, 1));
+    assert_eq!(
+        (
+            package.plugin.as_str(),
+            package.files.len(),
+            package.extras.len()
+        ),
+        ("acme-mark", 4, 1)
+    );
     // The directory's own name can still be requested.
-    let named = LoadOptions { name: Some("mark".parse().unwrap()), ..Default::default() };
-    assert_eq!(load(dir.path(), &named, &Lua).unwrap().plugin.as_str(), "mark");
-    let ignoring = LoadOptions { ignore_rockspec: true, ..Default::default() };
-    assert_eq!(load(dir.path(), &ignoring, &Lua).unwrap().plugin.as_str(), "mark");
+    let named = LoadOptions {
+        name: Some("mark".parse().unwrap()),
+        ..Default::default()
+    };
+    assert_eq!(
+        load(dir.path(), &named, &Lua).unwrap().plugin.as_str(),
+        "mark"
+    );
+    let ignoring = LoadOptions {
+        ignore_rockspec: true,
+        ..Default::default()
+    };
+    assert_eq!(
+        load(dir.path(), &ignoring, &Lua).unwrap().plugin.as_str(),
+        "mark"
+    );
 }
 
 #[test]
@@ -102,16 +157,37 @@ fn a_given_rockspec_selects_its_own_plugin() {
         write(root, plugin(&format!("kong/plugins/{name}"), "0.3.0"));
         let folder = format!("kong/plugins/{name}");
         write(root, [listing(&format!("{name}-1.0.0"), name, &folder)]);
-        write(root, [under("packaging/rockspecs", listing(&format!("{name}-0.9.0"), name, &folder))]);
+        write(
+            root,
+            [under(
+                "packaging/rockspecs",
+                listing(&format!("{name}-0.9.0"), name, &folder),
+            )],
+        );
     }
     assert_eq!(said(root), "MULTIPLE_PLUGINS");
     assert_eq!(said(&root.join("mark-1.0.0-1.rockspec")), "mark 1.0.0");
     assert_eq!(said(&root.join("audit-1.0.0-1.rockspec")), "audit 1.0.0");
-    assert_eq!(said(&root.join("packaging/rockspecs/mark-0.9.0-1.rockspec")), "mark 0.9.0");
-    write(root, [spec("library-1.0.0", "{ modules = { library = 'library.lua' } }")]);
+    assert_eq!(
+        said(&root.join("packaging/rockspecs/mark-0.9.0-1.rockspec")),
+        "mark 0.9.0"
+    );
+    write(
+        root,
+        [spec(
+            "library-1.0.0",
+            "{ modules = { library = 'library.lua' } }",
+        )],
+    );
     write(root, [listing("gone-1.0.0", "gone", "src")]);
-    assert_eq!(said(&root.join("library-1.0.0-1.rockspec")), "NO_PLUGIN_FOUND");
-    assert_eq!(said(&root.join("gone-1.0.0-1.rockspec")), "ROCKSPEC_MODULE_MISSING");
+    assert_eq!(
+        said(&root.join("library-1.0.0-1.rockspec")),
+        "NO_PLUGIN_FOUND"
+    );
+    assert_eq!(
+        said(&root.join("gone-1.0.0-1.rockspec")),
+        "ROCKSPEC_MODULE_MISSING"
+    );
 }
 
 #[test]
@@ -121,7 +197,10 @@ fn modules_are_found_if_a_rockspec_lists_none() {
     write(dir.path(), plugin("src/kong/plugins/mark", "2.0.0"));
     let (name, text) = spec("mark-2.0.0", "{ type = 'builtin' }");
     let file = format!("rockspecs/{name}");
-    write(dir.path(), [(file.clone(), format!("rockspec_format = '3.0'\n{text}"))]);
+    write(
+        dir.path(),
+        [(file.clone(), format!("rockspec_format = '3.0'\n{text}"))],
+    );
     assert_eq!(said(dir.path()), "mark 2.0.0");
     assert_eq!(said(&dir.path().join(file)), "mark 2.0.0");
 }
@@ -131,13 +210,36 @@ fn the_version_is_that_of_the_plugins_own_rockspec_for_every_path() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["mark", "audit"] {
         let folder = format!("kong/plugins/{name}");
-        write(dir.path(), plugin(&format!("{name}/{folder}"), "").map(|f| f));
-        write(dir.path(), [under(name, listing(&format!("{name}-1.4.0"), name, &folder))]);
-        write(dir.path(), [under(name, listing(&format!("{name}-1.3.0"), name, &folder))]);
+        write(
+            dir.path(),
+            plugin(&format!("{name}/{folder}"), "").map(|f| f),
+        );
+        write(
+            dir.path(),
+            [under(
+                name,
+                listing(&format!("{name}-1.4.0"), name, &folder),
+            )],
+        );
+        write(
+            dir.path(),
+            [under(
+                name,
+                listing(&format!("{name}-1.3.0"), name, &folder),
+            )],
+        );
     }
-    let named = LoadOptions { name: Some("mark".parse().unwrap()), ..Default::default() };
+    let named = LoadOptions {
+        name: Some("mark".parse().unwrap()),
+        ..Default::default()
+    };
     assert_eq!(load(dir.path(), &named, &Lua).unwrap().version, "1.4.0");
-    for below in ["mark", "mark/kong", "mark/kong/plugins", "mark/kong/plugins/mark"] {
+    for below in [
+        "mark",
+        "mark/kong",
+        "mark/kong/plugins",
+        "mark/kong/plugins/mark",
+    ] {
         assert_eq!(said(&dir.path().join(below)), "mark 1.4.0", "{below}");
     }
 }
@@ -156,8 +258,14 @@ fn rockspecs_of_others_do_not_decide_the_version() {
     for (case, stranger) in [
         ("vendored", under("vendor", library())),
         ("at the root", library()),
-        ("another plugin's", under("other", listing("other-7.2.0", "other", "src"))),
-        ("open, but elsewhere", under("other", spec("tally-7.2.0", "{}"))),
+        (
+            "another plugin's",
+            under("other", listing("other-7.2.0", "other", "src")),
+        ),
+        (
+            "open, but elsewhere",
+            under("other", spec("tally-7.2.0", "{}")),
+        ),
     ] {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), plugin("ours/kong/plugins/mark", ""));
@@ -194,11 +302,20 @@ fn a_folder_of_plugins_may_mix_layouts() {
     write(root, plugin("plugins/audit", "1.0.0"));
     write(root, plugin("plugins/kong-plugin-quota/src", "1.0.0"));
     write(root, plugin("plugins/mark/lua", "1.0.0"));
-    write(root, [under("plugins/mark", listing("mark-1.0.0", "acme-mark", "lua"))]);
+    write(
+        root,
+        [under(
+            "plugins/mark",
+            listing("mark-1.0.0", "acme-mark", "lua"),
+        )],
+    );
     let names = ["acme-mark", "audit", "quota", "trace"];
     assert_eq!(plugins_in(root), names);
     for name in names {
-        let options = LoadOptions { name: Some(name.parse().unwrap()), ..Default::default() };
+        let options = LoadOptions {
+            name: Some(name.parse().unwrap()),
+            ..Default::default()
+        };
         let package = load(root, &options, &Lua).unwrap();
         assert_eq!((package.plugin.as_str(), package.files.len()), (name, 2));
         assert_eq!(package.left_out, [""; 0], "{name}");
@@ -213,7 +330,13 @@ fn examples_copies_and_parts_do_not_count_as_plugins() {
     for other in ["examples/hello", "mark", "src", "kong/plugins/mark/sub"] {
         write(root, plugin(other, "1.0.0"));
     }
-    write(root, [("web/handler.lua".into(), String::new()), ("tables/schema.lua".into(), String::new())]);
+    write(
+        root,
+        [
+            ("web/handler.lua".into(), String::new()),
+            ("tables/schema.lua".into(), String::new()),
+        ],
+    );
     symlink("kong/plugins/mark", root.join("latest")).unwrap();
     assert_eq!(said(root), "mark 1.0.0");
 }
@@ -223,7 +346,10 @@ fn links_that_stay_inside_are_followed() {
     let dir = tempfile::tempdir().unwrap();
     let mounted = dir.path().join("mark");
     write(&mounted, plugin("..2026_01_02_03_04_05.678", "1.0.0"));
-    write(&mounted, [("..2026_01_02_03_04_05.678/sub/x.lua".into(), String::new())]);
+    write(
+        &mounted,
+        [("..2026_01_02_03_04_05.678/sub/x.lua".into(), String::new())],
+    );
     symlink("..2026_01_02_03_04_05.678", mounted.join("..data")).unwrap();
     for name in ["handler.lua", "schema.lua", "sub"] {
         symlink(format!("..data/{name}"), mounted.join(name)).unwrap();
@@ -240,5 +366,8 @@ fn links_that_stay_inside_are_followed() {
     symlink("/etc/hostname", mounted.join("out.lua")).unwrap();
     let error = read(&mounted).unwrap_err();
     assert_eq!(error.code, Code::LINK_NOT_ALLOWED);
-    assert!(error.message.contains("out.lua") && error.message.contains("/etc/hostname"), "{error}");
+    assert!(
+        error.message.contains("out.lua") && error.message.contains("/etc/hostname"),
+        "{error}"
+    );
 }

@@ -17,7 +17,10 @@ const LIMIT_KIB: u64 = 64 * 1024;
 
 fn high_water_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|l| l.strip_prefix("VmHWM:")).unwrap();
+    let line = status
+        .lines()
+        .find_map(|l| l.strip_prefix("VmHWM:"))
+        .unwrap();
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
@@ -25,12 +28,20 @@ fn high_water_kib() -> u64 {
 fn probe(path: &Path) -> (String, u64) {
     let me = std::env::current_exe().unwrap();
     let child = Command::new(me)
-        .args(["--exact", "memory::bombs_are_refused_in_little_memory", "--nocapture"])
+        .args([
+            "--exact",
+            "memory::bombs_are_refused_in_little_memory",
+            "--nocapture",
+        ])
         .env(PROBE, path)
         .output()
         .unwrap();
     let out = String::from_utf8_lossy(&child.stdout).into_owned();
-    let line = out.lines().find_map(|l| l.split_once("probe: ")).unwrap_or_else(|| panic!("{out}")).1;
+    let line = out
+        .lines()
+        .find_map(|l| l.split_once("probe: "))
+        .unwrap_or_else(|| panic!("{out}"))
+        .1;
     let (code, kib) = line.split_once(' ').unwrap();
     (code.to_owned(), kib.parse().unwrap())
 }
@@ -51,7 +62,8 @@ fn load_and_tell(path: &Path) {
 fn a_million_entries() -> Vec<u8> {
     let mut out = GzEncoder::new(Vec::new(), Compression::fast());
     for n in 0..1_000_000 {
-        out.write_all(&Header::file(format!("{n}").as_bytes(), 0).bytes()).unwrap();
+        out.write_all(&Header::file(format!("{n}").as_bytes(), 0).bytes())
+            .unwrap();
     }
     out.write_all(&[0; 1024]).unwrap();
     out.finish().unwrap()
@@ -73,19 +85,35 @@ fn noise(len: usize) -> Vec<u8> {
 fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let big = Header::file(b"kong/plugins/probe/handler.lua", 10 << 30).bytes();
     let inner = [gz(&big), zeros_gz(3 << 10)].concat();
-    let deep: Vec<String> = (0..18_000).map(|n| format!("{n}/{}x.lua", "a/".repeat(120))).collect();
+    let deep: Vec<String> = (0..18_000)
+        .map(|n| format!("{n}/{}x.lua", "a/".repeat(120)))
+        .collect();
     let part = noise(4 << 20);
-    let full =
-        ["a", "b", "c"].iter().fold(Tar::default().file(b"kong/plugins/probe/handler.lua", b""), |tar, n| {
-            let size = if *n == "c" { part.len() - 1 } else { part.len() };
-            let tar = tar.file(format!("kong/plugins/probe/{n}.lua").as_bytes(), &part[..size]);
+    let full = ["a", "b", "c"].iter().fold(
+        Tar::default().file(b"kong/plugins/probe/handler.lua", b""),
+        |tar, n| {
+            let size = if *n == "c" {
+                part.len() - 1
+            } else {
+                part.len()
+            };
+            let tar = tar.file(
+                format!("kong/plugins/probe/{n}.lua").as_bytes(),
+                &part[..size],
+            );
             tar.file(format!("lib/{n}.lua").as_bytes(), &part[..size])
-        });
+        },
+    );
     let constants = format!("local a='{}'\n{}", "x".repeat(250), "b=a ".repeat(60_000));
-    let dense = (0..40)
-        .fold(Tar::default(), |t, n| t.file(format!("w/{n}.rockspec").as_bytes(), constants.as_bytes()));
+    let dense = (0..40).fold(Tar::default(), |t, n| {
+        t.file(format!("w/{n}.rockspec").as_bytes(), constants.as_bytes())
+    });
     vec![
-        ("10 GB of zeros", [gz(&big), zeros_gz(10 << 10)].concat(), "ARCHIVE_TOO_LARGE"),
+        (
+            "10 GB of zeros",
+            [gz(&big), zeros_gz(10 << 10)].concat(),
+            "ARCHIVE_TOO_LARGE",
+        ),
         (
             "10 GB of zeros in a foreign file",
             {
@@ -93,11 +121,22 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
                     Header::file(b"docs/movie", 100 << 20).bytes(),
                     Header::file(b"docs/more", 100 << 20).bytes(),
                 );
-                [gz(&a), zeros_gz(64), gz(&vec![0; 36 << 20]), gz(&b), zeros_gz(128)].concat()
+                [
+                    gz(&a),
+                    zeros_gz(64),
+                    gz(&vec![0; 36 << 20]),
+                    gz(&b),
+                    zeros_gz(128),
+                ]
+                .concat()
             },
             "ARCHIVE_TOO_LARGE",
         ),
-        ("a bomb in an archive", Tar::default().file(b"inner.tar.gz", &inner).tgz(), "ARCHIVE_TOO_LARGE"),
+        (
+            "a bomb in an archive",
+            Tar::default().file(b"inner.tar.gz", &inner).tgz(),
+            "ARCHIVE_TOO_LARGE",
+        ),
         (
             "an archive inside that is too large",
             Tar::default().file(b"i.tar.gz", &noise(9 << 20)).tgz(),
@@ -106,14 +145,21 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("a million entries", a_million_entries(), "TOO_MANY_ENTRIES"),
         (
             "directories without end",
-            deep.iter().fold(Tar::default(), |t, p| t.pax("path", p.as_bytes()).file(b"x", b"")).tgz(),
+            deep.iter()
+                .fold(Tar::default(), |t, p| {
+                    t.pax("path", p.as_bytes()).file(b"x", b"")
+                })
+                .tgz(),
             "TOO_MANY_ENTRIES",
         ),
         (
             "a zip of 4 GB",
             zip(&[
                 Member::deflated(b"kong/plugins/probe/handler.lua", &vec![0; 100 << 20]),
-                Member { size: u32::MAX - 1, ..Member::stored(b"x", b"") },
+                Member {
+                    size: u32::MAX - 1,
+                    ..Member::stored(b"x", b"")
+                },
             ]),
             "ARCHIVE_TOO_LARGE",
         ),
@@ -131,7 +177,11 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             },
             "ARCHIVE_TOO_LARGE",
         ),
-        ("constants that are used often", dense.file(b"w/handler.lua", constants.as_bytes()).tgz(), "OK"),
+        (
+            "constants that are used often",
+            dense.file(b"w/handler.lua", constants.as_bytes()).tgz(),
+            "OK",
+        ),
         ("as much as may be", full.tgz(), "OK"),
     ]
 }

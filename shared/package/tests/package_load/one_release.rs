@@ -13,7 +13,8 @@ fn contents() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         "[ -~\n]{0,300}".prop_map(String::into_bytes),
         prop::collection::vec(any::<u8>(), 0..2000)
-            .prop_filter("neither bytecode nor a library", |b| !b.starts_with(b"\x1bL")
+            .prop_filter("neither bytecode nor a library", |b| !b
+                .starts_with(b"\x1bL")
                 && !b.starts_with(b"\x7fELF")),
     ]
 }
@@ -21,17 +22,24 @@ fn contents() -> impl Strategy<Value = Vec<u8>> {
 /// Files of a plugin; names in lower case, and no file where a directory is needed.
 fn sources() -> impl Strategy<Value = BTreeMap<String, Vec<u8>>> {
     let path = "([a-z][a-z0-9 _-]{0,12}/){0,3}[a-z0-9_]{1,20}\\.(lua|json|x)";
-    (prop::collection::btree_map(path, contents(), 0..12), contents()).prop_map(|(mut files, handler)| {
-        files.insert("handler.lua".into(), handler);
-        files
-    })
+    (
+        prop::collection::btree_map(path, contents(), 0..12),
+        contents(),
+    )
+        .prop_map(|(mut files, handler)| {
+            files.insert("handler.lua".into(), handler);
+            files
+        })
 }
 
 fn as_zip(prefix: &str, files: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
     let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
     for (path, bytes) in files {
-        zip.start_file(format!("{prefix}{path}"), SimpleFileOptions::default().unix_permissions(0o644))
-            .unwrap();
+        zip.start_file(
+            format!("{prefix}{path}"),
+            SimpleFileOptions::default().unix_permissions(0o644),
+        )
+        .unwrap();
         zip.write_all(bytes).unwrap();
     }
     zip.finish().unwrap().into_inner()
@@ -45,7 +53,8 @@ fn as_tgz(prefix: &str, files: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
         header.set_mtime(1_700_000_000);
         header.set_uid(1000);
         header.set_size(bytes.len() as u64);
-        tar.append_data(&mut header, format!("{prefix}{path}"), bytes.as_slice()).unwrap();
+        tar.append_data(&mut header, format!("{prefix}{path}"), bytes.as_slice())
+            .unwrap();
     }
     crate::forge::gz(&tar.into_inner().unwrap())
 }

@@ -23,7 +23,9 @@ fn each_layout_gives_its_files() {
     let src = spec(
         "['kong.plugins.probe.handler'] = 'src/handler.lua', ['kong.plugins.probe.schema'] = 'src/schema.lua'",
     );
-    let init = spec("['kong.plugins.probe.handler'] = 'h/init.lua', ['kong.plugins.probe.schema'] = 's.lua'");
+    let init = spec(
+        "['kong.plugins.probe.handler'] = 'h/init.lua', ['kong.plugins.probe.schema'] = 's.lua'",
+    );
     let outside = spec(
         "['kong.plugins.probe.handler'] = 'kong/plugins/probe/handler.lua', \
          ['kong.plugins.probe.lib'] = 'lib/probe.lua', ['resty.probe'] = 'lib/resty.lua'",
@@ -55,7 +57,12 @@ fn each_layout_gives_its_files() {
         ),
         (
             "an old rockspec is still there",
-            &[(SPEC, &src), (&old, &old_spec), ("src/handler.lua", HANDLER), ("src/schema.lua", SCHEMA)],
+            &[
+                (SPEC, &src),
+                (&old, &old_spec),
+                ("src/handler.lua", HANDLER),
+                ("src/schema.lua", SCHEMA),
+            ],
             "probe",
             &["handler.lua", "schema.lua"],
         ),
@@ -100,12 +107,23 @@ fn each_layout_gives_its_files() {
     ];
     for (case, files, name, paths) in cases {
         let dir = tempfile::tempdir().unwrap();
-        let files: Vec<_> = files.iter().map(|(p, t)| ((*p).to_owned(), t.as_bytes().to_vec())).collect();
+        let files: Vec<_> = files
+            .iter()
+            .map(|(p, t)| ((*p).to_owned(), t.as_bytes().to_vec()))
+            .collect();
         write_tree(dir.path(), &files);
-        let package =
-            load(dir.path(), &LoadOptions::default(), &Lua).unwrap_or_else(|e| panic!("{case}: {e}"));
-        let found: Vec<_> = package.files.iter().map(|f| f.entry.path.as_str()).collect();
-        assert_eq!((package.plugin.as_str(), found.as_slice()), (*name, *paths), "{case}");
+        let package = load(dir.path(), &LoadOptions::default(), &Lua)
+            .unwrap_or_else(|e| panic!("{case}: {e}"));
+        let found: Vec<_> = package
+            .files
+            .iter()
+            .map(|f| f.entry.path.as_str())
+            .collect();
+        assert_eq!(
+            (package.plugin.as_str(), found.as_slice()),
+            (*name, *paths),
+            "{case}"
+        );
     }
 }
 
@@ -128,12 +146,24 @@ fn several_plugins_with_a_rockspec_each() {
     let error = load(dir.path(), &LoadOptions::default(), &Lua).unwrap_err();
     assert_eq!(
         (error.code, plugins_in(dir.path()).as_slice()),
-        (Code::MULTIPLE_PLUGINS, &["a".to_owned(), "b".to_owned()][..])
+        (
+            Code::MULTIPLE_PLUGINS,
+            &["a".to_owned(), "b".to_owned()][..]
+        )
     );
-    let named = LoadOptions { name: Some("b".parse().unwrap()), ..Default::default() };
+    let named = LoadOptions {
+        name: Some("b".parse().unwrap()),
+        ..Default::default()
+    };
     assert_eq!(load(dir.path(), &named, &Lua).unwrap().plugin.as_str(), "b");
     let direct = dir.path().join("plugins/a/kong-plugin-a-2.0.0-1.rockspec");
-    assert_eq!(load(&direct, &LoadOptions::default(), &Lua).unwrap().plugin.as_str(), "a");
+    assert_eq!(
+        load(&direct, &LoadOptions::default(), &Lua)
+            .unwrap()
+            .plugin
+            .as_str(),
+        "a"
+    );
 }
 
 #[test]
@@ -142,13 +172,27 @@ fn dependencies_and_extra_modules_of_a_rockspec_are_reported() {
     let spec = spec(
         "['kong.plugins.probe.handler'] = 'kong/plugins/probe/handler.lua', ['resty.probe'] = 'lib/resty.lua'",
     );
-    let files = [(SPEC, spec.as_str()), ("kong/plugins/probe/handler.lua", HANDLER), ("lib/resty.lua", "")];
-    write_tree(dir.path(), &files.map(|(p, t)| (p.to_owned(), t.as_bytes().to_vec())));
+    let files = [
+        (SPEC, spec.as_str()),
+        ("kong/plugins/probe/handler.lua", HANDLER),
+        ("lib/resty.lua", ""),
+    ];
+    write_tree(
+        dir.path(),
+        &files.map(|(p, t)| (p.to_owned(), t.as_bytes().to_vec())),
+    );
     let options = LoadOptions::default();
-    let loaded = read(dir.path(), &options, &Lua).unwrap().pack(&options).unwrap();
+    let loaded = read(dir.path(), &options, &Lua)
+        .unwrap()
+        .pack(&options)
+        .unwrap();
     assert_eq!(loaded.dependencies, ["lua-resty-http ~> 0.11"]);
     assert_eq!(loaded.package.extras[0].entry.path, "resty/probe.lua");
-    assert!(loaded.origins.contains(&("resty/probe.lua".into(), "lib/resty.lua".into())));
+    assert!(
+        loaded
+            .origins
+            .contains(&("resty/probe.lua".into(), "lib/resty.lua".into()))
+    );
     assert_eq!(loaded.package.left_out, [""; 0]);
 }
 
@@ -162,9 +206,15 @@ fn errors_name_the_language_of_other_plugins() {
         ("filter.wasm", "Wasm"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        write_tree(dir.path(), &[(file.into(), Vec::new()), ("README.md".into(), Vec::new())]);
+        write_tree(
+            dir.path(),
+            &[(file.into(), Vec::new()), ("README.md".into(), Vec::new())],
+        );
         let result = load(dir.path(), &LoadOptions::default(), &Lua);
-        assert!(result.as_ref().unwrap_err().message.contains(word), "{file}: {result:?}");
+        assert!(
+            result.as_ref().unwrap_err().message.contains(word),
+            "{file}: {result:?}"
+        );
         assert_refused(file, result, "NO_PLUGIN_FOUND");
     }
 }

@@ -26,15 +26,26 @@ fn bare_spec(stem: &str) -> String {
             Some((package, format!("{version}-{r}")))
         })
         .unwrap();
-    format!("package = {package:?}\nversion = {version:?}\nsource = {{ url = \"git://x\" }}\nbuild = {{}}\n")
+    format!(
+        "package = {package:?}\nversion = {version:?}\nsource = {{ url = \"git://x\" }}\nbuild = {{}}\n"
+    )
 }
 
 fn paths(package: &Package) -> Vec<&str> {
-    package.files.iter().map(|f| f.entry.path.as_str()).collect()
+    package
+        .files
+        .iter()
+        .map(|f| f.entry.path.as_str())
+        .collect()
 }
 
 fn tar(files: &[(&str, &str)]) -> Vec<u8> {
-    files.iter().fold(Tar::default(), |t, (p, b)| t.file(p.as_bytes(), b.as_bytes())).tgz()
+    files
+        .iter()
+        .fold(Tar::default(), |t, (p, b)| {
+            t.file(p.as_bytes(), b.as_bytes())
+        })
+        .tgz()
 }
 
 /// (file name, bytes) → name, version; all of them the plugin `probe` with the same three files.
@@ -43,21 +54,52 @@ fn every_shape_gives_the_same_release() {
     let shape = |prefix: &str| Tar::of(&probe(prefix)).tgz();
     let rock = |prefix: &str, extra: Vec<Member>| {
         let files = probe(prefix);
-        zip(&files.iter().map(|(p, b)| Member::deflated(p.as_bytes(), b)).chain(extra).collect::<Vec<_>>())
+        zip(&files
+            .iter()
+            .map(|(p, b)| Member::deflated(p.as_bytes(), b))
+            .chain(extra)
+            .collect::<Vec<_>>())
     };
     let spec = |dir: &str| {
-        Member::stored(format!("{dir}kong-plugin-probe-2.0.0-1.rockspec").as_bytes(), ROCKSPEC.as_bytes())
+        Member::stored(
+            format!("{dir}kong-plugin-probe-2.0.0-1.rockspec").as_bytes(),
+            ROCKSPEC.as_bytes(),
+        )
     };
     let inner = Tar::of(&probe("kong-plugin-probe-2.0.0/kong/plugins/probe/")).tgz();
     let inner_src = Tar::of(&probe("w/src/")).tgz();
     let cases: Vec<(&str, &str, Vec<u8>)> = vec![
-        ("the canonical tree", "x.tar.gz", shape("kong/plugins/probe/")),
-        ("not named as what it is", "x.zip", shape("kong/plugins/probe/")),
-        ("uncompressed", "x", Tar::of(&probe("kong/plugins/probe/")).end()),
+        (
+            "the canonical tree",
+            "x.tar.gz",
+            shape("kong/plugins/probe/"),
+        ),
+        (
+            "not named as what it is",
+            "x.zip",
+            shape("kong/plugins/probe/"),
+        ),
+        (
+            "uncompressed",
+            "x",
+            Tar::of(&probe("kong/plugins/probe/")).end(),
+        ),
         ("wrapped", "x.tgz", shape("probe-1.0/kong/plugins/probe/")),
-        ("below src", "x.tgz", shape("probe-1.0/src/kong/plugins/probe/")),
-        ("a LuaRocks tree", "x.tgz", shape("w/share/lua/5.1/kong/plugins/probe/")),
-        ("wrapped in `test`", "x.tgz", shape("test/kong/plugins/probe/")),
+        (
+            "below src",
+            "x.tgz",
+            shape("probe-1.0/src/kong/plugins/probe/"),
+        ),
+        (
+            "a LuaRocks tree",
+            "x.tgz",
+            shape("w/share/lua/5.1/kong/plugins/probe/"),
+        ),
+        (
+            "wrapped in `test`",
+            "x.tgz",
+            shape("test/kong/plugins/probe/"),
+        ),
         ("bare at the root", "x.tgz", shape("")),
         ("bare and wrapped", "x.tgz", shape("w/")),
         ("bare in `test`", "x.tgz", shape("test/")),
@@ -68,23 +110,48 @@ fn every_shape_gives_the_same_release() {
             "kong-plugin-probe-2.0.0-1.all.rock",
             rock("lua/kong/plugins/probe/", vec![spec("")]),
         ),
-        ("source rock with sources", "p.src.rock", rock("w/src/", vec![spec(""), spec("w/")])),
-        ("source rock with an archive", "p.src.rock", zip(&[spec(""), Member::stored(b"s.tar.gz", &inner)])),
+        (
+            "source rock with sources",
+            "p.src.rock",
+            rock("w/src/", vec![spec(""), spec("w/")]),
+        ),
+        (
+            "source rock with an archive",
+            "p.src.rock",
+            zip(&[spec(""), Member::stored(b"s.tar.gz", &inner)]),
+        ),
         (
             "source rock, renamed modules",
             "p.src.rock",
             zip(&[spec(""), Member::stored(b"s.tar.gz", &inner_src)]),
         ),
-        ("one archive in another", "x.tgz", Tar::default().file(b"s/p.zip", &rock("", vec![])).tgz()),
+        (
+            "one archive in another",
+            "x.tgz",
+            Tar::default().file(b"s/p.zip", &rock("", vec![])).tgz(),
+        ),
     ];
-    let digest =
-        load_bytes("x.tgz", &shape("kong/plugins/probe/"), &LoadOptions::default()).unwrap().digest();
+    let digest = load_bytes(
+        "x.tgz",
+        &shape("kong/plugins/probe/"),
+        &LoadOptions::default(),
+    )
+    .unwrap()
+    .digest();
     for (case, file, bytes) in cases {
         let package = load_bytes(file, &bytes, &LoadOptions::default())
             .unwrap_or_else(|e| panic!("{case}: {}: {e}", e.code));
         // The handler says 1.2.0, the rockspec that lists it 2.0.0.
-        let version = if case.contains("rock") { "2.0.0" } else { "1.2.0" };
-        assert_eq!((package.plugin.as_str(), package.version.as_str()), ("probe", version), "{case}");
+        let version = if case.contains("rock") {
+            "2.0.0"
+        } else {
+            "1.2.0"
+        };
+        assert_eq!(
+            (package.plugin.as_str(), package.version.as_str()),
+            ("probe", version),
+            "{case}"
+        );
         assert_eq!(package.digest(), digest, "{case}: {:?}", paths(&package));
     }
 }
@@ -98,21 +165,36 @@ fn every_directory_around_the_plugin_is_accepted() {
         &[
             ("repo/spec/kong/plugins/dummy/handler.lua".into(), vec![]),
             ("repo/.git/kong/plugins/hidden/handler.lua".into(), vec![]),
-            ("repo/lua_modules/share/lua/5.1/kong/plugins/dep/handler.lua".into(), vec![]),
+            (
+                "repo/lua_modules/share/lua/5.1/kong/plugins/dep/handler.lua".into(),
+                vec![],
+            ),
             ("repo/kong/plugins/probe/.luacheckrc".into(), vec![]),
             ("repo/kong/plugins/probe/data.json".into(), b"{}".to_vec()),
             ("repo/README.md".into(), vec![]),
         ],
     );
-    let around = ["repo", "repo/kong", "repo/kong/plugins", "repo/kong/plugins/probe"];
-    let packages = around.map(|d| load(&dir.path().join(d), &LoadOptions::default(), &Lua).unwrap());
+    let around = [
+        "repo",
+        "repo/kong",
+        "repo/kong/plugins",
+        "repo/kong/plugins/probe",
+    ];
+    let packages =
+        around.map(|d| load(&dir.path().join(d), &LoadOptions::default(), &Lua).unwrap());
     for package in &packages {
-        assert_eq!(paths(package), ["data.json", "handler.lua", "schema.lua", "sub/x.lua"]);
+        assert_eq!(
+            paths(package),
+            ["data.json", "handler.lua", "schema.lua", "sub/x.lua"]
+        );
         assert_eq!(package.digest(), packages[0].digest());
     }
     let link = dir.path().join("link");
     std::os::unix::fs::symlink("repo", &link).unwrap();
-    assert_eq!(load(&link, &LoadOptions::default(), &Lua).unwrap(), packages[0]);
+    assert_eq!(
+        load(&link, &LoadOptions::default(), &Lua).unwrap(),
+        packages[0]
+    );
 }
 
 #[test]
@@ -149,11 +231,20 @@ fn plugins_that_kong_will_reject_are_packed() {
     for files in [
         &[("kong/plugins/probe/handler.lua", "return {")][..],
         &[("kong/plugins/probe/schema.lua", "return nil")],
-        &[("kong/plugins/probe/handler/init.lua", "return { VERSION = '1.2.3.4' }")],
+        &[(
+            "kong/plugins/probe/handler/init.lua",
+            "return { VERSION = '1.2.3.4' }",
+        )],
         &[("handler.lua", "")],
     ] {
-        let options = LoadOptions { name: None, ..Default::default() };
-        assert!(load_bytes("kong-plugin-probe.tgz", &tar(files), &options).is_ok(), "{files:?}");
+        let options = LoadOptions {
+            name: None,
+            ..Default::default()
+        };
+        assert!(
+            load_bytes("kong-plugin-probe.tgz", &tar(files), &options).is_ok(),
+            "{files:?}"
+        );
     }
 }
 
@@ -163,10 +254,16 @@ fn sources_of_the_version() {
     let handler = "kong/plugins/probe/handler.lua";
     let spec = "kong-plugin-probe-2.0.0-1.rockspec";
     let older = "kong-plugin-probe-1.0.0-1.rockspec";
-    let (new, old) = (bare_spec("kong-plugin-probe-2.0.0-1"), bare_spec("kong-plugin-probe-1.0.0-1"));
+    let (new, old) = (
+        bare_spec("kong-plugin-probe-2.0.0-1"),
+        bare_spec("kong-plugin-probe-1.0.0-1"),
+    );
     let dev = bare_spec("probe-scm-1");
     let load = |files: &[(&str, &str)], version: Option<&str>| {
-        let options = LoadOptions { version: version.map(Into::into), ..Default::default() };
+        let options = LoadOptions {
+            version: version.map(Into::into),
+            ..Default::default()
+        };
         load_bytes("x.tgz", &tar(files), &options).unwrap().version
     };
     assert_eq!(load(&[(handler, HANDLER), (spec, &new)], Some("9")), "9");
@@ -174,7 +271,10 @@ fn sources_of_the_version() {
     assert_eq!(load(&[(handler, plain), (spec, &new)], None), "2.0.0");
     // The rockspec nearest to the root counts.
     let below = format!("rockspecs/{older}");
-    assert_eq!(load(&[(handler, plain), (spec, &new), (&below, &old)], None), "2.0.0");
+    assert_eq!(
+        load(&[(handler, plain), (spec, &new), (&below, &old)], None),
+        "2.0.0"
+    );
     for files in [
         vec![(handler, plain)],
         vec![(handler, plain), (spec, &new), (older, &old)],
@@ -182,10 +282,18 @@ fn sources_of_the_version() {
         vec![(handler, "return { VERSION = 'not a version' }")],
     ] {
         let version = load(&files, None);
-        assert!(version.len() == 14 && version.starts_with("0.0.0-"), "{version}");
+        assert!(
+            version.len() == 14 && version.starts_with("0.0.0-"),
+            "{version}"
+        );
     }
-    let rock = zip(&[Member::stored(format!("lua/{handler}").as_bytes(), plain.as_bytes())]);
-    let version = load_bytes("probe-3.1-2.all.rock", &rock, &LoadOptions::default()).unwrap().version;
+    let rock = zip(&[Member::stored(
+        format!("lua/{handler}").as_bytes(),
+        plain.as_bytes(),
+    )]);
+    let version = load_bytes("probe-3.1-2.all.rock", &rock, &LoadOptions::default())
+        .unwrap()
+        .version;
     assert_eq!(version, "3.1");
 }
 
@@ -194,20 +302,44 @@ fn one_of_several_plugins_can_be_named() {
     let mut files = probe("kong/plugins/probe/");
     files.extend(probe("kong/plugins/other/"));
     let tgz = Tar::of(&files).tgz();
-    let options = LoadOptions { name: Some("other".parse().unwrap()), ..Default::default() };
+    let options = LoadOptions {
+        name: Some("other".parse().unwrap()),
+        ..Default::default()
+    };
     let other = load_bytes("x.tgz", &tgz, &options).unwrap();
-    assert_eq!((other.plugin.as_str(), other.files.len(), other.left_out.len()), ("other", 3, 0));
+    assert_eq!(
+        (
+            other.plugin.as_str(),
+            other.files.len(),
+            other.left_out.len()
+        ),
+        ("other", 3, 0)
+    );
     let error = load_bytes("x.tgz", &tgz, &LoadOptions::default()).unwrap_err();
-    assert!(error.message.contains("\"other\", \"probe\""), "{}", error.message);
+    assert!(
+        error.message.contains("\"other\", \"probe\""),
+        "{}",
+        error.message
+    );
     // The same files under two names are two releases: their artifacts differ.
-    let options = LoadOptions { name: Some("probe".parse().unwrap()), ..Default::default() };
-    assert_ne!(load_bytes("x.tgz", &tgz, &options).unwrap().digest(), other.digest());
+    let options = LoadOptions {
+        name: Some("probe".parse().unwrap()),
+        ..Default::default()
+    };
+    assert_ne!(
+        load_bytes("x.tgz", &tgz, &options).unwrap().digest(),
+        other.digest()
+    );
 }
 
 #[test]
 fn files_that_a_rockspec_lists_must_exist() {
     let spec = "kong-plugin-probe-2.0.0-1.rockspec";
-    let files = [("src/handler.lua", HANDLER), ("src/schema.lua", SCHEMA), (spec, ROCKSPEC)];
+    let files = [
+        ("src/handler.lua", HANDLER),
+        ("src/schema.lua", SCHEMA),
+        (spec, ROCKSPEC),
+    ];
     let error = load_bytes("x.tgz", &tar(&files), &LoadOptions::default()).unwrap_err();
     assert_eq!(error.code, Code::ROCKSPEC_MODULE_MISSING);
     assert!(error.message.contains("src/sub/x.lua"), "{}", error.message);
@@ -217,20 +349,39 @@ fn files_that_a_rockspec_lists_must_exist() {
 fn libraries_need_allow_native() {
     let mut files = probe("kong/plugins/probe/");
     files.push(("kong/plugins/probe/fast.so".into(), b"\x7fELF".to_vec()));
-    let options = LoadOptions { allow_native: true, ..Default::default() };
+    let options = LoadOptions {
+        allow_native: true,
+        ..Default::default()
+    };
     let package = load_bytes("x.tgz", &Tar::of(&files).tgz(), &options).unwrap();
-    assert_eq!(paths(&package), ["fast.so", "handler.lua", "schema.lua", "sub/x.lua"]);
+    assert_eq!(
+        paths(&package),
+        ["fast.so", "handler.lua", "schema.lua", "sub/x.lua"]
+    );
     // The option applies to packing only, not to reading an artifact.
-    assert_eq!(Package::from_artifact(&package.to_artifact()).unwrap().digest(), package.digest());
+    assert_eq!(
+        Package::from_artifact(&package.to_artifact())
+            .unwrap()
+            .digest(),
+        package.digest()
+    );
 }
 
 #[test]
 fn a_placed_tree_has_the_digest_of_its_release() {
     let dir = tempfile::tempdir().unwrap();
-    let package =
-        load_bytes("x.tgz", &Tar::of(&probe("kong/plugins/probe/")).tgz(), &LoadOptions::default()).unwrap();
+    let package = load_bytes(
+        "x.tgz",
+        &Tar::of(&probe("kong/plugins/probe/")).tgz(),
+        &LoadOptions::default(),
+    )
+    .unwrap();
     let root = dir.path().join("kong/plugins/probe");
-    let files: Vec<_> = package.files.iter().map(|f| (f.entry.path.clone(), f.bytes.clone())).collect();
+    let files: Vec<_> = package
+        .files
+        .iter()
+        .map(|f| (f.entry.path.clone(), f.bytes.clone()))
+        .collect();
     write_tree(&root, &files);
     let (digest, entries) = hash_tree(&root, &package.plugin).unwrap();
     assert_eq!(digest, package.digest());

@@ -33,9 +33,18 @@ pub(super) fn conflict(problem: &Problem<'_>, proof: &Proof) -> Fault {
         0 => String::new(),
         more => format!("\n    and {more} more, with older versions"),
     };
-    let lines: String = lines.iter().take(MAX_REASONS).map(|line| format!("\n    {line}")).collect();
+    let lines: String = lines
+        .iter()
+        .take(MAX_REASONS)
+        .map(|line| format!("\n    {line}"))
+        .collect();
 
-    let missing = || Fault::new(Code::ROCK_NOT_FOUND, format!("a dependency is missing:{lines}{more}"));
+    let missing = || {
+        Fault::new(
+            Code::ROCK_NOT_FOUND,
+            format!("a dependency is missing:{lines}{more}"),
+        )
+    };
     match reasons.first() {
         Some(Reason::Conflict(_, name)) => {
             Fault::new(Code::DEPENDENCY_CONFLICT, format!("the dependencies conflict:{lines}{more}")).hint(format!(
@@ -58,9 +67,14 @@ fn involved(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
             DerivationTree::External(
                 External::FromDependencyOf(name, ranks, ..) | External::Custom(name, ranks, _),
             ) => {
-                rocks.entry(name).and_modify(|all| *all = all.union(ranks)).or_insert_with(|| ranks.clone());
+                rocks
+                    .entry(name)
+                    .and_modify(|all| *all = all.union(ranks))
+                    .or_insert_with(|| ranks.clone());
             }
-            DerivationTree::Derived(derived) if derived.shared_id.is_none_or(|id| seen.insert(id)) => {
+            DerivationTree::Derived(derived)
+                if derived.shared_id.is_none_or(|id| seen.insert(id)) =>
+            {
                 todo.extend([&*derived.cause1, &*derived.cause2]);
             }
             _ => {}
@@ -71,8 +85,11 @@ fn involved(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
 
 /// Walks from the roots through the involved versions, the preferred ones first, and collects each requirement that fails.
 fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> Vec<Reason> {
-    let mut queue: VecDeque<(String, &Vec<Requirement>)> =
-        problem.roots.iter().map(|root| (root.label.clone(), &root.requirements)).collect();
+    let mut queue: VecDeque<(String, &Vec<Requirement>)> = problem
+        .roots
+        .iter()
+        .map(|root| (root.label.clone(), &root.requirements))
+        .collect();
     let (mut reasons, mut visited) = (Vec::new(), BTreeSet::new());
     let mut asked: Vec<(String, &Requirement)> = Vec::new();
 
@@ -82,17 +99,22 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
             if problem.known.provided.has(requirement) {
                 let objection = problem.known.provided.objection(requirement);
                 reasons.extend(
-                    objection.map(|why| Reason::Conflict(format!("{line}, but {why}"), name.clone())),
+                    objection
+                        .map(|why| Reason::Conflict(format!("{line}, but {why}"), name.clone())),
                 );
                 continue;
             }
             let ranks: BTreeSet<usize> = problem.ranks(requirement).collect();
             if ranks.is_empty() {
                 let mut versions = problem.versions(name).iter();
-                let development = versions
-                    .find(|(rock, version)| requirement.accepts(rock) && requirement.matches(version));
+                let development = versions.find(|(rock, version)| {
+                    requirement.accepts(rock) && requirement.matches(version)
+                });
                 let word = development.map(|(rock, version)| format!("{rock}@{version}"));
-                reasons.push(Reason::Missing(format!("{line}, {}", on_offer(problem, requirement)), word));
+                reasons.push(Reason::Missing(
+                    format!("{line}, {}", on_offer(problem, requirement)),
+                    word,
+                ));
                 continue;
             }
 
@@ -100,19 +122,32 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
                 other.name == *name && problem.ranks(other).all(|r| !ranks.contains(&r))
             };
             if let Some((other, _)) = asked.iter().find(|(_, other)| excludes(other)) {
-                reasons.push(Reason::Conflict(format!("{other}, but\n    {line}"), name.clone()));
+                reasons.push(Reason::Conflict(
+                    format!("{other}, but\n    {line}"),
+                    name.clone(),
+                ));
             }
             asked.push((line.clone(), requirement));
 
-            let is_involved =
-                |rank: &usize| involved.get(name.as_str()).is_some_and(|set| set.contains(rank));
-            for rank in ranks.into_iter().filter(|rank| is_involved(rank) && visited.insert((name, *rank))) {
+            let is_involved = |rank: &usize| {
+                involved
+                    .get(name.as_str())
+                    .is_some_and(|set| set.contains(rank))
+            };
+            for rank in ranks
+                .into_iter()
+                .filter(|rank| is_involved(rank) && visited.insert((name, *rank)))
+            {
                 let (rock, version) = problem.versions(name)[rank];
                 match problem.requirements((rock, version)) {
-                    Some(Ok(next)) => queue.push_back((format!("{chain} → {rock} {version}"), next)),
+                    Some(Ok(next)) => {
+                        queue.push_back((format!("{chain} → {rock} {version}"), next))
+                    }
                     Some(Err(why)) => {
-                        reasons
-                            .push(Reason::Conflict(format!("{line}, but in {version} {why}"), name.clone()));
+                        reasons.push(Reason::Conflict(
+                            format!("{line}, but in {version} {why}"),
+                            name.clone(),
+                        ));
                     }
                     None => {}
                 }
@@ -122,18 +157,29 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
 
     // Three requirements can exclude each other although any two of them agree.
     if reasons.is_empty() {
-        let is_shared = |name: &str| asked.iter().filter(|(_, other)| other.name == name).count() > 1;
-        let shared = asked.iter().filter(|(_, requirement)| is_shared(&requirement.name));
+        let is_shared =
+            |name: &str| asked.iter().filter(|(_, other)| other.name == name).count() > 1;
+        let shared = asked
+            .iter()
+            .filter(|(_, requirement)| is_shared(&requirement.name));
         reasons.extend(
-            shared.map(|(line, requirement)| Reason::Conflict(line.clone(), requirement.name.clone())),
+            shared.map(|(line, requirement)| {
+                Reason::Conflict(line.clone(), requirement.name.clone())
+            }),
         );
     }
     reasons
 }
 
 fn on_offer(problem: &Problem<'_>, requirement: &Requirement) -> String {
-    let accepted = problem.versions(&requirement.name).iter().filter(|(rock, _)| requirement.accepts(rock));
-    let versions: Vec<&str> = accepted.take(5).map(|(_, version)| version.as_str()).collect();
+    let accepted = problem
+        .versions(&requirement.name)
+        .iter()
+        .filter(|(rock, _)| requirement.accepts(rock));
+    let versions: Vec<&str> = accepted
+        .take(5)
+        .map(|(_, version)| version.as_str())
+        .collect();
     match versions.is_empty() {
         true => "which is not available".into(),
         false => format!("but only these are available: {}", versions.join(", ")),

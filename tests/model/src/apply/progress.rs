@@ -35,7 +35,13 @@ fn in_order(setup: &Setup, operation: &Operation, step: usize) -> Applied {
     })
 }
 
-pub(super) fn dispatch(setup: &Setup, cluster: &mut Cluster, id: usize, step: usize, who: Mask) -> Applied {
+pub(super) fn dispatch(
+    setup: &Setup,
+    cluster: &mut Cluster,
+    id: usize,
+    step: usize,
+    who: Mask,
+) -> Applied {
     let mut operation = at_step(setup, cluster, id, step)?;
     guard(who & !operation.steps[step].open() == 0)?;
     in_order(setup, &operation, step)?;
@@ -87,14 +93,25 @@ pub(super) fn advance(setup: &Setup, cluster: &mut Cluster, id: usize, from: usi
     Ok(())
 }
 
-pub(super) fn assign(setup: &Setup, cluster: &mut Cluster, id: usize, node: usize, former: u8) -> Applied {
+pub(super) fn assign(
+    setup: &Setup,
+    cluster: &mut Cluster,
+    id: usize,
+    node: usize,
+    former: u8,
+) -> Applied {
     let operation = cluster.operations.get(id).ok_or(Rejected)?;
-    guard(operation.kind == Kind::Remove && !operation.phase.has_ended() && cluster.is_admin(node))?;
+    guard(
+        operation.kind == Kind::Remove && !operation.phase.has_ended() && cluster.is_admin(node),
+    )?;
     let present = operation.applier.map_or(0, |a| a.grant);
     guard(present == former || setup.is(Mutant::AssignUnchecked))?;
     cluster.generation += 1;
     let operation = &mut cluster.operations[id];
-    operation.applier = Some(Applier { node, grant: cluster.generation });
+    operation.applier = Some(Applier {
+        node,
+        grant: cluster.generation,
+    });
     operation.appliers |= bit(node);
     let cursor = operation.cursor;
     if let Some(step) = operation.steps.get_mut(cursor)
@@ -105,7 +122,13 @@ pub(super) fn assign(setup: &Setup, cluster: &mut Cluster, id: usize, node: usiz
     Ok(())
 }
 
-pub(super) fn record(setup: &Setup, cluster: &mut Cluster, id: usize, step: usize, found: Mask) -> Applied {
+pub(super) fn record(
+    setup: &Setup,
+    cluster: &mut Cluster,
+    id: usize,
+    step: usize,
+    found: Mask,
+) -> Applied {
     let mut operation = at_step(setup, cluster, id, step)?;
     guard(operation.steps[step].kind == StepKind::Detach && operation.phase == Phase::Progressing)?;
     let applier = operation.applier.as_mut().ok_or(Rejected)?;

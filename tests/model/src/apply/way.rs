@@ -9,14 +9,21 @@ use crate::setup::{Mutant, Setup};
 /// Stops at step `from` and continues with `steps`.
 fn turn(operation: &mut Operation, from: usize, steps: &[Step]) {
     operation.steps[from].phase = StepPhase::Failed;
-    operation.steps[from + 1..].iter_mut().for_each(|step| step.phase = StepPhase::Skipped);
+    operation.steps[from + 1..]
+        .iter_mut()
+        .for_each(|step| step.phase = StepPhase::Skipped);
     operation.cursor = operation.steps.len();
     operation.steps.extend(steps);
 }
 
 /// Whether the rollback includes every node that was dispatched, even if its proposer did not know that yet.
 fn is_valid_rollback(setup: &Setup, here: Mask, operation: &Operation, steps: &[Step]) -> bool {
-    let named = |kind| steps.iter().filter(|s| s.kind == kind).fold(0, |all, s| all | s.members);
+    let named = |kind| {
+        steps
+            .iter()
+            .filter(|s| s.kind == kind)
+            .fold(0, |all, s| all | s.members)
+    };
     let undone = |what: &[StepKind], by| operation.touched(what) & here & !named(by) == 0;
     let all = match operation.kind {
         Kind::Install => {
@@ -57,17 +64,30 @@ pub(super) fn reroute(
 }
 
 /// Aborts an operation. An install restores the former state, and so does a removal until it deletes files.
-pub(super) fn abort(setup: &Setup, cluster: &mut Cluster, id: usize, from: usize, steps: &[Step]) -> Applied {
+pub(super) fn abort(
+    setup: &Setup,
+    cluster: &mut Cluster,
+    id: usize,
+    from: usize,
+    steps: &[Step],
+) -> Applied {
     let mut operation = at_step(setup, cluster, id, from)?;
     guard(operation.phase == Phase::Progressing)?;
     guard(!operation.is_past_return() || setup.is(Mutant::AbortAfterB2))?;
-    guard(is_valid_rollback(setup, cluster.staying(), &operation, steps))?;
+    guard(is_valid_rollback(
+        setup,
+        cluster.staying(),
+        &operation,
+        steps,
+    ))?;
     let nothing_done = operation.kind == Kind::Remove && operation.is_untouched();
     guard(nothing_done == steps.is_empty())?;
     cluster.generation += 1;
     operation.aborted = true;
     if nothing_done {
-        operation.steps[from..].iter_mut().for_each(|step| step.phase = StepPhase::Skipped);
+        operation.steps[from..]
+            .iter_mut()
+            .for_each(|step| step.phase = StepPhase::Skipped);
         operation.cursor = operation.steps.len();
     } else {
         turn(&mut operation, from, steps);

@@ -15,14 +15,20 @@ pub fn did(setup: &Setup, world: &mut World, node: usize, fact: Fact, proven: bo
     let cluster = world.cluster.clone();
     if !has(cluster.staying(), node) {
         // A leaving node deletes its own files, and will not need them again.
-        world.seen.hold(Law::I1, fact != Fact::Deleted || !world.machines[node].kong.needs_files());
+        world.seen.hold(
+            Law::I1,
+            fact != Fact::Deleted || !world.machines[node].kong.needs_files(),
+        );
         return;
     }
     let mut seen = world.seen;
     match (fact, latest(&cluster)) {
         (Fact::Unlisted { by_rollback }, Some(operation)) => {
             let never_proven = by_rollback && !proven;
-            seen.hold(Law::I2, never_proven || may_leave(setup, world, &cluster, operation, node));
+            seen.hold(
+                Law::I2,
+                never_proven || may_leave(setup, world, &cluster, operation, node),
+            );
         }
         (Fact::Deleted, Some(operation)) => {
             seen.hold(Law::I1, may_go(world, &cluster, operation, node));
@@ -34,9 +40,18 @@ pub fn did(setup: &Setup, world: &mut World, node: usize, fact: Fact, proven: bo
     world.seen = seen;
 }
 
-fn may_leave(setup: &Setup, world: &World, cluster: &Cluster, operation: &Operation, node: usize) -> bool {
+fn may_leave(
+    setup: &Setup,
+    world: &World,
+    cluster: &Cluster,
+    operation: &Operation,
+    node: usize,
+) -> bool {
     if operation.kind == Kind::Install {
-        return matches!(operation.phase, Phase::RollingBack | Phase::Failed | Phase::Aborted);
+        return matches!(
+            operation.phase,
+            Phase::RollingBack | Phase::Failed | Phase::Aborted
+        );
     }
     // A node that joined later begins at the operation's current step.
     let admins = setup.admins & setup.members & cluster.staying();
@@ -59,7 +74,8 @@ fn may_go(world: &World, cluster: &Cluster, operation: &Operation, node: usize) 
 pub fn evidence(seen: &mut Seen, command: &Command, cluster: &Cluster, inventory: &Inventory) {
     if let Command::Settle { verified, .. } = command {
         let sound = |n: usize| {
-            inventory.reports[n].is_some_and(|r| r.boot == cluster.boots[n]) && cluster.boots[n] != 0
+            inventory.reports[n].is_some_and(|r| r.boot == cluster.boots[n])
+                && cluster.boots[n] != 0
         };
         seen.hold(Law::I15, nodes(*verified).all(sound));
     }
@@ -73,8 +89,15 @@ pub fn observe(setup: &Setup, world: &mut World) {
         seen.hold(Law::I1, machine.files || !machine.kong.needs_files());
         seen.hold(Law::I3, machine.files || !machine.kong.conf);
     }
-    let live = cluster.operations.iter().filter(|o| !o.phase.has_ended()).count();
-    seen.hold(Law::I6, live <= 1 && (live == 1) == cluster.live().is_some_and(|(_, o)| !o.phase.has_ended()));
+    let live = cluster
+        .operations
+        .iter()
+        .filter(|o| !o.phase.has_ended())
+        .count();
+    seen.hold(
+        Law::I6,
+        live <= 1 && (live == 1) == cluster.live().is_some_and(|(_, o)| !o.phase.has_ended()),
+    );
     if let Some((_, operation)) = cluster.live().filter(|(_, o)| o.kind == Kind::Remove) {
         let attached = !detached_once(operation);
         let enabled = |n| node_spec(setup, &cluster, n).enabled;

@@ -29,7 +29,8 @@ pub(super) fn decisions(setup: &Setup, world: &World, actions: &mut Vec<Action>)
     if let Some(kind) = setup.asks.get(world.asked) {
         let steps = runbook::expand(setup, &world.cluster, *kind);
         let command = Command::Start { kind: *kind, steps };
-        let fits = world.cluster.lock.is_none() && world.cluster.installed == (*kind == Kind::Remove);
+        let fits =
+            world.cluster.lock.is_none() && world.cluster.installed == (*kind == Kind::Remove);
         if fits {
             if may_be_late(&command) {
                 actions.push(Action::Late(command.clone()));
@@ -55,7 +56,11 @@ fn abort(world: &World) -> Option<Command> {
     let possible = live.phase == Phase::Progressing && live.current().is_some();
     possible.then(|| {
         let steps = runbook::rollback(&world.cluster, live);
-        Command::Abort { operation, from: live.cursor, steps }
+        Command::Abort {
+            operation,
+            from: live.cursor,
+            steps,
+        }
     })
 }
 

@@ -51,8 +51,15 @@ pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
             return world.commit(setup, &command);
         }
         Action::Stale(command) => {
-            let Some(deposed) = world.deposed.clone() else { return false };
-            laws::evidence(&mut world.seen, &command, &deposed.cluster, &deposed.inventory);
+            let Some(deposed) = world.deposed.clone() else {
+                return false;
+            };
+            laws::evidence(
+                &mut world.seen,
+                &command,
+                &deposed.cluster,
+                &deposed.inventory,
+            );
             world.budget.stale -= 1;
             if world.budget.stale == 0 {
                 world.deposed = None;
@@ -85,13 +92,21 @@ pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
         Action::Depose => {
             world.budget.depositions -= 1;
             let inventory = std::mem::replace(&mut world.inventory, Arc::new(Inventory::default()));
-            world.deposed = Some(Arc::new(Deposed { cluster: world.cluster.clone(), inventory }));
+            world.deposed = Some(Arc::new(Deposed {
+                cluster: world.cluster.clone(),
+                inventory,
+            }));
         }
         Action::Deliver { node, slot } => {
             let machine = &mut world.machines[node];
-            let Some(spec) = machine.down[slot] else { return false };
-            let Some(law) = agent::follow(setup, machine, spec) else { return false };
-            law.into_iter().for_each(|law: Law| world.seen.hold(law, false));
+            let Some(spec) = machine.down[slot] else {
+                return false;
+            };
+            let Some(law) = agent::follow(setup, machine, spec) else {
+                return false;
+            };
+            law.into_iter()
+                .for_each(|law: Law| world.seen.hold(law, false));
         }
         Action::Act(node) => {
             let (admin, in_use) = (has(world.cluster.admins, node), world.entities != 0);
@@ -101,7 +116,8 @@ pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
             };
             laws::did(setup, world, node, fact, proven);
             let machine = &mut world.machines[node];
-            if world.budget.crashes == 0 && matches!(machine.doing, Doing::Wrote(_) | Doing::RollbackWritten)
+            if world.budget.crashes == 0
+                && matches!(machine.doing, Doing::Wrote(_) | Doing::RollbackWritten)
             {
                 // Without crashes nothing can happen between these two steps, so take both at once.
                 agent::act(setup, machine, admin, in_use);
@@ -116,10 +132,15 @@ pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
             return agent::begin_scan(setup, &mut world.machines[node], world.entities);
         }
         Action::Work(node) => {
-            let Some(deleted) = agent::work(setup, &mut world.machines[node], &mut world.entities) else {
+            let Some(deleted) = agent::work(setup, &mut world.machines[node], &mut world.entities)
+            else {
                 return false;
             };
-            let recorded = world.cluster.operations.iter().fold(0, |all, o| all | o.recorded);
+            let recorded = world
+                .cluster
+                .operations
+                .iter()
+                .fold(0, |all, o| all | o.recorded);
             world.seen.hold(Law::I9, deleted & !recorded == 0);
         }
         other => return befall(setup, world, other),
@@ -132,7 +153,9 @@ fn befall(setup: &Setup, world: &mut World, action: Action) -> bool {
     match action {
         Action::Swap(node) => {
             let kong = &mut world.machines[node].kong;
-            let Some(listed) = kong.coming.take() else { return false };
+            let Some(listed) = kong.coming.take() else {
+                return false;
+            };
             kong.old |= kong.loaded;
             kong.loaded = listed;
         }

@@ -33,7 +33,12 @@ impl Round<'_> {
             return Next::Go;
         }
         let steps = runbook::detach_again(self.setup, self.cluster, operation);
-        Next::Propose(Command::Reroute { operation: id, from: operation.cursor, back: false, steps })
+        Next::Propose(Command::Reroute {
+            operation: id,
+            from: operation.cursor,
+            back: false,
+            steps,
+        })
     }
 
     fn keep_applier(&self, id: usize, operation: &Operation, step: &Step) -> Next {
@@ -48,7 +53,11 @@ impl Round<'_> {
                 return if waits_to_begin && others != 0 && !self.setup.is(Mutant::LeaseIgnored) {
                     Next::Wait
                 } else if waits_to_begin {
-                    Next::Propose(Command::Assign { operation: id, node, former })
+                    Next::Propose(Command::Assign {
+                        operation: id,
+                        node,
+                        former,
+                    })
                 } else {
                     Next::Go
                 };
@@ -59,7 +68,11 @@ impl Round<'_> {
         }
         let former = operation.applier.map_or(0, |a| a.grant);
         match nodes(self.cluster.admins).find(|n| reachable(*n)) {
-            Some(node) => Next::Propose(Command::Assign { operation: id, node, former }),
+            Some(node) => Next::Propose(Command::Assign {
+                operation: id,
+                node,
+                former,
+            }),
             None => Next::Wait,
         }
     }
@@ -67,22 +80,34 @@ impl Round<'_> {
     /// The applier's answer to its present grant.
     fn scan(&self, operation: &Operation) -> Option<TaskReport> {
         let applier = operation.applier?;
-        self.heard(applier.node)?.task.filter(|t| t.grant == applier.grant)
+        self.heard(applier.node)?
+            .task
+            .filter(|t| t.grant == applier.grant)
     }
 
     pub(super) fn detach(&self, id: usize, operation: &Operation) -> Option<Command> {
         let task = self.scan(operation)?;
         let entities = task.found & !operation.recorded;
         if entities != 0 {
-            return Some(Command::Record { operation: id, step: operation.cursor, entities });
+            return Some(Command::Record {
+                operation: id,
+                step: operation.cursor,
+                entities,
+            });
         }
-        (task.same >= SCANS).then_some(Command::Advance { operation: id, from: operation.cursor })
+        (task.same >= SCANS).then_some(Command::Advance {
+            operation: id,
+            from: operation.cursor,
+        })
     }
 
     /// Passes the barrier after two scans that found every recorded id.
     pub(super) fn reattach(&self, id: usize, operation: &Operation) -> Option<Command> {
         let task = self.scan(operation)?;
-        (task.same >= SCANS).then_some(Command::Advance { operation: id, from: operation.cursor })
+        (task.same >= SCANS).then_some(Command::Advance {
+            operation: id,
+            from: operation.cursor,
+        })
     }
 
     /// Whether a scan that began after the last verdict found no entity.

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use kctl_control_plane::access::Acceptor;
 use kctl_net::tls::{Alpn, Keys, Material};
 use kctl_shared::proto::agent::agent_service_server::{AgentService, AgentServiceServer};
-use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, control_message::Body as Down};
+use kctl_shared::proto::agent::{
+    self as pb, agent_message::Body as Up, control_message::Body as Down,
+};
 use kctl_shared::proto::v1;
 use kctl_shared::proto::v1::artifact_service_server::{ArtifactService, ArtifactServiceServer};
 use kctl_shared::spec::{NodeSpec, NodeStatus};
@@ -50,14 +52,21 @@ impl ScriptedLeader {
         tasks.spawn(async move { while accepted.send(acceptor.next().await).await.is_ok() {} });
         let connections = ReceiverStream::new(connections).map(Ok::<_, std::io::Error>);
         tasks.spawn(async move { server.serve_with_incoming(connections).await.unwrap() });
-        Self { url, spec, status, _tasks: tasks }
+        Self {
+            url,
+            spec,
+            status,
+            _tasks: tasks,
+        }
     }
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
 fn unexpected<T>() -> Answer<T> {
-    Err(Status::unimplemented("the specs of this benchmark do not need this method"))
+    Err(Status::unimplemented(
+        "the specs of this benchmark do not need this method",
+    ))
 }
 
 struct Sessions {
@@ -72,21 +81,33 @@ impl AgentService for Sessions {
     type FetchConfigsStream = BoxStream<pb::EntityChunk>;
     type BootArtifactStream = BoxStream<pb::EntityChunk>;
 
-    async fn session(&self, r: Request<Streaming<pb::AgentMessage>>) -> Answer<Self::SessionStream> {
+    async fn session(
+        &self,
+        r: Request<Streaming<pb::AgentMessage>>,
+    ) -> Answer<Self::SessionStream> {
         let reports = self.reports.clone();
-        let acks = r.into_inner().filter_map(move |message| match message.ok()?.body? {
-            Up::Heartbeat(beat) => Some(Down::Ack(pb::Ack { seq: beat.seq })),
-            Up::Status(status) => {
-                reports.send_replace(status.try_into().unwrap());
-                None
-            }
-            Up::Hello(_) | Up::References(_) => None,
-        });
-        let specs = WatchStream::new(self.specs.clone()).filter_map(|spec| Some(Down::Spec((&spec?).into())));
+        let acks = r
+            .into_inner()
+            .filter_map(move |message| match message.ok()?.body? {
+                Up::Heartbeat(beat) => Some(Down::Ack(pb::Ack { seq: beat.seq })),
+                Up::Status(status) => {
+                    reports.send_replace(status.try_into().unwrap());
+                    None
+                }
+                Up::Hello(_) | Up::References(_) => None,
+            });
+        let specs = WatchStream::new(self.specs.clone())
+            .filter_map(|spec| Some(Down::Spec((&spec?).into())));
 
-        let welcome = pb::Welcome { epoch: EPOCH, heartbeat_ms: 2_000, ..pb::Welcome::default() };
+        let welcome = pb::Welcome {
+            epoch: EPOCH,
+            heartbeat_ms: 2_000,
+            ..pb::Welcome::default()
+        };
         let messages = tokio_stream::once(Down::Welcome(welcome)).chain(specs.merge(acks));
-        Ok(Response::new(Box::pin(messages.map(|body| Ok(pb::ControlMessage { body: Some(body) })))))
+        Ok(Response::new(Box::pin(
+            messages.map(|body| Ok(pb::ControlMessage { body: Some(body) })),
+        )))
     }
 
     async fn save_entities(
@@ -96,7 +117,10 @@ impl AgentService for Sessions {
         unexpected()
     }
 
-    async fn fetch_entities(&self, _: Request<pb::EntityWork>) -> Answer<Self::FetchEntitiesStream> {
+    async fn fetch_entities(
+        &self,
+        _: Request<pb::EntityWork>,
+    ) -> Answer<Self::FetchEntitiesStream> {
         unexpected()
     }
 
@@ -139,7 +163,9 @@ impl ArtifactService for Artifacts {
 
     async fn download(&self, r: Request<v1::DownloadRequest>) -> Answer<Self::DownloadStream> {
         let data = self.0[&r.get_ref().digest].to_vec();
-        Ok(Response::new(Box::pin(tokio_stream::once(Ok(v1::Chunk { data })))))
+        Ok(Response::new(Box::pin(tokio_stream::once(Ok(v1::Chunk {
+            data,
+        })))))
     }
 
     async fn upload(&self, _: Request<Streaming<v1::UploadMessage>>) -> Answer<v1::UploadResponse> {

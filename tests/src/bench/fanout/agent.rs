@@ -14,7 +14,9 @@ use kctl_node_agent::packages::Packages;
 use kctl_node_agent::session::{Downloads, Identity, Session};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, KongFacts, NodeSpec, NodeStatus, PluginStatus, Shipped, Stage, StepWord};
+use kctl_shared::spec::{
+    Failure, KongFacts, NodeSpec, NodeStatus, PluginStatus, Shipped, Stage, StepWord,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +35,13 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 static SHIPPED: LazyLock<Arc<Shipped>> = LazyLock::new(|| {
     let made_up = (0..1400).map(|n| format!("kong.plugins.bundled-{n:04}.handler"));
     // The linter looks for this one, which the plugins of tests require.
-    let modules = made_up.chain(["kong.db.schema.typedefs".to_owned()]).collect();
-    Arc::new(Shipped { modules, ..Shipped::default() })
+    let modules = made_up
+        .chain(["kong.db.schema.typedefs".to_owned()])
+        .collect();
+    Arc::new(Shipped {
+        modules,
+        ..Shipped::default()
+    })
 });
 
 pub fn node_name(number: usize) -> String {
@@ -81,8 +88,11 @@ impl ExpectedRelease {
     }
 
     fn passes(&self, spec: &NodeSpec) {
-        let asks =
-            spec.plugins.values().any(|p| p.preflight.as_ref().is_some_and(|r| r.digest == self.digest));
+        let asks = spec.plugins.values().any(|p| {
+            p.preflight
+                .as_ref()
+                .is_some_and(|r| r.digest == self.digest)
+        });
         if asks {
             self.passed.lock().unwrap().get_or_insert_with(Instant::now);
         }
@@ -90,7 +100,11 @@ impl ExpectedRelease {
 
     /// When the last of `count` agents answered.
     pub async fn acknowledged(&self, count: usize) -> Instant {
-        let all = || Some(*self.answered.lock().unwrap()).filter(|(n, _)| *n >= count).and_then(|(_, at)| at);
+        let all = || {
+            Some(*self.answered.lock().unwrap())
+                .filter(|(n, _)| *n >= count)
+                .and_then(|(_, at)| at)
+        };
         poll(all).await
     }
 
@@ -139,15 +153,29 @@ impl Agents {
         );
 
         let packages = Packages::open(lua, None).unwrap();
-        let shared = Arc::new(Shared { homes: Mutex::new(vec![String::new(); count]), ..Shared::default() });
+        let shared = Arc::new(Shared {
+            homes: Mutex::new(vec![String::new(); count]),
+            ..Shared::default()
+        });
         let (mut tasks, shutdown) = (JoinSet::new(), CancellationToken::new());
         let mut statuses = Vec::new();
         for number in 0..count {
-            let agent = Agent::new(number, members, packages.clone(), shutdown.clone(), &mut tasks);
+            let agent = Agent::new(
+                number,
+                members,
+                packages.clone(),
+                shutdown.clone(),
+                &mut tasks,
+            );
             statuses.push(agent.status.clone());
             tasks.spawn(agent.run(shared.clone()));
         }
-        Self { shared, statuses, tasks, shutdown }
+        Self {
+            shared,
+            statuses,
+            tasks,
+            shutdown,
+        }
     }
 
     /// Waits until each agent has a session. An agent that found the leader too busy has it through a follower.
@@ -158,7 +186,16 @@ impl Agents {
     /// Waits until each agent is connected to a member for which `right` is true.
     pub async fn are_with(&self, right: impl Fn(&String) -> bool) {
         let all = |home: &String| !home.is_empty() && right(home);
-        poll(|| self.shared.homes.lock().unwrap().iter().all(all).then_some(())).await;
+        poll(|| {
+            self.shared
+                .homes
+                .lock()
+                .unwrap()
+                .iter()
+                .all(all)
+                .then_some(())
+        })
+        .await;
     }
 
     /// Makes an agent report a condition of its node, until it gets another spec.
@@ -202,14 +239,20 @@ impl Agent {
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let node = node_name(number);
-        let material =
-            cluster.access.as_ref().map(|access| access.certify(&node).unwrap()).unwrap_or_default();
+        let material = cluster
+            .access
+            .as_ref()
+            .map(|access| access.certify(&node).unwrap())
+            .unwrap_or_default();
         let certificates = Certificates::given(node.parse().unwrap(), material).unwrap();
         let dialer = dialer(Arc::new(Tcp), false).with_keys(certificates.keys());
         let (specs, incoming) = mpsc::channel(4);
         let (accepted, accepts) = watch::channel(None);
-        let (status, says) =
-            watch::channel(NodeStatus { kong: kong(), shipped: SHIPPED.clone(), ..NodeStatus::default() });
+        let (status, says) = watch::channel(NodeStatus {
+            kong: kong(),
+            shipped: SHIPPED.clone(),
+            ..NodeStatus::default()
+        });
         let (current, at) = watch::channel(CurrentMember::default());
         let session = Session {
             identity: Identity {
@@ -235,7 +278,14 @@ impl Agent {
             configs: None,
         };
         tasks.spawn(session.run(shutdown));
-        Self { number, specs: incoming, accepted, status, current: at, dialer }
+        Self {
+            number,
+            specs: incoming,
+            accepted,
+            status,
+            current: at,
+            dialer,
+        }
     }
 
     async fn run(mut self, shared: Arc<Shared>) {
@@ -259,20 +309,32 @@ impl Agent {
         }
     }
 
-    async fn take(&self, spec: NodeSpec, expected: Option<Arc<ExpectedRelease>>, had: &mut Option<Digest>) {
+    async fn take(
+        &self,
+        spec: NodeSpec,
+        expected: Option<Arc<ExpectedRelease>>,
+        had: &mut Option<Digest>,
+    ) {
         let asked = expected.filter(|e| {
             e.passes(&spec);
-            spec.plugins.values().any(|p| p.staged.iter().any(|r| r.digest == e.digest))
+            spec.plugins
+                .values()
+                .any(|p| p.staged.iter().any(|r| r.digest == e.digest))
         });
         let new = asked.filter(|e| *had != Some(e.digest));
         if let Some(new) = new.as_ref().filter(|e| e.fetching) {
-            let source = Downloads { current: self.current.clone(), dialer: self.dialer.clone() };
+            let source = Downloads {
+                current: self.current.clone(),
+                dialer: self.dialer.clone(),
+            };
             while let Err(fault) = source.fetch(&new.digest, &std::env::temp_dir()).await {
                 eprintln!("{fault}");
             }
         }
-        let plugins: Vec<&str> =
-            ["bundled"].into_iter().chain(spec.plugins.keys().map(PluginName::as_str)).collect();
+        let plugins: Vec<&str> = ["bundled"]
+            .into_iter()
+            .chain(spec.plugins.keys().map(PluginName::as_str))
+            .collect();
         let status = NodeStatus {
             observed_generation: spec.generation,
             spec_hash: spec.hash(),

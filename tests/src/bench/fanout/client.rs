@@ -22,7 +22,10 @@ impl Client {
     pub async fn upload(&self, package: &Package) {
         let bytes = Bytes::from(package.to_artifact());
         let sent = tokio_stream::iter(messages(package, &bytes, ""));
-        ArtifactServiceClient::new(self.0.clone()).upload(sent).await.unwrap();
+        ArtifactServiceClient::new(self.0.clone())
+            .upload(sent)
+            .await
+            .unwrap();
     }
 
     /// Installs on all nodes at once. Returns the operation's id.
@@ -34,7 +37,10 @@ impl Client {
             digest: package.digest().to_string(),
             version: package.version.clone(),
             group: "default".into(),
-            target: Some(Target { all_nodes: true, nodes: Vec::new() }),
+            target: Some(Target {
+                all_nodes: true,
+                nodes: Vec::new(),
+            }),
             policy: Some(RolloutPolicy {
                 waves: vec![all()],
                 max_parallel: all(),
@@ -42,8 +48,16 @@ impl Client {
             }),
             ..InstallRequest::default()
         };
-        let mut client = PluginServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE);
-        client.install(request).await.unwrap().into_inner().operation.unwrap().id
+        let mut client =
+            PluginServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE);
+        client
+            .install(request)
+            .await
+            .unwrap()
+            .into_inner()
+            .operation
+            .unwrap()
+            .id
     }
 
     /// Waits until the operation succeeds.
@@ -51,9 +65,14 @@ impl Client {
     /// # Panics
     /// If it fails, is aborted or pauses.
     pub async fn ended(&self, id: &str) {
-        let mut client = OperationServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE);
+        let mut client =
+            OperationServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE);
         loop {
-            let view = client.get(GetOperationRequest { id: id.into() }).await.unwrap().into_inner();
+            let view = client
+                .get(GetOperationRequest { id: id.into() })
+                .await
+                .unwrap()
+                .into_inner();
             match view.phase.as_str() {
                 "Succeeded" => return,
                 "Failed" | "Aborted" | "Paused" => panic!("{view:?}"),

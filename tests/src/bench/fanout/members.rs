@@ -22,8 +22,10 @@ use crate::wait::until_async;
 use crate::web;
 
 const MEMBERS: usize = 3;
-pub const TIMEOUTS: Timeouts =
-    Timeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
+pub const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(5),
+    keepalive: Duration::from_secs(5),
+};
 
 pub type Connection = InterceptedService<Channel, Bearer>;
 
@@ -55,9 +57,16 @@ impl Members {
         raise_open_files();
         fs::create_dir_all(dir).unwrap();
         let access = encrypted.then(|| Access::new(dir).unwrap());
-        let mut members = Self { dir: dir.to_owned(), access, running: BTreeMap::new() };
+        let mut members = Self {
+            dir: dir.to_owned(),
+            access,
+            running: BTreeMap::new(),
+        };
         let addresses: Vec<Addresses> = (0..MEMBERS).map(|_| free()).collect();
-        let founders: String = (1..).zip(&addresses).map(|(id, a)| members.entry(id, a)).collect();
+        let founders: String = (1..)
+            .zip(&addresses)
+            .map(|(id, a)| members.entry(id, a))
+            .collect();
         for (id, a) in (1..).zip(&addresses) {
             members.run(id, a, &founders, "");
         }
@@ -65,7 +74,11 @@ impl Members {
     }
 
     fn url(&self, address: &str) -> String {
-        let scheme = if self.access.is_some() { "https" } else { "http" };
+        let scheme = if self.access.is_some() {
+            "https"
+        } else {
+            "http"
+        };
         format!("{scheme}://{address}")
     }
 
@@ -76,30 +89,39 @@ impl Members {
 
     /// A connection as the administrator, who needs no credentials without encryption.
     pub async fn connect(&self, url: &str) -> Option<Connection> {
-        self.connect_as(url, administrator(&self.dir).unwrap().1).await
+        self.connect_as(url, administrator(&self.dir).unwrap().1)
+            .await
     }
 
     pub async fn connect_as(&self, url: &str, token: Bearer) -> Option<Connection> {
         let (dialer, _) = administrator(&self.dir).unwrap();
-        Some(InterceptedService::new(dialer.connect(url, TIMEOUTS).await.ok()?, token))
+        Some(InterceptedService::new(
+            dialer.connect(url, TIMEOUTS).await.ok()?,
+            token,
+        ))
     }
 
     /// Gets `path` as the administrator from the encrypted member with this gRPC URL, and returns the body.
     pub async fn open(&self, url: &str, path: &str) -> BufReader<Io> {
         let (dialer, _) = administrator(&self.dir).unwrap();
         let page = format!("{}{path}", self.running[url].page);
-        let (status, body) =
-            web::open(&dialer, Some(&web::own_token(&self.dir)), "GET", &page).await.unwrap();
+        let (status, body) = web::open(&dialer, Some(&web::own_token(&self.dir)), "GET", &page)
+            .await
+            .unwrap();
         assert_eq!(status, 200, "{page}");
         body
     }
 
     /// Writes a context for kctl, and tells a person how to get to the dashboard of the encrypted member with this gRPC URL.
     pub fn how_to_log_in(&self, url: &str) -> String {
-        let (config, credentials) =
-            (self.dir.join("kctl.toml"), self.access.as_ref().unwrap().context_toml());
-        let context =
-            format!("current = \"bench\"\n[contexts.bench]\nendpoints = {:?}\n{credentials}", self.urls());
+        let (config, credentials) = (
+            self.dir.join("kctl.toml"),
+            self.access.as_ref().unwrap().context_toml(),
+        );
+        let context = format!(
+            "current = \"bench\"\n[contexts.bench]\nendpoints = {:?}\n{credentials}",
+            self.urls()
+        );
         kctl_net::tls::write_private(&config, context.as_bytes()).unwrap();
         format!(
             "  KCTL_CONFIG={} {} dashboard\n  or open {} and log in with the token in {}",
@@ -119,28 +141,47 @@ impl Members {
         until_async("the member to vote", || async {
             let mut client = ClusterServiceClient::new(self.connect(&leader).await?);
             let view = client.cluster(ClusterRequest {}).await.ok()?.into_inner();
-            view.members.iter().any(|m| m.id == id as u64 && m.role == "voter").then_some(())
+            view.members
+                .iter()
+                .any(|m| m.id == id as u64 && m.role == "voter")
+                .then_some(())
         })
         .await;
     }
 
     fn run(&mut self, id: usize, [grpc, http, raft]: &Addresses, founders: &str, join: &str) {
-        let (config, data) = (self.dir.join(format!("{id}.toml")), self.dir.join(id.to_string()));
+        let (config, data) = (
+            self.dir.join(format!("{id}.toml")),
+            self.dir.join(id.to_string()),
+        );
         let listen = format!("grpc = {grpc:?}\nhttp = {http:?}\nraft = {raft:?}\n");
-        let tls = self.access.as_ref().map(Access::member_toml).unwrap_or_default();
-        let text =
-            format!("id = {id}\ndata_dir = {data:?}\n{join}\n[listen]\n{listen}\n[members]\n{founders}{tls}");
+        let tls = self
+            .access
+            .as_ref()
+            .map(Access::member_toml)
+            .unwrap_or_default();
+        let text = format!(
+            "id = {id}\ndata_dir = {data:?}\n{join}\n[listen]\n{listen}\n[members]\n{founders}{tls}"
+        );
         fs::write(&config, text).unwrap();
         let log = File::create(self.dir.join(format!("{id}.log"))).unwrap();
         let mut command = Command::new(kctl_binary());
-        let process = ChildGuard::start(command.args(["control-plane", "--config"]).arg(config).stderr(log));
+        let process = ChildGuard::start(
+            command
+                .args(["control-plane", "--config"])
+                .arg(config)
+                .stderr(log),
+        );
         let (page, url) = (self.url(http), self.url(grpc));
         self.running.insert(url, Member { process, page });
     }
 
     /// Each member's HTTP URL, where it shows the cluster.
     pub fn pages(&self) -> Vec<String> {
-        self.running.values().map(|member| member.page.clone()).collect()
+        self.running
+            .values()
+            .map(|member| member.page.clone())
+            .collect()
     }
 
     pub fn urls(&self) -> Vec<String> {
@@ -159,9 +200,13 @@ impl Members {
     pub async fn leader(&self) -> String {
         until_async("a leader", || async {
             for url in self.running.keys() {
-                let Some(connection) = self.connect(url).await else { continue };
+                let Some(connection) = self.connect(url).await else {
+                    continue;
+                };
                 let mut client = ClusterServiceClient::new(connection);
-                let Ok(view) = client.cluster(ClusterRequest {}).await else { continue };
+                let Ok(view) = client.cluster(ClusterRequest {}).await else {
+                    continue;
+                };
                 let view = view.into_inner();
                 let leader = view.members.iter().find(|m| Some(m.id) == view.leader);
                 if let Some(leader) = leader {

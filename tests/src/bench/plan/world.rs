@@ -7,7 +7,9 @@ use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::rollout::fleet::{AgentReport, Fleet, ReportInterner};
 use kctl_control_plane::rollout::runbook;
 use kctl_control_plane::state::model::{NodeFacts, Release, Target};
-use kctl_control_plane::state::operation::{Operation, OperationKind, Phase, Policy, StepKind, Verdict};
+use kctl_control_plane::state::operation::{
+    Operation, OperationKind, Phase, Policy, StepKind, Verdict,
+};
 use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
@@ -80,7 +82,11 @@ fn join(number: usize) -> Command {
         group: group(),
         nonce: format!("{number:032x}"),
         boot: 1,
-        facts: NodeFacts { has_admin_api: true, datastore: "d".repeat(64), propagation_ms: 5_000 },
+        facts: NodeFacts {
+            has_admin_api: true,
+            datastore: "d".repeat(64),
+            propagation_ms: 5_000,
+        },
     }
 }
 
@@ -99,7 +105,12 @@ fn operation(number: usize, nodes: usize) -> Operation {
         version: "1.0.0".into(),
         previous_version: String::new(),
         previous: None,
-        policy: Policy { waves, max_parallel: nodes.len(), node_deadline_ms: 300_000, ..Policy::default() },
+        policy: Policy {
+            waves,
+            max_parallel: nodes.len(),
+            node_deadline_ms: 300_000,
+            ..Policy::default()
+        },
         request_id: id,
         request_body: "b".repeat(64),
         reason: String::new(),
@@ -130,13 +141,18 @@ fn operation(number: usize, nodes: usize) -> Operation {
 
 fn dispatch(number: usize, nodes: usize, step: usize) -> Command {
     let operation = operation(number, 0).id;
-    Command::Dispatch { operation, step, nodes: (0..nodes).map(node).collect() }
+    Command::Dispatch {
+        operation,
+        step,
+        nodes: (0..nodes).map(node).collect(),
+    }
 }
 
 /// The log entries that lead to the state, created lazily.
 pub fn commands(nodes: usize) -> impl Iterator<Item = Vec<Command>> {
-    let joins =
-        (0..nodes).step_by(JOINING).map(move |from| (from..nodes.min(from + JOINING)).map(join).collect());
+    let joins = (0..nodes)
+        .step_by(JOINING)
+        .map(move |from| (from..nodes.min(from + JOINING)).map(join).collect());
     let installs = (0..PLUGINS).flat_map(move |number| install(number, nodes));
     joins.chain(installs)
 }
@@ -144,7 +160,12 @@ pub fn commands(nodes: usize) -> impl Iterator<Item = Vec<Command>> {
 fn install(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
     let started = operation(number, nodes);
     let (id, steps) = (started.id.clone(), started.steps.len());
-    let begin = [release(number), Command::StartOperation { operation: Box::new(started) }];
+    let begin = [
+        release(number),
+        Command::StartOperation {
+            operation: Box::new(started),
+        },
+    ];
     let on_the_way = (0..steps).flat_map({
         let id = id.clone();
         move |step| {
@@ -152,14 +173,31 @@ fn install(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
             let summary = format!("{nodes}/{nodes} nodes run it");
             [
                 dispatch(number, nodes, step),
-                Command::Settle { operation: id.clone(), step, verdicts, starts: None },
-                Command::AdvanceCursor { operation: id.clone(), from: step, summary, scanned: None },
+                Command::Settle {
+                    operation: id.clone(),
+                    step,
+                    verdicts,
+                    starts: None,
+                },
+                Command::AdvanceCursor {
+                    operation: id.clone(),
+                    from: step,
+                    summary,
+                    scanned: None,
+                },
             ]
         }
     });
-    let finish =
-        Command::FinishOperation { operation: id, phase: Phase::Succeeded, unserved: Default::default() };
-    begin.into_iter().chain(on_the_way).chain([finish]).map(|command| vec![command])
+    let finish = Command::FinishOperation {
+        operation: id,
+        phase: Phase::Succeeded,
+        unserved: Default::default(),
+    };
+    begin
+        .into_iter()
+        .chain(on_the_way)
+        .chain([finish])
+        .map(|command| vec![command])
 }
 
 fn name(command: &Command) -> &'static str {
@@ -178,8 +216,14 @@ fn name(command: &Command) -> &'static str {
 impl World {
     pub fn new(nodes: usize) -> Self {
         let state = ClusterState::default();
-        let mut world =
-            Self { state, fleet: Fleet::default(), now: EPOCH, index: 0, nodes, took: BTreeMap::new() };
+        let mut world = Self {
+            state,
+            fleet: Fleet::default(),
+            now: EPOCH,
+            index: 0,
+            nodes,
+            took: BTreeMap::new(),
+        };
         for entry in commands(nodes) {
             world.apply(entry);
         }
@@ -192,17 +236,26 @@ impl World {
 
     /// The milliseconds that each kind of command took.
     pub fn took(&self) -> impl Iterator<Item = (&'static str, &[f64])> {
-        self.took.iter().map(|(name, took)| (*name, took.as_slice()))
+        self.took
+            .iter()
+            .map(|(name, took)| (*name, took.as_slice()))
     }
 
     fn apply(&mut self, entry: Vec<Command>) {
         self.index += 1;
         for (command, offset) in entry.into_iter().zip(0..) {
             let name = name(&command);
-            let at = LogStamp { index: self.index, offset, proposed_at: self.now };
+            let at = LogStamp {
+                index: self.index,
+                offset,
+                proposed_at: self.now,
+            };
             let start = std::time::Instant::now();
             apply(&mut self.state, at, command).unwrap();
-            self.took.entry(name).or_default().push(millis(start.elapsed()));
+            self.took
+                .entry(name)
+                .or_default()
+                .push(millis(start.elapsed()));
         }
     }
 
@@ -217,8 +270,17 @@ impl World {
         for id in self.state.nodes.keys().step_by(nth) {
             let spec = node_spec(&self.state, id);
             let plugins = alike.share(answers(&spec).into());
-            let status = NodeStatus { plugins, kong: kong(), ..NodeStatus::default() };
-            let report = AgentReport { status, boot: 1, last_seen: self.now, ..AgentReport::default() };
+            let status = NodeStatus {
+                plugins,
+                kong: kong(),
+                ..NodeStatus::default()
+            };
+            let report = AgentReport {
+                status,
+                boot: 1,
+                last_seen: self.now,
+                ..AgentReport::default()
+            };
             self.fleet.reports.insert(id.clone(), report);
         }
     }
@@ -226,7 +288,12 @@ impl World {
     /// Starts another install.
     pub fn begin(&mut self) {
         let started = operation(PLUGINS, self.nodes);
-        self.apply(vec![release(PLUGINS), Command::StartOperation { operation: Box::new(started) }]);
+        self.apply(vec![
+            release(PLUGINS),
+            Command::StartOperation {
+                operation: Box::new(started),
+            },
+        ]);
     }
 
     /// Dispatches all nodes in the step of that kind.

@@ -46,24 +46,58 @@ impl Etcd {
         let has_http_apart =
             String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains(HTTP_APART);
         let authority = Authority::new(None).unwrap();
-        let [cert, key, ca] = certificates::write(&certificates::issue(&authority, "member/1"), dir);
+        let [cert, key, ca] =
+            certificates::write(&certificates::issue(&authority, "member/1"), dir);
 
         let free = Members::free_addresses(3 * MEMBERS);
         let url = |kind: usize, n: usize| format!("https://{}", free[kind * MEMBERS + n]);
-        let cluster = (0..MEMBERS).map(|n| format!("m{n}={}", url(1, n))).collect::<Vec<_>>().join(",");
+        let cluster = (0..MEMBERS)
+            .map(|n| format!("m{n}={}", url(1, n)))
+            .collect::<Vec<_>>()
+            .join(",");
         let start = |n: usize| {
             let [client, peer, http] = [0, 1, 2].map(|kind| url(kind, n));
             let mut command = Command::new("etcd");
-            command.arg("--name").arg(format!("m{n}")).arg("--data-dir").arg(dir.join(n.to_string()));
-            command.args(["--initial-cluster", &cluster, "--initial-cluster-state", "new"]);
-            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+            command
+                .arg("--name")
+                .arg(format!("m{n}"))
+                .arg("--data-dir")
+                .arg(dir.join(n.to_string()));
+            command.args([
+                "--initial-cluster",
+                &cluster,
+                "--initial-cluster-state",
+                "new",
+            ]);
+            command.args([
+                "--listen-peer-urls",
+                &peer,
+                "--initial-advertise-peer-urls",
+                &peer,
+            ]);
+            command.args([
+                "--listen-client-urls",
+                &client,
+                "--advertise-client-urls",
+                &client,
+            ]);
             if has_http_apart {
                 command.args([HTTP_APART, &http]);
             }
-            command.arg("--cert-file").arg(&cert).arg("--key-file").arg(&key);
-            command.arg("--peer-cert-file").arg(&cert).arg("--peer-key-file").arg(&key);
-            command.arg("--peer-trusted-ca-file").arg(&ca).arg("--peer-client-cert-auth");
+            command
+                .arg("--cert-file")
+                .arg(&cert)
+                .arg("--key-file")
+                .arg(&key);
+            command
+                .arg("--peer-cert-file")
+                .arg(&cert)
+                .arg("--peer-key-file")
+                .arg(&key);
+            command
+                .arg("--peer-trusted-ca-file")
+                .arg(&ca)
+                .arg("--peer-client-cert-auth");
             ChildGuard::start(command.stdout(Stdio::null()).stderr(Stdio::null()))
         };
 
@@ -77,20 +111,35 @@ impl Etcd {
 
     async fn connect(&self, address: &str) -> Option<Channel> {
         // The encryption is below the dialer.
-        self.dialer.connect(&format!("http://{address}"), TIMEOUTS).await.ok()
+        self.dialer
+            .connect(&format!("http://{address}"), TIMEOUTS)
+            .await
+            .ok()
     }
 
     async fn leader(&self) -> Option<&str> {
         for address in &self.addresses {
-            let Some(channel) = self.connect(address).await else { continue };
-            let Ok(answer) = MaintenanceClient::new(channel.clone()).status(StatusRequest {}).await else {
+            let Some(channel) = self.connect(address).await else {
+                continue;
+            };
+            let Ok(answer) = MaintenanceClient::new(channel.clone())
+                .status(StatusRequest {})
+                .await
+            else {
                 continue;
             };
             let status = answer.into_inner();
             if status.leader != 0 && status.header.is_some_and(|h| h.member_id == status.leader) {
                 // The first leader of new members can lose the next election, so a write must succeed first.
-                let put = PutRequest { key: b"first".to_vec(), value: value().into() };
-                return KvClient::new(channel).put(put).await.ok().map(|_| address.as_str());
+                let put = PutRequest {
+                    key: b"first".to_vec(),
+                    value: value().into(),
+                };
+                return KvClient::new(channel)
+                    .put(put)
+                    .await
+                    .ok()
+                    .map(|_| address.as_str());
             }
         }
         None
@@ -112,7 +161,10 @@ impl Store for Etcd {
             key: format!("client-{number}").into(),
             value: value().into(),
         };
-        (0..count).zip(channels.iter().cycle()).map(client).collect()
+        (0..count)
+            .zip(channels.iter().cycle())
+            .map(client)
+            .collect()
     }
 }
 
@@ -125,11 +177,24 @@ pub struct KeyOwner {
 
 impl Client for KeyOwner {
     async fn write(&mut self) {
-        self.api.put(PutRequest { key: self.key.clone(), value: self.value.clone() }).await.unwrap();
+        self.api
+            .put(PutRequest {
+                key: self.key.clone(),
+                value: self.value.clone(),
+            })
+            .await
+            .unwrap();
     }
 
     async fn read(&mut self) {
-        let read = self.api.range(RangeRequest { key: self.key.clone() }).await.unwrap().into_inner();
+        let read = self
+            .api
+            .range(RangeRequest {
+                key: self.key.clone(),
+            })
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!(read.kvs[0].value, self.value);
     }
 }
@@ -141,10 +206,15 @@ struct Tls(Arc<ClientConfig>);
 impl Tls {
     fn trusting(authority: &Authority) -> Self {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(authority.certificate.as_bytes()).unwrap()).unwrap();
-        let versions =
-            ClientConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions();
-        let mut config = versions.unwrap().with_root_certificates(roots).with_no_client_auth();
+        roots
+            .add(CertificateDer::from_pem_slice(authority.certificate.as_bytes()).unwrap())
+            .unwrap();
+        let versions = ClientConfig::builder_with_provider(Arc::new(provider()))
+            .with_safe_default_protocol_versions();
+        let mut config = versions
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
         Self(Arc::new(config))
     }
@@ -154,7 +224,9 @@ impl Network for Tls {
     fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
         let host = ServerName::try_from(uri.host().unwrap().to_owned()).unwrap();
         let connector = TlsConnector::from(self.0.clone());
-        Box::pin(async move { Ok(Box::new(connector.connect(host, Tcp.connect(uri).await?).await?) as Io) })
+        Box::pin(async move {
+            Ok(Box::new(connector.connect(host, Tcp.connect(uri).await?).await?) as Io)
+        })
     }
 
     fn listen(&self, address: std::net::SocketAddr) -> IoFuture<'static, Box<dyn Listener>> {

@@ -31,9 +31,14 @@ impl Kctl {
         let mut auth = AuthServiceClient::new(members.connect(&leader).await.unwrap());
         let mut tokens = Vec::new();
         for _ in 0..CONNECTIONS {
-            let request =
-                CreateTokenRequest { role: "operator".into(), name: "bench".into(), ..Default::default() };
-            tokens.push(Bearer::new(&auth.create_token(request).await.unwrap().into_inner().token).unwrap());
+            let request = CreateTokenRequest {
+                role: "operator".into(),
+                name: "bench".into(),
+                ..Default::default()
+            };
+            tokens.push(
+                Bearer::new(&auth.create_token(request).await.unwrap().into_inner().token).unwrap(),
+            );
         }
         Self { members, tokens }
     }
@@ -46,7 +51,12 @@ impl Store for Kctl {
         let leader = self.members.leader().await;
         let mut connections = Vec::new();
         for token in self.tokens.iter().take(count) {
-            connections.push(self.members.connect_as(&leader, token.clone()).await.unwrap());
+            connections.push(
+                self.members
+                    .connect_as(&leader, token.clone())
+                    .await
+                    .unwrap(),
+            );
         }
 
         let client = |(number, connection): (usize, &Connection)| Operator {
@@ -55,7 +65,10 @@ impl Store for Kctl {
             reason: value(),
             drains: false,
         };
-        (0..count).zip(connections.iter().cycle()).map(client).collect()
+        (0..count)
+            .zip(connections.iter().cycle())
+            .map(client)
+            .collect()
     }
 }
 
@@ -83,7 +96,10 @@ impl Client for Operator {
     async fn read(&mut self) {
         let node = self
             .api
-            .get(GetNodeRequest { id: self.node.clone(), with_modules: false })
+            .get(GetNodeRequest {
+                id: self.node.clone(),
+                with_modules: false,
+            })
             .await
             .unwrap()
             .into_inner();

@@ -60,11 +60,19 @@ impl Load {
             Client::write(&mut client).await;
             client
         };
-        let prepared: JoinSet<_> = store.clients(self.clients).await.into_iter().map(prepare).collect();
+        let prepared: JoinSet<_> = store
+            .clients(self.clients)
+            .await
+            .into_iter()
+            .map(prepare)
+            .collect();
         let clients = prepared.join_all().await;
 
         let start = Instant::now();
-        let running: JoinSet<_> = clients.into_iter().map(|client| self.repeat(client, start)).collect();
+        let running: JoinSet<_> = clients
+            .into_iter()
+            .map(|client| self.repeat(client, start))
+            .collect();
         let latencies: Vec<f64> = running.join_all().await.into_iter().flatten().collect();
         LoadResult {
             rate: latencies.len() as f64 / start.elapsed().as_secs_f64(),

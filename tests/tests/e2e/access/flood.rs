@@ -10,16 +10,25 @@ use kctl_tests::cluster::Cluster;
 use kctl_tests::wait::within;
 
 fn is_open(mut stream: &TcpStream) -> bool {
-    stream.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    stream
+        .read(&mut [0])
+        .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 #[test]
 fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
-    assert!(raise_open_files() > 3 * ANONYMOUS as u64, "this test needs more file descriptors");
+    assert!(
+        raise_open_files() > 3 * ANONYMOUS as u64,
+        "this test needs more file descriptors"
+    );
     let cluster = Cluster::start(1, 1);
     let member = cluster.members().remove(0);
     for port in ["grpc", "http"] {
-        let address = member[port].as_str().unwrap().strip_prefix("https://").unwrap();
+        let address = member[port]
+            .as_str()
+            .unwrap()
+            .strip_prefix("https://")
+            .unwrap();
         // Half of them say nothing, and the others stop in the handshake.
         let connect = |n: usize| {
             let mut stream = TcpStream::connect(address).unwrap();
@@ -32,9 +41,11 @@ fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
         let status = format!("{}/api/v1/status", member["http"].as_str().unwrap());
         assert_eq!(cluster.page(&status).unwrap().0, 200);
         // After 10 seconds, the time-out of the handshake would close them too.
-        within(Duration::from_secs(5), "the oldest connections to be closed", || {
-            (!flood[..ANONYMOUS].iter().any(is_open)).then_some(())
-        });
+        within(
+            Duration::from_secs(5),
+            "the oldest connections to be closed",
+            || (!flood[..ANONYMOUS].iter().any(is_open)).then_some(()),
+        );
     }
 }
 
@@ -42,7 +53,11 @@ fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
 fn a_request_with_a_huge_head_is_not_served() {
     let cluster = Cluster::start(1, 1);
     let status = |size: usize| {
-        let url = format!("{}/healthz?{}", cluster.members()[0]["http"].as_str().unwrap(), "a".repeat(size));
+        let url = format!(
+            "{}/healthz?{}",
+            cluster.members()[0]["http"].as_str().unwrap(),
+            "a".repeat(size)
+        );
         cluster.page(&url).map(|(status, _)| status)
     };
     assert_eq!(status(8 << 10), Some(200));

@@ -19,34 +19,75 @@ use super::{TIMEOUTS, authority, connections, token};
 fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
     let Some(net) = Net::start(true) else { return };
     until("all members to vote", || {
-        (net.kctl(&["cluster", "members"]).out.matches("voter").count() == 3).then_some(())
+        (net.kctl(&["cluster", "members"])
+            .out
+            .matches("voter")
+            .count()
+            == 3)
+            .then_some(())
     });
-    let token = net.kctl(&["auth", "token", "create", "--role", "operator", "--name", "remote"]).ok();
+    let token = net
+        .kctl(&[
+            "auth", "token", "create", "--role", "operator", "--name", "remote",
+        ])
+        .ok();
     let leader = net.leader(None);
-    let follower = MEMBERS.into_iter().find(|member| *member != leader).unwrap();
+    let follower = MEMBERS
+        .into_iter()
+        .find(|member| *member != leader)
+        .unwrap();
     for member in MEMBERS.into_iter().filter(|member| *member != follower) {
-        [DESK, NODES[0]].into_iter().for_each(|host| net.hosts.deafen(member, host));
+        [DESK, NODES[0]]
+            .into_iter()
+            .for_each(|host| net.hosts.deafen(member, host));
     }
 
     let url = format!("https://{}:7101", net.hosts.address(follower));
-    net.kctl(&["auth", "login", &url, "--token", token.trim(), "--context", "remote"]).ok();
+    net.kctl(&[
+        "auth",
+        "login",
+        &url,
+        "--token",
+        token.trim(),
+        "--context",
+        "remote",
+    ])
+    .ok();
     let kctl = |args: &[&str]| net.kctl(&[&["--context", "remote"], args].concat());
     let source = plugins::good(net.dir.path(), "remote", "1.0.0");
     let installed = kctl(&["plugin", "install", source.to_str().unwrap(), "--all-nodes"]).ok();
     assert!(installed.contains("on 3/3 nodes"), "{installed}");
-    let removal = kctl(&["plugin", "remove", "remote", "--all-nodes", "--yes", "--detach"]).ok();
+    let removal = kctl(&[
+        "plugin",
+        "remove",
+        "remote",
+        "--all-nodes",
+        "--yes",
+        "--detach",
+    ])
+    .ok();
     kctl(&["operation", "status", removal.trim(), "-w"]).ok();
 
     assert_eq!(NODES.map(|n| net.hups(n)), [2; 3]);
-    assert!(kctl(&["audit", "--plugin", "remote"]).ok().contains("remote ("), "the token is the author");
+    assert!(
+        kctl(&["audit", "--plugin", "remote"])
+            .ok()
+            .contains("remote ("),
+        "the token is the author"
+    );
     kctl(&["auth", "token", "list"]).fails_with("ROLE_TOO_LOW");
 }
 
 #[test]
 fn a_login_and_a_join_work_through_a_forwarded_port() {
     let cluster = Cluster::start(3, 1);
-    let relay =
-        Relay::to(cluster.follower()["grpc"].as_str().unwrap().trim_start_matches("https://")).unwrap();
+    let relay = Relay::to(
+        cluster.follower()["grpc"]
+            .as_str()
+            .unwrap()
+            .trim_start_matches("https://"),
+    )
+    .unwrap();
     let url = format!("https://{}", relay.address);
     let desk = Workstation::default();
     let viewer = token(&cluster, &["--role", "viewer"]);
@@ -57,12 +98,22 @@ fn a_login_and_a_join_work_through_a_forwarded_port() {
     let text = std::fs::read_to_string(&config).unwrap();
     let mut join: Token = text.split('"').nth(1).unwrap().parse().unwrap();
     join.members.clear();
-    let others =
-        text.lines().filter(|line| !line.starts_with("join_token") && !line.starts_with("control_plane"));
+    let others = text
+        .lines()
+        .filter(|line| !line.starts_with("join_token") && !line.starts_with("control_plane"));
     let others = others.collect::<Vec<_>>().join("\n");
-    std::fs::write(&config, format!("join_token = \"{join}\"\ncontrol_plane = [{url:?}]\n{others}")).unwrap();
+    std::fs::write(
+        &config,
+        format!("join_token = \"{join}\"\ncontrol_plane = [{url:?}]\n{others}"),
+    )
+    .unwrap();
     let _agent = Daemon::agent(&config);
-    until("the node to join", || desk.kctl(&["node", "list"]).ok().contains("kong-9").then_some(()));
+    until("the node to join", || {
+        desk.kctl(&["node", "list"])
+            .ok()
+            .contains("kong-9")
+            .then_some(())
+    });
 }
 
 #[test]
@@ -73,9 +124,13 @@ fn only_members_may_say_who_calls() {
         let dialer = connections(&cluster, &authority(&cluster), subject, LIFETIME);
         let mut request = tonic::Request::new(StatusRequest {});
         // `null` in Base64: a caller without a certificate.
-        request.metadata_mut().insert("kctl-forwarded", "bnVsbA==".parse().unwrap());
+        request
+            .metadata_mut()
+            .insert("kctl-forwarded", "bnVsbA==".parse().unwrap());
         let answer = block_on(async {
-            ClusterServiceClient::new(dialer.connect(&url, TIMEOUTS).await.unwrap()).status(request).await
+            ClusterServiceClient::new(dialer.connect(&url, TIMEOUTS).await.unwrap())
+                .status(request)
+                .await
         });
         Fault::from_status(&answer.unwrap_err()).0
     };

@@ -29,9 +29,12 @@ build = { type = "builtin", modules = {
 
 /// The sources of the plugin x, laid out as [`ROCKSPEC`] says.
 fn sources(rockspec: &str) -> Files {
-    let plugin = TestRock::plugin("x", "2.0.0-1", &[], None).files.into_iter();
-    let mut files: Files =
-        plugin.map(|(path, bytes)| (path.replace("kong/plugins/x", "src"), bytes)).collect();
+    let plugin = TestRock::plugin("x", "2.0.0-1", &[], None)
+        .files
+        .into_iter();
+    let mut files: Files = plugin
+        .map(|(path, bytes)| (path.replace("kong/plugins/x", "src"), bytes))
+        .collect();
     files.push(("other/file.lua".into(), b"return 1".into()));
     files.push(("kong-plugin-x-2.0.0-1.rockspec".into(), rockspec.into()));
     files
@@ -45,20 +48,39 @@ fn zip(dir: &Path, name: &str, files: &Files) -> PathBuf {
 fn tar_gz(dir: &Path, name: &str, files: &Files) -> PathBuf {
     write_files(&dir.join(name), files);
     let file = format!("{name}.tar.gz");
-    assert!(Command::new("tar").args(["czf", &file, name]).current_dir(dir).status().unwrap().success());
+    assert!(
+        Command::new("tar")
+            .args(["czf", &file, name])
+            .current_dir(dir)
+            .status()
+            .unwrap()
+            .success()
+    );
     dir.join(file)
 }
 
 #[test]
 fn an_import_gives_the_digest_of_kctl_or_an_error() {
     let cluster = Cluster::start(1, 1);
-    let (curl, dir) = (Curl::new(&cluster, &cluster.leader(), Some("operator")), cluster.temp());
+    let (curl, dir) = (
+        Curl::new(&cluster, &cluster.leader(), Some("operator")),
+        cluster.temp(),
+    );
     let same_as_kctl = |file: &Path| {
-        let (status, imported) =
-            curl.import(file, &format!("?filename={}", file.file_name().unwrap().display()));
+        let (status, imported) = curl.import(
+            file,
+            &format!("?filename={}", file.file_name().unwrap().display()),
+        );
         assert_eq!(status, 200, "{file:?}: {imported}");
         let (file, rock) = (file.to_str().unwrap(), dir.join("packed.rock"));
-        let packed = cluster.json(&["plugin", "pack", file, "--no-lint", "--file", rock.to_str().unwrap()]);
+        let packed = cluster.json(&[
+            "plugin",
+            "pack",
+            file,
+            "--no-lint",
+            "--file",
+            rock.to_str().unwrap(),
+        ]);
         for field in ["plugin", "version", "digest"] {
             assert_eq!(imported[field], packed[field], "{file}");
         }
@@ -73,7 +95,10 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
         "{imported}"
     );
     assert!(!warns(&imported, "lua >= 5.1"), "{imported}");
-    assert_eq!(same_as_kctl(&zip(dir, "repository.zip", &sources(ROCKSPEC)))["stored"], false);
+    assert_eq!(
+        same_as_kctl(&zip(dir, "repository.zip", &sources(ROCKSPEC)))["stored"],
+        false
+    );
     same_as_kctl(&TestRock::plugin("source", "1.0.0-1", &[], None).publish(&dir.join("server")));
 
     // Larger than a gRPC message may be by default.
@@ -83,14 +108,27 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
     assert_eq!(same_as_kctl(&bare)["plugin"], "named");
     assert!(warns(&curl.import(&bare, "").1, "the name x was guessed"));
     let chosen = curl.import(&bare, "?plugin=chosen&version=7.0").1;
-    assert_eq!((chosen["plugin"].as_str(), chosen["version"].as_str()), (Some("chosen"), Some("7.0")));
+    assert_eq!(
+        (chosen["plugin"].as_str(), chosen["version"].as_str()),
+        (Some("chosen"), Some("7.0"))
+    );
 
     let computed = ROCKSPEC.replace("\"x\"", "(\"X\"):lower()");
     let mut built = TestRock::plugin("x", "2.0.0-1", &[], None).files;
-    built.extend(["kong/plugins/x/renamed.lua", "helper.lua"].map(|path| (path.into(), b"return 1".into())));
-    built.iter_mut().for_each(|(path, _)| path.insert_str(0, "lua/"));
-    built.extend([sources(&computed).remove(3), ("rock_manifest".into(), b"rock_manifest = {}".into())]);
-    assert!(warns(&same_as_kctl(&zip(dir, "built.all.rock", &built)), "needs Lua to evaluate line 2"));
+    built.extend(
+        ["kong/plugins/x/renamed.lua", "helper.lua"].map(|path| (path.into(), b"return 1".into())),
+    );
+    built
+        .iter_mut()
+        .for_each(|(path, _)| path.insert_str(0, "lua/"));
+    built.extend([
+        sources(&computed).remove(3),
+        ("rock_manifest".into(), b"rock_manifest = {}".into()),
+    ]);
+    assert!(warns(
+        &same_as_kctl(&zip(dir, "built.all.rock", &built)),
+        "needs Lua to evaluate line 2"
+    ));
 
     for rockspec in [
         computed,
@@ -110,5 +148,8 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
         );
     }
     let (status, fault) = curl.import(&dir.join("repository/other/file.lua"), "");
-    assert_eq!((status, fault["code"].as_str()), (400, Some("NOT_AN_ARCHIVE")));
+    assert_eq!(
+        (status, fault["code"].as_str()),
+        (400, Some("NOT_AN_ARCHIVE"))
+    );
 }

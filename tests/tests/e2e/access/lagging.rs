@@ -37,13 +37,23 @@ impl Follower {
         let config = fs::read_to_string(&file.path).unwrap();
         let (before, raft) = config.rsplit_once("https://").unwrap();
         let entries = Relay::to(raft.trim_end().trim_end_matches('"')).unwrap();
-        fs::write(&file.path, format!("{before}https://{}\"\n", entries.address)).unwrap();
+        fs::write(
+            &file.path,
+            format!("{before}https://{}\"\n", entries.address),
+        )
+        .unwrap();
 
-        let follower = Self { _process: Daemon::member(&file.path), file, entries };
+        let follower = Self {
+            _process: Daemon::member(&file.path),
+            file,
+            entries,
+        };
         until("the fourth member to vote", || {
             (cluster.try_json(&["cluster", "members"])?[3]["role"] == "voter").then_some(())
         });
-        until("it to know the administrator", || cluster.metric(&follower.file.http, QUESTIONS));
+        until("it to know the administrator", || {
+            cluster.metric(&follower.file.http, QUESTIONS)
+        });
         follower
     }
 
@@ -61,7 +71,9 @@ impl Follower {
 
         let answer = std::thread::scope(|threads| {
             let answer = threads.spawn(|| ask(&token));
-            until("the follower to ask the leader", || (answer.is_finished() || has_asked()).then_some(()));
+            until("the follower to ask the leader", || {
+                (answer.is_finished() || has_asked()).then_some(())
+            });
             self.entries.mend();
             answer.join().unwrap()
         });
@@ -77,26 +89,47 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
     let MemberFile { grpc, http, .. } = &follower.file;
     let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
     let viewer = || token(&cluster, &["--role", "viewer"]);
-    let get = |token: &str| block_on(status(&dialer, Some(token), "GET", &format!("{http}/api/v1/status")));
+    let get = |token: &str| {
+        block_on(status(
+            &dialer,
+            Some(token),
+            "GET",
+            &format!("{http}/api/v1/status"),
+        ))
+    };
 
     assert_eq!(follower.lags(&cluster, viewer, get), 200);
 
     let log_in = |token: &str| {
         let mut login = cluster.command(&["auth", "login", grpc, "--token", token]);
-        login.env("KCTL_CONFIG", cluster.temp().join("desk.toml")).stdin(Stdio::null());
+        login
+            .env("KCTL_CONFIG", cluster.temp().join("desk.toml"))
+            .stdin(Stdio::null());
         KctlOutput::from(login.output().unwrap())
     };
     follower.lags(&cluster, viewer, log_in).ok();
 
     let for_nodes = || text(&cluster.json(&["node", "token", "create"]), "token").to_owned();
     let boot = |token: &str| {
-        let (node, group, install_nonce) =
-            ("pod".into(), "default".into(), nonce::ephemeral(&GroupName::parse("default").unwrap(), "new"));
-        let request =
-            BootRequest { node, group, install_nonce, token: token.into(), ..BootRequest::default() };
+        let (node, group, install_nonce) = (
+            "pod".into(),
+            "default".into(),
+            nonce::ephemeral(&GroupName::parse("default").unwrap(), "new"),
+        );
+        let request = BootRequest {
+            node,
+            group,
+            install_nonce,
+            token: token.into(),
+            ..BootRequest::default()
+        };
         block_on(async {
             let mut client = AgentServiceClient::new(dialer.connect(grpc, TIMEOUTS).await.unwrap());
-            client.boot_spec(request).await.map(drop).map_err(|status| Fault::from_status(&status).0.code)
+            client
+                .boot_spec(request)
+                .await
+                .map(drop)
+                .map_err(|status| Fault::from_status(&status).0.code)
         })
     };
     assert_eq!(follower.lags(&cluster, for_nodes, boot), Ok::<(), Code>(()));
@@ -111,7 +144,10 @@ fn unknown_tokens_cause_at_most_ten_questions_a_second() {
     let cluster = Cluster::start(3, 1);
     let http = text(&cluster.follower(), "http").to_owned();
     let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
-    let pin = token(&cluster, &["--role", "viewer"]).parse::<Token>().unwrap().pin();
+    let pin = token(&cluster, &["--role", "viewer"])
+        .parse::<Token>()
+        .unwrap()
+        .pin();
     let begun = Instant::now();
     let before = cluster.metric(&http, QUESTIONS).unwrap();
 
@@ -136,5 +172,8 @@ fn unknown_tokens_cause_at_most_ten_questions_a_second() {
     let questions = cluster.metric(&http, QUESTIONS).unwrap() - before;
     let allowed = 1 + u64::try_from(begun.elapsed().as_millis() / 100).unwrap();
     assert_eq!(answers, [401; 400]);
-    assert!((10..=allowed).contains(&questions), "{questions} questions, at most {allowed} are allowed");
+    assert!(
+        (10..=allowed).contains(&questions),
+        "{questions} questions, at most {allowed} are allowed"
+    );
 }

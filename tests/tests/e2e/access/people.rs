@@ -23,8 +23,14 @@ fn an_empty_file_gets_a_token_for_exactly_one_login() {
     let file = cluster.dir.join("members/1/data/admin-token");
     fs::write(&file, "").unwrap();
     let token = until("a token that the cluster knows", || {
-        let token = fs::read_to_string(&file).ok().filter(|text| !text.is_empty())?;
-        let asked = cluster.command(&["auth", "whoami"]).env("KCTL_TOKEN", &token).output().unwrap();
+        let token = fs::read_to_string(&file)
+            .ok()
+            .filter(|text| !text.is_empty())?;
+        let asked = cluster
+            .command(&["auth", "whoami"])
+            .env("KCTL_TOKEN", &token)
+            .output()
+            .unwrap();
         asked.status.success().then_some(token)
     });
     let mut create = cluster.command(&["auth", "token", "create", "--role", "admin"]);
@@ -33,7 +39,11 @@ fn an_empty_file_gets_a_token_for_exactly_one_login() {
 
     let logins = ["a", "b", "c", "d"].map(|name| {
         let mut login = cluster.command(&["auth", "login", &grpc(&cluster), "--token", &token]);
-        login.env("KCTL_CONFIG", cluster.temp().join(name)).stderr(Stdio::null()).spawn().unwrap()
+        login
+            .env("KCTL_CONFIG", cluster.temp().join(name))
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap()
     });
     let mut codes = logins.map(|mut login| login.wait().unwrap().code().unwrap());
     codes.sort_unstable();
@@ -51,13 +61,18 @@ fn a_restarted_member_does_not_call_the_newest_token_unknown() {
         kill(&member["pid"]);
     }
 
-    let start = |member: &Value| Daemon::member(&cluster.member_config(member["id"].as_u64().unwrap()));
+    let start =
+        |member: &Value| Daemon::member(&cluster.member_config(member["id"].as_u64().unwrap()));
     let ask = || block_on(status(&dialer, Some(&newest), "GET", &url));
     let alone = start(&leader);
     alone.until_said("member is up");
     assert!(matches!(ask(), 200 | 503), "{}", ask());
 
-    let _others: Vec<_> = members.iter().filter(|member| member["id"] != leader["id"]).map(start).collect();
+    let _others: Vec<_> = members
+        .iter()
+        .filter(|member| member["id"] != leader["id"])
+        .map(start)
+        .collect();
     until("the token to count", || (ask() == 200).then_some(()));
 }
 
@@ -69,16 +84,32 @@ fn no_token_is_in_a_log_a_store_or_a_backup() {
     let text = fs::read_to_string(&config).unwrap();
     let join = text.split('"').nth(1).unwrap();
     let _agent = Daemon::agent(&config);
-    until("the node to join", || cluster.json(&["node", "list"]).get(1).cloned());
+    until("the node to join", || {
+        cluster.json(&["node", "list"]).get(1).cloned()
+    });
     let backup = cluster.dir.join("backup.tar");
-    let ran =
-        cluster.command(&["cluster", "backup"]).arg(&backup).env("KCTL_TOKEN", &person).output().unwrap();
+    let ran = cluster
+        .command(&["cluster", "backup"])
+        .arg(&backup)
+        .env("KCTL_TOKEN", &person)
+        .output()
+        .unwrap();
     assert!(ran.status.success(), "{ran:?}");
-    fs::write(cluster.dir.join("audit.json"), cluster.json(&["audit"]).to_string()).unwrap();
+    fs::write(
+        cluster.dir.join("audit.json"),
+        cluster.json(&["audit"]).to_string(),
+    )
+    .unwrap();
 
-    let found =
-        Command::new("grep").args(["-rlF", "-e", &person, "-e", join]).arg(&cluster.dir).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&found.stdout).trim(), config.to_str().unwrap());
+    let found = Command::new("grep")
+        .args(["-rlF", "-e", &person, "-e", join])
+        .arg(&cluster.dir)
+        .output()
+        .unwrap();
+    assert_eq!(
+        String::from_utf8_lossy(&found.stdout).trim(),
+        config.to_str().unwrap()
+    );
 }
 
 #[test]
@@ -89,7 +120,12 @@ fn a_login_to_a_second_cluster_adds_a_context() {
 
     for name in ["earlier", "later"] {
         let token = token(&second, &["--role", "viewer", "--name", name]);
-        assert_eq!(first.kctl(&["auth", "login", &grpc(&second), "--token", &token]).code, 0);
+        assert_eq!(
+            first
+                .kctl(&["auth", "login", &grpc(&second), "--token", &token])
+                .code,
+            0
+        );
         assert!(first.kctl(&["auth", "whoami"]).out.contains(name));
         assert!(contexts().contains(&kept));
         assert_eq!(contexts().matches("[contexts.").count(), 2);
@@ -105,7 +141,9 @@ fn a_member_closes_its_data_directory_to_other_users() {
 
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
     kill(&cluster.members()[0]["pid"]);
-    until("the next start to close it", || (mode() == 0o700).then_some(()));
+    until("the next start to close it", || {
+        (mode() == 0o700).then_some(())
+    });
 }
 
 #[test]
@@ -123,27 +161,49 @@ fn the_cookie_of_the_dashboard_is_no_token() {
         )
     };
     let after = |text: &str, start: &str| {
-        text.split(start).nth(1).unwrap().split([';', '"']).next().unwrap().to_owned()
+        text.split(start)
+            .nth(1)
+            .unwrap()
+            .split([';', '"'])
+            .next()
+            .unwrap()
+            .to_owned()
     };
     let form = |page: &str| after(page, "name=\"form\" value=\"");
 
     let page = ask(&follower, "/login", "Accept: */*", "");
-    let visit = format!("Cookie: greeting=grüß; kctl_visit={}", after(&page, "kctl_visit="));
+    let visit = format!(
+        "Cookie: greeting=grüß; kctl_visit={}",
+        after(&page, "kctl_visit=")
+    );
     let filled = format!("token={token}&form={}", form(&page));
     let login = ask(&follower, "/login", &visit, &filled);
     let session = after(&login, "kctl_session=");
     let cookie = format!("Cookie: kctl_session={session}; greeting=grüß");
     let status = |path: &str, header: &str| ask(&leader, path, header, "")[9..12].to_owned();
     assert!(!session.contains(&token));
-    assert_eq!(status("/", &cookie), "200", "every member knows the session");
+    assert_eq!(
+        status("/", &cookie),
+        "200",
+        "every member knows the session"
+    );
     assert_eq!(status("/api/v1/audit", &cookie), "401");
-    assert!(ask(&leader, "/api/v1/ClusterService/Status", &cookie, "{}").contains("CREDENTIALS_REQUIRED"));
-    assert_eq!(status("/", &format!("Authorization: Bearer {session}")), "401");
+    assert!(
+        ask(&leader, "/api/v1/ClusterService/Status", &cookie, "{}")
+            .contains("CREDENTIALS_REQUIRED")
+    );
+    assert_eq!(
+        status("/", &format!("Authorization: Bearer {session}")),
+        "401"
+    );
     assert_eq!(status("/", &format!("Cookie: kctl_session={token}")), "401");
 
     let form = format!("form={}", form(&ask(&leader, "/", &cookie, "")));
     let pressed = ask(&follower, "/operations/none/pause", &cookie, &form);
-    assert!(pressed.contains("OPERATION_NOT_FOUND"), "a button still acts for the person: {pressed}");
+    assert!(
+        pressed.contains("OPERATION_NOT_FOUND"),
+        "a button still acts for the person: {pressed}"
+    );
     ask(&leader, "/logout", &cookie, &form);
     assert_eq!(status("/", &cookie), "401");
 }

@@ -31,7 +31,11 @@ pub struct Curl<'a> {
 impl<'a> Curl<'a> {
     pub fn new(cluster: &'a Cluster, member: &Value, role: Option<&str>) -> Self {
         let token = role.map(|role| token(cluster, &["--role", role, "--name", "script"]));
-        let curl = Self { cluster, url: format!("{}/api/v1", member["http"].as_str().unwrap()), token };
+        let curl = Self {
+            cluster,
+            url: format!("{}/api/v1", member["http"].as_str().unwrap()),
+            token,
+        };
         until("the member to know the token", || {
             (role.is_none() || curl.get("cluster").0 == 200).then_some(())
         });
@@ -42,7 +46,11 @@ impl<'a> Curl<'a> {
         let mut curl = Command::new("curl");
         curl.args(["-qsSN", "--noproxy", "*", "--max-time", "120", "--cacert"])
             .arg(self.cluster.dir.join("ca.pem"));
-        curl.args(self.token.iter().flat_map(|token| ["--oauth2-bearer", token]));
+        curl.args(
+            self.token
+                .iter()
+                .flat_map(|token| ["--oauth2-bearer", token]),
+        );
         curl.args(args).arg(format!("{}/{path}", self.url));
         curl
     }
@@ -54,7 +62,10 @@ impl<'a> Curl<'a> {
     fn request(&self, path: &str, args: &[&str]) -> (u16, Value) {
         let text = self.text(path, &[args, &["-w", "%{http_code}"]].concat());
         let (body, status) = text.split_at(text.len() - 3);
-        (status.parse().unwrap(), serde_json::from_str(body).unwrap_or_else(|e| panic!("{e}: {text}")))
+        (
+            status.parse().unwrap(),
+            serde_json::from_str(body).unwrap_or_else(|e| panic!("{e}: {text}")),
+        )
     }
 
     fn get(&self, path: &str) -> (u16, Value) {
@@ -64,7 +75,10 @@ impl<'a> Curl<'a> {
     fn post(&self, method: &str, body: &Value) -> (u16, Value) {
         let file = self.cluster.temp().join("body.json");
         std::fs::write(&file, body.to_string()).unwrap();
-        self.request(method, &["-H", JSON, "--data-binary", &format!("@{}", file.display())])
+        self.request(
+            method,
+            &["-H", JSON, "--data-binary", &format!("@{}", file.display())],
+        )
     }
 
     /// The answer of a call that must succeed.
@@ -83,11 +97,19 @@ impl<'a> Curl<'a> {
 }
 
 fn package(cluster: &Cluster, name: &str) -> Package {
-    load(&plugins::good(cluster.temp(), name, "1.0.0"), &LoadOptions::default(), &NoEvaluator).unwrap()
+    load(
+        &plugins::good(cluster.temp(), name, "1.0.0"),
+        &LoadOptions::default(),
+        &NoEvaluator,
+    )
+    .unwrap()
 }
 
 fn code((status, answer): (u16, Value)) -> (u16, String) {
-    (status, answer["code"].as_str().unwrap_or_default().to_owned())
+    (
+        status,
+        answer["code"].as_str().unwrap_or_default().to_owned(),
+    )
 }
 
 #[test]
@@ -95,27 +117,47 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
     let cluster = Cluster::start(3, 2);
     let follower = cluster.follower();
     let curl = Curl::new(&cluster, &follower, Some("operator"));
-    let (package, file) = (package(&cluster, "curled"), cluster.temp().join("curled.rock"));
+    let (package, file) = (
+        package(&cluster, "curled"),
+        cluster.temp().join("curled.rock"),
+    );
     std::fs::write(&file, rock::rock(&package).unwrap()).unwrap();
 
     let (status, release) = curl.import(&file, "");
-    assert_eq!((status, &release["digest"]), (200, &json!(package.digest().to_string())), "{release}");
+    assert_eq!(
+        (status, &release["digest"]),
+        (200, &json!(package.digest().to_string())),
+        "{release}"
+    );
     let install = json!({
         "plugin": release["plugin"], "version": release["version"], "digest": release["digest"],
         "target": { "all_nodes": true }, "policy": { "waves": ["1", "100%"], "pause_after": ["1"] },
     });
-    let id = curl.call("PluginService/Install", &install)["operation"]["id"].as_str().unwrap().to_owned();
+    let id = curl.call("PluginService/Install", &install)["operation"]["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let (status, busy) = code(curl.post("PluginService/Install", &install));
     assert_eq!((status, busy.as_str()), (409, "PLUGIN_BUSY"));
     let mut repeated = install;
     repeated["request_id"] = json!(id);
-    assert_eq!(curl.call("PluginService/Install", &repeated)["operation"]["id"], id);
+    assert_eq!(
+        curl.call("PluginService/Install", &repeated)["operation"]["id"],
+        id
+    );
 
     let last = block_on(async {
         let (dialer, bearer) = administrator(&cluster.dir).unwrap();
-        let channel = dialer.connect(follower["grpc"].as_str().unwrap(), TIMEOUTS).await.unwrap();
+        let channel = dialer
+            .connect(follower["grpc"].as_str().unwrap(), TIMEOUTS)
+            .await
+            .unwrap();
         let mut client = OperationServiceClient::with_interceptor(channel, bearer);
-        let mut views = client.watch(GetOperationRequest { id: id.clone() }).await.unwrap().into_inner();
+        let mut views = client
+            .watch(GetOperationRequest { id: id.clone() })
+            .await
+            .unwrap()
+            .into_inner();
         while views.message().await.unwrap().unwrap().phase != "Paused" {}
         curl.call("OperationService/Resume", &json!({ "id": id }));
         let mut last = None;
@@ -125,20 +167,36 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
         last.unwrap()
     });
     assert_eq!(last.phase, "Succeeded");
-    assert_eq!(cluster.loaded_on("curled"), [Some("1.0.0".to_owned()), Some("1.0.0".to_owned())]);
+    assert_eq!(
+        cluster.loaded_on("curled"),
+        [Some("1.0.0".to_owned()), Some("1.0.0".to_owned())]
+    );
     let audit = curl.call("ClusterService/Audit", &json!({ "operation": id }));
-    assert!(audit["records"][0]["who"].as_str().unwrap().starts_with("script ("), "{audit}");
+    assert!(
+        audit["records"][0]["who"]
+            .as_str()
+            .unwrap()
+            .starts_with("script ("),
+        "{audit}"
+    );
 
     let watched = curl.post("OperationService/Watch", &json!({ "id": id }));
     assert_eq!(watched, (200, json!({ "result": last })));
-    let late = curl.post("OperationService/Retry", &json!({ "step_in": { "id": id } }));
+    let late = curl.post(
+        "OperationService/Retry",
+        &json!({ "step_in": { "id": id } }),
+    );
     assert_eq!(late.0, 409, "a nested request gets an id too: {}", late.1);
 
     for (path, method, request) in [
         ("status", "ClusterService/Status", json!({})),
         ("nodes", "NodeService/List", json!({})),
         ("plugins", "PluginService/List", json!({})),
-        ("plugins/curled/history", "PluginService/History", json!({ "name": "curled" })),
+        (
+            "plugins/curled/history",
+            "PluginService/History",
+            json!({ "name": "curled" }),
+        ),
         ("operations", "OperationService/List", json!({})),
         ("audit", "ClusterService/Audit", json!({})),
     ] {
@@ -155,13 +213,23 @@ fn streams_carry_files_in_both_directions_and_end_with_their_error() {
     let package = package(&cluster, "streamed");
     let (artifact, digest) = (package.to_artifact(), package.digest().to_string());
 
-    let header =
-        json!({ "plugin": "streamed", "version": "1.0.0", "digest": digest, "size": artifact.len() });
-    let chunks = artifact.chunks(1000).map(|chunk| json!({ "chunk": BASE64_STANDARD.encode(chunk) }));
-    let messages = std::iter::once(json!({ "header": header })).chain(chunks).collect();
-    assert_eq!(curl.call("ArtifactService/Upload", &messages)["stored"], true);
+    let header = json!({ "plugin": "streamed", "version": "1.0.0", "digest": digest, "size": artifact.len() });
+    let chunks = artifact
+        .chunks(1000)
+        .map(|chunk| json!({ "chunk": BASE64_STANDARD.encode(chunk) }));
+    let messages = std::iter::once(json!({ "header": header }))
+        .chain(chunks)
+        .collect();
+    assert_eq!(
+        curl.call("ArtifactService/Upload", &messages)["stored"],
+        true
+    );
     let asked = json!({ "digest": digest }).to_string();
-    assert_eq!(curl.text("ArtifactService/Download", &["-H", JSON, "-d", &asked]).as_bytes(), artifact);
+    assert_eq!(
+        curl.text("ArtifactService/Download", &["-H", JSON, "-d", &asked])
+            .as_bytes(),
+        artifact
+    );
     // The error quotes the id, and must still fit into the headers from the leader.
     for id in ["none".to_owned(), "x".repeat(40_000), "ü".repeat(40_000)] {
         let unknown = curl.post("OperationService/Watch", &json!({ "id": id }));
@@ -189,11 +257,18 @@ fn the_rows_of_the_grpc_methods_decide() {
     let barely = json!({ "token": "x".repeat(65_537 - r#"{"token":""}"#.len()) });
     let (status, answer) = anonymous.post("AuthService/Certify", &barely);
     assert!(
-        status == 413 && answer["message"].as_str().unwrap().contains("limit is 65536 bytes"),
+        status == 413
+            && answer["message"]
+                .as_str()
+                .unwrap()
+                .contains("limit is 65536 bytes"),
         "{answer}"
     );
     let large = json!({ "token": "x".repeat(100 << 10) });
-    assert_eq!(code(operator.post("AuthService/Certify", &large)), (413, "RESOURCE_EXHAUSTED".into()));
+    assert_eq!(
+        code(operator.post("AuthService/Certify", &large)),
+        (413, "RESOURCE_EXHAUSTED".into())
+    );
     assert_eq!(
         code(viewer.post("GroupService/Set", &json!({ "hold": "hold" }))),
         (403, "ROLE_TOO_LOW".into())
@@ -213,12 +288,18 @@ fn the_rows_of_the_grpc_methods_decide() {
     };
     let callers = [
         caller("anonymous", &None, None, |_| false),
-        caller("viewer", &viewer.token, None, |row| row.role == Some(Role::Viewer)),
-        caller("operator", &operator.token, None, |row| row.role.is_some_and(|role| role <= Role::Operator)),
+        caller("viewer", &viewer.token, None, |row| {
+            row.role == Some(Role::Viewer)
+        }),
+        caller("operator", &operator.token, None, |row| {
+            row.role.is_some_and(|role| role <= Role::Operator)
+        }),
         caller("agent", &None, Some("node/kong-1"), |row| row.nodes),
     ];
-    let mut methods: Vec<_> =
-        TABLE.iter().filter_map(|row| Some((row.what.strip_prefix("kctl.v1.")?, row))).collect();
+    let mut methods: Vec<_> = TABLE
+        .iter()
+        .filter_map(|row| Some((row.what.strip_prefix("kctl.v1.")?, row)))
+        .collect();
     methods.sort_by_key(|(method, _)| method.ends_with("/Logout"));
     // It rejects the empty token in the request itself.
     methods.retain(|(method, _)| *method != "AuthService/Certify");
@@ -226,8 +307,15 @@ fn the_rows_of_the_grpc_methods_decide() {
     for (method, row) in methods {
         for caller in &callers {
             let url = format!("{}/{method}", anonymous.url);
-            let answer = block_on(web::status(&caller.dialer, caller.token.as_deref(), "POST", &url));
-            if [401, 403].contains(&answer) == expected(row, caller) || !(200..500).contains(&answer) {
+            let answer = block_on(web::status(
+                &caller.dialer,
+                caller.token.as_deref(),
+                "POST",
+                &url,
+            ));
+            if [401, 403].contains(&answer) == expected(row, caller)
+                || !(200..500).contains(&answer)
+            {
                 wrong.push(format!("{method} as {}: {answer}", caller.name));
             }
         }

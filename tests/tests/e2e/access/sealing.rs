@@ -11,7 +11,10 @@ use kctl_tests::until;
 
 /// Writes a file with one key for each digit.
 fn write_keys(file: &Path, digits: &str) -> String {
-    let lines: String = digits.chars().map(|digit| format!("{}\n", digit.to_string().repeat(64))).collect();
+    let lines: String = digits
+        .chars()
+        .map(|digit| format!("{}\n", digit.to_string().repeat(64)))
+        .collect();
     write_private(file, lines.as_bytes()).unwrap();
     format!("sealing_key_file = {file:?}")
 }
@@ -19,7 +22,15 @@ fn write_keys(file: &Path, digits: &str) -> String {
 #[test]
 fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
     let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
-    cluster.kctl(&["config", "set", "request-termination", "message=opensesame", "-y"]).ok();
+    cluster
+        .kctl(&[
+            "config",
+            "set",
+            "request-termination",
+            "message=opensesame",
+            "-y",
+        ])
+        .ok();
     let file = cluster.temp().join("sealing.key");
     let setting = write_keys(&file, "a");
     let mut members: [Option<Daemon>; 3] = Default::default();
@@ -28,17 +39,31 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
             Some(running) => drop(running),
             None => stop(&cluster.members()[id - 1]["pid"]),
         }
-        members[id - 1].insert(Daemon::member(&cluster.member_config(id as u64))).until_said("member is up");
+        members[id - 1]
+            .insert(Daemon::member(&cluster.member_config(id as u64)))
+            .until_said("member is up");
     };
     let changed = || {
         let logs = [1, 2, 3].map(|id| cluster.member_config(id).with_extension("log"));
-        let has_changed = |log| fs::read_to_string(log).unwrap().contains("has changed its sealing key");
-        until("all members to change the key", || logs.iter().all(has_changed).then_some(()));
+        let has_changed = |log| {
+            fs::read_to_string(log)
+                .unwrap()
+                .contains("has changed its sealing key")
+        };
+        until("all members to change the key", || {
+            logs.iter().all(has_changed).then_some(())
+        });
     };
     (1..=3).for_each(|id| prepend(&cluster.member_config(id), &setting));
 
     restart(1);
-    until("the warning", || cluster.kctl(&["status"]).out.contains("have it first: 2, 3").then_some(()));
+    until("the warning", || {
+        cluster
+            .kctl(&["status"])
+            .out
+            .contains("have it first: 2, 3")
+            .then_some(())
+    });
     (2..=3).for_each(&mut restart);
     changed();
 
@@ -50,7 +75,11 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
 
     // The configurations and the authority were sealed two keys ago.
     until("the secret", || {
-        cluster.kctl(&["config", "export", "--with-secrets"]).out.contains("opensesame").then_some(())
+        cluster
+            .kctl(&["config", "export", "--with-secrets"])
+            .out
+            .contains("opensesame")
+            .then_some(())
     });
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
     members[0].take();
@@ -68,7 +97,12 @@ fn a_member_without_the_key_neither_joins_nor_starts() {
     let line = desk.kctl(&["cluster", "token", "create"]).ok();
     let token = format!("join_token = {:?}", line.split_whitespace().last().unwrap());
     let second = MemberFile::write(desk.dir(), 2, "https", &token);
-    let voters = || desk.kctl(&["cluster", "members"]).ok().matches("voter").count();
+    let voters = || {
+        desk.kctl(&["cluster", "members"])
+            .ok()
+            .matches("voter")
+            .count()
+    };
 
     Daemon::member(&second.path).fails_with("SEALING_KEY_WRONG");
     prepend(&second.path, &write_keys(&other, "b"));
@@ -80,6 +114,10 @@ fn a_member_without_the_key_neither_joins_nor_starts() {
 
     drop(running);
     let text = fs::read_to_string(&first.path).unwrap();
-    fs::write(&first.path, text.replace("sealing_key_file", "# sealing_key_file")).unwrap();
+    fs::write(
+        &first.path,
+        text.replace("sealing_key_file", "# sealing_key_file"),
+    )
+    .unwrap();
     Daemon::member(&first.path).fails_with("SEALING_KEY_WRONG");
 }

@@ -14,10 +14,15 @@ use super::authorities::{EC, authority, member_with};
 
 /// kctl with a clock that is `days` ahead. The command `faketime` would stay between the test and the process.
 fn after(days: u32) -> Command {
-    let library = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output().unwrap();
+    let library = Command::new("faketime")
+        .args(["-m", "now", "printenv", "LD_PRELOAD"])
+        .output()
+        .unwrap();
     let mut kctl = Command::new(kctl_binary());
-    kctl.env("LD_PRELOAD", KctlOutput::from(library).ok().trim()).env("FAKETIME", format!("+{days}d"));
-    kctl.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("NO_FAKE_STAT", "1");
+    kctl.env("LD_PRELOAD", KctlOutput::from(library).ok().trim())
+        .env("FAKETIME", format!("+{days}d"));
+    kctl.env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+        .env("NO_FAKE_STAT", "1");
     kctl
 }
 
@@ -31,23 +36,43 @@ fn after_a_month_registered_nodes_return_by_themselves_but_not_revoked_or_late_o
     });
     let nodes = cluster.nodes();
     nodes.iter().for_each(|node| stop(&node["agent_pid"]));
-    let attest = ["node", "decommission", "kong-3", "--attest", "--yes", "-m", "stolen"];
-    until("the node to be gone", || (cluster.kctl(&attest).code == 0).then_some(()));
-    cluster.members().iter().for_each(|member| stop(&member["pid"]));
-    let members =
-        |days| [1, 2, 3].map(|id| Daemon::start(after(days), "control-plane", &cluster.member_config(id)));
+    let attest = [
+        "node",
+        "decommission",
+        "kong-3",
+        "--attest",
+        "--yes",
+        "-m",
+        "stolen",
+    ];
+    until("the node to be gone", || {
+        (cluster.kctl(&attest).code == 0).then_some(())
+    });
+    cluster
+        .members()
+        .iter()
+        .for_each(|member| stop(&member["pid"]));
+    let members = |days| {
+        [1, 2, 3].map(|id| Daemon::start(after(days), "control-plane", &cluster.member_config(id)))
+    };
     let agent = |days, n: usize| Daemon::start(after(days), "node-agent", &agent_config(&nodes[n]));
 
     let running = (members(30), [0, 1, 2].map(|n| agent(30, n)));
     let source = plugins::good(cluster.temp(), "later", "1.0.0");
-    running.0.iter().for_each(|member| member.until_said("member is up"));
+    running
+        .0
+        .iter()
+        .for_each(|member| member.until_said("member is up"));
     let mut install = after(30);
     install
         .args(["plugin", "install", "--all-nodes"])
         .arg(source)
         .env("KCTL_CONFIG", cluster.dir.join("kctl.toml"));
     KctlOutput::from(install.output().unwrap()).ok();
-    assert_eq!(cluster.loaded_on("later"), [Some("1.0.0".into()), Some("1.0.0".into()), None]);
+    assert_eq!(
+        cluster.loaded_on("later"),
+        [Some("1.0.0".into()), Some("1.0.0".into()), None]
+    );
     running.1[2].until_said("CERTIFICATE_REVOKED");
     drop(running);
 
@@ -57,7 +82,11 @@ fn after_a_month_registered_nodes_return_by_themselves_but_not_revoked_or_late_o
     drop(running);
     for id in 1..=3 {
         let config = cluster.member_config(id);
-        fs::write(&config, fs::read_to_string(&config).unwrap() + "renew_expired_days = 100\n").unwrap();
+        fs::write(
+            &config,
+            fs::read_to_string(&config).unwrap() + "renew_expired_days = 100\n",
+        )
+        .unwrap();
     }
     let _running = members(128);
     agent(128, 0).until_said("renewed this node's certificate");
@@ -78,7 +107,10 @@ fn the_end_of_the_authority_and_of_a_login_is_announced() {
     running.until_said("member is up");
     for verb in ["status", "doctor"] {
         let ran = desk.run(after(80), &[verb]);
-        assert!(ran.out.contains("AUTHORITY_EXPIRING") && ran.out.contains("TOKEN_EXPIRING"), "{ran:?}");
+        assert!(
+            ran.out.contains("AUTHORITY_EXPIRING") && ran.out.contains("TOKEN_EXPIRING"),
+            "{ran:?}"
+        );
     }
 }
 
@@ -93,12 +125,13 @@ fn a_failing_renewal_shows_at_once_and_every_expiry_is_a_metric() {
     until("the warning", || fails().then_some(()));
 
     let url = format!("{}/metrics", cluster.members()[0]["http"].as_str().unwrap());
-    let kinds =
-        ["authority", "member", "node", "token"].map(|kind| format!("_timestamp_seconds{{kind=\"{kind}\""));
+    let kinds = ["authority", "member", "node", "token"]
+        .map(|kind| format!("_timestamp_seconds{{kind=\"{kind}\""));
     until("the metrics", || {
         let metrics = cluster.page(&url)?.1.as_str()?.to_owned();
-        (metrics.contains("code=\"RENEWAL_FAILED\"") && kinds.iter().all(|kind| metrics.contains(kind)))
-            .then_some(())
+        (metrics.contains("code=\"RENEWAL_FAILED\"")
+            && kinds.iter().all(|kind| metrics.contains(kind)))
+        .then_some(())
     });
 
     fs::remove_dir(&file).unwrap();

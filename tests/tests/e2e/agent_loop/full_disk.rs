@@ -34,7 +34,12 @@ impl Cramped {
         // Create the directories that the agent creates when it starts.
         let _opened = kctl_node_agent::packages::Packages::open(&lua_dir, None).unwrap();
         let (before, files) = (world.node.footprint(), listing(&lua_dir));
-        Some(Self { world, disk, before, files })
+        Some(Self {
+            world,
+            disk,
+            before,
+            files,
+        })
     }
 
     /// Requests a plugin with `count` additional files of `size` bytes each.
@@ -66,7 +71,11 @@ impl Cramped {
         let spec = serde_json::to_vec(&self.world.spec).unwrap();
         fs::write(self.world.job.path("spec.json"), spec).unwrap();
         let look = |status: &kctl_shared::spec::NodeStatus| {
-            status.plugins.values().find_map(|p| p.waiting.as_ref()).and_then(&mut waiting)
+            status
+                .plugins
+                .values()
+                .find_map(|p| p.waiting.as_ref())
+                .and_then(&mut waiting)
         };
         agent::run_watched(&self.world.job, AgentPolicy::default(), look).await
     }
@@ -74,8 +83,10 @@ impl Cramped {
     fn untouched(&self) {
         assert_eq!(self.world.node.footprint(), self.before);
         assert_eq!(self.world.hups(), 0);
-        let files: Vec<_> =
-            listing(&self.world.job.lua_dir()).into_iter().filter(|f| f != "ballast").collect();
+        let files: Vec<_> = listing(&self.world.job.lua_dir())
+            .into_iter()
+            .filter(|f| f != "ballast")
+            .collect();
         assert_eq!(files, self.files);
     }
 
@@ -93,7 +104,14 @@ fn listing(top: &Path) -> Vec<String> {
             if entry.file_type().unwrap().is_dir() {
                 todo.push(entry.path());
             }
-            found.push(entry.path().strip_prefix(top).unwrap().to_string_lossy().into_owned());
+            found.push(
+                entry
+                    .path()
+                    .strip_prefix(top)
+                    .unwrap()
+                    .to_string_lossy()
+                    .into_owned(),
+            );
         }
     }
     found.sort();
@@ -102,14 +120,18 @@ fn listing(top: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn a_plugin_that_does_not_fit_waits_for_free_space() {
-    let Some(mut node) = Cramped::new("size=24m") else { return };
+    let Some(mut node) = Cramped::new("size=24m") else {
+        return;
+    };
     node.want(3, 1 << 20);
     let ballast = node.disk.fill(6 << 20);
     let why = node.waits().await;
     assert_eq!(why.code, Code::DISK_FULL);
     let (path, free) = (node.world.job.lua_dir(), node.disk.free());
-    let sentence =
-        format!("{} has only {free} bytes free, so nothing was changed; free some space", path.display());
+    let sentence = format!(
+        "{} has only {free} bytes free, so nothing was changed; free some space",
+        path.display()
+    );
     assert_eq!(why.message, sentence);
     node.untouched();
 
@@ -125,23 +147,33 @@ async fn a_plugin_that_does_not_fit_waits_for_free_space() {
 
 #[tokio::test]
 async fn many_small_files_take_more_room_than_their_bytes() {
-    let Some(mut node) = Cramped::new("size=16m") else { return };
+    let Some(mut node) = Cramped::new("size=16m") else {
+        return;
+    };
     node.want(1500, 1);
     // Enough for the bytes, their archive and the reserve, but not for one page per file.
     node.disk.fill(7 << 20);
     let why = node.waits().await;
-    assert!(why.code == Code::DISK_FULL && why.message.contains("nothing was changed"), "{why}");
+    assert!(
+        why.code == Code::DISK_FULL && why.message.contains("nothing was changed"),
+        "{why}"
+    );
     node.untouched();
 }
 
 #[tokio::test]
 async fn running_out_of_inodes_leaves_no_partial_release() {
     // There are enough bytes, but the inodes run out in the middle of the release.
-    let Some(mut node) = Cramped::new("size=64m,nr_inodes=40") else { return };
+    let Some(mut node) = Cramped::new("size=64m,nr_inodes=40") else {
+        return;
+    };
     node.want(60, 10);
     let why = node.waits().await;
     assert_eq!(why.code, Code::DISK_FULL);
-    assert!(why.message.starts_with("cannot place ") && why.message.contains("No space left"), "{why}");
+    assert!(
+        why.message.starts_with("cannot place ") && why.message.contains("No space left"),
+        "{why}"
+    );
     node.untouched();
     node.disk.remount("size=64m,nr_inodes=10k");
     assert_eq!(node.watched(|_| None).await, 0);
@@ -150,12 +182,22 @@ async fn running_out_of_inodes_leaves_no_partial_release() {
 
 #[test]
 fn a_disk_that_fills_up_during_the_install_leaves_no_partial_release() {
-    let Some(mut node) = Cramped::new("size=16m") else { return };
+    let Some(mut node) = Cramped::new("size=16m") else {
+        return;
+    };
     node.want(1500, 10);
     let staging = node.world.job.lua_dir().join("staging");
-    let has_begun =
-        || fs::read_dir(&staging).unwrap().flatten().any(|work| work.path().join("slot/kong").exists());
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let has_begun = || {
+        fs::read_dir(&staging)
+            .unwrap()
+            .flatten()
+            .any(|work| work.path().join("slot/kong").exists())
+    };
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let mut why = None;
     std::thread::scope(|scope| {
         let filler = scope.spawn(|| {

@@ -28,7 +28,10 @@ pub fn listed(cluster: &Cluster, plugin: &str) -> Value {
 }
 
 pub fn id_of(cluster: &Cluster, plugin: &str) -> String {
-    listed(cluster, plugin)["config"]["id"].as_str().unwrap().to_owned()
+    listed(cluster, plugin)["config"]["id"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 #[test]
@@ -37,14 +40,26 @@ fn an_id_is_ours_from_its_creation_until_its_deletion() {
     ok(&cluster, "group set --config-drift heal");
     ok(&cluster, "config set key-auth -y");
     let id = id_of(&cluster, "key-auth");
-    let write = || send(&cluster, Method::PUT, &format!("/plugins/{id}"), json!({"name": "key-auth"}));
-    let is_untagged = || cluster.entities(&cluster.nodes()[0], "key-auth").unwrap()[0]["tags"].is_null();
+    let write = || {
+        send(
+            &cluster,
+            Method::PUT,
+            &format!("/plugins/{id}"),
+            json!({"name": "key-auth"}),
+        )
+    };
+    let is_untagged =
+        || cluster.entities(&cluster.nodes()[0], "key-auth").unwrap()[0]["tags"].is_null();
 
     // As decK writes it.
     write();
     ok(&cluster, "config set cors -y");
     assert!(listed(&cluster, "key-auth")["state"] == "in sync" && is_untagged());
-    assert!(ok(&cluster, "config set key-auth --dry-run").out.contains("no differences"));
+    assert!(
+        ok(&cluster, "config set key-auth --dry-run")
+            .out
+            .contains("no differences")
+    );
 
     ok(&cluster, &format!("config delete {id} -y"));
     write();
@@ -52,13 +67,24 @@ fn an_id_is_ours_from_its_creation_until_its_deletion() {
     assert_eq!(listed(&cluster, "key-auth")["managed"], false);
 
     // Others take the id between the plan and its write.
-    send(&cluster, Method::DELETE, &format!("/plugins/{id}"), json!({}));
+    send(
+        &cluster,
+        Method::DELETE,
+        &format!("/plugins/{id}"),
+        json!({}),
+    );
     ok(&cluster, "group hold");
-    ok(&cluster, "config set key-auth hide_credentials=true -y --detach");
+    ok(
+        &cluster,
+        "config set key-auth hide_credentials=true -y --detach",
+    );
     write();
     ok(&cluster, "group unhold");
     kctl_tests::until("the refusal", || {
-        ok(&cluster, "config history").out.contains("without 1").then_some(())
+        ok(&cluster, "config history")
+            .out
+            .contains("without 1")
+            .then_some(())
     });
     assert!(listed(&cluster, "key-auth")["managed"] == false && is_untagged());
 }
@@ -66,30 +92,61 @@ fn an_id_is_ours_from_its_creation_until_its_deletion() {
 #[test]
 fn a_configuration_stays_with_its_renamed_route() {
     let cluster = Cluster::start(1, 1);
-    send(&cluster, Method::PUT, "/routes/pay", json!({"paths": ["/a"]}));
+    send(
+        &cluster,
+        Method::PUT,
+        "/routes/pay",
+        json!({"paths": ["/a"]}),
+    );
     ok(&cluster, "group set --config-drift heal");
     ok(&cluster, "config set key-auth --route pay -y");
-    send(&cluster, Method::PATCH, "/routes/pay", json!({"name": "pay-old"}));
-    send(&cluster, Method::PUT, "/routes/pay", json!({"paths": ["/b"]}));
+    send(
+        &cluster,
+        Method::PATCH,
+        "/routes/pay",
+        json!({"name": "pay-old"}),
+    );
+    send(
+        &cluster,
+        Method::PUT,
+        "/routes/pay",
+        json!({"paths": ["/b"]}),
+    );
 
     for command in ["config set cors -y", "config undo"] {
         ok(&cluster, command);
         let view = listed(&cluster, "key-auth");
-        assert!(view["state"] == "in sync" && view["config"]["route"] == "pay-old", "{view}");
+        assert!(
+            view["state"] == "in sync" && view["config"]["route"] == "pay-old",
+            "{view}"
+        );
     }
 }
 
 #[test]
 fn a_directory_holds_the_files_of_two_teams() {
     let cluster = Cluster::start(1, 1);
-    let partner = send(&cluster, Method::POST, "/consumers", json!({"custom_id": "acme"}));
-    send(&cluster, Method::POST, "/consumers", json!({"username": "acme"}));
+    let partner = send(
+        &cluster,
+        Method::POST,
+        "/consumers",
+        json!({"custom_id": "acme"}),
+    );
+    send(
+        &cluster,
+        Method::POST,
+        "/consumers",
+        json!({"username": "acme"}),
+    );
     let teams = cluster.temp().join("teams");
     fs::create_dir_all(teams.join("red")).unwrap();
-    let limit = "consumers: [{custom_id: acme, plugins: [{name: rate-limiting, config: {hour: 7}}]}]";
-    for (name, tag, rest) in
-        [("red/a.yml", "red", "plugins: [{name: cors}]"), ("b.yaml", "blue", limit), ("notes.txt", "", "]")]
-    {
+    let limit =
+        "consumers: [{custom_id: acme, plugins: [{name: rate-limiting, config: {hour: 7}}]}]";
+    for (name, tag, rest) in [
+        ("red/a.yml", "red", "plugins: [{name: cors}]"),
+        ("b.yaml", "blue", limit),
+        ("notes.txt", "", "]"),
+    ] {
         fs::write(
             teams.join(name),
             format!("_format_version: '3.0'\n_info: {{select_tags: [{tag}]}}\n{rest}"),
@@ -98,22 +155,43 @@ fn a_directory_holds_the_files_of_two_teams() {
     }
 
     let together = run(&cluster, "apply", &teams, &["-y", "--prune"]);
-    assert!(together.code == 1 && together.out.contains("select_tags"), "{together:?}");
+    assert!(
+        together.code == 1 && together.out.contains("select_tags"),
+        "{together:?}"
+    );
     ok(&cluster, &format!("apply -y -f {}", teams.display()));
-    ok(&cluster, &format!("apply -y --prune -f {}/red", teams.display()));
-    ok(&cluster, "config set rate-limiting day=9 --consumer custom_id=acme -y");
+    ok(
+        &cluster,
+        &format!("apply -y --prune -f {}/red", teams.display()),
+    );
+    ok(
+        &cluster,
+        "config set rate-limiting day=9 --consumer custom_id=acme -y",
+    );
     let kept = &listed(&cluster, "rate-limiting")["config"];
-    assert_eq!((&kept["consumer"], &kept["config"]), (&partner["id"], &json!({"hour": 7, "day": 9})));
+    assert_eq!(
+        (&kept["consumer"], &kept["config"]),
+        (&partner["id"], &json!({"hour": 7, "day": 9}))
+    );
 }
 
 #[test]
 fn plans_mask_values_from_the_environment() {
     let cluster = Cluster::start(1, 1);
-    let [file, plan] = ["a.yml", "plan"].map(|name| cluster.temp().join(name).display().to_string());
+    let [file, plan] =
+        ["a.yml", "plan"].map(|name| cluster.temp().join(name).display().to_string());
     let text = "_format_version: '3.0'\nplugins:\n- name: cors\n  config:\n    headers: ['x-${{ env \"DECK_X\" }}']\n";
     fs::write(&file, text).unwrap();
     let shown = |value: &str, args: &[&str]| {
-        String::from_utf8(cluster.command(args).env("DECK_X", value).output().unwrap().stdout).unwrap()
+        String::from_utf8(
+            cluster
+                .command(args)
+                .env("DECK_X", value)
+                .output()
+                .unwrap()
+                .stdout,
+        )
+        .unwrap()
     };
 
     for out in [

@@ -53,7 +53,9 @@ pub struct Machine {
 impl Machine {
     pub fn new() -> Self {
         let node = Node::started("plugins = bundled # ours come after\n");
-        let job = Job { root: node.temp.path().to_owned() };
+        let job = Job {
+            root: node.temp.path().to_owned(),
+        };
         fs::write(job.path("bin"), node.bin.as_os_str().as_encoded_bytes()).unwrap();
         fs::create_dir(job.path("artifacts")).unwrap();
         let releases = ["1.0.0", "2.0.0"].map(|version| {
@@ -64,11 +66,21 @@ impl Machine {
             )
             .unwrap();
             let digest = package.digest();
-            fs::write(job.path("artifacts").join(digest.hex()), package.to_artifact()).unwrap();
+            fs::write(
+                job.path("artifacts").join(digest.hex()),
+                package.to_artifact(),
+            )
+            .unwrap();
             ReleaseRef::new(version, digest)
         });
         let plain = node.read_conf();
-        Self { node, job, releases, generation: 0, plain }
+        Self {
+            node,
+            job,
+            releases,
+            generation: 0,
+            plain,
+        }
     }
 
     /// Makes the change without a fault. Returns the points that the agent passed, in order, each once.
@@ -119,7 +131,10 @@ impl Machine {
             Change::Delete => (None, vec![]),
         };
         let plugin = PluginSpec {
-            grant: Grant { index: self.generation, offset: 0 },
+            grant: Grant {
+                index: self.generation,
+                offset: 0,
+            },
             operation: OperationId::new(format!("{change:?}")),
             enabled,
             staged: staged.into_iter().collect(),
@@ -129,13 +144,19 @@ impl Machine {
             plugins: [(PluginName::parse(PLUGIN).unwrap(), plugin)].into(),
             ..NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, self.generation)
         };
-        fs::write(self.job.path("spec.json"), serde_json::to_vec(&spec).unwrap()).unwrap();
+        fs::write(
+            self.job.path("spec.json"),
+            serde_json::to_vec(&spec).unwrap(),
+        )
+        .unwrap();
     }
 
     /// Runs an agent. Returns its exit code, or `None` if it was killed.
     fn agent(&self, environment: &[(&str, &str)]) -> Option<i32> {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "crash_points::child", "--nocapture"]).env(VARIABLE, &self.job.root);
+        command
+            .args(["--exact", "crash_points::child", "--nocapture"])
+            .env(VARIABLE, &self.job.root);
         let ended = command.envs(environment.iter().copied()).output().unwrap();
         let words = String::from_utf8_lossy(&ended.stderr);
         if ended.status.code().is_some_and(|c| c != 0) {
@@ -156,7 +177,10 @@ impl Machine {
             .map(|p| p.pid())
             .collect();
         for pid in [master].into_iter().chain(below) {
-            let _ended = Command::new("kill").arg("-KILL").arg(pid.to_string()).status();
+            let _ended = Command::new("kill")
+                .arg("-KILL")
+                .arg(pid.to_string())
+                .status();
         }
         // Kong counts as running while a process has its id.
         kctl_tests::until("the master to be gone", || {
@@ -180,7 +204,12 @@ impl Machine {
             None => conf,
         };
         let listed = |dir: &Path| -> Vec<PathBuf> {
-            fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()).collect()
+            fs::read_dir(dir)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|e| e.path())
+                .collect()
         };
         let beside: Vec<PathBuf> = listed(self.node.temp.path())
             .into_iter()
@@ -189,9 +218,17 @@ impl Machine {
         Look {
             conf,
             loaded: self.node.loaded(PLUGIN),
-            stored: listed(&lua.join("store")).iter().flat_map(|p| listed(p)).collect(),
+            stored: listed(&lua.join("store"))
+                .iter()
+                .flat_map(|p| listed(p))
+                .collect(),
             generations: listed(&lua.join("gen")).len(),
-            leftovers: [listed(&lua.join("staging")), listed(&lua.join("trash")), beside].concat(),
+            leftovers: [
+                listed(&lua.join("staging")),
+                listed(&lua.join("trash")),
+                beside,
+            ]
+            .concat(),
         }
     }
 
@@ -211,43 +248,72 @@ impl Machine {
             let g = g.display();
             format!("lua_package_path = {g}/?.lua;{g}/?/init.lua;")
         });
-        let others: Vec<&str> = conf.lines().filter(|line| !line.starts_with("lua_package_path")).collect();
+        let others: Vec<&str> = conf
+            .lines()
+            .filter(|line| !line.starts_with("lua_package_path"))
+            .collect();
         let plain: Vec<&str> = self.plain.lines().collect();
-        let with: String = self.plain.replace("plugins = bundled ", &format!("plugins = bundled,{PLUGIN} "));
+        let with: String = self.plain.replace(
+            "plugins = bundled ",
+            &format!("plugins = bundled,{PLUGIN} "),
+        );
         let listed = others == with.lines().collect::<Vec<_>>();
-        assert!(listed || others == plain, "kong.conf is neither the old nor the new one:\n{conf}");
+        assert!(
+            listed || others == plain,
+            "kong.conf is neither the old nor the new one:\n{conf}"
+        );
         if let Some(entry) = &entry {
-            assert!(conf.lines().any(|line| line.starts_with(&**entry)), "{entry} in\n{conf}");
+            assert!(
+                conf.lines().any(|line| line.starts_with(&**entry)),
+                "{entry} in\n{conf}"
+            );
         }
         // The path may be out of date while `plugins` does not list the plugin, but not while it does.
         let running = self.node.get("/").ok().and_then(|(_, root)| {
-            root["plugins"]["available_on_server"][PLUGIN]["version"].as_str().map(str::to_owned)
+            root["plugins"]["available_on_server"][PLUGIN]["version"]
+                .as_str()
+                .map(str::to_owned)
         });
         if listed {
             let generation = generation.expect("a directive with a path");
             let tree = generation.join("kong/plugins").join(PLUGIN);
-            assert!(self.is_whole(&tree), "{} is not a complete release", tree.display());
+            assert!(
+                self.is_whole(&tree),
+                "{} is not a complete release",
+                tree.display()
+            );
         }
         if let Some(version) = running {
             let release = self.releases.iter().find(|r| r.version == version).unwrap();
-            let store = self.job.lua_dir().join("store").join(PLUGIN).join(release.digest.hex());
+            let store = self
+                .job
+                .lua_dir()
+                .join("store")
+                .join(PLUGIN)
+                .join(release.digest.hex());
             assert!(
                 self.is_whole(&store.join("kong/plugins").join(PLUGIN)),
                 "Kong runs {version} without its files"
             );
         }
-        for release in
-            fs::read_dir(self.job.lua_dir().join("store").join(PLUGIN)).into_iter().flatten().flatten()
+        for release in fs::read_dir(self.job.lua_dir().join("store").join(PLUGIN))
+            .into_iter()
+            .flatten()
+            .flatten()
         {
             let tree = release.path().join("kong/plugins").join(PLUGIN);
             let digest: Digest = release.file_name().to_str().unwrap().parse().unwrap();
-            let found = hash_tree(&tree, &PluginName::parse(PLUGIN).unwrap()).map(|(d, _)| d).ok();
+            let found = hash_tree(&tree, &PluginName::parse(PLUGIN).unwrap())
+                .map(|(d, _)| d)
+                .ok();
             assert_eq!(found, Some(digest), "the store has an incomplete release");
         }
     }
 
     fn is_whole(&self, tree: &Path) -> bool {
-        let found = hash_tree(tree, &PluginName::parse(PLUGIN).unwrap()).map(|(digest, _)| digest).ok();
+        let found = hash_tree(tree, &PluginName::parse(PLUGIN).unwrap())
+            .map(|(digest, _)| digest)
+            .ok();
         self.releases.iter().any(|r| Some(r.digest) == found)
     }
 }

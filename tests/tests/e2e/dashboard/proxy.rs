@@ -27,32 +27,54 @@ impl Proxy {
     fn start(command: &mut Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
-        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-        let (host, path) = line.trim().strip_prefix("http://").expect("a link").split_once('/').unwrap();
-        Self { child, host: host.into(), link: format!("/{path}"), cookie: String::new() }
+        BufReader::new(child.stdout.as_mut().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        let (host, path) = line
+            .trim()
+            .strip_prefix("http://")
+            .expect("a link")
+            .split_once('/')
+            .unwrap();
+        Self {
+            child,
+            host: host.into(),
+            link: format!("/{path}"),
+            cookie: String::new(),
+        }
     }
 
     fn log_in(&mut self) -> String {
         let answer = self.get(&self.link);
-        let cookie = answer.lines().find_map(|line| line.strip_prefix("set-cookie: ")).expect(&answer);
+        let cookie = answer
+            .lines()
+            .find_map(|line| line.strip_prefix("set-cookie: "))
+            .expect(&answer);
         self.cookie = format!("Cookie: {}\r\n", cookie.split(';').next().unwrap());
         answer
     }
 
     fn send(&self, request: &str, headers: &str, body: &str) -> TcpStream {
-        let host = if headers.contains("Host:") { String::new() } else { format!("Host: {}\r\n", self.host) };
+        let host = if headers.contains("Host:") {
+            String::new()
+        } else {
+            format!("Host: {}\r\n", self.host)
+        };
         let (cookie, length) = (&self.cookie, body.len());
         let mut stream = TcpStream::connect(&self.host).unwrap();
         stream.set_read_timeout(Some(deadline())).unwrap();
-        let request =
-            format!("{request} HTTP/1.0\r\n{host}{cookie}{headers}Content-Length: {length}\r\n\r\n{body}");
+        let request = format!(
+            "{request} HTTP/1.0\r\n{host}{cookie}{headers}Content-Length: {length}\r\n\r\n{body}"
+        );
         stream.write_all(request.as_bytes()).unwrap();
         stream
     }
 
     fn ask(&self, request: &str, headers: &str, body: &str) -> String {
         let mut answer = String::new();
-        self.send(request, headers, body).read_to_string(&mut answer).unwrap();
+        self.send(request, headers, body)
+            .read_to_string(&mut answer)
+            .unwrap();
         answer
     }
 
@@ -70,7 +92,10 @@ impl Drop for Proxy {
 
 #[track_caller]
 fn expect(answer: &str, status: &str, words: &str) {
-    assert!(answer.split(' ').nth(1) == Some(status) && answer.contains(words), "{status} {words}: {answer}");
+    assert!(
+        answer.split(' ').nth(1) == Some(status) && answer.contains(words),
+        "{status} {words}: {answer}"
+    );
 }
 
 #[test]
@@ -78,37 +103,76 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
     let cluster = Cluster::start(1, 1);
     let mut proxy = Proxy::start(&mut cluster.command(&["dashboard", "--no-open"]));
     expect(&proxy.get("/"), "403", "not logged in");
-    expect(&proxy.get(&proxy.link[..proxy.link.len() - 1]), "403", "incomplete");
+    expect(
+        &proxy.get(&proxy.link[..proxy.link.len() - 1]),
+        "403",
+        "incomplete",
+    );
 
     let login = proxy.log_in();
     expect(&login, "303", "; HttpOnly; SameSite=");
     expect(&proxy.get(&proxy.link), "303", "location: /\r\n");
-    let page = until("the page to show the node", || Some(proxy.get("/")).filter(|p| p.contains("kong-1")));
+    let page = until("the page to show the node", || {
+        Some(proxy.get("/")).filter(|p| p.contains("kong-1"))
+    });
     expect(&page, "200", "content-security-policy");
     let token = fs::read_to_string(cluster.dir.join("admin-token")).unwrap();
     assert!(!page.contains(token.trim()) && !login.contains(token.trim()));
 
-    expect(&proxy.ask("GET /", "Host: localhost:1\r\n", ""), "200", "kong-1");
-    expect(&proxy.ask("GET /", "Host: rebound.example\r\n", ""), "403", "HOST_NOT_ALLOWED");
+    expect(
+        &proxy.ask("GET /", "Host: localhost:1\r\n", ""),
+        "200",
+        "kong-1",
+    );
+    expect(
+        &proxy.ask("GET /", "Host: rebound.example\r\n", ""),
+        "403",
+        "HOST_NOT_ALLOWED",
+    );
     for request in ["POST /api/v1/plugins", "DELETE /"] {
         expect(&proxy.ask(request, FORM, ""), "405", "only reads");
     }
-    let post = |from: &str| proxy.ask("POST /login", &format!("{FORM}{from}\r\n"), "token=none&form=none");
-    for from in ["Sec-Fetch-Site: same-site", "Origin: null", "Origin: http://127.0.0.1:1"] {
+    let post = |from: &str| {
+        proxy.ask(
+            "POST /login",
+            &format!("{FORM}{from}\r\n"),
+            "token=none&form=none",
+        )
+    };
+    for from in [
+        "Sec-Fetch-Site: same-site",
+        "Origin: null",
+        "Origin: http://127.0.0.1:1",
+    ] {
         expect(&post(from), "403", "came from the dashboard");
     }
     // The member has read the form and answers with its own page.
     let own = post("Origin: null\r\nSec-Fetch-Site: same-origin");
-    assert!(own.contains("content-type: text/html") && !own.contains("set-cookie"), "{own}");
+    assert!(
+        own.contains("content-type: text/html") && !own.contains("set-cookie"),
+        "{own}"
+    );
 
     proxy.cookie.clear();
-    expect(&proxy.get(&proxy.link), "403", "already logged in another browser");
+    expect(
+        &proxy.get(&proxy.link),
+        "403",
+        "already logged in another browser",
+    );
 
     let port = proxy.host.rsplit(':').next().unwrap();
-    cluster.kctl(&["dashboard", "--no-open", "--port", port]).fails_with("ADDRESS_IN_USE");
-    let anonymous = cluster.command(&["dashboard", "--no-open"]).env("KCTL_TOKEN", "none").output();
+    cluster
+        .kctl(&["dashboard", "--no-open", "--port", port])
+        .fails_with("ADDRESS_IN_USE");
+    let anonymous = cluster
+        .command(&["dashboard", "--no-open"])
+        .env("KCTL_TOKEN", "none")
+        .output();
     let anonymous = KctlOutput::from(anonymous.unwrap());
-    assert!(anonymous.code != 0 && anonymous.out.is_empty(), "{anonymous:?}");
+    assert!(
+        anonymous.code != 0 && anonymous.out.is_empty(),
+        "{anonymous:?}"
+    );
 }
 
 #[test]
@@ -118,7 +182,9 @@ fn events_stream_and_another_member_takes_over() {
     let mut proxy = Proxy::start(&mut cluster.command(&["dashboard", "--no-open"]));
     proxy.log_in();
     let events = |proxy: &Proxy| {
-        let mut lines = BufReader::new(proxy.send("GET /events", "", "")).lines().map(Result::unwrap);
+        let mut lines = BufReader::new(proxy.send("GET /events", "", ""))
+            .lines()
+            .map(Result::unwrap);
         assert!(lines.any(|line| line == "event: status"));
         lines
     };
@@ -130,7 +196,10 @@ fn events_stream_and_another_member_takes_over() {
 
     let _open = events(&proxy);
     signal(&proxy.child.id().into(), "INT");
-    assert_eq!(until("the proxy to end", || proxy.child.try_wait().unwrap()).code(), Some(0));
+    assert_eq!(
+        until("the proxy to end", || proxy.child.try_wait().unwrap()).code(),
+        Some(0)
+    );
 }
 
 #[test]
@@ -140,17 +209,29 @@ fn the_browser_gets_the_link_of_a_cluster_without_credentials() {
     let member = Daemon::member(&file.path);
     let kctl = |verb: &str| {
         let mut command = Command::new(kctl_binary());
-        command.args(["--server", &file.grpc, verb]).env("HOME", temp.path()).env_remove("KCTL_CONFIG");
+        command
+            .args(["--server", &file.grpc, verb])
+            .env("HOME", temp.path())
+            .env_remove("KCTL_CONFIG");
         command
     };
-    until("the member to answer", || kctl("status").output().unwrap().status.success().then_some(()));
+    until("the member to answer", || {
+        kctl("status")
+            .output()
+            .unwrap()
+            .status
+            .success()
+            .then_some(())
+    });
 
     let browser = temp.path().join("browser");
     fs::write(&browser, "#!/bin/sh\necho \"$1\" >\"$0.opened\"\n").unwrap();
     fs::set_permissions(&browser, fs::Permissions::from_mode(0o755)).unwrap();
     let mut proxy = Proxy::start(kctl("dashboard").env("BROWSER", &browser));
     let opened = until("the browser to start", || {
-        fs::read_to_string(browser.with_extension("opened")).ok().filter(|link| link.ends_with('\n'))
+        fs::read_to_string(browser.with_extension("opened"))
+            .ok()
+            .filter(|link| link.ends_with('\n'))
     });
     assert_eq!(opened, format!("http://{}{}\n", proxy.host, proxy.link));
 

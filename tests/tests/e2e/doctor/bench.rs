@@ -42,7 +42,13 @@ pub fn use_it(node: &Node, name: &str) {
 
 pub fn load(node: &Node) {
     let (conf, prefix) = (node.conf(), node.prefix());
-    let prepared = node.kong(&["prepare", "-c", conf.to_str().unwrap(), "-p", prefix.to_str().unwrap()]);
+    let prepared = node.kong(&[
+        "prepare",
+        "-c",
+        conf.to_str().unwrap(),
+        "-p",
+        prefix.to_str().unwrap(),
+    ]);
     assert!(prepared.status.success(), "{prepared:?}");
     let _refused_or_not = node.kong(&["reload", "-p", prefix.to_str().unwrap()]);
 }
@@ -60,14 +66,20 @@ pub fn ran(node: &Node, args: &[&str]) -> KctlOutput {
 /// The doctor's command for this node, with `bin` as Kong.
 pub fn command(node: &Node, bin: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(kctl_binary());
-    command.args(["doctor", "--local", "--conf"]).arg(node.conf()).arg("--prefix").arg(node.prefix());
+    command
+        .args(["doctor", "--local", "--conf"])
+        .arg(node.conf())
+        .arg("--prefix")
+        .arg(node.prefix());
     command
         .arg("--kong")
         .arg(bin)
         .args(args)
         .env("HOME", "/nonexistent")
         .env("KCTL_TEST_ETC", node.path("etc"));
-    command.stdin(std::process::Stdio::null()).env("XDG_STATE_HOME", node.path("state-home"));
+    command
+        .stdin(std::process::Stdio::null())
+        .env("XDG_STATE_HOME", node.path("state-home"));
     command
 }
 
@@ -77,20 +89,36 @@ pub fn doctor(node: &Node, args: &[&str]) -> (i32, Value) {
 
 /// Like [`doctor`], with another Kong executable than the node's own.
 pub fn doctor_of(node: &Node, bin: &Path, args: &[&str]) -> (i32, Value) {
-    let ran: KctlOutput = command(node, bin, &[args, &["-o", "json"]].concat()).output().unwrap().into();
+    let ran: KctlOutput = command(node, bin, &[args, &["-o", "json"]].concat())
+        .output()
+        .unwrap()
+        .into();
     let report = serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}"));
     (ran.code, report)
 }
 
 pub fn codes(report: &Value) -> Vec<&str> {
-    report["findings"].as_array().unwrap().iter().map(|f| f["code"].as_str().unwrap()).collect()
+    report["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|f| f["code"].as_str().unwrap())
+        .collect()
 }
 
 /// Runs the doctor. Asserts the code of its first finding and the exit code for that severity, and returns the finding.
 pub fn first(node: &Node, code: &str) -> Value {
     let (exit, report) = doctor(node, &[]);
     assert_eq!(codes(&report).first(), Some(&code), "{report:#}");
-    assert_eq!(exit, if report["findings"][0]["severity"] == "error" { 1 } else { 2 }, "{report:#}");
+    assert_eq!(
+        exit,
+        if report["findings"][0]["severity"] == "error" {
+            1
+        } else {
+            2
+        },
+        "{report:#}"
+    );
     report["findings"][0].clone()
 }
 

@@ -9,7 +9,9 @@ use kctl_tests::small_filesystem::SmallFilesystem;
 use kctl_tests::{skip, until};
 use serde_json::json;
 
-use super::bench::{codes, doctor, first, healed, load, place, ran, replace, tree, use_it, with_plugins};
+use super::bench::{
+    codes, doctor, first, healed, load, place, ran, replace, tree, use_it, with_plugins,
+};
 use crate::node::{SCHEMA, handler};
 
 fn is_root() -> bool {
@@ -23,14 +25,32 @@ fn is_root() -> bool {
 #[test]
 fn a_plugin_that_breaks_the_admin_api_is_removed_from_the_list() {
     let node = with_plugins("plugins = bundled,foo,bar", &["foo", "bar"]);
-    fs::write(tree(&node, "foo").join("api.lua"), "error('no api today')\n").unwrap();
+    fs::write(
+        tree(&node, "foo").join("api.lua"),
+        "error('no api today')\n",
+    )
+    .unwrap();
     node.start();
     assert_eq!(node.get("/").unwrap().0, 500);
     let finding = first(&node, "ADMIN_API_BROKEN");
-    assert_eq!((&finding["subject"], &finding["can_fix"]), (&"foo".into(), &true.into()), "{finding:#}");
-    assert!(finding["kong_says"].as_str().unwrap().contains("no api today"), "{finding:#}");
+    assert_eq!(
+        (&finding["subject"], &finding["can_fix"]),
+        (&"foo".into(), &true.into()),
+        "{finding:#}"
+    );
+    assert!(
+        finding["kong_says"]
+            .as_str()
+            .unwrap()
+            .contains("no api today"),
+        "{finding:#}"
+    );
     healed(&node, &["--yes"]);
-    assert!(node.read_conf().contains("plugins = bundled,bar\n"), "{}", node.read_conf());
+    assert!(
+        node.read_conf().contains("plugins = bundled,bar\n"),
+        "{}",
+        node.read_conf()
+    );
     assert_eq!(node.loaded("bar").as_deref(), Some("1.0.0"));
 }
 
@@ -38,13 +58,25 @@ fn a_plugin_that_breaks_the_admin_api_is_removed_from_the_list() {
 fn a_repaired_api_lua_only_needs_a_reload() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     // Each worker loads api.lua on its first request, so the test needs a single worker.
-    replace(&node, "nginx_worker_processes = 2", "nginx_worker_processes = 1");
-    fs::write(tree(&node, "foo").join("api.lua"), "error('no api today')\n").unwrap();
+    replace(
+        &node,
+        "nginx_worker_processes = 2",
+        "nginx_worker_processes = 1",
+    );
+    fs::write(
+        tree(&node, "foo").join("api.lua"),
+        "error('no api today')\n",
+    )
+    .unwrap();
     node.start();
     assert_eq!(node.get("/").unwrap().0, 500);
     fs::write(tree(&node, "foo").join("api.lua"), "return {}\n").unwrap();
     let finding = first(&node, "ADMIN_API_BROKEN");
-    assert_eq!((&finding["can_fix"], &finding["asks"]), (&true.into(), &false.into()), "{finding:#}");
+    assert_eq!(
+        (&finding["can_fix"], &finding["asks"]),
+        (&true.into(), &false.into()),
+        "{finding:#}"
+    );
     healed(&node, &[]);
     assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"));
 }
@@ -57,7 +89,10 @@ fn a_lua_path_from_the_environment_is_detected() {
     let node = node.with_environment(&[("LUA_PATH", &stray)]);
     node.start();
     let finding = first(&node, "LUA_PATH_LEAKED");
-    assert!(finding["details"].to_string().contains(&path), "{finding:#}");
+    assert!(
+        finding["details"].to_string().contains(&path),
+        "{finding:#}"
+    );
     assert_eq!(ran(&node, &["--fix"]).code, 64);
     healed(&node, &["--yes"]);
 }
@@ -74,13 +109,23 @@ fn a_plugin_found_only_through_lua_path_stays_in_the_list() {
     let node = node.with_environment(&[("LUA_PATH", &stray)]);
     node.start();
     let finding = first(&node, "LUA_PATH_LEAKED");
-    assert_eq!((&finding["subject"], &finding["can_fix"]), (&"foo".into(), &false.into()), "{finding:#}");
+    assert_eq!(
+        (&finding["subject"], &finding["can_fix"]),
+        (&"foo".into(), &false.into()),
+        "{finding:#}"
+    );
     let footprint = node.footprint();
     assert_eq!(doctor(&node, &["--fix", "--yes"]).0, 1);
     assert_eq!(node.footprint(), footprint);
     // Apply the suggested fix.
     let (_, report) = doctor(&node, &[]);
-    assert!(report["findings"][0]["fix"].as_str().unwrap().contains("lua_package_path"), "{report:#}");
+    assert!(
+        report["findings"][0]["fix"]
+            .as_str()
+            .unwrap()
+            .contains("lua_package_path"),
+        "{report:#}"
+    );
     replace(&node, "/?.lua;;", &format!("/?.lua;{path};;"));
     healed(&node, &["--yes"]);
     assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"));
@@ -95,9 +140,15 @@ fn a_rejected_reload_is_repeated_once_its_cause_is_gone() {
     let file = tree(&node, "foo").join("handler.lua");
     fs::write(&file, "return {").unwrap();
     load(&node);
-    until("Kong to reject the reload", || (node.ready().0 == 503).then_some(()));
+    until("Kong to reject the reload", || {
+        (node.ready().0 == 503).then_some(())
+    });
     let finding = first(&node, "PLUGIN_SYNTAX_ERROR");
-    assert_eq!((&finding["subject"], &finding["can_fix"]), (&"foo".into(), &false.into()), "{finding:#}");
+    assert_eq!(
+        (&finding["subject"], &finding["can_fix"]),
+        (&"foo".into(), &false.into()),
+        "{finding:#}"
+    );
     let (exit, report) = doctor(&node, &["--fix", "--yes"]);
     assert_eq!(exit, 1, "{report:#}");
     for code in ["RELOAD_NOT_TAKEN", "NOT_READY", "RESTART_WOULD_FAIL"] {
@@ -117,7 +168,11 @@ fn a_drained_node_is_reported_and_undrained() {
     use_it(&node, "foo");
     until("readiness", || (node.ready().0 == 200).then_some(()));
     let prefix = node.prefix();
-    assert!(node.kong(&["drain", "-p", prefix.to_str().unwrap()]).status.success());
+    assert!(
+        node.kong(&["drain", "-p", prefix.to_str().unwrap()])
+            .status
+            .success()
+    );
     until("the drain", || (node.ready().0 == 503).then_some(()));
     first(&node, "DRAINING");
     assert_eq!(ran(&node, &["--fix"]).code, 64);
@@ -150,15 +205,26 @@ fn a_plugin_in_the_declarative_file_is_listed_again() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     let file = node.path("kong.yml");
     fs::write(&file, "_format_version: \"3.0\"\nplugins:\n- name: foo\n").unwrap();
-    node.write_conf(&format!("{}declarative_config = {}\n", node.read_conf(), file.display()));
+    node.write_conf(&format!(
+        "{}declarative_config = {}\n",
+        node.read_conf(),
+        file.display()
+    ));
     node.start();
     assert_eq!(doctor(&node, &[]).0, 0);
     replace(&node, "plugins = bundled,foo", "plugins = bundled");
     let finding = first(&node, "IN_USE_NOT_ENABLED");
-    assert_eq!((&finding["subject"], &finding["can_fix"]), (&"foo".into(), &true.into()), "{finding:#}");
+    assert_eq!(
+        (&finding["subject"], &finding["can_fix"]),
+        (&"foo".into(), &true.into()),
+        "{finding:#}"
+    );
     node.stop();
     let finding = first(&node, "IN_USE_NOT_ENABLED");
-    assert!(finding["details"].to_string().contains("declarative"), "{finding:#}");
+    assert!(
+        finding["details"].to_string().contains("declarative"),
+        "{finding:#}"
+    );
     let (_, report) = doctor(&node, &["--fix"]);
     assert_eq!(codes(&report), ["KONG_DOWN"], "{report:#}");
     node.start();
@@ -186,11 +252,17 @@ fn a_prefix_that_kong_cannot_write_is_reported() {
 #[test]
 fn a_full_disk_is_reported_before_its_consequences() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
-    let Some(small) = SmallFilesystem::mount(&node.prefix(), "size=64m") else { return };
+    let Some(small) = SmallFilesystem::mount(&node.prefix(), "size=64m") else {
+        return;
+    };
     node.start();
     assert_eq!(doctor(&node, &[]).0, 0);
     let ballast = small.fill(0);
-    replace(&node, "plugins = bundled,foo", "plugins = bundled,foo,ghost");
+    replace(
+        &node,
+        "plugins = bundled,foo",
+        "plugins = bundled,foo,ghost",
+    );
     let before = node.read_conf();
     first(&node, "DISK_FULL");
     let (exit, report) = doctor(&node, &["--fix", "--yes"]);
@@ -225,8 +297,16 @@ fn mistakes_that_hide_each_other_are_repaired_in_one_run() {
         assert_eq!(exit, 0, "{lines}: {report:#}");
         assert_eq!(doctor(&node, &[]).0, 0, "{lines}");
         assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"), "{lines}");
-        assert!(!node.read_conf().contains("ghost"), "{lines}: {}", node.read_conf());
-        let list = node.read_conf().lines().filter(|l| l.starts_with("plugins = ")).count();
+        assert!(
+            !node.read_conf().contains("ghost"),
+            "{lines}: {}",
+            node.read_conf()
+        );
+        let list = node
+            .read_conf()
+            .lines()
+            .filter(|l| l.starts_with("plugins = "))
+            .count();
         assert_eq!(list, 1, "{lines}: {}", node.read_conf());
     }
 }
@@ -251,10 +331,19 @@ fn guarded(token: &'static str, body: String) -> u16 {
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = BufReader::new(stream.unwrap());
-            let head = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
-            let shown =
-                head.filter(|line| line.eq_ignore_ascii_case(&format!("kong-admin-token: {token}"))).count();
-            let (status, body) = if shown == 1 { ("200 OK", &*body) } else { ("401 Unauthorized", "{}") };
+            let head = stream
+                .by_ref()
+                .lines()
+                .map(Result::unwrap)
+                .take_while(|line| !line.is_empty());
+            let shown = head
+                .filter(|line| line.eq_ignore_ascii_case(&format!("kong-admin-token: {token}")))
+                .count();
+            let (status, body) = if shown == 1 {
+                ("200 OK", &*body)
+            } else {
+                ("401 Unauthorized", "{}")
+            };
             let answer = format!(
                 "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
                 body.len()
@@ -268,23 +357,33 @@ fn guarded(token: &'static str, body: String) -> u16 {
 #[test]
 fn a_plugin_that_throws_is_reported_until_its_workers_are_replaced() {
     let node = with_plugins("plugins = bundled,foo", &[]);
-    place(&node, "foo", "function H:rewrite(conf) return conf.absent.field end");
+    place(
+        &node,
+        "foo",
+        "function H:rewrite(conf) return conf.absent.field end",
+    );
     node.start();
     let service = json!({"url": node.url("/"), "routes": [{"paths": ["/"]}]});
-    let config = json!({"_format_version": "3.0", "services": [service], "plugins": [{"name": "foo"}]});
+    let config =
+        json!({"_format_version": "3.0", "services": [service], "plugins": [{"name": "foo"}]});
     assert_eq!(node.send("POST", "/config", config).0, 201);
     let proxy = format!("http://127.0.0.1:{}/", node.ports[0]);
-    until("a request to fail", || (crate::node::get(&proxy).ok()?.0 == 500).then_some(()));
+    until("a request to fail", || {
+        (crate::node::get(&proxy).ok()?.0 == 500).then_some(())
+    });
 
     let finding = first(&node, "PLUGIN_THROWS").to_string();
     assert!(
-        finding.contains("foo threw 1 Lua error") && finding.contains("handler.lua:2: attempt to index"),
+        finding.contains("foo threw 1 Lua error")
+            && finding.contains("handler.lua:2: attempt to index"),
         "{finding}"
     );
 
     place(&node, "foo", "");
     load(&node);
-    until("the finding to end", || (!codes(&doctor(&node, &[]).1).contains(&"PLUGIN_THROWS")).then_some(()));
+    until("the finding to end", || {
+        (!codes(&doctor(&node, &[]).1).contains(&"PLUGIN_THROWS")).then_some(())
+    });
 }
 
 #[test]
@@ -294,15 +393,26 @@ fn the_admin_token_is_sent_to_the_admin_api() {
     let port = guarded("open-sesame", node.get("/").unwrap().1.to_string());
     let rendered = node.prefix().join(".kong_env");
     let text = fs::read_to_string(&rendered).unwrap();
-    let moved = text.replace(&format!("127.0.0.1:{}", node.ports[1]), &format!("127.0.0.1:{port}"));
+    let moved = text.replace(
+        &format!("127.0.0.1:{}", node.ports[1]),
+        &format!("127.0.0.1:{port}"),
+    );
     assert_ne!(moved, text);
     fs::write(&rendered, moved).unwrap();
     let (_, report) = doctor(&node, &[]);
     assert!(codes(&report).contains(&"ADMIN_API_REFUSED"), "{report:#}");
     let token = node.path("token");
     let (_, report) = doctor(&node, &["--admin-token-file", token.to_str().unwrap()]);
-    assert!(codes(&report).contains(&"ADMIN_TOKEN_UNREADABLE"), "{report:#}");
+    assert!(
+        codes(&report).contains(&"ADMIN_TOKEN_UNREADABLE"),
+        "{report:#}"
+    );
     fs::write(&token, "open-sesame\n").unwrap();
     let (_, report) = doctor(&node, &["--admin-token-file", token.to_str().unwrap()]);
-    assert!(!codes(&report).iter().any(|code| code.starts_with("ADMIN_API")), "{report:#}");
+    assert!(
+        !codes(&report)
+            .iter()
+            .any(|code| code.starts_with("ADMIN_API")),
+        "{report:#}"
+    );
 }

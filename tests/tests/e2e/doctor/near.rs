@@ -26,14 +26,22 @@ fn follow(node: &Node, finding: &Value) {
     if let Some((_, rest)) = fix.split_once("write `lua_package_path = ") {
         let line = format!("lua_package_path = {}", rest.split_once('`').unwrap().0);
         let text = node.read_conf();
-        let old = text.lines().find(|l| l.starts_with("lua_package_path")).unwrap().to_owned();
+        let old = text
+            .lines()
+            .find(|l| l.starts_with("lua_package_path"))
+            .unwrap()
+            .to_owned();
         node.write_conf(&text.replace(&old, &line));
     }
     let commands = fix.split("; then write").next().unwrap();
     if commands.starts_with("mkdir") {
         let commands = commands.replace("kong prepare", &format!("{} prepare", node.bin.display()));
         let commands = commands.replace("kong reload", &format!("{} reload", node.bin.display()));
-        let ran = Command::new("sh").args(["-c", &commands]).current_dir("/").output().unwrap();
+        let ran = Command::new("sh")
+            .args(["-c", &commands])
+            .current_dir("/")
+            .output()
+            .unwrap();
         assert!(ran.status.success(), "{commands}: {ran:?}");
     }
     load(node);
@@ -63,31 +71,74 @@ fn files_outside_the_lua_path_are_found_and_the_suggested_fix_works() {
         node.start();
         replace(&node, "plugins = bundled", "plugins = bundled,foo");
         let finding = first(&node, "PLUGIN_ELSEWHERE");
-        assert_eq!((&finding["subject"], &finding["can_fix"]), (&"foo".into(), &false.into()), "{finding:#}");
+        assert_eq!(
+            (&finding["subject"], &finding["can_fix"]),
+            (&"foo".into(), &false.into()),
+            "{finding:#}"
+        );
         let message = finding["message"].as_str().unwrap();
-        assert!(message.contains(&node.path(folder).display().to_string()), "{finding:#}");
-        assert!(!finding.to_string().contains("remove it from"), "{finding:#}");
+        assert!(
+            message.contains(&node.path(folder).display().to_string()),
+            "{finding:#}"
+        );
+        assert!(
+            !finding.to_string().contains("remove it from"),
+            "{finding:#}"
+        );
         is_left_alone(&node);
         follow(&node, &finding);
         // Workers from before the reload can still answer for a moment.
-        until(&format!("a sound node after {entry} {folder}"), || (doctor(&node, &[]).0 == 0).then_some(()));
-        assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"), "{entry} {folder}");
+        until(&format!("a sound node after {entry} {folder}"), || {
+            (doctor(&node, &[]).0 == 0).then_some(())
+        });
+        assert_eq!(
+            node.loaded("foo").as_deref(),
+            Some("1.0.0"),
+            "{entry} {folder}"
+        );
     }
 }
 
 #[test]
 fn a_misspelt_plugin_name_is_corrected() {
-    for written in ["kong-plugin-foo-bar", "Foo-Bar", "foo_bar", "foo-bar.lua", "kong.plugins.foo-bar"] {
+    for written in [
+        "kong-plugin-foo-bar",
+        "Foo-Bar",
+        "foo_bar",
+        "foo-bar.lua",
+        "kong.plugins.foo-bar",
+    ] {
         let node = with_plugins(&format!("plugins = bundled,{written}"), &["foo-bar"]);
         let finding = first(&node, "PLUGIN_MISNAMED");
-        assert!(finding["message"].as_str().unwrap().contains("`foo-bar` is installed"), "{finding:#}");
-        assert!(finding["fix"].as_str().unwrap().contains("`plugins = bundled,foo-bar`"), "{finding:#}");
+        assert!(
+            finding["message"]
+                .as_str()
+                .unwrap()
+                .contains("`foo-bar` is installed"),
+            "{finding:#}"
+        );
+        assert!(
+            finding["fix"]
+                .as_str()
+                .unwrap()
+                .contains("`plugins = bundled,foo-bar`"),
+            "{finding:#}"
+        );
         let (_, report) = doctor(&node, &["--fix"]);
         assert_eq!(codes(&report), NEVER_STARTED, "{report:#}");
-        assert!(node.read_conf().contains("plugins = bundled,foo-bar\n"), "{}", node.read_conf());
+        assert!(
+            node.read_conf().contains("plugins = bundled,foo-bar\n"),
+            "{}",
+            node.read_conf()
+        );
     }
     let node = with_plugins("plugins = bundled,rate_limiting", &[]);
-    assert!(first(&node, "PLUGIN_MISNAMED")["fix"].as_str().unwrap().contains("`plugins = bundled`"));
+    assert!(
+        first(&node, "PLUGIN_MISNAMED")["fix"]
+            .as_str()
+            .unwrap()
+            .contains("`plugins = bundled`")
+    );
 }
 
 #[test]
@@ -97,7 +148,10 @@ fn a_lua_path_entry_without_a_question_mark_is_corrected() {
         let right = node.read_conf();
         replace(&node, "lua/?.lua", entry);
         let finding = first(&node, "LUA_PATH_MISWRITTEN");
-        assert!(finding["message"].as_str().unwrap().contains(entry), "{finding:#}");
+        assert!(
+            finding["message"].as_str().unwrap().contains(entry),
+            "{finding:#}"
+        );
         let (_, report) = doctor(&node, &["--fix"]);
         assert_eq!(codes(&report), NEVER_STARTED, "{report:#}");
         assert_eq!(node.read_conf(), right);
@@ -124,7 +178,10 @@ fn a_folder_in_the_place_of_a_file_is_named() {
         fs::create_dir(tree(&node, "foo").join(file)).unwrap();
         let finding = first(&node, "FILE_IS_FOLDER");
         assert!(
-            finding["message"].as_str().unwrap().contains(&format!("foo/{file} is a folder")),
+            finding["message"]
+                .as_str()
+                .unwrap()
+                .contains(&format!("foo/{file} is a folder")),
             "{finding:#}"
         );
         is_left_alone(&node);
@@ -137,9 +194,18 @@ fn a_relative_lua_path_is_resolved_from_kongs_working_directory() {
     write_plugin(&node.path("home/kong/plugins/foo"), "foo");
     node.start_in(&node.path("home"));
     let (exit, report) = doctor(&node, &[]);
-    assert_eq!((exit, codes(&report)), (2, vec!["LUA_PATH_RELATIVE"]), "{report:#}");
+    assert_eq!(
+        (exit, codes(&report)),
+        (2, vec!["LUA_PATH_RELATIVE"]),
+        "{report:#}"
+    );
     let finding = &report["findings"][0];
-    assert!(finding["message"].as_str().unwrap().contains(&node.path("home").display().to_string()));
+    assert!(
+        finding["message"]
+            .as_str()
+            .unwrap()
+            .contains(&node.path("home").display().to_string())
+    );
     let fix = finding["fix"].as_str().unwrap();
     let line = fix.split('`').nth(1).unwrap();
     node.write_conf(&format!("{}{line}\n", node.read_conf()));
@@ -151,20 +217,35 @@ fn a_relative_lua_path_is_resolved_from_kongs_working_directory() {
 fn a_missing_plugin_server_is_named() {
     let node = with_plugins("plugins = bundled,in-python", &[]);
     let server = node.path("bin/server").display().to_string();
-    let text = format!("pluginserver_names = snake\npluginserver_snake_query_cmd = {server} --dump\n");
-    node.write_conf(&format!("{}{text}pluginserver_snake_start_cmd = {server}\n", node.read_conf()));
+    let text =
+        format!("pluginserver_names = snake\npluginserver_snake_query_cmd = {server} --dump\n");
+    node.write_conf(&format!(
+        "{}{text}pluginserver_snake_start_cmd = {server}\n",
+        node.read_conf()
+    ));
     let finding = first(&node, "PLUGIN_SERVER_MISSING");
     assert!(
-        finding["message"].as_str().unwrap().contains(&format!("{server} does not exist")),
+        finding["message"]
+            .as_str()
+            .unwrap()
+            .contains(&format!("{server} does not exist")),
         "{finding:#}"
     );
-    assert!(finding["details"].to_string().contains("pluginserver_snake_query_cmd"), "{finding:#}");
+    assert!(
+        finding["details"]
+            .to_string()
+            .contains("pluginserver_snake_query_cmd"),
+        "{finding:#}"
+    );
     is_left_alone(&node);
 }
 
 #[test]
 fn a_value_cut_off_by_a_hash_is_reported_without_showing_secrets() {
-    let node = with_plugins("plugins = bundled\npg_password = winter#42\npg_user = kong#two", &[]);
+    let node = with_plugins(
+        "plugins = bundled\npg_password = winter#42\npg_user = kong#two",
+        &[],
+    );
     let (_, report) = doctor(&node, &[]);
     let cut: Vec<String> = report["findings"]
         .as_array()
@@ -174,8 +255,15 @@ fn a_value_cut_off_by_a_hash_is_reported_without_showing_secrets() {
         .map(Value::to_string)
         .collect();
     assert_eq!(cut.len(), 2, "{report:#}");
-    assert!(cut.iter().any(|f| f.contains("only the first 6 characters of `pg_password`")), "{report:#}");
-    assert!(cut.iter().any(|f| f.contains("only `kong` of `pg_user`")), "{report:#}");
+    assert!(
+        cut.iter()
+            .any(|f| f.contains("only the first 6 characters of `pg_password`")),
+        "{report:#}"
+    );
+    assert!(
+        cut.iter().any(|f| f.contains("only `kong` of `pg_user`")),
+        "{report:#}"
+    );
     assert!(!report.to_string().contains("winter"), "{report:#}");
     replace(&node, "winter#42", "winter\\#42");
     replace(&node, "kong#two", "kong # two");
@@ -187,19 +275,37 @@ fn correcting_an_old_or_wrong_key_keeps_the_bundled_plugins() {
     for (lines, args) in [
         ("custom_plugins = foo", &["--fix"][..]),
         ("plugin = foo", &["--fix"]),
-        ("custom_plugins = foo\nplugins = bundled", &["--fix", "--yes"]),
-        ("plugins = bundled\ncustom_plugins = foo", &["--fix", "--yes"]),
+        (
+            "custom_plugins = foo\nplugins = bundled",
+            &["--fix", "--yes"],
+        ),
+        (
+            "plugins = bundled\ncustom_plugins = foo",
+            &["--fix", "--yes"],
+        ),
         ("[kong]\nplugins = foo", &["--fix", "--yes"]),
     ] {
         let node = with_plugins(lines, &["foo"]);
         node.start();
         let (_, report) = doctor(&node, &[]);
         let fix = report["findings"][0]["fix"].as_str().unwrap();
-        assert!(lines.starts_with('[') || fix.contains("`plugins = bundled,foo`"), "{report:#}");
+        assert!(
+            lines.starts_with('[') || fix.contains("`plugins = bundled,foo`"),
+            "{report:#}"
+        );
         let (exit, report) = doctor(&node, args);
         assert_eq!(exit, 0, "{lines}: {report:#}");
-        assert!(node.has("foo") && node.has("key-auth"), "{lines}: {}", node.read_conf());
-        assert_eq!(node.read_conf().matches("plugins").count(), 1, "{lines}: {}", node.read_conf());
+        assert!(
+            node.has("foo") && node.has("key-auth"),
+            "{lines}: {}",
+            node.read_conf()
+        );
+        assert_eq!(
+            node.read_conf().matches("plugins").count(),
+            1,
+            "{lines}: {}",
+            node.read_conf()
+        );
     }
 }
 
@@ -208,5 +314,9 @@ fn a_plugin_with_files_is_removed_from_the_list_only_with_consent() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     fs::write(tree(&node, "foo").join("handler.lua"), "return {").unwrap();
     let finding = first(&node, "PLUGIN_SYNTAX_ERROR");
-    assert_eq!((&finding["can_fix"], &finding["asks"]), (&true.into(), &true.into()), "{finding:#}");
+    assert_eq!(
+        (&finding["can_fix"], &finding["asks"]),
+        (&true.into(), &true.into()),
+        "{finding:#}"
+    );
 }

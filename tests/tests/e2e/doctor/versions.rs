@@ -17,7 +17,11 @@ fn install(node: &Node, name: &str) {
     let directory = node.path("lua/kong/plugins").join(name);
     fs::create_dir_all(&directory).unwrap();
     fs::write(directory.join("handler.lua"), CLASS.replace("foo", name)).unwrap();
-    let schema = if node.since(1, 0) { SCHEMA.replace("NAME", name) } else { OLD_SCHEMA.into() };
+    let schema = if node.since(1, 0) {
+        SCHEMA.replace("NAME", name)
+    } else {
+        OLD_SCHEMA.into()
+    };
     fs::write(directory.join("schema.lua"), schema).unwrap();
 }
 
@@ -26,16 +30,33 @@ fn list(node: &Node, names: &[&str]) {
     let root = node.path("lua").display().to_string();
     let text = node.read_conf();
     let text = if node.since(0, 9) {
-        let lines: String = text.lines().filter(|l| !is_list(l)).map(|l| format!("{l}\n")).collect();
-        let list = if node.since(1, 0) { "plugins = bundled," } else { "custom_plugins = " };
-        format!("{lines}lua_package_path = {root}/?.lua;;\n{list}{}\n", names.join(","))
+        let lines: String = text
+            .lines()
+            .filter(|l| !is_list(l))
+            .map(|l| format!("{l}\n"))
+            .collect();
+        let list = if node.since(1, 0) {
+            "plugins = bundled,"
+        } else {
+            "custom_plugins = "
+        };
+        format!(
+            "{lines}lua_package_path = {root}/?.lua;;\n{list}{}\n",
+            names.join(",")
+        )
     } else {
-        let new = names.iter().map(|name| format!("  - {name}\n")).filter(|item| !text.contains(item));
+        let new = names
+            .iter()
+            .map(|name| format!("  - {name}\n"))
+            .filter(|item| !text.contains(item));
         let items: String = new.collect();
         let text = text.replace("';;'", &format!("'{root}/?.lua;;'"));
         match node.since(0, 6) {
             true => text.replace("custom_plugins:\n", &format!("custom_plugins:\n{items}")),
-            false => text.replace("plugins_available:\n", &format!("plugins_available:\n{items}")),
+            false => text.replace(
+                "plugins_available:\n",
+                &format!("plugins_available:\n{items}"),
+            ),
         }
     };
     node.write_conf(&text);
@@ -52,13 +73,19 @@ fn load(node: &Node) {
     let (conf, prefix) = (node.conf(), node.prefix());
     let (conf, prefix) = (conf.to_str().unwrap(), prefix.to_str().unwrap());
     let done = if node.since(0, 11) {
-        assert!(node.kong(&["prepare", "-c", conf, "-p", prefix]).status.success());
+        assert!(
+            node.kong(&["prepare", "-c", conf, "-p", prefix])
+                .status
+                .success()
+        );
         node.kong(&["reload", "-p", prefix])
     } else {
         node.kong(&["restart", "-c", conf])
     };
     assert!(done.status.success(), "{done:?}");
-    kctl_tests::until("the plugin", || (node.get("/").is_ok() && node.has("foo")).then_some(()));
+    kctl_tests::until("the plugin", || {
+        (node.get("/").is_ok() && node.has("foo")).then_some(())
+    });
 }
 
 fn key(node: &Node) -> &'static str {
@@ -70,17 +97,25 @@ fn key(node: &Node) -> &'static str {
 }
 
 fn is_sound_is_broken_and_is_healed(version: &str) {
-    let Some(node) = Node::of_version(version) else { return };
+    let Some(node) = Node::of_version(version) else {
+        return;
+    };
     install(&node, "foo");
     list(&node, &["foo"]);
     load(&node);
     // Workers from before the reload can still answer for a moment.
-    kctl_tests::until("a sound node", || codes(&doctor(&node, &[]).1).is_empty().then_some(()));
+    kctl_tests::until("a sound node", || {
+        codes(&doctor(&node, &[]).1).is_empty().then_some(())
+    });
     let sound = node.read_conf();
 
     list(&node, &["foo", "ghost"]);
     let (exit, report) = doctor(&node, &[]);
-    assert_eq!((exit, codes(&report)[0]), (1, "NO_HANDLER"), "{version}: {report:#}");
+    assert_eq!(
+        (exit, codes(&report)[0]),
+        (1, "NO_HANDLER"),
+        "{version}: {report:#}"
+    );
     let finding = &report["findings"][0];
     assert_eq!(
         (&finding["subject"], &finding["can_fix"]),
@@ -88,7 +123,10 @@ fn is_sound_is_broken_and_is_healed(version: &str) {
         "{version}: {report:#}"
     );
     assert!(
-        finding["fix"].as_str().unwrap().contains(&format!("`{}`", key(&node))),
+        finding["fix"]
+            .as_str()
+            .unwrap()
+            .contains(&format!("`{}`", key(&node))),
         "{version}: {finding:#}"
     );
     if !node.since(0, 11) {
@@ -123,7 +161,9 @@ versions! {
 
 #[test]
 fn unsupported_versions_are_reported_and_not_changed() {
-    let Some(node) = Node::of_version("0.13.1") else { return };
+    let Some(node) = Node::of_version("0.13.1") else {
+        return;
+    };
     let before = node.read_conf();
     for (name, code) in [
         ("kong-0.9.3", "KONG_VERSION_UNSUPPORTED"),
@@ -134,7 +174,11 @@ fn unsupported_versions_are_reported_and_not_changed() {
         symlink(fs::canonicalize(&node.bin).unwrap(), &bin).unwrap();
         for fix in [&[][..], &["--fix", "--yes"]] {
             let (exit, report) = super::bench::doctor_of(&node, &bin, fix);
-            assert_eq!((exit, codes(&report)), (1, vec![code]), "{name}: {report:#}");
+            assert_eq!(
+                (exit, codes(&report)),
+                (1, vec![code]),
+                "{name}: {report:#}"
+            );
             assert_eq!(report["findings"][0]["can_fix"], false, "{report:#}");
         }
     }

@@ -28,17 +28,31 @@ impl Database {
         let (relay, cluster) = match server {
             Ok(server) => {
                 let mut url = reqwest::Url::parse(&server).unwrap();
-                let relay = Relay::to(&format!("{}:{}", url.host_str().unwrap(), url.port().unwrap_or(5432)))
-                    .unwrap();
+                let relay = Relay::to(&format!(
+                    "{}:{}",
+                    url.host_str().unwrap(),
+                    url.port().unwrap_or(5432)
+                ))
+                .unwrap();
                 url.set_ip_host(relay.address.ip()).unwrap();
                 url.set_port(Some(relay.address.port())).unwrap();
-                (Some(relay), Cluster::start_with(1, nodes, &["--no-restart", "--pg", url.as_str()]))
+                (
+                    Some(relay),
+                    Cluster::start_with(1, nodes, &["--no-restart", "--pg", url.as_str()]),
+                )
             }
             Err(_) => (None, Cluster::start_with(1, nodes, &["--no-restart"])),
         };
         let directory = cluster.temp().join("dev/datastore");
         fs::create_dir_all(&directory).unwrap();
-        (Self { relay, directory, away: cluster.temp().join("away") }, cluster)
+        (
+            Self {
+                relay,
+                directory,
+                away: cluster.temp().join("away"),
+            },
+            cluster,
+        )
     }
 
     fn cut(&self) {
@@ -66,7 +80,12 @@ fn begin(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> String
 }
 
 fn codes(problems: &Value) -> Vec<&str> {
-    problems.as_array().unwrap().iter().map(|problem| text(problem, "code")).collect()
+    problems
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|problem| text(problem, "code"))
+        .collect()
 }
 
 #[test]
@@ -75,20 +94,31 @@ fn a_bake_under_traffic_waits_and_blames_no_plugin() {
     let shop = Shop::on(cluster, "");
     let cluster = &shop.cluster;
     let clients = clients(&cluster.nodes());
-    let id = begin(cluster, "1.1.0", &database.dependent_code(), &["--bake", "1h"]);
+    let id = begin(
+        cluster,
+        "1.1.0",
+        &database.dependent_code(),
+        &["--bake", "1h"],
+    );
     cluster.waits_for(&id, "BAKING");
 
     database.cut();
     cluster.waits_for(&id, OUTAGE);
     let before = clients.fewest_requests();
-    until("requests during the outage", || (clients.fewest_requests() > before + 100).then_some(()));
+    until("requests during the outage", || {
+        (clients.fewest_requests() > before + 100).then_some(())
+    });
     assert!(!clients.take_errors().is_empty());
-    until("both nodes to report it", || problem(cluster, OUTAGE).filter(|item| item["nodes"][1].is_string()));
+    until("both nodes to report it", || {
+        problem(cluster, OUTAGE).filter(|item| item["nodes"][1].is_string())
+    });
     assert_eq!(codes(&cluster.json(&["status"])["attention"]), [OUTAGE]);
     let doctor = cluster.kctl(&["doctor"]);
     assert!(doctor.out.contains("Postgres at"), "{doctor:?}");
     assert!(!doctor.out.contains(PLUGIN), "{doctor:?}");
-    cluster.kctl(&["config", "set", PLUGIN, "header=x-other", "-y"]).fails_with(OUTAGE);
+    cluster
+        .kctl(&["config", "set", PLUGIN, "header=x-other", "-y"])
+        .fails_with(OUTAGE);
 
     database.mend();
     cluster.waits_for(&id, "BAKING");
@@ -119,7 +149,9 @@ fn a_bad_release_still_fails_and_rollbacks_and_removals_go_on() {
     until_served(&cluster.nodes(), Some("1.0.0"));
 
     database.cut();
-    cluster.kctl(&["plugin", "remove", PLUGIN, "--all-nodes", "-y", "--detach"]).ok();
+    cluster
+        .kctl(&["plugin", "remove", PLUGIN, "--all-nodes", "-y", "--detach"])
+        .ok();
     let id = text(&cluster.newest_operation(), "id").to_owned();
     cluster.waits_for(&id, OUTAGE);
     database.mend();
@@ -130,15 +162,22 @@ fn a_bad_release_still_fails_and_rollbacks_and_removals_go_on() {
 fn a_local_install_fails_at_its_deadline_and_names_the_database() {
     let (database, cluster) = Database::with_cluster(1);
     let kong = LoneKong::of(cluster);
-    kong.install(&plugins::good(kong.temp(), PLUGIN, "1.0.0")).ok();
+    kong.install(&plugins::good(kong.temp(), PLUGIN, "1.0.0"))
+        .ok();
 
     database.cut();
     assert_eq!(codes(&kong.json(&["status"])["attention"]), [OUTAGE]);
     let doctor: Value = serde_json::from_str(&kong.kctl(&["doctor", "-o", "json"]).out).unwrap();
     assert_eq!(codes(&doctor["findings"])[0], OUTAGE);
     let upgrade = plugins::good(kong.temp(), PLUGIN, "1.1.0");
-    kong.kctl(&["plugin", "install", upgrade.to_str().unwrap(), "--node-deadline", "5s"])
-        .fails_with("the database was not back");
+    kong.kctl(&[
+        "plugin",
+        "install",
+        upgrade.to_str().unwrap(),
+        "--node-deadline",
+        "5s",
+    ])
+    .fails_with("the database was not back");
 
     database.mend();
     kong.install(&upgrade).ok();

@@ -10,8 +10,7 @@ use serde_json::json;
 
 use super::{Shop, access, clients, hups, install, problem, until_all_answer};
 
-const FAILS: &str =
-    "kong.log.err('no backend for ', kong.request.get_query_arg('key')) return kong.response.exit(500)";
+const FAILS: &str = "kong.log.err('no backend for ', kong.request.get_query_arg('key')) return kong.response.exit(500)";
 const DENIES: &str = "return kong.response.exit(401)";
 const CRASHES: &str = "if math.random(5) == 1 then os.execute('kill -9 ' .. ngx.worker.pid()) end";
 /// A busy machine slows all nodes down, which would explain a slow release. So these tests watch until it is clear.
@@ -19,9 +18,19 @@ const PATIENT: [&str; 3] = ["--no-lint", "--bake", "10m"];
 
 #[track_caller]
 fn assert_rolled_back(ran: &KctlOutput, words: &[&str]) {
-    let first = ran.err.lines().find(|line| line.starts_with(['↺', '✖'])).unwrap_or_default();
-    assert!(ran.code == 3 && first.contains("Rolled back") && first.contains("run moody 1.0.0"), "{ran:?}");
-    assert!(words.iter().all(|words| ran.err.contains(words)) && !ran.err.contains("opensesame"), "{ran:?}");
+    let first = ran
+        .err
+        .lines()
+        .find(|line| line.starts_with(['↺', '✖']))
+        .unwrap_or_default();
+    assert!(
+        ran.code == 3 && first.contains("Rolled back") && first.contains("run moody 1.0.0"),
+        "{ran:?}"
+    );
+    assert!(
+        words.iter().all(|words| ran.err.contains(words)) && !ran.err.contains("opensesame"),
+        "{ran:?}"
+    );
 }
 
 #[test]
@@ -44,8 +53,23 @@ fn a_release_that_fails_or_denies_requests_reaches_one_node() {
     ];
     for (minor, (code, words)) in harmful.into_iter().enumerate() {
         let before = hups(cluster);
-        assert_rolled_back(&install(cluster, &format!("2.{minor}.0"), &access(code), &["--no-lint"]), words);
-        assert_eq!(hups(cluster).iter().zip(before).filter(|(now, before)| **now > *before).count(), 1);
+        assert_rolled_back(
+            &install(
+                cluster,
+                &format!("2.{minor}.0"),
+                &access(code),
+                &["--no-lint"],
+            ),
+            words,
+        );
+        assert_eq!(
+            hups(cluster)
+                .iter()
+                .zip(before)
+                .filter(|(now, before)| **now > *before)
+                .count(),
+            1
+        );
         until_all_answer(&cluster.nodes(), 200);
     }
 
@@ -68,14 +92,19 @@ fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
     );
     until_all_answer(&nodes, 200);
     // A worker that blocks answers neither the Admin API nor the signal to exit.
-    let blocks =
-        access("if kong.request.get_query_arg('key') then io.open(ngx.config.prefix() .. '/never') end");
+    let blocks = access(
+        "if kong.request.get_query_arg('key') then io.open(ngx.config.prefix() .. '/never') end",
+    );
     for node in &nodes {
-        let fifo =
-            std::process::Command::new("mkfifo").arg(format!("{}/never", text(node, "prefix"))).status();
+        let fifo = std::process::Command::new("mkfifo")
+            .arg(format!("{}/never", text(node, "prefix")))
+            .status();
         assert!(fifo.unwrap().success());
     }
-    assert_rolled_back(&install(cluster, "2.1.0", &blocks, &PATIENT), &["REQUESTS_SLOW"]);
+    assert_rolled_back(
+        &install(cluster, "2.1.0", &blocks, &PATIENT),
+        &["REQUESTS_SLOW"],
+    );
     until_all_answer(&nodes, 200);
 }
 
@@ -87,7 +116,10 @@ fn a_pod_is_judged_by_the_access_log_on_its_standard_output() {
     let _container = pod.start(cluster);
     let _clients = clients(std::slice::from_ref(&pod.node));
 
-    assert_rolled_back(&install(cluster, "2.0.0", &access(DENIES), &[]), &["REJECTIONS_ROSE pod: "]);
+    assert_rolled_back(
+        &install(cluster, "2.0.0", &access(DENIES), &[]),
+        &["REJECTIONS_ROSE pod: "],
+    );
 }
 
 #[test]
@@ -97,17 +129,29 @@ fn without_an_access_log_the_counters_of_the_prometheus_plugin_count() {
     reshape(node, &[("proxy_access_log", "off")]);
     let _clients = clients(&cluster.nodes());
     let unmeasured = install(cluster, "1.0.1", "", &[]).ok();
-    assert!(unmeasured.contains("status codes not measured on kong-1"), "{unmeasured}");
+    assert!(
+        unmeasured.contains("status codes not measured on kong-1"),
+        "{unmeasured}"
+    );
 
     let body = json!({"name": "prometheus", "config": {"status_code_metrics": true}});
     assert_eq!(
-        request(reqwest::Method::POST, &format!("{}/plugins", text(node, "admin")), Some(body)).unwrap().0,
+        request(
+            reqwest::Method::POST,
+            &format!("{}/plugins", text(node, "admin")),
+            Some(body)
+        )
+        .unwrap()
+        .0,
         201
     );
     let mut patch = 1;
     until("the counters to be read", || {
         patch += 1;
-        (!install(cluster, &format!("1.0.{patch}"), "", &[]).ok().contains("not measured")).then_some(())
+        (!install(cluster, &format!("1.0.{patch}"), "", &[])
+            .ok()
+            .contains("not measured"))
+        .then_some(())
     });
     install(cluster, "2.0.0", &access(FAILS), &[]).fails_with("ERRORS_ROSE");
 }
@@ -117,7 +161,13 @@ fn a_paused_canary_shows_its_evidence_and_outlasts_an_outage_of_the_upstream() {
     let shop = Shop::open(3, "");
     let cluster = &shop.cluster;
     let _clients = clients(&cluster.nodes());
-    let id = install(cluster, "1.1.0", "", &["--bake", "10m", "--pause-after", "canary", "--detach"]).ok();
+    let id = install(
+        cluster,
+        "1.1.0",
+        "",
+        &["--bake", "10m", "--pause-after", "canary", "--detach"],
+    )
+    .ok();
     let id = id.trim();
     cluster.waits_for(id, "BAKING");
 
@@ -130,12 +180,24 @@ fn a_paused_canary_shows_its_evidence_and_outlasts_an_outage_of_the_upstream() {
             .then_some(view)
     });
     assert_eq!(
-        (&view["phase"], &view["old_traffic"]["nodes"], &view["new_traffic"]["nodes"]),
+        (
+            &view["phase"],
+            &view["old_traffic"]["nodes"],
+            &view["new_traffic"]["nodes"]
+        ),
         (&json!("Progressing"), &json!(2), &json!(1))
     );
     let shown = cluster.kctl(&["operation", "status", id]).ok();
-    assert!(shown.contains("\nold 1.0.0  2 ") && shown.contains("\nnew 1.1.0  1 "), "{shown}");
-    assert!(cluster.kctl(&["plugin", "list"]).ok().contains("1 on 1.1.0, 2 on 1.0.0"));
+    assert!(
+        shown.contains("\nold 1.0.0  2 ") && shown.contains("\nnew 1.1.0  1 "),
+        "{shown}"
+    );
+    assert!(
+        cluster
+            .kctl(&["plugin", "list"])
+            .ok()
+            .contains("1 on 1.1.0, 2 on 1.0.0")
+    );
 }
 
 #[test]
@@ -150,17 +212,39 @@ fn harm_that_begins_after_the_rollout_shows_in_the_status() {
         when("fails"),
         when("crashes")
     );
-    install(cluster, "1.1.0", &format!("local kept = {{}} {}", access(&moods)), &["--no-lint"]).ok();
+    install(
+        cluster,
+        "1.1.0",
+        &format!("local kept = {{}} {}", access(&moods)),
+        &["--no-lint"],
+    )
+    .ok();
 
-    for (mood, code) in [("leaks", "MEMORY_GROWS"), ("fails", "ERRORS_ROSE"), ("crashes", "WORKERS_CRASH")] {
+    for (mood, code) in [
+        ("leaks", "MEMORY_GROWS"),
+        ("fails", "ERRORS_ROSE"),
+        ("crashes", "WORKERS_CRASH"),
+    ] {
         assert_eq!(problem(cluster, code), None);
         fs::write(cluster.temp().join(mood), "").unwrap();
-        assert_eq!(until(code, || problem(cluster, code))["fix"], "kctl plugin undo moody --all-nodes");
+        assert_eq!(
+            until(code, || problem(cluster, code))["fix"],
+            "kctl plugin undo moody --all-nodes"
+        );
         fs::remove_file(cluster.temp().join(mood)).unwrap();
     }
     let conf = text(&cluster.nodes()[0], "conf").to_owned();
-    assert!(cluster.kctl(&["doctor", "--local", "--conf", &conf]).out.contains("WORKERS_CRASH"));
+    assert!(
+        cluster
+            .kctl(&["doctor", "--local", "--conf", &conf])
+            .out
+            .contains("WORKERS_CRASH")
+    );
 
-    cluster.kctl(&["plugin", "undo", "moody", "--all-nodes", "--yes"]).ok();
-    until("the problems to end", || problem(cluster, "WORKERS_CRASH").is_none().then_some(()));
+    cluster
+        .kctl(&["plugin", "undo", "moody", "--all-nodes", "--yes"])
+        .ok();
+    until("the problems to end", || {
+        problem(cluster, "WORKERS_CRASH").is_none().then_some(())
+    });
 }

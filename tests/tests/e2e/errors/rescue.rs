@@ -16,7 +16,13 @@ fn undo(cluster: &Cluster) -> KctlOutput {
 }
 
 fn install_throwing(cluster: &Cluster, flags: &[&str]) {
-    install(cluster, "2.0.0", &access("error('boom')"), &[flags, &["--no-traffic-check"]].concat()).ok();
+    install(
+        cluster,
+        "2.0.0",
+        &access("error('boom')"),
+        &[flags, &["--no-traffic-check"]].concat(),
+    )
+    .ok();
 }
 
 /// Sends traffic until kctl has seen the harm.
@@ -36,19 +42,37 @@ fn an_undo_passes_a_closed_window_and_a_lost_node_but_not_a_hold() {
     let nodes = cluster.nodes();
     install_throwing(cluster, &[]);
     let in_three_days = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(72);
-    cluster.kctl(&["group", "set", "--window", &in_three_days.strftime("%a 01:00-02:00").to_string()]).ok();
+    cluster
+        .kctl(&[
+            "group",
+            "set",
+            "--window",
+            &in_three_days.strftime("%a 01:00-02:00").to_string(),
+        ])
+        .ok();
     cluster.kctl(&["node", "hold", "kong-1"]).ok();
     kill(&nodes[1]["agent_pid"]);
     let _clients = suffer(cluster);
 
     let undone = undo(cluster);
     assert_eq!(undone.code, 3, "{undone:?}");
-    assert!(undone.err.contains("excused kong-1: it is held"), "{undone:?}");
-    assert!(undone.err.contains("excused kong-2: it cannot be reached"), "{undone:?}");
-    assert_eq!(Vec::from_iter(nodes.iter().map(served_version)), ["2.0.0", "2.0.0", "1.0.0"]);
+    assert!(
+        undone.err.contains("excused kong-1: it is held"),
+        "{undone:?}"
+    );
+    assert!(
+        undone.err.contains("excused kong-2: it cannot be reached"),
+        "{undone:?}"
+    );
+    assert_eq!(
+        Vec::from_iter(nodes.iter().map(served_version)),
+        ["2.0.0", "2.0.0", "1.0.0"]
+    );
 
     cluster.kctl(&["node", "unhold", "kong-1"]).ok();
-    until("the held node to catch up", || (served_version(&nodes[0]) == "1.0.0").then_some(()));
+    until("the held node to catch up", || {
+        (served_version(&nodes[0]) == "1.0.0").then_some(())
+    });
 }
 
 #[test]
@@ -61,21 +85,35 @@ fn an_undo_aborts_a_paused_canary_once_it_does_harm() {
 
     let _clients = suffer(cluster);
     undo(cluster).ok();
-    assert_eq!(Vec::from_iter(cluster.nodes().iter().map(served_version)), ["1.1.0"; 2]);
+    assert_eq!(
+        Vec::from_iter(cluster.nodes().iter().map(served_version)),
+        ["1.1.0"; 2]
+    );
 }
 
 #[test]
 fn an_undo_of_a_harmful_release_aborts_the_upgrade_that_locks_the_plugin() {
     let Shop { cluster, .. } = &Shop::open(2, "");
     install_throwing(cluster, &[]);
-    install(cluster, "3.0.0", "", &["--pause-after", "canary", "--detach"]).ok();
+    install(
+        cluster,
+        "3.0.0",
+        "",
+        &["--pause-after", "canary", "--detach"],
+    )
+    .ok();
     cluster.waits_for(PLUGIN, "CANARY_PAUSED");
     let _clients = suffer(cluster);
 
-    cluster.kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--to", "9"]).fails_with("REVISION_NOT_FOUND");
+    cluster
+        .kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--to", "9"])
+        .fails_with("REVISION_NOT_FOUND");
     assert_eq!(cluster.newest_operation()["phase"], "Paused");
     undo(cluster).ok();
-    assert_eq!(Vec::from_iter(cluster.nodes().iter().map(served_version)), ["1.0.0"; 2]);
+    assert_eq!(
+        Vec::from_iter(cluster.nodes().iter().map(served_version)),
+        ["1.0.0"; 2]
+    );
 }
 
 #[test]
@@ -83,9 +121,16 @@ fn a_required_secret_is_masked_when_it_is_dropped_and_returns_with_its_field() {
     let cluster = Cluster::start(1, 1);
     install(&cluster, "1.0.0", "", &[]).ok();
     let wide = plugins::good(cluster.temp(), PLUGIN, "2.0.0");
-    let token = "{ token = { type = 'string', required = true, referenceable = true } }, { header =";
-    let schema = plugins::SCHEMA.replace("NAME", PLUGIN).replace("{ header =", token);
-    fs::write(wide.join(format!("kong/plugins/{PLUGIN}/schema.lua")), schema).unwrap();
+    let token =
+        "{ token = { type = 'string', required = true, referenceable = true } }, { header =";
+    let schema = plugins::SCHEMA
+        .replace("NAME", PLUGIN)
+        .replace("{ header =", token);
+    fs::write(
+        wide.join(format!("kong/plugins/{PLUGIN}/schema.lua")),
+        schema,
+    )
+    .unwrap();
     cluster.install(&wide).ok();
     use_on_route(&cluster, "cors");
     let set = |value| cluster.kctl(&["config", "set", PLUGIN, value, "--route", "r", "-y"]);
@@ -93,12 +138,23 @@ fn a_required_secret_is_masked_when_it_is_dropped_and_returns_with_its_field() {
 
     let undone = undo(&cluster);
     assert_eq!(undone.code, 0, "{undone:?}");
-    assert!(undone.err.contains("route r: config.token = \"****\""), "{undone:?}");
-    assert!(!cluster.json(&["config", "list"]).to_string().contains("opensesame"));
+    assert!(
+        undone.err.contains("route r: config.token = \"****\""),
+        "{undone:?}"
+    );
+    assert!(
+        !cluster
+            .json(&["config", "list"])
+            .to_string()
+            .contains("opensesame")
+    );
     assert!(set("heder=null").out.contains("CONFIG_FIELD_UNKNOWN"));
     set("header=x-other").ok();
 
     undo(&cluster).ok();
     let entities = cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap();
-    assert_eq!(entities[0]["config"], serde_json::json!({"token": "opensesame", "header": "x-other"}));
+    assert_eq!(
+        entities[0]["config"],
+        serde_json::json!({"token": "opensesame", "header": "x-other"})
+    );
 }

@@ -19,7 +19,12 @@ const WORDS: &str = "kong/plugins/moody/handler.lua:2: attempt to index field 'l
 fn configured(nodes: usize) -> Cluster {
     let cluster = Cluster::start_with(1, nodes, &["--no-restart"]);
     let first = install(&cluster, "1.0.0", "", &[]);
-    assert!(first.out.contains("no traffic seen (the plugin has no configurations)"), "{first:?}");
+    assert!(
+        first
+            .out
+            .contains("no traffic seen (the plugin has no configurations)"),
+        "{first:?}"
+    );
     use_on_route(&cluster, "moody");
     cluster
 }
@@ -48,7 +53,8 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
     let _clients = clients(&cluster.nodes()[2..]);
     until("the node with traffic to come first", || {
         let plan: Value =
-            serde_json::from_str(&install(&cluster, "1.1.0", "", &["--dry-run", "-o", "json"]).out).ok()?;
+            serde_json::from_str(&install(&cluster, "1.1.0", "", &["--dry-run", "-o", "json"]).out)
+                .ok()?;
         (plan["steps"][2]["nodes"][0]["node"] == cluster.nodes()[2]["id"]).then_some(())
     });
 
@@ -68,11 +74,20 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
         assert!(!ran.err.contains("opensesame"), "{ran:?}");
     }
 
-    assert_eq!(hups(&cluster), [before[0], before[1], before[2] + 2 * faults.len()]);
+    assert_eq!(
+        hups(&cluster),
+        [before[0], before[1], before[2] + 2 * faults.len()]
+    );
     let canary = &cluster.nodes()[2];
     let log = fs::read_to_string(Path::new(text(canary, "prefix")).join("logs/error.log")).unwrap();
-    let by_agent = log.matches(&format!("(SIGHUP) received from {},", canary["agent_pid"])).count();
-    assert_eq!(by_agent, 1 + 2 * faults.len(), "no install and no rollback waits for `kong reload`");
+    let by_agent = log
+        .matches(&format!("(SIGHUP) received from {},", canary["agent_pid"]))
+        .count();
+    assert_eq!(
+        by_agent,
+        1 + 2 * faults.len(),
+        "no install and no rollback waits for `kong reload`"
+    );
     until_served(&cluster.nodes(), Some("1.0.0"));
     assert_eq!(throwing(&cluster), None);
 }
@@ -80,8 +95,12 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
 #[test]
 fn only_new_errors_of_the_plugin_itself_count() {
     let cluster = in_use(1);
-    let other =
-        plugins::with_code(cluster.temp(), "angry", "1.0.0", "function Handler:log() error('not moody') end");
+    let other = plugins::with_code(
+        cluster.temp(),
+        "angry",
+        "1.0.0",
+        "function Handler:log() error('not moody') end",
+    );
     assert_eq!(cluster.install(&other).code, 0);
     attach(&cluster, "angry");
     // Waiting for the route left some 404s in the log. Among few requests, they would make the upstream's 502s look new.
@@ -97,20 +116,33 @@ fn only_new_errors_of_the_plugin_itself_count() {
 
     let ran = install(&cluster, "1.2.0", THROWS, &["--no-traffic-check"]);
     assert!(ran.code == 0 && ran.out.contains("not checked"), "{ran:?}");
-    until("its errors to show", || cluster.kctl(&["status"]).out.contains(WORDS).then_some(()));
+    until("its errors to show", || {
+        cluster.kctl(&["status"]).out.contains(WORDS).then_some(())
+    });
     let ran = install(&cluster, "1.3.0", &format!("\n\n{THROWS}"), &[]);
-    assert!(ran.code == 0 && ran.out.contains("that the former release had too"), "{ran:?}");
+    assert!(
+        ran.code == 0 && ran.out.contains("that the former release had too"),
+        "{ran:?}"
+    );
     let fix = install(&cluster, "1.4.0", "", &[]);
-    assert!(fix.code == 0 && fix.out.contains(" requests, no errors"), "{fix:?}");
+    assert!(
+        fix.code == 0 && fix.out.contains(" requests, no errors"),
+        "{fix:?}"
+    );
 }
 
 #[test]
 fn later_errors_show_with_the_command_that_ends_them() {
     let cluster = Cluster::start(1, 3);
-    let picky = "function Handler:access(conf) return conf.header == 'x-bad' and conf.limits.minute end";
+    let picky =
+        "function Handler:access(conf) return conf.header == 'x-bad' and conf.limits.minute end";
     assert_eq!(install(&cluster, "1.0.0", picky, &[]).code, 0);
     use_on_route(&cluster, "cors");
-    let set = |value| cluster.kctl(&["config", "set", "moody", value, "-y", "--no-traffic-check"]).ok();
+    let set = |value| {
+        cluster
+            .kctl(&["config", "set", "moody", value, "-y", "--no-traffic-check"])
+            .ok()
+    };
     set("header=x-tried");
     let _clients = Clients::of(&cluster.nodes());
     let run_fix = |expected: &str| {
@@ -120,9 +152,17 @@ fn later_errors_show_with_the_command_that_ends_them() {
             doctor.code != 0 && doctor.out.contains(WORDS) && !doctor.out.contains("healthy"),
             "{doctor:?}"
         );
-        let ran = cluster.kctl(&expected.split(' ').skip(1).chain(["-y"]).collect::<Vec<_>>());
+        let ran = cluster.kctl(
+            &expected
+                .split(' ')
+                .skip(1)
+                .chain(["-y"])
+                .collect::<Vec<_>>(),
+        );
         assert_eq!(ran.code, 0, "{ran:?}");
-        until("the errors to end", || throwing(&cluster).is_none().then_some(()));
+        until("the errors to end", || {
+            throwing(&cluster).is_none().then_some(())
+        });
     };
 
     // Kong goes on writing to a rotated log until it is told to reopen it.
@@ -132,11 +172,18 @@ fn later_errors_show_with_the_command_that_ends_them() {
     set("header=x-bad");
     run_fix("kctl config undo");
 
-    assert_eq!(install(&cluster, "2.0.0", THROWS, &["--no-traffic-check"]).code, 0);
+    assert_eq!(
+        install(&cluster, "2.0.0", THROWS, &["--no-traffic-check"]).code,
+        0
+    );
     run_fix("kctl plugin undo moody --all-nodes");
     let undo = cluster.newest_operation();
-    let starts: Vec<_> =
-        undo["steps"][2]["nodes"].as_array().unwrap().iter().map(|n| &n["started_at"]).collect();
+    let starts: Vec<_> = undo["steps"][2]["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|n| &n["started_at"])
+        .collect();
     assert_eq!(starts, [starts[0]; 3], "{undo:#}");
 }
 
@@ -145,7 +192,14 @@ fn probes_check_a_quiet_route() {
     let cluster = in_use(2);
     let guard = "function Handler:access() local get = kong.request.get_header \
                  return kong.response.exit(get('apikey') == 'opensesame' and get('host') == 'shop.test' and 200 or 401) end";
-    let probe = ["--probe", "GET /r", "--probe-host", "shop.test", "--probe-header", "apikey: opensesame"];
+    let probe = [
+        "--probe",
+        "GET /r",
+        "--probe-host",
+        "shop.test",
+        "--probe-header",
+        "apikey: opensesame",
+    ];
 
     let ran = install(&cluster, "1.1.0", guard, &probe[..2]);
     assert!(
@@ -153,11 +207,24 @@ fn probes_check_a_quiet_route() {
         "{ran:?}"
     );
     let ran = install(&cluster, "1.1.0", guard, &probe);
-    assert!(ran.code == 0 && ran.out.contains("no traffic seen; 2 probes passed"), "{ran:?}");
-    assert!(!cluster.newest_operation().to_string().contains("opensesame"));
+    assert!(
+        ran.code == 0 && ran.out.contains("no traffic seen; 2 probes passed"),
+        "{ran:?}"
+    );
+    assert!(
+        !cluster
+            .newest_operation()
+            .to_string()
+            .contains("opensesame")
+    );
 
     let late = "function Handler:log(conf) return conf.limits.minute end";
-    let ran = install(&cluster, "1.2.0", late, &["--probe", "GET /r", "--probe-status", "502"]);
+    let ran = install(
+        &cluster,
+        "1.2.0",
+        late,
+        &["--probe", "GET /r", "--probe-status", "502"],
+    );
     assert!(ran.code == 3 && ran.err.contains(WORDS), "{ran:?}");
 }
 
@@ -168,10 +235,21 @@ fn the_result_says_what_the_logs_allow_to_check() {
     reshape(node, &[("proxy_access_log", "off")]);
     let _clients = clients(&cluster.nodes());
     let ran = install(&cluster, "1.1.0", "", &[]);
-    assert!(ran.code == 0 && ran.out.contains(" requests, no errors"), "{ran:?}");
+    assert!(
+        ran.code == 0 && ran.out.contains(" requests, no errors"),
+        "{ran:?}"
+    );
 
     reshape(node, &[("proxy_error_log", "/dev/null")]);
     let ran = install(&cluster, "1.2.0", THROWS, &[]);
-    assert!(ran.out.contains("cannot read the error log") && !ran.out.contains("no errors"), "{ran:?}");
-    assert!(cluster.kctl(&["status"]).out.contains("ERROR_LOG_UNREADABLE"));
+    assert!(
+        ran.out.contains("cannot read the error log") && !ran.out.contains("no errors"),
+        "{ran:?}"
+    );
+    assert!(
+        cluster
+            .kctl(&["status"])
+            .out
+            .contains("ERROR_LOG_UNREADABLE")
+    );
 }

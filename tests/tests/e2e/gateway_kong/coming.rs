@@ -17,7 +17,15 @@ async fn a_plugin_is_installed_verified_and_removed_without_a_trace() {
     let kong = node.gateway();
     let before = without("hello", None);
     let wanted = node.plugin("hello", "1.0.0", "");
-    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await, Ok(()));
+    assert_eq!(
+        kong.preflight(
+            &wanted,
+            kctl_node_agent::gateway::Preflight::Parse,
+            NO_CONFIGS
+        )
+        .await,
+        Ok(())
+    );
     assert_eq!(node.read_conf(), conf);
     enact(&kong, &wanted, &before).await.unwrap();
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
@@ -50,22 +58,39 @@ async fn an_upgrade_is_verified_by_its_files_not_by_its_version() {
     enact(&kong, &first, &without("hello", None)).await.unwrap();
     let workers = node.workers();
     let second = node.plugin("hello", "1.0.0", "local changed = true");
-    assert_eq!(kong.proven(&second).await.unwrap_err().code, Code::NOT_CONFIGURED);
+    assert_eq!(
+        kong.proven(&second).await.unwrap_err().code,
+        Code::NOT_CONFIGURED
+    );
     enact(&kong, &second, &first).await.unwrap();
     assert_ne!(node.workers(), workers);
     // If the files differ from the digest, the verification fails, although the plugin runs.
-    let place = second.generation.clone().unwrap().join("kong/plugins/hello/handler.lua");
+    let place = second
+        .generation
+        .clone()
+        .unwrap()
+        .join("kong/plugins/hello/handler.lua");
     std::fs::write(place, handler("1.0.0", "-- tampered")).unwrap();
-    assert_eq!(kong.proven(&second).await.unwrap_err().code, Code::FILES_CHANGED);
+    assert_eq!(
+        kong.proven(&second).await.unwrap_err().code,
+        Code::FILES_CHANGED
+    );
 }
 
 #[tokio::test]
 async fn a_declarative_file_stays_in_force() {
     let node = Node::new("");
     let file = node.path("kong.yml");
-    std::fs::write(&file, "_format_version: \"3.0\"\nservices:\n- name: s1\n  url: http://127.0.0.1:9\n")
-        .unwrap();
-    node.write_conf(&format!("{}declarative_config = {}\n", node.read_conf(), file.display()));
+    std::fs::write(
+        &file,
+        "_format_version: \"3.0\"\nservices:\n- name: s1\n  url: http://127.0.0.1:9\n",
+    )
+    .unwrap();
+    node.write_conf(&format!(
+        "{}declarative_config = {}\n",
+        node.read_conf(),
+        file.display()
+    ));
     node.start();
     let kong = node.gateway();
     let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
@@ -77,16 +102,24 @@ async fn a_declarative_file_stays_in_force() {
     let before = settings(&node);
     enact(&kong, &wanted, &without).await.unwrap();
     assert_eq!(settings(&node), before);
-    std::fs::write(&file, "_format_version: \"3.0\"\nservices:\n- name: s2\n  url: http://127.0.0.1:9\n")
-        .unwrap();
+    std::fs::write(
+        &file,
+        "_format_version: \"3.0\"\nservices:\n- name: s2\n  url: http://127.0.0.1:9\n",
+    )
+    .unwrap();
     let refused = enact(&kong, &without, &wanted).await.unwrap_err();
-    assert!(format!("{refused:?}").contains("service s1 is only in Kong"), "{refused:?}");
+    assert!(
+        format!("{refused:?}").contains("service s1 is only in Kong"),
+        "{refused:?}"
+    );
 
     let both = std::fs::read_to_string(&file).unwrap() + "- name: s1\n  url: http://127.0.0.1:9\n";
     std::fs::write(&file, both).unwrap();
     enact(&kong, &without, &wanted).await.unwrap();
     assert_eq!(settings(&node), before);
-    kctl_tests::until("the new file's service", || (node.get("/services/s2").ok()?.0 == 200).then_some(()));
+    kctl_tests::until("the new file's service", || {
+        (node.get("/services/s2").ok()?.0 == 200).then_some(())
+    });
 }
 
 #[tokio::test]
@@ -100,10 +133,15 @@ async fn a_foreign_reload_does_not_confuse_the_verification() {
             node.signal("HUP");
         }
     };
-    kong.enact(&wanted, &before, &Default::default(), &progress).await.unwrap();
+    kong.enact(&wanted, &before, &Default::default(), &progress)
+        .await
+        .unwrap();
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
     // The second foreign reload may still be running.
-    until_async("the proof", || async { saw(kong.proven(&wanted).await).ok() }).await;
+    until_async("the proof", || async {
+        saw(kong.proven(&wanted).await).ok()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -118,18 +156,30 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     node.write_conf(&node.read_conf().replace(&old, &new));
     let (conf, prefix) = (node.conf(), node.prefix());
     assert!(
-        node.kong(&["prepare", "-c", conf.to_str().unwrap(), "-p", prefix.to_str().unwrap()])
-            .status
-            .success()
+        node.kong(&[
+            "prepare",
+            "-c",
+            conf.to_str().unwrap(),
+            "-p",
+            prefix.to_str().unwrap()
+        ])
+        .status
+        .success()
     );
-    assert_eq!(kong.proven(&first).await.unwrap_err().code, Code::NOT_CONFIGURED);
+    assert_eq!(
+        kong.proven(&first).await.unwrap_err().code,
+        Code::NOT_CONFIGURED
+    );
     assert!(kong.proven(&second).await.is_err());
     // Kong replaces killed workers by new ones with the old code. They are newer than the prepared configuration.
     let workers = node.workers();
     workers.iter().for_each(|pid| kill(&(*pid).into()));
     kctl_tests::until("new workers", || {
-        let now: Vec<i64> =
-            node.get("/").ok()?.1["pids"]["workers"].as_array()?.iter().filter_map(|v| v.as_i64()).collect();
+        let now: Vec<i64> = node.get("/").ok()?.1["pids"]["workers"]
+            .as_array()?
+            .iter()
+            .filter_map(|v| v.as_i64())
+            .collect();
         (now.len() == 2 && now.iter().all(|pid| !workers.contains(pid))).then_some(())
     });
     // A worker that was just started does not have its process title yet.
@@ -159,36 +209,57 @@ async fn the_generation_of_old_workers_stays_in_use() {
         let _some = stream.read(&mut [0; 4096]).unwrap();
         begun.send(()).unwrap();
         may_go_on.recv().unwrap();
-        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nslow").unwrap();
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nslow")
+            .unwrap();
     });
     let text = format!(
         "_format_version: \"3.0\"\nservices:\n- name: s\n  url: http://127.0.0.1:{port}\n  routes:\n  - name: r\n    paths: [\"/\"]\n"
     );
     let proxy = format!("http://127.0.0.1:{}/", node.ports[0]);
     let request = std::thread::spawn(move || {
-        kctl_tests::until("an answer of the upstream", || get(&proxy).ok().filter(|(code, _)| *code == 200))
+        kctl_tests::until("an answer of the upstream", || {
+            get(&proxy).ok().filter(|(code, _)| *code == 200)
+        })
     });
     // Right after the reload workers can miss a new configuration, so send it until a request arrives.
     kctl_tests::until("the request to reach the upstream", || {
-        assert_eq!(node.send("POST", "/config", json!({ "config": text })).0, 201);
-        has_begun.recv_timeout(std::time::Duration::from_secs(2)).ok()
+        assert_eq!(
+            node.send("POST", "/config", json!({ "config": text })).0,
+            201
+        );
+        has_begun
+            .recv_timeout(std::time::Duration::from_secs(2))
+            .ok()
     });
 
     let second = node.plugin("hello", "2.0.0", "");
     enact(&kong, &second, &first).await.unwrap();
     let seen = kong.observe().await;
     assert!(seen.facts.old_workers >= 1);
-    assert!(seen.old_generations.contains(first.generation.as_ref().unwrap()), "{:?}", seen.old_generations);
+    assert!(
+        seen.old_generations
+            .contains(first.generation.as_ref().unwrap()),
+        "{:?}",
+        seen.old_generations
+    );
     // Without its saved state the agent must assume that every generation is in use.
     std::fs::remove_file(node.path("state/kong.json")).unwrap();
     let seen = node.gateway().observe().await;
-    assert!(seen.old_generations.contains(first.generation.as_ref().unwrap()), "{:?}", seen.old_generations);
+    assert!(
+        seen.old_generations
+            .contains(first.generation.as_ref().unwrap()),
+        "{:?}",
+        seen.old_generations
+    );
 
     go_on.send(()).unwrap();
     assert_eq!(request.join().unwrap().0, 200);
     until_async("the old workers to end", || async {
         let seen = saw(kong.observe().await);
-        let is_in_use = seen.old_generations.contains(first.generation.as_ref().unwrap());
+        let is_in_use = seen
+            .old_generations
+            .contains(first.generation.as_ref().unwrap());
         (seen.facts.old_workers == 0 && !is_in_use).then_some(())
     })
     .await;
@@ -198,14 +269,34 @@ async fn the_generation_of_old_workers_stays_in_use() {
 #[tokio::test]
 async fn a_proven_plugin_is_seen_as_loaded_if_the_admin_listener_is_unusable() {
     let node = Node::new("");
-    node.write_conf(&node.read_conf().replace("\nstatus_listen", " proxy_protocol\nstatus_listen"));
-    assert!(node.kong(&["start", "-c", node.conf().to_str().unwrap()]).status.success());
+    node.write_conf(
+        &node
+            .read_conf()
+            .replace("\nstatus_listen", " proxy_protocol\nstatus_listen"),
+    );
+    assert!(
+        node.kong(&["start", "-c", node.conf().to_str().unwrap()])
+            .status
+            .success()
+    );
     let status = format!("http://127.0.0.1:{}/status", node.ports[2]);
     kctl_tests::until("the Status API", || get(&status).ok());
     let kong = node.gateway();
-    enact(&kong, &node.plugin("hello", "1.0.0", ""), &without("hello", None)).await.unwrap();
+    enact(
+        &kong,
+        &node.plugin("hello", "1.0.0", ""),
+        &without("hello", None),
+    )
+    .await
+    .unwrap();
 
     let seen = kong.observe().await;
-    assert_eq!(seen.trouble.map(|trouble| trouble.code), Some(Code::ADMIN_API_UNREACHABLE));
-    assert!(seen.loaded.is_some_and(|loaded| loaded.contains_key("hello")));
+    assert_eq!(
+        seen.trouble.map(|trouble| trouble.code),
+        Some(Code::ADMIN_API_UNREACHABLE)
+    );
+    assert!(
+        seen.loaded
+            .is_some_and(|loaded| loaded.contains_key("hello"))
+    );
 }

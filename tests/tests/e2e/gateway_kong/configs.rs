@@ -27,8 +27,7 @@ struct Leader;
 #[async_trait::async_trait]
 impl Exchange for Leader {
     async fn set(&self, _: &ConfigTask) -> Result<ConfigSet, Failure> {
-        let set =
-            json!({"entries": [{"name": "hello", "id": ID, "config": {}}], "owned": [ID], "changed": [ID]});
+        let set = json!({"entries": [{"name": "hello", "id": ID, "config": {}}], "owned": [ID], "changed": [ID]});
         Ok(serde_json::from_str(&set.to_string()).unwrap())
     }
 
@@ -47,7 +46,9 @@ impl Exchange for Leader {
 
 #[tokio::test]
 async fn every_report_on_a_revision_names_what_kong_rejected() {
-    let Some((node, _database)) = Node::on_database() else { return };
+    let Some((node, _database)) = Node::on_database() else {
+        return;
+    };
     let task = ConfigTask {
         grant: Grant::default(),
         revision: 1,
@@ -73,12 +74,23 @@ async fn every_report_on_a_revision_names_what_kong_rejected() {
 
     // Taking the task away and giving it back starts the next round without its pause.
     for round in 1..=2 {
-        spec.send_replace(Some(NodeSpec { configs: Some(task.clone()), ..idle.clone() }));
+        spec.send_replace(Some(NodeSpec {
+            configs: Some(task.clone()),
+            ..idle.clone()
+        }));
         let done = reported.wait_for(|report| report.as_ref().is_some_and(ConfigReport::is_done));
-        let report = timeout(deadline(), done).await.unwrap().unwrap().clone().unwrap();
+        let report = timeout(deadline(), done)
+            .await
+            .unwrap()
+            .unwrap()
+            .clone()
+            .unwrap();
         assert!(report.refused.contains_key(ID), "round {round}: {report:?}");
 
         spec.send_replace(Some(idle.clone()));
-        timeout(deadline(), reported.wait_for(Option::is_none)).await.unwrap().unwrap();
+        timeout(deadline(), reported.wait_for(Option::is_none))
+            .await
+            .unwrap()
+            .unwrap();
     }
 }

@@ -21,7 +21,10 @@ fn enterprise(more: &str) -> Option<Node> {
     fs::rename(&node.bin, &newer).unwrap();
     node.bin = newer;
 
-    let database = format!("database = postgres\npg_host = {}\n{more}", node.path("datastore").display());
+    let database = format!(
+        "database = postgres\npg_host = {}\n{more}",
+        node.path("datastore").display()
+    );
     node.write_conf(&node.read_conf().replace("database = off\n", &database));
     node.start();
     Some(node)
@@ -29,29 +32,58 @@ fn enterprise(more: &str) -> Option<Node> {
 
 #[tokio::test]
 async fn the_token_goes_into_the_header_that_kong_names() {
-    let Some(node) = enterprise("enforce_rbac = on\nrbac_auth_header = X-Operator\n") else { return };
+    let Some(node) = enterprise("enforce_rbac = on\nrbac_auth_header = X-Operator\n") else {
+        return;
+    };
     let plugin = PluginName::parse("hello").unwrap();
-    assert_eq!(node.gateway().scan(&plugin).await.unwrap_err().code, Code::ADMIN_API_REFUSED);
+    assert_eq!(
+        node.gateway().scan(&plugin).await.unwrap_err().code,
+        Code::ADMIN_API_REFUSED
+    );
 
     fs::write(node.path("token"), "secret").unwrap();
     let credentials = Credentials::new(Some(node.path("token")), None, None);
-    assert_eq!(Kong::new(KongConfig { credentials, ..node.config() }).scan(&plugin).await, Ok(Vec::new()));
+    assert_eq!(
+        Kong::new(KongConfig {
+            credentials,
+            ..node.config()
+        })
+        .scan(&plugin)
+        .await,
+        Ok(Vec::new())
+    );
 }
 
 #[tokio::test]
 async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_says_so() {
     let Some(node) = enterprise("") else { return };
     let (kong, first) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
-    kong.preflight(&first, Preflight::Boot, NO_CONFIGS).await.unwrap();
+    kong.preflight(&first, Preflight::Boot, NO_CONFIGS)
+        .await
+        .unwrap();
     let limits = kong.observe().await.limits;
-    assert!(limits.iter().any(|limit| limit.code == Code::SCRATCH_UNLICENSED), "{limits:?}");
+    assert!(
+        limits
+            .iter()
+            .any(|limit| limit.code == Code::SCRATCH_UNLICENSED),
+        "{limits:?}"
+    );
 
-    let broken = kong.preflight(&node.plugin("hello", "2.0.0", "end"), Preflight::Boot, NO_CONFIGS).await;
+    let broken = kong
+        .preflight(
+            &node.plugin("hello", "2.0.0", "end"),
+            Preflight::Boot,
+            NO_CONFIGS,
+        )
+        .await;
     assert_eq!(broken.unwrap_err().code, Code::PLUGIN_SYNTAX_ERROR);
 
-    enact(&kong, &first, &WantedPlugins::default()).await.unwrap();
+    enact(&kong, &first, &WantedPlugins::default())
+        .await
+        .unwrap();
     let (_, route) = node.send("POST", "/routes", json!({"paths": ["/a"]}));
-    let body = json!({"name": "hello", "route": {"id": route["id"]}, "config": {"value": "too long"}});
+    let body =
+        json!({"name": "hello", "route": {"id": route["id"]}, "config": {"value": "too long"}});
     assert_eq!(node.send("POST", "/plugins", body).0, 201);
     let plugins = [(PluginName::parse("hello").unwrap(), Default::default())].into();
     for (limit, expected) in [(20, Ok(())), (3, Err(Code::CONFIG_BREAKS))] {
@@ -59,11 +91,19 @@ async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_sa
         let next = node.generation(&[(
             "hello",
             "2.0.0",
-            &[("handler.lua", &handler("2.0.0", "")), ("schema.lua", &schema)],
+            &[
+                ("handler.lua", &handler("2.0.0", "")),
+                ("schema.lua", &schema),
+            ],
         )]);
         let verdict = kong.preflight(&next, Preflight::Boot, &plugins).await;
         assert_eq!(verdict.map_err(|failure| failure.code), expected);
     }
     let limits = kong.observe().await.limits;
-    assert!(limits.iter().all(|limit| !limit.message.contains("did not check")), "{limits:?}");
+    assert!(
+        limits
+            .iter()
+            .all(|limit| !limit.message.contains("did not check")),
+        "{limits:?}"
+    );
 }

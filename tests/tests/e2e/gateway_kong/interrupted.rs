@@ -11,11 +11,18 @@ async fn a_rollback_removes_a_plugin_that_the_former_state_does_not_name() {
     let kong = node.gateway();
     let original = node.read_conf();
     let (wanted, before) = (
-        node.plugin("hello", "1.0.0", "function H:init_worker() error('boom') end"),
+        node.plugin(
+            "hello",
+            "1.0.0",
+            "function H:init_worker() error('boom') end",
+        ),
         WantedPlugins::default(),
     );
     // `before` does not name the plugin, but the agent remembers that it added it.
-    assert_eq!(rolled_back(enact(&kong, &wanted, &before).await).code, Code::INIT_WORKER_FAILED);
+    assert_eq!(
+        rolled_back(enact(&kong, &wanted, &before).await).code,
+        Code::INIT_WORKER_FAILED
+    );
     assert_eq!(node.read_conf(), original);
     assert_eq!(node.loaded("hello"), None);
 }
@@ -26,7 +33,11 @@ async fn a_killed_agent_finishes_the_change() {
     let original = node.read_conf();
     let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
     for step in 0..24 {
-        let (to, from) = if step % 2 == 0 { (&wanted, &without) } else { (&without, &wanted) };
+        let (to, from) = if step % 2 == 0 {
+            (&wanted, &without)
+        } else {
+            (&without, &wanted)
+        };
         let limit = std::time::Duration::from_millis(20 * (step / 2));
         // A timeout drops the agent in the middle of its work, and kills its commands.
         let _given_up = tokio::time::timeout(limit, enact(&node.gateway(), to, from)).await;
@@ -39,7 +50,12 @@ async fn a_killed_agent_finishes_the_change() {
     assert_eq!(
         std::fs::read_dir(node.temp.path())
             .unwrap()
-            .filter(|e| e.as_ref().unwrap().file_name().to_string_lossy().contains("kctl-new"))
+            .filter(|e| e
+                .as_ref()
+                .unwrap()
+                .file_name()
+                .to_string_lossy()
+                .contains("kctl-new"))
             .count(),
         0
     );

@@ -25,7 +25,12 @@ async fn plugins_in_the_working_directory_stay_loaded_during_changes() {
     let kong = node.gateway();
     let home = node.path("home").display().to_string();
     let seen = kong.observe().await;
-    assert!(seen.lua_path.as_ref().is_some_and(|path| path.contains(&format!("{home}/?.lua"))), "{seen:?}");
+    assert!(
+        seen.lua_path
+            .as_ref()
+            .is_some_and(|path| path.contains(&format!("{home}/?.lua"))),
+        "{seen:?}"
+    );
     let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
     for how in [Preflight::Parse, Preflight::Boot] {
         assert_eq!(kong.preflight(&wanted, how, NO_CONFIGS).await, Ok(()));

@@ -28,9 +28,19 @@ impl Installed {
         let bin = wrapped(&node, &format!("echo \"$*\" >>{}", record.display()));
         node.start();
 
-        let (kong, running) = (node.gateway_on(bin, Limits::default()), node.plugin("hello", "1.0.0", ""));
-        enact(&kong, &running, &without("hello", None)).await.unwrap();
-        Self { node, kong, running, upgrades: 0 }
+        let (kong, running) = (
+            node.gateway_on(bin, Limits::default()),
+            node.plugin("hello", "1.0.0", ""),
+        );
+        enact(&kong, &running, &without("hello", None))
+            .await
+            .unwrap();
+        Self {
+            node,
+            kong,
+            running,
+            upgrades: 0,
+        }
     }
 
     /// Upgrades the plugin, and returns whether `kong prepare` ran in the node's prefix.
@@ -52,14 +62,26 @@ impl Installed {
 
     /// The owner, mode and lines of each prepared file. Kong writes some lines in random order.
     fn prepared(&self) -> BTreeMap<String, (u32, u32, BTreeSet<String>)> {
-        let names =
-            fs::read_dir(self.node.prefix()).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap());
-        let names =
-            names.filter(|name| name == ".kong_env" || name.ends_with(".conf") || name.ends_with(".part"));
+        let names = fs::read_dir(self.node.prefix())
+            .unwrap()
+            .map(|e| e.unwrap().file_name().into_string().unwrap());
+        let names = names.filter(|name| {
+            name == ".kong_env" || name.ends_with(".conf") || name.ends_with(".part")
+        });
         let read = |name: String| {
             let path = self.node.prefix().join(&name);
-            let (file, text) = (fs::metadata(&path).unwrap(), fs::read_to_string(&path).unwrap());
-            (name, (file.uid(), file.mode(), text.lines().map(str::to_owned).collect()))
+            let (file, text) = (
+                fs::metadata(&path).unwrap(),
+                fs::read_to_string(&path).unwrap(),
+            );
+            (
+                name,
+                (
+                    file.uid(),
+                    file.mode(),
+                    text.lines().map(str::to_owned).collect(),
+                ),
+            )
         };
         names.map(read).collect()
     }
@@ -83,7 +105,11 @@ async fn an_upgrade_leaves_the_files_that_kong_would_have_prepared() {
 
     let edited = installed.prepared();
     assert!(
-        installed.node.kong(&["prepare", "-c", installed.node.conf().to_str().unwrap()]).status.success()
+        installed
+            .node
+            .kong(&["prepare", "-c", installed.node.conf().to_str().unwrap()])
+            .status
+            .success()
     );
     assert_eq!(edited, installed.prepared());
 }
@@ -93,7 +119,11 @@ async fn kong_prepares_once_after_a_change_of_kong_conf_or_of_a_file_that_it_nam
     let node = Node::new("");
     let hosts = node.path("hosts");
     fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
-    node.write_conf(&format!("{}dns_hostsfile = {}\n", node.read_conf(), hosts.display()));
+    node.write_conf(&format!(
+        "{}dns_hostsfile = {}\n",
+        node.read_conf(),
+        hosts.display()
+    ));
     let mut installed = Installed::on(node).await;
 
     for file in [hosts, installed.node.conf()] {
@@ -111,8 +141,17 @@ async fn files_that_nginx_rejects_are_not_loaded() {
     let included = node.prefix().join("included.conf");
     fs::create_dir(node.prefix()).unwrap();
     fs::write(&included, "").unwrap();
-    node.write_conf(&format!("{}nginx_http_include = {}\n", node.read_conf(), included.display()));
-    let Installed { node, kong, running, .. } = Installed::on(node).await;
+    node.write_conf(&format!(
+        "{}nginx_http_include = {}\n",
+        node.read_conf(),
+        included.display()
+    ));
+    let Installed {
+        node,
+        kong,
+        running,
+        ..
+    } = Installed::on(node).await;
     let (conf, workers) = (node.read_conf(), node.workers());
 
     fs::remove_file(included).unwrap();

@@ -30,10 +30,26 @@ async fn comes_and_goes(node: &Node) {
     assert!(node.has("hello"));
     assert_eq!(kong.proven(&wanted).await, Ok(()));
     let seen = kong.observe().await;
-    assert_eq!((seen.facts.state, &seen.trouble), (KongState::Running, &None));
-    assert_eq!((&seen.armed_generation, &seen.conf_generation), (&wanted.generation, &wanted.generation));
-    assert!(seen.old_generations.iter().all(|g| Some(g) == wanted.generation.as_ref()), "{seen:?}");
-    assert!(seen.limits.iter().any(|l| l.code == Code::APPLIED_BY_RESTART), "{seen:?}");
+    assert_eq!(
+        (seen.facts.state, &seen.trouble),
+        (KongState::Running, &None)
+    );
+    assert_eq!(
+        (&seen.armed_generation, &seen.conf_generation),
+        (&wanted.generation, &wanted.generation)
+    );
+    assert!(
+        seen.old_generations
+            .iter()
+            .all(|g| Some(g) == wanted.generation.as_ref()),
+        "{seen:?}"
+    );
+    assert!(
+        seen.limits
+            .iter()
+            .any(|l| l.code == Code::APPLIED_BY_RESTART),
+        "{seen:?}"
+    );
 
     // If nothing has to change, Kong does not restart, not even for a new agent.
     enact(&node.restarting(), &wanted, &before).await.unwrap();
@@ -54,14 +70,18 @@ async fn on_a_kong_without_a_database() {
 
 #[tokio::test]
 async fn on_a_database() {
-    let Some((node, _database)) = Node::on_database() else { return };
+    let Some((node, _database)) = Node::on_database() else {
+        return;
+    };
     comes_and_goes(&node).await;
 }
 
 #[tokio::test]
 async fn on_older_versions() {
     for version in ["0.11.2", "0.14.1", "1.5.1", "2.2.2", "2.8.5", "3.0.2"] {
-        let Some(node) = Node::of_version(version) else { return };
+        let Some(node) = Node::of_version(version) else {
+            return;
+        };
         comes_and_goes(&node).await;
     }
 }
@@ -73,9 +93,13 @@ async fn a_failed_change_is_rolled_back_by_another_restart() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.restarting();
     let (original, before) = (node.read_conf(), without("hello", None));
-    for (more, words) in [("error('boom')", "boom"), ("function H:init_worker() error('boom') end", "boom")] {
+    for (more, words) in [
+        ("error('boom')", "boom"),
+        ("function H:init_worker() error('boom') end", "boom"),
+    ] {
         let first = node.pid().unwrap();
-        let failure = rolled_back(enact(&kong, &node.plugin("hello", "1.0.0", more), &before).await);
+        let failure =
+            rolled_back(enact(&kong, &node.plugin("hello", "1.0.0", more), &before).await);
         assert!(failure.message.contains(words), "{more}: {failure}");
         assert_ne!(node.pid(), Some(first), "{more}");
         assert_eq!(node.loaded("hello"), None);
@@ -88,14 +112,23 @@ async fn a_failed_change_is_rolled_back_by_another_restart() {
 /// The agent finds the obstacle before it stops Kong.
 #[tokio::test]
 async fn kong_is_not_stopped_for_a_configuration_that_cannot_start() {
-    let Some((node, _database)) = Node::on_database() else { return };
+    let Some((node, _database)) = Node::on_database() else {
+        return;
+    };
     let kong = node.restarting();
     let before = without("hello", None);
     let wanted = node.plugin("hello", "1.0.0", "");
     enact(&kong, &wanted, &before).await.unwrap();
-    assert_eq!(node.send("POST", "/plugins", serde_json::json!({"name": "hello"})).0, 201);
+    assert_eq!(
+        node.send("POST", "/plugins", serde_json::json!({"name": "hello"}))
+            .0,
+        201
+    );
     let footprint = node.footprint();
-    assert_eq!(waiting(enact(&kong, &before, &wanted).await).code, Code::IN_USE_NOT_ENABLED);
+    assert_eq!(
+        waiting(enact(&kong, &before, &wanted).await).code,
+        Code::IN_USE_NOT_ENABLED
+    );
     assert_eq!(node.footprint(), footprint);
 }
 
@@ -107,7 +140,11 @@ async fn a_killed_agent_finishes_the_change() {
     let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
     let mut started = 0;
     for step in 0..20 {
-        let (to, from) = if step % 2 == 0 { (&wanted, &without) } else { (&without, &wanted) };
+        let (to, from) = if step % 2 == 0 {
+            (&wanted, &without)
+        } else {
+            (&without, &wanted)
+        };
         let limit = Duration::from_millis(40 * (step / 2));
         let _given_up = tokio::time::timeout(limit, enact(&node.restarting(), to, from)).await;
         let kong = node.restarting();
@@ -155,7 +192,10 @@ async fn an_interrupted_restart_is_finished() {
     drop(kong);
     let kong = node.restarting();
     let seen = kong.observe().await;
-    assert_eq!((seen.facts.state, seen.stopped_by_us), (KongState::Down, true));
+    assert_eq!(
+        (seen.facts.state, seen.stopped_by_us),
+        (KongState::Down, true)
+    );
     kong.roll_back(&without, &|_| {}).await.unwrap();
     assert!(node.is_up() && !node.has("hello"));
     assert!(!kong.observe().await.stopped_by_us);
@@ -173,9 +213,15 @@ async fn a_kong_in_the_foreground_is_not_restarted() {
     let (kong, before) = (node.restarting(), without("hello", None));
     let wanted = node.plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
-    let tried = kong.preflight(&wanted, Preflight::Parse, NO_CONFIGS).await.unwrap_err();
+    let tried = kong
+        .preflight(&wanted, Preflight::Parse, NO_CONFIGS)
+        .await
+        .unwrap_err();
     assert_eq!(tried.code, Code::RESTART_IN_FOREGROUND);
-    assert_eq!(enact(&kong, &wanted, &before).await, Err(EnactError::Refused(tried)));
+    assert_eq!(
+        enact(&kong, &wanted, &before).await,
+        Err(EnactError::Refused(tried))
+    );
     assert_eq!(node.footprint(), footprint);
     enact(&node.gateway(), &wanted, &before).await.unwrap();
     assert!(node.has("hello"));

@@ -25,14 +25,33 @@ async fn settings_from_the_environment_survive() {
         armed
     };
     let before = settings(&node);
-    assert!(before.contains(&"log_level = info".to_owned()), "{before:?}");
-    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await, Ok(()));
-    enact(&kong, &wanted, &without("hello", None)).await.unwrap();
+    assert!(
+        before.contains(&"log_level = info".to_owned()),
+        "{before:?}"
+    );
+    assert_eq!(
+        kong.preflight(
+            &wanted,
+            kctl_node_agent::gateway::Preflight::Parse,
+            NO_CONFIGS
+        )
+        .await,
+        Ok(())
+    );
+    enact(&kong, &wanted, &without("hello", None))
+        .await
+        .unwrap();
     assert_eq!(settings(&node), before);
-    assert_eq!(node.get("/").unwrap().1["configuration"]["log_level"], "info");
+    assert_eq!(
+        node.get("/").unwrap().1["configuration"]["log_level"],
+        "info"
+    );
     let trouble = kong.observe().await.trouble.unwrap();
     assert_eq!(trouble.code, Code::CONF_NOT_IN_EFFECT);
-    assert!(trouble.message.contains("log_level") && !trouble.message.contains("info"), "{trouble}");
+    assert!(
+        trouble.message.contains("log_level") && !trouble.message.contains("info"),
+        "{trouble}"
+    );
 }
 
 #[tokio::test]
@@ -43,10 +62,14 @@ async fn plugins_from_the_environment_are_left_alone() {
     let wanted = node.plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
     assert_eq!(
-        kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
-            .await
-            .unwrap_err()
-            .code,
+        kong.preflight(
+            &wanted,
+            kctl_node_agent::gateway::Preflight::Parse,
+            NO_CONFIGS
+        )
+        .await
+        .unwrap_err()
+        .code,
         Code::ENV_OVERRIDES_CONF
     );
     let failure = refused(enact(&kong, &wanted, &without("hello", None)).await);
@@ -71,16 +94,25 @@ async fn files_around_kong_conf_are_respected() {
     assert!(std::fs::symlink_metadata(node.conf()).unwrap().is_symlink());
     assert_eq!(std::fs::metadata(&real).unwrap().mode() & 0o7777, 0o640);
     assert_eq!(std::fs::read_dir(node.path("etc")).unwrap().count(), 1);
-    let backups: Vec<_> =
-        std::fs::read_dir(node.path("state/backup")).unwrap().map(|e| e.unwrap().path()).collect();
-    assert_eq!(backups.iter().map(|p| std::fs::read_to_string(p).unwrap()).collect::<Vec<_>>(), [original]);
+    let backups: Vec<_> = std::fs::read_dir(node.path("state/backup"))
+        .unwrap()
+        .map(|e| e.unwrap().path())
+        .collect();
+    assert_eq!(
+        backups
+            .iter()
+            .map(|p| std::fs::read_to_string(p).unwrap())
+            .collect::<Vec<_>>(),
+        [original]
+    );
 }
 
 #[tokio::test]
 async fn a_configuration_that_would_lose_its_lua_path_is_not_changed() {
     // Kong was started with a `LUA_PATH`, which is now in nginx's configuration. Preparing it again would lose the
     // path.
-    let node = Node::new("plugins = bundled\n").with_environment(&[("LUA_PATH", "/somewhere/?.lua;;")]);
+    let node =
+        Node::new("plugins = bundled\n").with_environment(&[("LUA_PATH", "/somewhere/?.lua;;")]);
     node.start();
     let kong = node.gateway();
     let wanted = node.plugin("hello", "1.0.0", "");
@@ -120,21 +152,37 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
         ("CONF_EMPTY", Some(String::new())),
         ("CONF_TOO_LARGE", Some("#".repeat(2 << 20))),
         ("CONF_UNPARSABLE", Some(format!("{original}[\n"))),
-        ("PLUGINS_QUOTED", Some(original.replace("plugins = bundled", "plugins = \"bundled\""))),
-        ("PLUGINS_EMPTY", Some(original.replace("plugins = bundled", "plugins ="))),
-        ("UNMANAGED_VALUE", Some(original.replace("plugins = bundled", "plugins = {vault://env/p}"))),
+        (
+            "PLUGINS_QUOTED",
+            Some(original.replace("plugins = bundled", "plugins = \"bundled\"")),
+        ),
+        (
+            "PLUGINS_EMPTY",
+            Some(original.replace("plugins = bundled", "plugins =")),
+        ),
+        (
+            "UNMANAGED_VALUE",
+            Some(original.replace("plugins = bundled", "plugins = {vault://env/p}")),
+        ),
         ("CONF_MISSING", None),
     ] {
         std::fs::remove_file(node.conf()).unwrap();
         if let Some(text) = &text {
             node.write_conf(text);
         }
-        assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::parse(code));
         assert_eq!(
-            kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
-                .await
-                .unwrap_err()
-                .code,
+            refused(enact(&kong, &wanted, &before).await).code,
+            Code::parse(code)
+        );
+        assert_eq!(
+            kong.preflight(
+                &wanted,
+                kctl_node_agent::gateway::Preflight::Parse,
+                NO_CONFIGS
+            )
+            .await
+            .unwrap_err()
+            .code,
             Code::parse(code)
         );
         assert_eq!(std::fs::read_to_string(node.conf()).ok(), text, "{code}");
@@ -143,17 +191,27 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
     std::fs::remove_file(node.conf()).unwrap();
     std::fs::create_dir(node.conf()).unwrap();
     assert_eq!(
-        kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
-            .await
-            .unwrap_err()
-            .code,
+        kong.preflight(
+            &wanted,
+            kctl_node_agent::gateway::Preflight::Parse,
+            NO_CONFIGS
+        )
+        .await
+        .unwrap_err()
+        .code,
         Code::CONF_NOT_A_FILE
     );
-    assert_eq!(kong.observe().await.trouble.unwrap().code, Code::CONF_NOT_A_FILE);
+    assert_eq!(
+        kong.observe().await.trouble.unwrap().code,
+        Code::CONF_NOT_A_FILE
+    );
     std::fs::remove_dir(node.conf()).unwrap();
     node.write_conf(&original);
     set_mode(&node.conf(), 0o444);
-    assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::CONF_READ_ONLY);
+    assert_eq!(
+        refused(enact(&kong, &wanted, &before).await).code,
+        Code::CONF_READ_ONLY
+    );
     set_mode(&node.conf(), 0o644);
 
     let script = node.path("fake");
@@ -163,16 +221,28 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
         ("KONG_VERSION_UNKNOWN", "#!/bin/sh\necho hello\n"),
         ("KONG_VERSION_UNKNOWN", "#!/bin/sh\necho 9.0.0\n"),
         ("KONG_VERSION_UNSUPPORTED", "#!/bin/sh\necho 0.9.5\n"),
-        ("CONF_REFUSED", "#!/bin/sh\n[ \"$1\" = version ] && exec echo 3.9.1\necho no >&2; exit 1\n"),
+        (
+            "CONF_REFUSED",
+            "#!/bin/sh\n[ \"$1\" = version ] && exec echo 3.9.1\necho no >&2; exit 1\n",
+        ),
     ] {
         std::fs::write(&script, text).unwrap();
         set_mode(&script, 0o755);
-        let limits = Limits { command: std::time::Duration::from_secs(1), ..Limits::default() };
+        let limits = Limits {
+            command: std::time::Duration::from_secs(1),
+            ..Limits::default()
+        };
         let kong = node.gateway_on(script.clone(), limits);
-        assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::parse(code));
+        assert_eq!(
+            refused(enact(&kong, &wanted, &before).await).code,
+            Code::parse(code)
+        );
     }
     let kong = node.gateway_on(node.path("nothing"), Limits::default());
-    assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::KONG_NOT_FOUND);
+    assert_eq!(
+        refused(enact(&kong, &wanted, &before).await).code,
+        Code::KONG_NOT_FOUND
+    );
     assert_eq!((node.read_conf(), env()), (original, armed));
 }
 
@@ -193,19 +263,40 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
     let owner = |path: std::path::PathBuf| std::fs::metadata(path).unwrap().uid();
     let kong = node.gateway_with(Preflight::Boot);
     let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
-    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await, Ok(()));
+    assert_eq!(
+        kong.preflight(
+            &wanted,
+            kctl_node_agent::gateway::Preflight::Parse,
+            NO_CONFIGS
+        )
+        .await,
+        Ok(())
+    );
     enact(&kong, &wanted, &before).await.unwrap();
     assert_eq!(owner(node.prefix().join(".kong_env")), NOBODY);
     assert_eq!(owner(node.conf()), 0);
     // Files that the workers cannot read are found, although root could read them.
     let hidden = node.plugin("hello", "1.1.0", "");
-    let directory = hidden.generation.clone().unwrap().join("kong/plugins/hello");
+    let directory = hidden
+        .generation
+        .clone()
+        .unwrap()
+        .join("kong/plugins/hello");
     set_mode(&directory.join("handler.lua"), 0o644);
     set_mode(&directory.join("schema.lua"), 0o600);
-    let failure =
-        kong.preflight(&hidden, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await.unwrap_err();
+    let failure = kong
+        .preflight(
+            &hidden,
+            kctl_node_agent::gateway::Preflight::Parse,
+            NO_CONFIGS,
+        )
+        .await
+        .unwrap_err();
     assert!(
-        matches!(failure.code.as_str(), "NO_SCHEMA" | "PLUGIN_SYNTAX_ERROR" | "PREFLIGHT_FAILED"),
+        matches!(
+            failure.code.as_str(),
+            "NO_SCHEMA" | "PLUGIN_SYNTAX_ERROR" | "PREFLIGHT_FAILED"
+        ),
         "{failure}"
     );
     let failure = rolled_back(enact(&kong, &hidden, &wanted).await);

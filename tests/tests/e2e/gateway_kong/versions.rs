@@ -28,17 +28,31 @@ pub fn plugin(node: &Node, release: &str, more: &str) -> WantedPlugins {
     }
     let handler = CLASS.replace("RELEASE", release).replace("MORE", more);
     let schema = if node.since(1, 0) { SCHEMA } else { OLD_SCHEMA };
-    node.generation(&[("hello", release, &[("handler.lua", &handler), ("schema.lua", schema)])])
+    node.generation(&[(
+        "hello",
+        release,
+        &[("handler.lua", &handler), ("schema.lua", schema)],
+    )])
 }
 
 async fn comes_is_upgraded_and_goes(version: &str) {
-    let Some(node) = Node::of_version(version) else { return };
+    let Some(node) = Node::of_version(version) else {
+        return;
+    };
     let conf = node.read_conf();
     let kong = node.gateway();
     let before = without("hello", None);
-    let (first, second) = (plugin(&node, "1.0.0", ""), plugin(&node, "1.1.0", "-- more"));
+    let (first, second) = (
+        plugin(&node, "1.0.0", ""),
+        plugin(&node, "1.1.0", "-- more"),
+    );
     assert_eq!(
-        kong.preflight(&first, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await,
+        kong.preflight(
+            &first,
+            kctl_node_agent::gateway::Preflight::Parse,
+            NO_CONFIGS
+        )
+        .await,
         Ok(()),
         "{version}"
     );
@@ -48,11 +62,16 @@ async fn comes_is_upgraded_and_goes(version: &str) {
     assert!(node.has("hello"), "{version}");
     let seen = kong.observe().await;
     assert_eq!(seen.trouble, None, "{version}");
-    assert_eq!((seen.facts.state, seen.facts.version.as_str()), (KongState::Running, version));
+    assert_eq!(
+        (seen.facts.state, seen.facts.version.as_str()),
+        (KongState::Running, version)
+    );
     assert_eq!(seen.armed_generation, first.generation, "{version}");
     assert!(seen.loaded.unwrap().contains_key("hello"), "{version}");
     assert_eq!(
-        seen.limits.iter().any(|l| l.code == Code::APPLIED_BY_RESTART),
+        seen.limits
+            .iter()
+            .any(|l| l.code == Code::APPLIED_BY_RESTART),
         !node.since(0, 11),
         "{version}"
     );
@@ -73,11 +92,17 @@ async fn comes_is_upgraded_and_goes(version: &str) {
 /// Before 3.0 Kong checks PRIORITY only when it sorts the handlers. A scratch Kong does this when its worker starts.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_priority_is_found_before_the_reload() {
-    let Some(node) = Node::of_version("2.8.5") else { return };
+    let Some(node) = Node::of_version("2.8.5") else {
+        return;
+    };
     let wanted = plugin(&node, "1.0.0", r#"H.PRIORITY = "high""#);
     let failure = node
         .gateway()
-        .preflight(&wanted, kctl_node_agent::gateway::Preflight::Boot, NO_CONFIGS)
+        .preflight(
+            &wanted,
+            kctl_node_agent::gateway::Preflight::Boot,
+            NO_CONFIGS,
+        )
         .await
         .unwrap_err();
     assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
@@ -86,7 +111,9 @@ async fn an_invalid_priority_is_found_before_the_reload() {
 
 /// A configuration that does not load is found by the preflight, or rolled back in versions without one.
 async fn breaks(version: &str) {
-    let Some(node) = Node::of_version(version) else { return };
+    let Some(node) = Node::of_version(version) else {
+        return;
+    };
     let conf = node.read_conf();
     let kong = node.gateway();
     let before = without("hello", None);
@@ -94,18 +121,34 @@ async fn breaks(version: &str) {
     if node.since(0, 11) {
         let pid = node.pid();
         let failure = kong
-            .preflight(&broken, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
+            .preflight(
+                &broken,
+                kctl_node_agent::gateway::Preflight::Parse,
+                NO_CONFIGS,
+            )
             .await
             .unwrap_err();
         assert!(failure.message.contains("boom"), "{version}: {failure}");
         assert_eq!(node.pid(), pid, "{version}");
     } else {
         assert_eq!(
-            kong.preflight(&broken, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await,
+            kong.preflight(
+                &broken,
+                kctl_node_agent::gateway::Preflight::Parse,
+                NO_CONFIGS
+            )
+            .await,
             Ok(()),
             "{version}"
         );
-        assert!(kong.observe().await.limits.iter().any(|l| l.code == Code::NO_PREFLIGHT), "{version}");
+        assert!(
+            kong.observe()
+                .await
+                .limits
+                .iter()
+                .any(|l| l.code == Code::NO_PREFLIGHT),
+            "{version}"
+        );
         let failure = rolled_back(enact(&kong, &broken, &before).await);
         assert!(failure.message.contains("boom"), "{version}: {failure}");
         assert_eq!(node.get("/").unwrap().0, 200, "{version}");
@@ -141,18 +184,30 @@ versions! {
 
 #[tokio::test]
 async fn an_unsupported_kong_is_not_changed() {
-    let Some(node) = Node::of_version("0.13.1") else { return };
+    let Some(node) = Node::of_version("0.13.1") else {
+        return;
+    };
     let conf = node.read_conf();
     for name in ["kong-0.9.3", "kong-7.0.0"] {
         let other = node.path(name);
         fs::copy(&node.bin, &other).unwrap();
         let kong = node.gateway_on(other, kctl_node_agent::gateway::kong::Limits::default());
         let failure = kong
-            .preflight(&plugin(&node, "1.0.0", ""), kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
+            .preflight(
+                &plugin(&node, "1.0.0", ""),
+                kctl_node_agent::gateway::Preflight::Parse,
+                NO_CONFIGS,
+            )
             .await
             .unwrap_err();
-        assert!(failure.code.as_str().starts_with("KONG_VERSION_"), "{failure}");
-        assert_eq!(kong.observe().await.trouble.map(|t| t.code), Some(failure.code));
+        assert!(
+            failure.code.as_str().starts_with("KONG_VERSION_"),
+            "{failure}"
+        );
+        assert_eq!(
+            kong.observe().await.trouble.map(|t| t.code),
+            Some(failure.code)
+        );
     }
     assert_eq!(node.read_conf(), conf);
 }

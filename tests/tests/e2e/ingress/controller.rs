@@ -12,7 +12,14 @@ use serde_json::{Value, json};
 pub fn pods(count: usize, more: &[(&str, &str)]) -> Cluster {
     let cluster = Cluster::start_with(1, count, &["--no-restart"]);
     for pod in cluster.nodes() {
-        reshape(&pod, &[&[("database", "off"), ("admin_listen", &admin_listen(&pod))], more].concat());
+        reshape(
+            &pod,
+            &[
+                &[("database", "off"), ("admin_listen", &admin_listen(&pod))],
+                more,
+            ]
+            .concat(),
+        );
     }
     until("the agents to report the restarted Kongs", || {
         let nodes = cluster.json(&["node", "list"]);
@@ -39,7 +46,11 @@ pub fn admin_listen(pod: &Value) -> String {
 
 /// The plugin entity of a KongPlugin on the route `/r`.
 pub fn kong_plugin(plugin: &str, namespace: &str, name: &str) -> Value {
-    let tags = [&tags("KongPlugin", name)[..], &[format!("k8s-namespace:{namespace}")]].concat();
+    let tags = [
+        &tags("KongPlugin", name)[..],
+        &[format!("k8s-namespace:{namespace}")],
+    ]
+    .concat();
     json!({ "name": plugin, "route": "r", "tags": tags })
 }
 
@@ -59,17 +70,29 @@ fn tags(kind: &str, name: &str) -> [String; 4] {
 
 /// Posts the route `/r` with these plugin entities, again and again until the pod accepts them.
 pub fn post(pod: &Value, plugins: &[Value]) {
-    let service =
-        json!({ "name": "s", "url": "http://127.0.0.1:9", "routes": [{ "name": "r", "paths": ["/r"] }] });
-    post_whole(pod, &json!({ "_format_version": "3.0", "services": [service], "plugins": plugins }));
+    let service = json!({ "name": "s", "url": "http://127.0.0.1:9", "routes": [{ "name": "r", "paths": ["/r"] }] });
+    post_whole(
+        pod,
+        &json!({ "_format_version": "3.0", "services": [service], "plugins": plugins }),
+    );
 }
 
 pub fn post_whole(pod: &Value, config: &Value) {
-    let url = format!("https://{}/config?check_hash=1&flatten_errors=1", admin_address(pod));
+    let url = format!(
+        "https://{}/config?check_hash=1&flatten_errors=1",
+        admin_address(pod)
+    );
     // Kong has made its own certificate, and the chart tells the controller not to verify it.
-    let client = || kctl_net::http::direct().tls_danger_accept_invalid_certs(true).build().unwrap();
+    let client = || {
+        kctl_net::http::direct()
+            .tls_danger_accept_invalid_certs(true)
+            .build()
+            .unwrap()
+    };
     until("the pod to accept the configuration", || {
-        let status = block_on(async { client().post(&url).json(config).send().await }).ok()?.status();
+        let status = block_on(async { client().post(&url).json(config).send().await })
+            .ok()?
+            .status();
         matches!(status.as_u16(), 201 | 304).then_some(())
     });
 }
@@ -77,5 +100,7 @@ pub fn post_whole(pod: &Value, config: &Value) {
 /// Waits until the pod passes the chart's readiness probe.
 pub fn until_ready(pod: &Value) {
     let url = format!("{}/status/ready", text(pod, "status"));
-    until("the pod to be ready", || get(&url).ok().filter(|(status, _)| *status == 200));
+    until("the pod to be ready", || {
+        get(&url).ok().filter(|(status, _)| *status == 200)
+    });
 }

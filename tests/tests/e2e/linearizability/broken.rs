@@ -41,12 +41,24 @@ fn event(line: &str) -> String {
 const BROKEN: [Broken; 12] = [
     Broken {
         what: "an acknowledged write is lost",
-        lines: &["0? register n1 5", r#"0! "accepted""#, "1? read n1", "1! null"],
+        lines: &[
+            "0? register n1 5",
+            r#"0! "accepted""#,
+            "1? read n1",
+            "1! null",
+        ],
         mended: (3, "1! 5"),
     },
     Broken {
         what: "a later read returns an older value",
-        lines: &["0? register n1 5", "1? read n1", "1! 5", "1? read n1", "1! null", r#"0! "accepted""#],
+        lines: &[
+            "0? register n1 5",
+            "1? read n1",
+            "1! 5",
+            "1? read n1",
+            "1! null",
+            r#"0! "accepted""#,
+        ],
         mended: (4, "1! 5"),
     },
     Broken {
@@ -66,12 +78,22 @@ const BROKEN: [Broken; 12] = [
     },
     Broken {
         what: "an older boot is accepted after a newer one",
-        lines: &["0? register n1 5", r#"0! "accepted""#, "1? register n1 4", r#"1! "accepted""#],
+        lines: &[
+            "0? register n1 5",
+            r#"0! "accepted""#,
+            "1? register n1 4",
+            r#"1! "accepted""#,
+        ],
         mended: (3, r#"1! "SUPERSEDED""#),
     },
     Broken {
         what: "an older boot is rejected before a newer one is registered",
-        lines: &["1? register n1 4", r#"1! "SUPERSEDED""#, "0? register n1 5", r#"0! "accepted""#],
+        lines: &[
+            "1? register n1 4",
+            r#"1! "SUPERSEDED""#,
+            "0? register n1 5",
+            r#"0! "accepted""#,
+        ],
         mended: (1, r#"1! "accepted""#),
     },
     Broken {
@@ -151,11 +173,19 @@ fn broken_histories_are_detected_and_corrected_ones_pass() {
     for broken in &BROKEN {
         let judge = |lines: &[&str]| check(&parse(&history(lines)).unwrap()).unwrap();
         let verdict = judge(broken.lines);
-        assert!(matches!(verdict, Verdict::NotLinearizable { .. }), "{}: {verdict:?}", broken.what);
+        assert!(
+            matches!(verdict, Verdict::NotLinearizable { .. }),
+            "{}: {verdict:?}",
+            broken.what
+        );
         let mut mended = broken.lines.to_vec();
         mended[broken.mended.0] = broken.mended.1;
         let verdict = judge(&mended);
-        assert!(matches!(verdict, Verdict::Linearizable(_)), "corrected, {}: {verdict:?}", broken.what);
+        assert!(
+            matches!(verdict, Verdict::Linearizable(_)),
+            "corrected, {}: {verdict:?}",
+            broken.what
+        );
     }
 }
 
@@ -163,9 +193,18 @@ fn broken_histories_are_detected_and_corrected_ones_pass() {
 fn concurrent_and_unknown_calls_may_take_effect_or_not() {
     for read in ["null", "5", "7"] {
         let told = format!("2! {read}");
-        let lines = ["0? register n1 5", "0.", "1? register n1 7", "2? read n1", &told];
+        let lines = [
+            "0? register n1 5",
+            "0.",
+            "1? register n1 7",
+            "2? read n1",
+            &told,
+        ];
         let verdict = check(&parse(&history(&lines)).unwrap()).unwrap();
-        assert!(matches!(verdict, Verdict::Linearizable(_)), "{read}: {verdict:?}");
+        assert!(
+            matches!(verdict, Verdict::Linearizable(_)),
+            "{read}: {verdict:?}"
+        );
     }
     // One order fits all reads, but the search has to backtrack to find it.
     let lines = [
@@ -178,7 +217,10 @@ fn concurrent_and_unknown_calls_may_take_effect_or_not() {
         "1! \"accepted\"",
         "0! \"accepted\"",
     ];
-    assert!(matches!(check(&parse(&history(&lines)).unwrap()), Ok(Verdict::Linearizable(_))));
+    assert!(matches!(
+        check(&parse(&history(&lines)).unwrap()),
+        Ok(Verdict::Linearizable(_))
+    ));
 }
 
 #[test]
@@ -186,7 +228,10 @@ fn invalid_histories_are_rejected() {
     for (lines, word) in [
         (&["0! 1"][..], "has no call"),
         (&["0? read n1", "0? read n1"], "has a call already"),
-        (&["0? register n1 1", "0.", "0? read n1"], "has a call already"),
+        (
+            &["0? register n1 1", "0.", "0? read n1"],
+            "has a call already",
+        ),
     ] {
         let told = check(&parse(&history(lines)).unwrap()).unwrap_err();
         assert!(told.contains(word), "{told}");

@@ -36,17 +36,27 @@ impl Machine {
         let dir = released.path(part);
         let moved = |file| {
             let recorded = fs::read_to_string(dir.join(file)).unwrap();
-            recorded.replace(&format!("/tmp/kctl-{COMMIT}"), released.0.path().to_str().unwrap())
+            recorded.replace(
+                &format!("/tmp/kctl-{COMMIT}"),
+                released.0.path().to_str().unwrap(),
+            )
         };
-        for file in
-            ["kong.conf", "kctl/local.toml", "kctl/state/agent/kong.json", "kctl/state/agent/kong_env"]
-        {
+        for file in [
+            "kong.conf",
+            "kctl/local.toml",
+            "kctl/state/agent/kong.json",
+            "kctl/state/agent/kong_env",
+        ] {
             fs::write(dir.join(file), moved(file)).unwrap();
         }
         let file = "kctl/state/agent/ledger";
         let ledger = moved(file);
         let (_checksum, body) = ledger.split_once('\n').unwrap();
-        fs::write(dir.join(file), format!("{}\n{body}", Digest::of(body.as_bytes()))).unwrap();
+        fs::write(
+            dir.join(file),
+            format!("{}\n{body}", Digest::of(body.as_bytes())),
+        )
+        .unwrap();
 
         // The archive has no copy of kctl.
         for home in Server::homes(&dir.join("kctl/lua")) {
@@ -60,20 +70,31 @@ impl Machine {
             "conf": dir.join("kong.conf"), "prefix": dir.join("prefix"),
         });
         reshape(&node, &[("proxy_listen", &proxy), ("admin_listen", &admin)]);
-        Self { released, dir, node }
+        Self {
+            released,
+            dir,
+            node,
+        }
     }
 
     #[track_caller]
     fn kctl(&self, args: &[&str]) -> String {
         let mut command = Command::new(kctl_binary());
-        command.args(args).arg("--local").env("KCTL_LOCAL_DIR", self.dir.join("kctl"));
-        command.env("PATH", path_with_kong(&self.node)).env("KCTL_TEST_ETC", self.dir.join("etc"));
+        command
+            .args(args)
+            .arg("--local")
+            .env("KCTL_LOCAL_DIR", self.dir.join("kctl"));
+        command
+            .env("PATH", path_with_kong(&self.node))
+            .env("KCTL_TEST_ETC", self.dir.join("etc"));
         KctlOutput::from(command.output().unwrap()).ok()
     }
 
     #[track_caller]
     fn until_served(&self, name: &str, version: &str) {
-        until(name, || (header(&self.node, "/r", name)? == version).then_some(()));
+        until(name, || {
+            (header(&self.node, "/r", name)? == version).then_some(())
+        });
     }
 }
 
@@ -87,12 +108,18 @@ impl Drop for Machine {
 fn a_local_directory_keeps_its_history_and_each_change_can_be_undone() {
     let machine = Machine::start("local");
     machine.until_served("x-second", "0.2.0");
-    for (name, command) in
-        [("alpha", "plugin history alpha"), ("gamma", "plugin history gamma"), ("configs", "config history")]
-    {
+    for (name, command) in [
+        ("alpha", "plugin history alpha"),
+        ("gamma", "plugin history gamma"),
+        ("configs", "config history"),
+    ] {
         let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
         let now: Value = serde_json::from_str(&machine.kctl(&args)).unwrap();
-        assert_keeps(&machine.released.json(&format!("local/history-{name}.json")), &now, name);
+        assert_keeps(
+            &machine.released.json(&format!("local/history-{name}.json")),
+            &now,
+            name,
+        );
     }
 
     machine.kctl(&["plugin", "undo", "gamma", "--yes"]);
@@ -113,18 +140,30 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
     let servers = || processes(&machine.dir, "teapot");
     let recorded = servers()[0];
     assert_eq!(answers(&machine.node), TEAPOT);
-    assert!(fs::read_to_string(format!("/proc/{recorded}/environ")).unwrap().contains("REALM=shop"));
+    assert!(
+        fs::read_to_string(format!("/proc/{recorded}/environ"))
+            .unwrap()
+            .contains("REALM=shop")
+    );
 
     machine.kctl(&["status"]);
     assert_eq!(servers(), [recorded]);
-    machine.kctl(&["plugin", "install", plugins::good(&machine.dir, "hello", "1.0.0").to_str().unwrap()]);
+    machine.kctl(&[
+        "plugin",
+        "install",
+        plugins::good(&machine.dir, "hello", "1.0.0")
+            .to_str()
+            .unwrap(),
+    ]);
     assert!(!servers().contains(&recorded));
     assert_eq!(answers(&machine.node), TEAPOT);
 
     machine.kctl(&["plugin", "remove", "teapot", "--yes"]);
     assert!(servers().is_empty());
     machine.kctl(&["plugin", "undo", "teapot", "--yes"]);
-    until("the restored plugin", || (answers(&machine.node) == TEAPOT).then_some(()));
+    until("the restored plugin", || {
+        (answers(&machine.node) == TEAPOT).then_some(())
+    });
 }
 
 #[test]
@@ -134,10 +173,18 @@ fn the_state_of_local_agents_loses_no_field() {
         let dir = released.path(&format!("{part}/kctl/state/agent"));
         let ledger = fs::read_to_string(dir.join("ledger")).unwrap();
         let (_checksum, body) = ledger.split_once('\n').unwrap();
-        assert_keeps(&serde_json::from_str(body).unwrap(), &Ledger::peek(&dir).unwrap(), part);
+        assert_keeps(
+            &serde_json::from_str(body).unwrap(),
+            &Ledger::peek(&dir).unwrap(),
+            part,
+        );
 
         let memory = released.json(&format!("{part}/kctl/state/agent/kong.json"));
-        assert_keeps(&memory, &serde_json::from_value::<AdapterState>(memory.clone()).unwrap(), part);
+        assert_keeps(
+            &memory,
+            &serde_json::from_value::<AdapterState>(memory.clone()).unwrap(),
+            part,
+        );
     }
 }
 
@@ -148,11 +195,27 @@ fn an_export_opens_as_a_fallback_and_a_new_export_replaces_it() {
     for (part, plugin) in [("export", "alpha"), ("export-go", "teapot")] {
         let dir = released.path(part);
         let manifest = released.json(&format!("{part}/{MANIFEST}"));
-        assert_keeps(&manifest, &serde_json::from_value::<Manifest>(manifest.clone()).unwrap(), part);
-        assert!(Fallback::read(&dir).unwrap().releases.keys().any(|name| name.as_str() == plugin));
+        assert_keeps(
+            &manifest,
+            &serde_json::from_value::<Manifest>(manifest.clone()).unwrap(),
+            part,
+        );
+        assert!(
+            Fallback::read(&dir)
+                .unwrap()
+                .releases
+                .keys()
+                .any(|name| name.as_str() == plugin)
+        );
 
         Workstation::default()
-            .kctl(&["plugin", "export", hello.to_str().unwrap(), "--to", dir.to_str().unwrap()])
+            .kctl(&[
+                "plugin",
+                "export",
+                hello.to_str().unwrap(),
+                "--to",
+                dir.to_str().unwrap(),
+            ])
             .ok();
         assert!(dir.join("kong/plugins/hello").exists());
         assert!(!dir.join("kong/plugins").join(plugin).exists());

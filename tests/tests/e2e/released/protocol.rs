@@ -18,12 +18,21 @@ fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
     {
         for service in &file.service {
             lines.extend(service.method.iter().map(|m| {
-                let (input, output) =
-                    ((m.client_streaming(), m.input_type()), (m.server_streaming(), m.output_type()));
-                format!("rpc {}.{}/{} {input:?} {output:?}", file.package(), service.name(), m.name())
+                let (input, output) = (
+                    (m.client_streaming(), m.input_type()),
+                    (m.server_streaming(), m.output_type()),
+                );
+                format!(
+                    "rpc {}.{}/{} {input:?} {output:?}",
+                    file.package(),
+                    service.name(),
+                    m.name()
+                )
             }));
         }
-        file.message_type.iter().for_each(|message| add_fields(file.package(), message, &mut lines));
+        file.message_type
+            .iter()
+            .for_each(|message| add_fields(file.package(), message, &mut lines));
         assert!(file.enum_type.is_empty(), "list the values of enums too");
     }
     lines
@@ -32,7 +41,9 @@ fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
 fn add_fields(scope: &str, message: &DescriptorProto, lines: &mut BTreeSet<String>) {
     let name = format!("{scope}.{}", message.name());
     lines.extend(message.field.iter().map(|f| {
-        let oneof = f.oneof_index.map(|index| message.oneof_decl[index as usize].name());
+        let oneof = f
+            .oneof_index
+            .map(|index| message.oneof_decl[index as usize].name());
         format!(
             "{name}.{} = {}: {:?} {:?} {} {oneof:?}",
             f.name(),
@@ -42,7 +53,10 @@ fn add_fields(scope: &str, message: &DescriptorProto, lines: &mut BTreeSet<Strin
             f.type_name()
         )
     }));
-    message.nested_type.iter().for_each(|nested| add_fields(&name, nested, lines));
+    message
+        .nested_type
+        .iter()
+        .for_each(|nested| add_fields(&name, nested, lines));
 }
 
 #[test]

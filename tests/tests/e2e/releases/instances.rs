@@ -17,22 +17,49 @@ const FIELDS: &str = "fields = { { config = { type = 'record', fields = {} } } }
 /// mention PRIORITY is continued with [`HANDLER`]. Returns the paths and texts of the release.
 fn pack(dir: &Path, files: &[(&str, &str)]) -> Result<String, KctlOutput> {
     let schema = format!("return {{ name = 'my-x', {FIELDS} }}");
-    for (path, text) in
-        [("handler.lua", ""), ("schema.lua", &schema), ("util.lua", "return {}")].iter().chain(files)
+    for (path, text) in [
+        ("handler.lua", ""),
+        ("schema.lua", &schema),
+        ("util.lua", "return {}"),
+    ]
+    .iter()
+    .chain(files)
     {
-        let end = if *path == "handler.lua" && !text.contains("PRIORITY") { HANDLER } else { "" };
-        let path = path.strip_prefix('/').map_or(format!("kong/plugins/my-x/{path}"), str::to_owned);
-        write(&dir.join("source"), &path, &format!("{}\n{end}", text.replace("FIELDS", FIELDS)));
+        let end = if *path == "handler.lua" && !text.contains("PRIORITY") {
+            HANDLER
+        } else {
+            ""
+        };
+        let path = path
+            .strip_prefix('/')
+            .map_or(format!("kong/plugins/my-x/{path}"), str::to_owned);
+        write(
+            &dir.join("source"),
+            &path,
+            &format!("{}\n{end}", text.replace("FIELDS", FIELDS)),
+        );
     }
 
     let words = "plugin pack source --as x-edge --priority -950 --no-lint --file x.rock".split(' ');
-    let packed = KctlOutput::from(Command::new(kctl_binary()).args(words).current_dir(dir).output().unwrap());
+    let packed = KctlOutput::from(
+        Command::new(kctl_binary())
+            .args(words)
+            .current_dir(dir)
+            .output()
+            .unwrap(),
+    );
     if packed.code != 0 {
         return Err(packed);
     }
-    let options = LoadOptions { ignore_rockspec: true, ..LoadOptions::default() };
+    let options = LoadOptions {
+        ignore_rockspec: true,
+        ..LoadOptions::default()
+    };
     let package = load(&dir.join("x.rock"), &options, &NoEvaluator).unwrap();
-    assert_eq!((package.plugin.as_str(), package.version.as_str()), ("x-edge", "1.0.0"));
+    assert_eq!(
+        (package.plugin.as_str(), package.version.as_str()),
+        ("x-edge", "1.0.0")
+    );
     Ok(package
         .placed()
         .map(|(path, bytes)| format!("{path}: {}\n", String::from_utf8_lossy(bytes)))
@@ -100,23 +127,47 @@ fn module_names_follow_in_the_shapes_that_plugins_have() {
 fn what_cannot_exist_twice_or_be_followed_is_refused_with_the_reason() {
     let lost = "handler.lua:2 requires a module by a name that kctl cannot follow";
     for (path, text, reason) in [
-        ("daos.lua", "return { { name = 'x' } }", "tables of its own (daos.lua)"),
-        ("migrations/init.lua", "return { '000' }", "tables or migrations of its own"),
+        (
+            "daos.lua",
+            "return { { name = 'x' } }",
+            "tables of its own (daos.lua)",
+        ),
+        (
+            "migrations/init.lua",
+            "return { '000' }",
+            "tables or migrations of its own",
+        ),
         ("api.lua", "return { ['/x'] = {} }", "API routes of its own"),
-        ("handler.lua", "\nlocal function access(conf) require(conf.module) end", lost),
+        (
+            "handler.lua",
+            "\nlocal function access(conf) require(conf.module) end",
+            lost,
+        ),
         (
             "handler.lua",
             "local n = 'my-x'\nlocal function f(_, n) require('kong.plugins.' .. n .. '.util') end",
             lost,
         ),
-        ("handler.lua", "\nrequire(table.concat({ 'kong', 'plugins', 'my-x', 'util' }, '.'))", lost),
-        ("handler.lua", "\nlocal function f() require('kong.plugins.my' .. '-x.util') end", lost),
+        (
+            "handler.lua",
+            "\nrequire(table.concat({ 'kong', 'plugins', 'my-x', 'util' }, '.'))",
+            lost,
+        ),
+        (
+            "handler.lua",
+            "\nlocal function f() require('kong.plugins.my' .. '-x.util') end",
+            lost,
+        ),
         (
             "handler.lua",
             "_G['require']('kong.plugins.' .. ('MY-X'):lower() .. '.util')",
             "still requires kong.plugins.my-x.util",
         ),
-        ("handler.lua", "local d = ngx.shared[(...):match('^kong%.plugins%.([^.]+)')]", "shared dictionary"),
+        (
+            "handler.lua",
+            "local d = ngx.shared[(...):match('^kong%.plugins%.([^.]+)')]",
+            "shared dictionary",
+        ),
         (
             "handler.lua",
             "local h = require 'kong.plugins.cors.handler' h.PRIORITY = 1 return h",
@@ -144,7 +195,9 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     let cluster = Cluster::start(1, 1);
     let run = |words: &str| run(&cluster, words);
     let order_is = |expected: &str| {
-        until(expected, || header(&cluster.nodes()[0], "/r", "x-order").filter(|order| order == expected));
+        until(expected, || {
+            header(&cluster.nodes()[0], "/r", "x-order").filter(|order| order == expected)
+        });
     };
     for version in ["1.0.0", "2.0.0"] {
         let handler = format!(
@@ -153,7 +206,11 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
         );
         let root = plugins::good(cluster.temp(), "x", version);
         write(&root, "kong/plugins/x/handler.lua", &handler);
-        write(&root, "kong/plugins/x/mark.lua", "return require 'acme.mark'");
+        write(
+            &root,
+            "kong/plugins/x/mark.lua",
+            "return require 'acme.mark'",
+        );
         write(
             &root,
             "acme/mark.lua",
@@ -177,14 +234,23 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
 
     // An upgrade keeps the priority, and another priority needs no other version of the sources.
     let upgraded = run("plugin install x-2.0.0 --as x-edge --all-nodes");
-    assert!(upgraded.code == 0 && upgraded.err.contains("priority   950"), "{upgraded:?}");
+    assert!(
+        upgraded.code == 0 && upgraded.err.contains("priority   950"),
+        "{upgraded:?}"
+    );
     order_is("x-edge;x;");
     run("plugin install x-2.0.0 --as x-edge --priority 700 --all-nodes").ok();
-    assert_eq!(run_json(&cluster, "plugin get x-edge")["version"], "2.0.0+priority.700");
+    assert_eq!(
+        run_json(&cluster, "plugin get x-edge")["version"],
+        "2.0.0+priority.700"
+    );
     order_is("x;x-edge;");
     run("plugin pack x-2.0.0 --as x-edge --as-version 3 --file plain.rock").ok();
     let plain = run("plugin install plain.rock --all-nodes --dry-run");
-    assert!(plain.err.contains("was installed with --priority 700"), "{plain:?}");
+    assert!(
+        plain.err.contains("was installed with --priority 700"),
+        "{plain:?}"
+    );
 
     cluster.remove("x").ok();
     order_is("x-edge;");

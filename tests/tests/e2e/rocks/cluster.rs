@@ -10,13 +10,22 @@ use super::{chain, refused};
 /// Runs a command line in the cluster's temporary directory.
 pub fn kctl(cluster: &Cluster, line: &str) -> KctlOutput {
     let mut command = cluster.command(&Vec::from_iter(line.split_whitespace()));
-    command.current_dir(cluster.temp()).env("XDG_CACHE_HOME", cluster.temp()).output().unwrap().into()
+    command
+        .current_dir(cluster.temp())
+        .env("XDG_CACHE_HOME", cluster.temp())
+        .output()
+        .unwrap()
+        .into()
 }
 
 fn until_answers(cluster: &Cluster, plugin: &str, expected: &str) {
     let name = format!("x-{plugin}");
     until(&format!("{name} is {expected}"), || {
-        cluster.nodes().iter().all(|node| header(node, "/", &name).as_deref() == Some(expected)).then_some(())
+        cluster
+            .nodes()
+            .iter()
+            .all(|node| header(node, "/", &name).as_deref() == Some(expected))
+            .then_some(())
     });
 }
 
@@ -35,43 +44,85 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
         "{first:?}"
     );
     for (path, body) in [
-        ("services", json!({"name": "s", "url": "http://127.0.0.1:9"})),
+        (
+            "services",
+            json!({"name": "s", "url": "http://127.0.0.1:9"}),
+        ),
         ("services/s/routes", json!({"paths": ["/"]})),
         ("plugins", json!({"name": "guard"})),
     ] {
         let url = format!("{}/{path}", cluster.nodes()[0]["admin"].as_str().unwrap());
-        assert_eq!(request(reqwest::Method::POST, &url, Some(body)).unwrap().0, 201);
+        assert_eq!(
+            request(reqwest::Method::POST, &url, Some(body)).unwrap().0,
+            201
+        );
     }
     until_answers(&cluster, "guard", "1.0.0-1 with 2.1-1");
-    assert!(kctl(&cluster, "plugin outdated").ok().contains("no plugin has a newer version"));
+    assert!(
+        kctl(&cluster, "plugin outdated")
+            .ok()
+            .contains("no plugin has a newer version")
+    );
 
     // A newer dependency changes neither the same install nor what another plugin gets.
     TestRock::library("middle", "2.2-1", &["bottom"]).publish(&server);
-    let (before, reloads) = (cluster.json(&["plugin", "get", "guard"]), cluster.hups(&cluster.nodes()[0]));
+    let (before, reloads) = (
+        cluster.json(&["plugin", "get", "guard"]),
+        cluster.hups(&cluster.nodes()[0]),
+    );
     kctl(&cluster, install).ok();
     assert_eq!(cluster.hups(&cluster.nodes()[0]), reloads);
     assert_eq!(before["origin"]["rock"], "kong-plugin-guard");
 
     TestRock::plugin("audit", "1.0-1", &["middle"], Some("middle")).publish(&server);
     TestRock::plugin("audit", "2.0-1", &["middle >= 2.2"], Some("middle")).publish(&server);
-    let newest = kctl(&cluster, "plugin install kong-plugin-audit --all-nodes --rocks-server server");
-    refused(&newest, &["DEPENDENCY_CONFLICT", "middle.lua differs from that of guard 1.0.0"]);
+    let newest = kctl(
+        &cluster,
+        "plugin install kong-plugin-audit --all-nodes --rocks-server server",
+    );
+    refused(
+        &newest,
+        &[
+            "DEPENDENCY_CONFLICT",
+            "middle.lua differs from that of guard 1.0.0",
+        ],
+    );
     let file = "_format_version: '3.0'\n_kctl: {plugins: [{name: audit, version: '1.0'}]}\nplugins: [{name: audit}]\n";
     std::fs::write(cluster.temp().join("kong.yaml"), file).unwrap();
-    refused(&kctl(&cluster, "apply -f kong.yaml --yes"), &["names no source"]);
+    refused(
+        &kctl(&cluster, "apply -f kong.yaml --yes"),
+        &["names no source"],
+    );
     kctl(&cluster, "apply -f kong.yaml --yes --rocks-server server").ok();
     until_answers(&cluster, "audit", "1.0-1 with 2.1-1");
     kctl(&cluster, "diff -f kong.yaml --exit-code").ok();
 
     // Both remember the server of the install.
     TestRock::plugin("guard", "1.1.0-1", &["middle"], Some("middle")).publish(&server);
-    assert_eq!(kctl(&cluster, "plugin outdated -o name").ok(), "plugin/audit\nplugin/guard\n");
+    assert_eq!(
+        kctl(&cluster, "plugin outdated -o name").ok(),
+        "plugin/audit\nplugin/guard\n"
+    );
     kctl(&cluster, "plugin upgrade guard --lock my.lock").ok();
     until_answers(&cluster, "guard", "1.1.0-1 with 2.1-1");
-    assert!(std::fs::read_to_string(cluster.temp().join("my.lock")).unwrap().contains("1.1.0-1"));
-    assert!(kctl(&cluster, "plugin upgrade kong-plugin-guard").ok().contains("up to date"));
-    refused(&kctl(&cluster, "plugin upgrade guard@1.0.0"), &["DOWNGRADE"]);
-    refused(&kctl(&cluster, "plugin upgrade other"), &["PLUGIN_NOT_INSTALLED"]);
+    assert!(
+        std::fs::read_to_string(cluster.temp().join("my.lock"))
+            .unwrap()
+            .contains("1.1.0-1")
+    );
+    assert!(
+        kctl(&cluster, "plugin upgrade kong-plugin-guard")
+            .ok()
+            .contains("up to date")
+    );
+    refused(
+        &kctl(&cluster, "plugin upgrade guard@1.0.0"),
+        &["DOWNGRADE"],
+    );
+    refused(
+        &kctl(&cluster, "plugin upgrade other"),
+        &["PLUGIN_NOT_INSTALLED"],
+    );
 
     // An instance keeps its name and priority.
     kctl(&cluster, &format!("{install} --as edge --priority 950")).ok();
@@ -82,7 +133,10 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     );
 
     std::fs::remove_dir_all(&server).unwrap();
-    refused(&kctl(&cluster, "plugin outdated"), &["not checked guard", "DOWNLOAD_FAILED"]);
+    refused(
+        &kctl(&cluster, "plugin outdated"),
+        &["not checked guard", "DOWNLOAD_FAILED"],
+    );
 }
 
 #[test]
@@ -90,18 +144,38 @@ fn a_bundle_installs_its_plugins_together_and_an_upgrade_keeps_their_nodes() {
     let cluster = Cluster::start(1, 2);
     let server = cluster.temp().join("server");
     chain().iter().for_each(|rock| drop(rock.publish(&server)));
-    TestRock::plugin("audit", "1.0-1", &["kong-plugin-guard >= 1", "bottom"], Some("bottom"))
-        .publish(&server);
-    kctl(&cluster, "plugin bundle kong-plugin-audit kong-plugin-guard --file x.tar --rocks-server server")
-        .ok();
+    TestRock::plugin(
+        "audit",
+        "1.0-1",
+        &["kong-plugin-guard >= 1", "bottom"],
+        Some("bottom"),
+    )
+    .publish(&server);
+    kctl(
+        &cluster,
+        "plugin bundle kong-plugin-audit kong-plugin-guard --file x.tar --rocks-server server",
+    )
+    .ok();
     std::fs::remove_dir_all(&server).unwrap();
 
     kctl(&cluster, "plugin install x.tar --node kong-1").ok();
-    let modules = |plugin| cluster.json(&["plugin", "get", plugin])["modules"].as_array().unwrap().len();
+    let modules = |plugin| {
+        cluster.json(&["plugin", "get", plugin])["modules"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
     assert_eq!((modules("audit"), modules("guard")), (1, 2));
 
     TestRock::plugin("audit", "1.1-1", &["kong-plugin-guard >= 1"], None).publish(&server);
     kctl(&cluster, "plugin upgrade audit").ok();
     assert_eq!(cluster.json(&["plugin", "get", "audit"])["version"], "1.1");
-    assert_eq!(cluster.loaded_on("audit").iter().map(Option::is_some).collect::<Vec<_>>(), [true, false]);
+    assert_eq!(
+        cluster
+            .loaded_on("audit")
+            .iter()
+            .map(Option::is_some)
+            .collect::<Vec<_>>(),
+        [true, false]
+    );
 }

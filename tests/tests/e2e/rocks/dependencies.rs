@@ -18,7 +18,10 @@ fn the_solver_goes_back_and_a_conflict_names_both_chains() {
         TestRock::library("shared", "scm-1", &[]),
     ]);
 
-    assert_eq!(home.packed("kong-plugin-guard 1.0"), "1.0, left 1-1, right 1-1, shared 1.5-1");
+    assert_eq!(
+        home.packed("kong-plugin-guard 1.0"),
+        "1.0, left 1-1, right 1-1, shared 1.5-1"
+    );
     refused(
         &home.plugin("pack kong-plugin-guard"),
         &[
@@ -32,18 +35,32 @@ fn the_solver_goes_back_and_a_conflict_names_both_chains() {
 #[test]
 fn what_kong_ships_is_checked_and_never_packed() {
     let home = Home::with(&[
-        TestRock::plugin("oidc", "1.0-1", &["openidc", "lua-cjson >= 2.1", "kong >= 2.8"], None),
+        TestRock::plugin(
+            "oidc",
+            "1.0-1",
+            &["openidc", "lua-cjson >= 2.1", "kong >= 2.8"],
+            None,
+        ),
         TestRock::library("openidc", "1.7-1", &["lua-resty-session <= 3.10"]),
         TestRock::library("lua-resty-session", "3.10-1", &[]),
     ]);
 
-    let words = ["→ openidc 1.7-1 needs lua-resty-session <= 3.10, but Kong 3.9 has lua-resty-session 4.0.5"];
+    let words = [
+        "→ openidc 1.7-1 needs lua-resty-session <= 3.10, but Kong 3.9 has lua-resty-session 4.0.5",
+    ];
     refused(&home.plugin("pack kong-plugin-oidc"), &words);
-    assert_eq!(home.packed("kong-plugin-oidc --kong 3.1"), "1.0, openidc 1.7-1");
+    assert_eq!(
+        home.packed("kong-plugin-oidc --kong 3.1"),
+        "1.0, openidc 1.7-1"
+    );
 
-    TestRock::library("openidc", "1.8-1", &["lua-resty-session >= 4"]).publish(&home.path("server"));
+    TestRock::library("openidc", "1.8-1", &["lua-resty-session >= 4"])
+        .publish(&home.path("server"));
     assert_eq!(home.packed("kong-plugin-oidc"), "1.0, openidc 1.8-1");
-    assert_eq!(home.packed("kong-plugin-oidc --kong 3.1"), "1.0, openidc 1.7-1");
+    assert_eq!(
+        home.packed("kong-plugin-oidc --kong 3.1"),
+        "1.0, openidc 1.7-1"
+    );
 }
 
 #[test]
@@ -65,13 +82,37 @@ fn a_dependency_that_cannot_be_packed_is_named() {
     ]);
 
     for (version, words) in [
-        (1, ["NATIVE_NOT_ALLOWED", "1-1 → zlib 1-1 needs a build", "luarocks install zlib 1-1"]),
-        (2, ["MODULE_CONFLICT", "in one-1-1.src.rock", "in two-1-1.src.rock"]),
-        (3, ["NOT_A_DEPENDENCY", "3-1 → kong-plugin-base 1-1", "the plugin base"]),
+        (
+            1,
+            [
+                "NATIVE_NOT_ALLOWED",
+                "1-1 → zlib 1-1 needs a build",
+                "luarocks install zlib 1-1",
+            ],
+        ),
+        (
+            2,
+            [
+                "MODULE_CONFLICT",
+                "in one-1-1.src.rock",
+                "in two-1-1.src.rock",
+            ],
+        ),
+        (
+            3,
+            [
+                "NOT_A_DEPENDENCY",
+                "3-1 → kong-plugin-base 1-1",
+                "the plugin base",
+            ],
+        ),
         (4, ["ROCK_NOT_FOUND", "4-1 needs absent", "--rocks-server"]),
         (5, ["ROCKSPEC_INVALID", "kong-plugin-guard 5-1", "one ^1.2"]),
     ] {
-        refused(&home.plugin(&format!("pack kong-plugin-guard {version}")), &words);
+        refused(
+            &home.plugin(&format!("pack kong-plugin-guard {version}")),
+            &words,
+        );
     }
     assert_eq!(home.packed("kong-plugin-guard 1 --provided zlib"), "1");
 }
@@ -79,12 +120,21 @@ fn a_dependency_that_cannot_be_packed_is_named() {
 #[test]
 fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
     let (home, guard) = (Home::with(&chain()), &chain()[0]);
-    write_files(&home.path("local"), &[guard.files.clone(), vec![guard.rockspec()]].concat());
+    write_files(
+        &home.path("local"),
+        &[guard.files.clone(), vec![guard.rockspec()]].concat(),
+    );
     let own = TestRock::library("middle", "2.9-1", &["bottom"]).publish(&home.path("own"));
 
     assert_eq!(home.packed("local"), CHAIN);
-    assert_eq!(home.packed("server/kong-plugin-guard-1.0.0-1.src.rock"), CHAIN);
-    assert_eq!(home.packed(&format!("local {}", own.display())), "1.0.0, bottom 0.3-1, middle 2.9-1");
+    assert_eq!(
+        home.packed("server/kong-plugin-guard-1.0.0-1.src.rock"),
+        CHAIN
+    );
+    assert_eq!(
+        home.packed(&format!("local {}", own.display())),
+        "1.0.0, bottom 0.3-1, middle 2.9-1"
+    );
 
     home.configure("");
     let ran = home.plugin("pack local");
@@ -98,9 +148,14 @@ fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
 fn the_rockspec_of_the_server_decides_over_those_in_the_sources() {
     let (home, guard) = (Home::with(&chain()[1..2]), &chain()[0]);
     let (newer, text) = TestRock::plugin("guard", "9.0-1", &["absent"], None).rockspec();
-    let archive = source_rock(&[guard.sources(), vec![(format!("sources/{newer}"), text)]].concat()).unwrap();
+    let archive =
+        source_rock(&[guard.sources(), vec![(format!("sources/{newer}"), text)]].concat()).unwrap();
     let rock = source_rock(&[guard.rockspec(), ("v1.zip".into(), archive)]).unwrap();
-    publish(&home.path("server"), "kong-plugin-guard-1.0.0-1.src.rock", &rock);
+    publish(
+        &home.path("server"),
+        "kong-plugin-guard-1.0.0-1.src.rock",
+        &rock,
+    );
 
     // This one lists no modules, and has them in a directory that it names.
     let rockspec = "rockspec_format = '3.0' package = 'bottom' version = '0.3-1' source = { url = 'x', dir = 'all/bottom' }";
@@ -119,8 +174,9 @@ fn the_rockspec_of_the_server_decides_over_those_in_the_sources() {
 fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
     let home = Home::with(&[TestRock::plugin("guard", "1-1", &["odd"], None)]);
     let with_build = |build: &str| {
-        let rockspec =
-            format!("package = 'odd' version = '1-1' source = {{ url = 'x' }} build = {{ {build} }}");
+        let rockspec = format!(
+            "package = 'odd' version = '1-1' source = {{ url = 'x' }} build = {{ {build} }}"
+        );
         let files = [
             ("odd-1-1.rockspec", &*rockspec),
             ("x/a.lua", "return \"a\""),
@@ -135,10 +191,17 @@ fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
         "type = 'none', copy_directories = { 'lua' }, install = { lua = { 'a.lua', ['odd.d'] = 'd.json' } }",
     );
     assert_eq!(home.packed("kong-plugin-guard"), "1, a a, b b");
-    assert!(home.plugin("pack kong-plugin-guard").err.contains("left out   d.json of odd 1-1"));
+    assert!(
+        home.plugin("pack kong-plugin-guard")
+            .err
+            .contains("left out   d.json of odd 1-1")
+    );
 
     with_build("type = 'builtin', modules = { a = 'a.lua' }, patches = { ['fix.diff'] = '' }");
-    refused(&home.plugin("pack kong-plugin-guard"), &["odd 1-1 needs a build", "build.patches"]);
+    refused(
+        &home.plugin("pack kong-plugin-guard"),
+        &["odd 1-1 needs a build", "build.patches"],
+    );
 }
 
 #[test]
@@ -151,13 +214,19 @@ fn a_library_may_come_before_its_plugin() {
     ] {
         assert_eq!(home.packed(line), CHAIN, "{line}");
     }
-    refused(&home.plugin("pack bottom middle"), &["NO_PLUGIN_FOUND", "bottom-0.3-1.src.rock"]);
+    refused(
+        &home.plugin("pack bottom middle"),
+        &["NO_PLUGIN_FOUND", "bottom-0.3-1.src.rock"],
+    );
 
     let mut lookalike = TestRock::library("events", "1-1", &[]);
     lookalike.files[0].0 = "events/handler.lua".into();
     lookalike.publish(&home.path("server"));
     let packed = home.packed("server/events-1-1.src.rock kong-plugin-guard");
-    assert_eq!(packed, "1.0.0, bottom 0.3-1, events/handler 1-1, middle 2.1-1");
+    assert_eq!(
+        packed,
+        "1.0.0, bottom 0.3-1, events/handler 1-1, middle 2.1-1"
+    );
 }
 
 #[test]
@@ -165,20 +234,31 @@ fn a_development_version_counts_once_the_command_names_it() {
     let home = Home::with(&[&chain()[..2], &[TestRock::library("bottom", "scm-1", &[])]].concat());
     let expected = "1.0.0, bottom scm-1, middle 2.1-1";
 
-    refused(&home.plugin("pack kong-plugin-guard"), &["ROCK_NOT_FOUND", "add bottom@scm-1"]);
+    refused(
+        &home.plugin("pack kong-plugin-guard"),
+        &["ROCK_NOT_FOUND", "add bottom@scm-1"],
+    );
     assert_eq!(home.packed("kong-plugin-guard bottom@scm-1"), expected);
-    home.plugin("bundle kong-plugin-guard bottom@scm-1 --file x.tar").ok();
+    home.plugin("bundle kong-plugin-guard bottom@scm-1 --file x.tar")
+        .ok();
     assert_eq!(home.packed("x.tar"), expected);
 }
 
 #[test]
 fn listed_modules_are_packed_whatever_their_folders_are_called() {
     let mut library = TestRock::library("kit", "1-1", &[]);
-    library.files.extend(["kit/specs/a.lua", "t/b.lua"].map(|path| (path.into(), b"return \"x\"".to_vec())));
-    let home =
-        Home::with(&[TestRock::plugin("guard", "1.0-1", &["kit"], Some("kit.specs.a")), library.clone()]);
+    library
+        .files
+        .extend(["kit/specs/a.lua", "t/b.lua"].map(|path| (path.into(), b"return \"x\"".to_vec())));
+    let home = Home::with(&[
+        TestRock::plugin("guard", "1.0-1", &["kit"], Some("kit.specs.a")),
+        library.clone(),
+    ]);
     let unlisted = ("kit/tests/c.lua".to_owned(), Vec::new());
-    write_files(&home.path("local"), &[library.files.clone(), vec![library.rockspec(), unlisted]].concat());
+    write_files(
+        &home.path("local"),
+        &[library.files.clone(), vec![library.rockspec(), unlisted]].concat(),
+    );
     let expected = "1.0, kit 1-1, kit/specs/a x, t/b x";
 
     assert_eq!(home.packed("kong-plugin-guard ./local"), expected);

@@ -18,8 +18,14 @@ fn outages() -> Vec<String> {
 
 /// The answers of a server that runs, but gives no file.
 fn denials() -> Vec<String> {
-    let mut answers = Vec::from([204, 400, 401, 403, 404, 410, 429].map(|status| answer(status, "\r\n")));
-    let bodies = ["", "<html>", "repository = { x = {", "{\"repository\": null}"];
+    let mut answers =
+        Vec::from([204, 400, 401, 403, 404, 410, 429].map(|status| answer(status, "\r\n")));
+    let bodies = [
+        "",
+        "<html>",
+        "repository = { x = {",
+        "{\"repository\": null}",
+    ];
     answers.extend(bodies.map(|body| answer(200, &format!("\r\n{body}"))));
     answers.push(answer(200, "Content-Length: 99\r\n\r\nrepository = {}"));
     answers.extend(["/login", "/loop"].map(|to| answer(302, &format!("Location: {to}\r\n\r\n"))));
@@ -30,7 +36,9 @@ fn denials() -> Vec<String> {
 fn private_and_public() -> (Home, WebServer) {
     let home = Home::with(&chain());
     for mut rock in chain() {
-        rock.files[0].1.splice(0..0, b"-- \"stranger\"\n".iter().copied());
+        rock.files[0]
+            .1
+            .splice(0..0, b"-- \"stranger\"\n".iter().copied());
         rock.publish(&home.path("public"));
     }
     std::fs::write(home.path("token"), "secret").unwrap();
@@ -39,7 +47,9 @@ fn private_and_public() -> (Home, WebServer) {
 }
 
 fn with_token(home: &Home, private: &str, next: &str) {
-    home.configure(&format!("servers = ['{private}', '{next}']\ncredentials.'{private}' = 'token'"));
+    home.configure(&format!(
+        "servers = ['{private}', '{next}']\ncredentials.'{private}' = 'token'"
+    ));
 }
 
 #[test]
@@ -51,30 +61,50 @@ fn kctl_never_goes_on_from_a_server_with_credentials() {
 
     for failure in [outages(), denials()].concat() {
         private.fail("", &failure);
-        refused(&home.plugin(PACK), &["DOWNLOAD_FAILED", &private.url, "does not go on"]);
-        for file in ["kong-plugin-guard-1.0.0-1.src.rock", "bottom-0.3-1.src.rock"] {
+        refused(
+            &home.plugin(PACK),
+            &["DOWNLOAD_FAILED", &private.url, "does not go on"],
+        );
+        for file in [
+            "kong-plugin-guard-1.0.0-1.src.rock",
+            "bottom-0.3-1.src.rock",
+        ] {
             private.fail(file, &failure);
             let ran = home.plugin(PACK);
-            assert!(ran.code != 0 && !ran.err.contains("resolved"), "{file}, {failure:?}: {ran:?}");
+            assert!(
+                ran.code != 0 && !ran.err.contains("resolved"),
+                "{file}, {failure:?}: {ran:?}"
+            );
         }
     }
 
     private.fail("", &answer(404, "\r\n"));
     for verb in ["lint", "bundle", "search", "versions"] {
-        refused(&home.plugin(&format!("{verb} kong-plugin-guard")), &["DOWNLOAD_FAILED"]);
+        refused(
+            &home.plugin(&format!("{verb} kong-plugin-guard")),
+            &["DOWNLOAD_FAILED"],
+        );
     }
-    refused(&home.plugin("pack server/kong-plugin-guard-1.0.0-1.src.rock"), &["DOWNLOAD_FAILED"]);
+    refused(
+        &home.plugin("pack server/kong-plugin-guard-1.0.0-1.src.rock"),
+        &["DOWNLOAD_FAILED"],
+    );
 
     // A port that refuses, TLS that fails, credentials for the other scheme, and a lost file of credentials.
     private.recover();
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let closed = format!("://{}", closed.local_addr().unwrap());
-    for url in [format!("http{closed}"), private.url.replace("http", "https")] {
+    for url in [
+        format!("http{closed}"),
+        private.url.replace("http", "https"),
+    ] {
         with_token(&home, &url, "public");
         refused(&home.plugin(PACK), &["DOWNLOAD_FAILED", "does not go on"]);
     }
-    home.configure(&format!("servers = ['http{closed}', 'public']\ncredentials.'https{closed}' = 'token'"));
+    home.configure(&format!(
+        "servers = ['http{closed}', 'public']\ncredentials.'https{closed}' = 'token'"
+    ));
     refused(&home.plugin(PACK), &["does not go on"]);
     with_token(&home, &private.url, "public");
     std::fs::remove_file(home.path("token")).unwrap();
@@ -121,7 +151,11 @@ fn only_a_dead_mirror_is_skipped_and_never_for_the_public_server() {
     std::fs::create_dir(home.path("share")).unwrap();
     refused(&home.plugin(PACK), &["it has no manifest"]);
 
-    std::fs::write(home.path("config.toml"), b"# \xff\n[rocks]\nservers = ['server']").unwrap();
+    std::fs::write(
+        home.path("config.toml"),
+        b"# \xff\n[rocks]\nservers = ['server']",
+    )
+    .unwrap();
     refused(&home.plugin(PACK), &["CONFIG_INVALID"]);
 }
 
@@ -129,12 +163,23 @@ fn only_a_dead_mirror_is_skipped_and_never_for_the_public_server() {
 fn a_failure_does_not_hide_the_rocks_that_a_manifest_leaves_out() {
     let (home, private) = private_and_public();
     with_token(&home, &private.url, "public");
-    std::fs::write(home.path("server/manifest-5.1.json"), "{\"repository\": {}}").unwrap();
+    std::fs::write(
+        home.path("server/manifest-5.1.json"),
+        "{\"repository\": {}}",
+    )
+    .unwrap();
 
-    for failure in [answer(503, "\r\n"), answer(403, "\r\n"), answer(200, "\r\n<html>")] {
+    for failure in [
+        answer(503, "\r\n"),
+        answer(403, "\r\n"),
+        answer(200, "\r\n<html>"),
+    ] {
         for ending in ["manifest", ".rock"] {
             private.fail(ending, &failure);
-            refused(&home.plugin("pack kong-plugin-guard@1.0.0-1"), &["DOWNLOAD_FAILED", "does not go on"]);
+            refused(
+                &home.plugin("pack kong-plugin-guard@1.0.0-1"),
+                &["DOWNLOAD_FAILED", "does not go on"],
+            );
         }
     }
 
@@ -147,11 +192,17 @@ fn a_failure_does_not_hide_the_rocks_that_a_manifest_leaves_out() {
 #[test]
 fn a_server_that_fails_does_not_affect_earlier_ones() {
     let (home, private) = private_and_public();
-    home.configure(&format!("servers = ['server', '{0}']\ncredentials.'{0}' = 'token'", private.url));
+    home.configure(&format!(
+        "servers = ['server', '{0}']\ncredentials.'{0}' = 'token'",
+        private.url
+    ));
     private.fail("", &answer(401, "\r\n"));
 
     assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
-    refused(&home.plugin("pack other"), &["answers 401", "[rocks.credentials]"]);
+    refused(
+        &home.plugin("pack other"),
+        &["answers 401", "[rocks.credentials]"],
+    );
 }
 
 #[test]
@@ -161,12 +212,26 @@ fn with_a_lock_any_server_may_supply_the_same_bytes() {
     assert_eq!(home.packed("kong-plugin-guard --lock my.lock"), CHAIN);
 
     private.fail("", &answer(401, "\r\n"));
-    refused(&home.plugin("pack kong-plugin-guard --lock my.lock"), &["SHA256_MISMATCH"]);
-    chain().iter().for_each(|rock| drop(rock.publish(&home.path("public"))));
-    for failure in [answer(401, "\r\n"), answer(200, "\r\n"), answer(302, "Location: /login\r\n\r\n")] {
+    refused(
+        &home.plugin("pack kong-plugin-guard --lock my.lock"),
+        &["SHA256_MISMATCH"],
+    );
+    chain()
+        .iter()
+        .for_each(|rock| drop(rock.publish(&home.path("public"))));
+    for failure in [
+        answer(401, "\r\n"),
+        answer(200, "\r\n"),
+        answer(302, "Location: /login\r\n\r\n"),
+    ] {
         private.fail("", &failure);
         assert_eq!(home.packed("kong-plugin-guard --lock my.lock"), CHAIN);
     }
-    let bundled = home.plugin("bundle kong-plugin-guard --lock my.lock -o json").ok();
-    assert!(bundled.contains(&private.url) && !bundled.contains(PUBLIC), "{bundled}");
+    let bundled = home
+        .plugin("bundle kong-plugin-guard --lock my.lock -o json")
+        .ok();
+    assert!(
+        bundled.contains(&private.url) && !bundled.contains(PUBLIC),
+        "{bundled}"
+    );
 }

@@ -6,9 +6,12 @@ use super::{Home, refused};
 
 /// The main manifest, Alice and Bob each have a library `acl`; Alice has a fork of `guard` that needs hers.
 fn home() -> Home {
-    let home =
-        Home::with(&[TestRock::plugin("guard", "9-1", &[], None), TestRock::library("acl", "9-1", &[])]);
-    TestRock::plugin("guard", "1-1", &["Alice/acl"], None).publish(&home.path("server/manifests/alice"));
+    let home = Home::with(&[
+        TestRock::plugin("guard", "9-1", &[], None),
+        TestRock::library("acl", "9-1", &[]),
+    ]);
+    TestRock::plugin("guard", "1-1", &["Alice/acl"], None)
+        .publish(&home.path("server/manifests/alice"));
     TestRock::library("acl", "1-1", &[]).publish(&home.path("server/manifests/alice"));
     TestRock::library("acl", "2-1", &[]).publish(&home.path("server/manifests/bob"));
     home
@@ -17,15 +20,35 @@ fn home() -> Home {
 #[test]
 fn the_command_line_names_the_rock_of_a_user() {
     let home = home();
-    for words in ["alice/kong-plugin-guard", "Alice/kong-plugin-guard 1", "alice/kong-plugin-guard@1-1"] {
+    for words in [
+        "alice/kong-plugin-guard",
+        "Alice/kong-plugin-guard 1",
+        "alice/kong-plugin-guard@1-1",
+    ] {
         assert_eq!(home.packed(words), "1, acl 1-1");
     }
     assert_eq!(home.packed("kong-plugin-guard bob/acl"), "9, acl 2-1");
-    assert_eq!(home.packed("alice/kong-plugin-guard --provided alice/acl"), "1");
-    assert_eq!(home.plugin("versions bob/acl -o name").ok(), "bob/acl@2-1\n");
-    assert_eq!(home.plugin("search alice/gua -o name").ok(), "alice/kong-plugin-guard\n");
-    for words in ["bob/kong-plugin-guard", "carol/kong-plugin-guard", "alice/kong-plugin-guard@9-1"] {
-        refused(&home.plugin(&format!("pack {words}")), &["ROCK_NOT_FOUND", "/manifests/"]);
+    assert_eq!(
+        home.packed("alice/kong-plugin-guard --provided alice/acl"),
+        "1"
+    );
+    assert_eq!(
+        home.plugin("versions bob/acl -o name").ok(),
+        "bob/acl@2-1\n"
+    );
+    assert_eq!(
+        home.plugin("search alice/gua -o name").ok(),
+        "alice/kong-plugin-guard\n"
+    );
+    for words in [
+        "bob/kong-plugin-guard",
+        "carol/kong-plugin-guard",
+        "alice/kong-plugin-guard@9-1",
+    ] {
+        refused(
+            &home.plugin(&format!("pack {words}")),
+            &["ROCK_NOT_FOUND", "/manifests/"],
+        );
     }
 
     let local = kctl_tests::plugins::good(&home.path(""), "guard", "0.1.0");
@@ -33,7 +56,10 @@ fn the_command_line_names_the_rock_of_a_user() {
     std::fs::rename(local, home.path("alice/kong-plugin-guard")).unwrap();
     assert_eq!(home.packed("alice/kong-plugin-guard"), "0.1.0");
     home.configure("");
-    refused(&home.plugin("pack alice/kong-plugin-gaurd"), &["SOURCE_UNREADABLE"]);
+    refused(
+        &home.plugin("pack alice/kong-plugin-gaurd"),
+        &["SOURCE_UNREADABLE"],
+    );
 }
 
 #[test]
@@ -56,7 +82,11 @@ fn a_release_has_one_rock_of_a_name_and_a_named_user_decides() {
         &["DEPENDENCY_CONFLICT", "needs alice/acl", "needs bob/acl"],
     );
     assert_eq!(home.packed("kong-plugin-audit 3"), "3, acl 1-1, middle 1-1");
-    assert!(home.plugin("pack kong-plugin-audit 4").err.contains("cannot check that it is alice/penlight"));
+    assert!(
+        home.plugin("pack kong-plugin-audit 4")
+            .err
+            .contains("cannot check that it is alice/penlight")
+    );
 }
 
 #[test]
@@ -68,8 +98,14 @@ fn a_server_may_lack_a_namespace_but_not_hide_it() {
     assert_eq!(home.packed("alice/kong-plugin-guard"), "1, acl 1-1");
 
     for (ending, status) in [("", 404), ("alice/manifest-5.1.json", 403)] {
-        private.fail(ending, &format!("HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n"));
-        refused(&home.plugin("pack alice/kong-plugin-guard"), &["DOWNLOAD_FAILED", "does not go on"]);
+        private.fail(
+            ending,
+            &format!("HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n"),
+        );
+        refused(
+            &home.plugin("pack alice/kong-plugin-guard"),
+            &["DOWNLOAD_FAILED", "does not go on"],
+        );
     }
 }
 
@@ -77,24 +113,39 @@ fn a_server_may_lack_a_namespace_but_not_hide_it() {
 fn locks_and_bundles_keep_the_namespace() {
     let home = home();
     for _ in 0..2 {
-        assert_eq!(home.packed("alice/kong-plugin-guard --lock a.lock"), "1, acl 1-1");
+        assert_eq!(
+            home.packed("alice/kong-plugin-guard --lock a.lock"),
+            "1, acl 1-1"
+        );
     }
     refused(
         &home.plugin("pack bob/kong-plugin-guard --lock a.lock"),
         &["LOCK_MISMATCH", "alice/kong-plugin-guard"],
     );
     home.plugin("pack kong-plugin-guard --lock b.lock").ok();
-    refused(&home.plugin("pack alice/kong-plugin-guard --lock b.lock"), &["LOCK_MISMATCH"]);
+    refused(
+        &home.plugin("pack alice/kong-plugin-guard --lock b.lock"),
+        &["LOCK_MISMATCH"],
+    );
 
     // A lock of kctl 0.2 has no namespaces.
     let alice = "--rocks-server server/manifests/alice --rocks-server server";
-    home.plugin(&format!("pack kong-plugin-guard {alice} --lock c.lock")).ok();
+    home.plugin(&format!("pack kong-plugin-guard {alice} --lock c.lock"))
+        .ok();
     let lock = std::fs::read_to_string(home.path("c.lock")).unwrap();
     assert!(lock.contains("namespace = \"alice\"\n"), "{lock}");
-    std::fs::write(home.path("c.lock"), lock.replace("namespace = \"alice\"\n", "")).unwrap();
-    assert_eq!(home.packed(&format!("kong-plugin-guard {alice} --lock c.lock")), "1, acl 1-1");
+    std::fs::write(
+        home.path("c.lock"),
+        lock.replace("namespace = \"alice\"\n", ""),
+    )
+    .unwrap();
+    assert_eq!(
+        home.packed(&format!("kong-plugin-guard {alice} --lock c.lock")),
+        "1, acl 1-1"
+    );
 
-    home.plugin("bundle alice/kong-plugin-guard --file x.tar").ok();
+    home.plugin("bundle alice/kong-plugin-guard --file x.tar")
+        .ok();
     std::fs::remove_dir_all(home.path("server")).unwrap();
     assert_eq!(home.packed("x.tar"), "1, acl 1-1");
     home.run("tar", "-xf x.tar --one-top-level=server").ok();

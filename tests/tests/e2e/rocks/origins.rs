@@ -10,12 +10,21 @@ use super::refused;
 fn configured(cluster: &Cluster, servers: &str, line: &str) -> KctlOutput {
     let config = cluster.temp().join("rocks.toml");
     let context = std::fs::read_to_string(cluster.dir.join("kctl.toml")).unwrap();
-    std::fs::write(&config, format!("{context}\n[rocks]\nservers = [{servers}]")).unwrap();
+    std::fs::write(
+        &config,
+        format!("{context}\n[rocks]\nservers = [{servers}]"),
+    )
+    .unwrap();
     let proxy = WebServer::start(&cluster.temp().join("public"), None);
 
     let mut command = cluster.command(&Vec::from_iter(line.split_whitespace()));
-    command.env("KCTL_CONFIG", config).env("XDG_CACHE_HOME", cluster.temp());
-    command.env("http_proxy", &proxy.url).env("https_proxy", &proxy.url).env("no_proxy", "127.0.0.1");
+    command
+        .env("KCTL_CONFIG", config)
+        .env("XDG_CACHE_HOME", cluster.temp());
+    command
+        .env("http_proxy", &proxy.url)
+        .env("https_proxy", &proxy.url)
+        .env("no_proxy", "127.0.0.1");
     command.current_dir(cluster.temp()).output().unwrap().into()
 }
 
@@ -23,9 +32,17 @@ fn configured(cluster: &Cluster, servers: &str, line: &str) -> KctlOutput {
 fn rocks(cluster: &Cluster) -> String {
     let plugin = cluster.json(&["plugin", "get", "guard"]);
     let all = plugin["origin"].as_object().into_iter();
-    let all = all.chain(plugin["libraries"].as_array().unwrap().iter().filter_map(|rock| rock.as_object()));
+    let all = all.chain(
+        plugin["libraries"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(|rock| rock.as_object()),
+    );
     let lines = all.map(|rock| {
-        ["rock", "version"].map(|key| rock[key].as_str().unwrap()).join(" ")
+        ["rock", "version"]
+            .map(|key| rock[key].as_str().unwrap())
+            .join(" ")
             + " "
             + rock["server"].as_str().unwrap().rsplit('/').next().unwrap()
     });
@@ -38,8 +55,9 @@ fn every_upgrade_keeps_the_servers_of_the_plugin_and_of_its_libraries() {
     let publish = |server: &str, rock: TestRock| drop(rock.publish(&cluster.temp().join(server)));
     let guard = |version: &str| TestRock::plugin("guard", version, &["middle"], None);
     let expect = |guard: &str, bottom: &str| {
-        let expected =
-            format!("kong-plugin-guard {guard} private, middle 1-1 private, bottom {bottom} libraries");
+        let expected = format!(
+            "kong-plugin-guard {guard} private, middle 1-1 private, bottom {bottom} libraries"
+        );
         assert_eq!(rocks(&cluster), expected);
     };
     publish("private", guard("1-1"));
@@ -52,11 +70,18 @@ fn every_upgrade_keeps_the_servers_of_the_plugin_and_of_its_libraries() {
     .ok();
     expect("1-1", "1-1");
 
-    ["2-1", "3-1", "4-1", "5-1", "99-1"].iter().for_each(|version| publish("public", guard(version)));
-    ["middle", "bottom"].iter().for_each(|name| publish("public", TestRock::library(name, "99-1", &[])));
+    ["2-1", "3-1", "4-1", "5-1", "99-1"]
+        .iter()
+        .for_each(|version| publish("public", guard(version)));
+    ["middle", "bottom"]
+        .iter()
+        .for_each(|name| publish("public", TestRock::library(name, "99-1", &[])));
     let run = |line: &str| configured(&cluster, "'public', 'private'", line);
     assert_eq!(run("plugin outdated -o name").ok(), "");
-    refused(&run("plugin upgrade guard@99"), &["ROCK_NOT_FOUND", "came from", "--rocks-server"]);
+    refused(
+        &run("plugin upgrade guard@99"),
+        &["ROCK_NOT_FOUND", "came from", "--rocks-server"],
+    );
 
     publish("private", guard("2-1"));
     publish("libraries", TestRock::library("bottom", "2-1", &[]));
@@ -77,9 +102,15 @@ fn every_upgrade_keeps_the_servers_of_the_plugin_and_of_its_libraries() {
 
     publish("private", guard("6-1"));
     std::fs::remove_dir_all(cluster.temp().join("libraries")).unwrap();
-    refused(&run("plugin upgrade guard"), &["DOWNLOAD_FAILED", "the installed bottom came from"]);
+    refused(
+        &run("plugin upgrade guard"),
+        &["DOWNLOAD_FAILED", "the installed bottom came from"],
+    );
     run("plugin upgrade guard --rocks-server public").ok();
-    assert_eq!(rocks(&cluster), "kong-plugin-guard 99-1 public, middle 99-1 public");
+    assert_eq!(
+        rocks(&cluster),
+        "kong-plugin-guard 99-1 public, middle 99-1 public"
+    );
 }
 
 #[test]
@@ -89,7 +120,10 @@ fn a_plugin_from_a_path_keeps_its_libraries_and_is_not_found_on_the_public_serve
     let run = |line: &str| configured(&cluster, "'private', 'http://luarocks.org'", line);
     let write = |version: &str| {
         let guard = TestRock::plugin("guard", version, &["middle"], None);
-        write_files(&path(&format!("v{version}")), &[guard.files.clone(), vec![guard.rockspec()]].concat());
+        write_files(
+            &path(&format!("v{version}")),
+            &[guard.files.clone(), vec![guard.rockspec()]].concat(),
+        );
     };
     TestRock::library("middle", "1-1", &[]).publish(&path("libraries"));
     TestRock::library("other", "1-1", &[]).publish(&path("private"));
@@ -102,7 +136,10 @@ fn a_plugin_from_a_path_keeps_its_libraries_and_is_not_found_on_the_public_serve
     run("plugin install ./v2.0.0-1 --as-version 2.0.0 --all-nodes").ok();
     assert_eq!(rocks(&cluster), "middle 1-1 libraries");
 
-    refused(&run("plugin upgrade guard"), &["ROCK_NOT_FOUND", "not installed by name"]);
+    refused(
+        &run("plugin upgrade guard"),
+        &["ROCK_NOT_FOUND", "not installed by name"],
+    );
     run("plugin upgrade guard --rocks-server http://luarocks.org").ok();
 }
 
@@ -114,18 +151,38 @@ fn an_upgrade_keeps_the_namespace() {
     for server in ["server", "moved"] {
         publish(server, guard("99-1"));
         publish(server, TestRock::library("acl", "99-1", &[]));
-        publish(&format!("{server}/manifests/bob"), TestRock::library("acl", "1-1", &[]));
+        publish(
+            &format!("{server}/manifests/bob"),
+            TestRock::library("acl", "1-1", &[]),
+        );
     }
     publish("server/manifests/alice", guard("1-1"));
-    kctl(&cluster, "plugin install alice/kong-plugin-guard bob/acl --all-nodes --rocks-server server").ok();
+    kctl(
+        &cluster,
+        "plugin install alice/kong-plugin-guard bob/acl --all-nodes --rocks-server server",
+    )
+    .ok();
 
     publish("server/manifests/alice", guard("2-1"));
-    assert!(kctl(&cluster, "plugin outdated").ok().contains("alice/kong-plugin-guard"));
-    refused(&kctl(&cluster, "plugin upgrade bob/kong-plugin-guard"), &["PLUGIN_NOT_INSTALLED"]);
+    assert!(
+        kctl(&cluster, "plugin outdated")
+            .ok()
+            .contains("alice/kong-plugin-guard")
+    );
+    refused(
+        &kctl(&cluster, "plugin upgrade bob/kong-plugin-guard"),
+        &["PLUGIN_NOT_INSTALLED"],
+    );
     kctl(&cluster, "plugin upgrade alice/kong-plugin-guard").ok();
-    assert_eq!(rocks(&cluster), "alice/kong-plugin-guard 2-1 server, bob/acl 1-1 server");
+    assert_eq!(
+        rocks(&cluster),
+        "alice/kong-plugin-guard 2-1 server, bob/acl 1-1 server"
+    );
 
     publish("moved/manifests/alice", guard("3-1"));
     kctl(&cluster, "plugin upgrade guard --rocks-server moved").ok();
-    assert_eq!(rocks(&cluster), "alice/kong-plugin-guard 3-1 moved, bob/acl 1-1 moved");
+    assert_eq!(
+        rocks(&cluster),
+        "alice/kong-plugin-guard 3-1 moved, bob/acl 1-1 moved"
+    );
 }

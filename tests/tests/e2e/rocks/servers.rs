@@ -17,14 +17,35 @@ fn a_name_means_the_newest_release_and_a_near_miss_is_only_suggested() {
     assert_eq!(home.packed("Kong-Plugin-Guard@1.10.0-1"), "1.10.0");
     assert_eq!(home.packed("kong-plugin-guard 2.0rc1"), "2.0rc1");
 
-    refused(&home.plugin("pack guard"), &["ROCK_NOT_FOUND", "did you mean kong-plugin-guard?"]);
-    refused(&home.plugin("pack kong-plugin-gaurd"), &["did you mean kong-plugin-guard?"]);
-    refused(&home.plugin("pack kong-plugin-guard 1.9"), &["ROCK_NOT_FOUND", "1.9.0-1"]);
-    refused(&home.plugin("pack ./kong-plugin-guard"), &["SOURCE_UNREADABLE"]);
-    refused(&home.plugin("pack kong-plugin-guard.rock"), &["SOURCE_UNREADABLE"]);
+    refused(
+        &home.plugin("pack guard"),
+        &["ROCK_NOT_FOUND", "did you mean kong-plugin-guard?"],
+    );
+    refused(
+        &home.plugin("pack kong-plugin-gaurd"),
+        &["did you mean kong-plugin-guard?"],
+    );
+    refused(
+        &home.plugin("pack kong-plugin-guard 1.9"),
+        &["ROCK_NOT_FOUND", "1.9.0-1"],
+    );
+    refused(
+        &home.plugin("pack ./kong-plugin-guard"),
+        &["SOURCE_UNREADABLE"],
+    );
+    refused(
+        &home.plugin("pack kong-plugin-guard.rock"),
+        &["SOURCE_UNREADABLE"],
+    );
 
-    assert_eq!(home.plugin("search GUA -o name").ok(), "kong-plugin-guard\n");
-    let versions = home.plugin("versions kong-plugin-guard -o name").ok().replace("kong-plugin-guard@", "");
+    assert_eq!(
+        home.plugin("search GUA -o name").ok(),
+        "kong-plugin-guard\n"
+    );
+    let versions = home
+        .plugin("versions kong-plugin-guard -o name")
+        .ok()
+        .replace("kong-plugin-guard@", "");
     assert_eq!(versions, "1.10.0-2\n1.10.0-1\n1.9.0-1\n2.0rc1-1\nscm-1\n");
 
     let local = kctl_tests::plugins::good(&home.path(""), "guard", "0.1.0");
@@ -46,12 +67,17 @@ fn kctl_and_luarocks_read_each_others_servers() {
     home.run("luarocks-admin", "make_manifest server").ok();
 
     assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
-    refused(&home.plugin("pack kong-plugin-modern"), &["needs lua >= 5.3, but Kong 3.9 has lua 5.1"]);
+    refused(
+        &home.plugin("pack kong-plugin-modern"),
+        &["needs lua >= 5.3, but Kong 3.9 has lua 5.1"],
+    );
     assert_eq!(home.packed("kong-plugin-modern --provided lua"), "1.0");
 
     TestRock::plugin("modern", "9.0-1", &[], None).publish(&home.path("public"));
     assert_eq!(
-        home.packed("kong-plugin-modern --provided lua --rocks-server server --rocks-server public"),
+        home.packed(
+            "kong-plugin-modern --provided lua --rocks-server server --rocks-server public"
+        ),
         "1.0"
     );
 
@@ -60,11 +86,23 @@ fn kctl_and_luarocks_read_each_others_servers() {
     assert_eq!(home.packed("kong-plugin-guard@0.9.0-1"), "0.9.0");
 
     home.plugin("push packed.rock --to new").ok();
-    home.plugin("push packed.rock server/bottom-0.3-1.src.rock --to new").ok();
-    home.run("luarocks", "install kong-plugin-guard --tree tree --only-server new").ok();
-    assert_eq!(home.packed("kong-plugin-guard bottom --rocks-server new"), "0.9.0, bottom 0.3-1");
-    home.plugin("pack kong-plugin-guard --as-version 0.9.0 --file other.rock").ok();
-    refused(&home.plugin("push other.rock --to new"), &["VERSION_CONFLICT"]);
+    home.plugin("push packed.rock server/bottom-0.3-1.src.rock --to new")
+        .ok();
+    home.run(
+        "luarocks",
+        "install kong-plugin-guard --tree tree --only-server new",
+    )
+    .ok();
+    assert_eq!(
+        home.packed("kong-plugin-guard bottom --rocks-server new"),
+        "0.9.0, bottom 0.3-1"
+    );
+    home.plugin("pack kong-plugin-guard --as-version 0.9.0 --file other.rock")
+        .ok();
+    refused(
+        &home.plugin("push other.rock --to new"),
+        &["VERSION_CONFLICT"],
+    );
 }
 
 #[test]
@@ -74,21 +112,41 @@ fn a_password_goes_only_to_its_server() {
     let store = WebServer::start(&home.path("store"), None);
     let rock = "bottom-0.3-1.src.rock";
     chain()[2].publish(&home.path("store"));
-    std::fs::write(home.path(&format!("server/{rock}.redirect")), format!("{}/moved", store.url)).unwrap();
+    std::fs::write(
+        home.path(&format!("server/{rock}.redirect")),
+        format!("{}/moved", store.url),
+    )
+    .unwrap();
     std::fs::write(home.path("store/moved.redirect"), format!("/{rock}")).unwrap();
 
     // A server that denies access is not skipped.
     home.configure(&format!("servers = ['{}', 'server']", private.url));
-    refused(&home.plugin("pack kong-plugin-guard"), &["answers 401", "[rocks.credentials]"]);
-    let in_url =
-        home.plugin(&format!("search x --rocks-server {}", private.url.replace("//", "//me:secret@")));
-    assert!(in_url.err.contains("ADDRESS_INVALID") && !in_url.err.contains("secret"), "{in_url:?}");
+    refused(
+        &home.plugin("pack kong-plugin-guard"),
+        &["answers 401", "[rocks.credentials]"],
+    );
+    let in_url = home.plugin(&format!(
+        "search x --rocks-server {}",
+        private.url.replace("//", "//me:secret@")
+    ));
+    assert!(
+        in_url.err.contains("ADDRESS_INVALID") && !in_url.err.contains("secret"),
+        "{in_url:?}"
+    );
 
     std::fs::write(home.path("password"), "me:secret\r\n").unwrap();
-    home.configure(&format!("servers = ['{0}']\ncredentials.'{0}' = 'password'", private.url));
+    home.configure(&format!(
+        "servers = ['{0}']\ncredentials.'{0}' = 'password'",
+        private.url
+    ));
     assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
     let redirected = store.served();
-    assert!(redirected.len() == 2 && redirected.iter().all(|request| request.authorization.is_none()));
+    assert!(
+        redirected.len() == 2
+            && redirected
+                .iter()
+                .all(|request| request.authorization.is_none())
+    );
 }
 
 #[test]
@@ -97,7 +155,14 @@ fn a_cached_manifest_is_used_until_it_changes() {
     let web = WebServer::start(&home.path("server"), None);
     let newest = || {
         let version = home.packed(&format!("kong-plugin-guard --rocks-server {}/", web.url));
-        (version, web.served().iter().find(|request| request.path == "manifest-5.1.json").unwrap().status)
+        (
+            version,
+            web.served()
+                .iter()
+                .find(|request| request.path == "manifest-5.1.json")
+                .unwrap()
+                .status,
+        )
     };
 
     assert_eq!(newest(), ("1.0.0".into(), 200));
@@ -109,21 +174,30 @@ fn a_cached_manifest_is_used_until_it_changes() {
 #[test]
 fn the_first_server_with_a_rock_counts_and_later_ones_are_its_mirrors() {
     let home = Home::with(&[guard("1.0.0-1")]);
-    ["1.0.0-1", "99.0-1"].iter().for_each(|version| drop(guard(version).publish(&home.path("public"))));
+    ["1.0.0-1", "99.0-1"]
+        .iter()
+        .for_each(|version| drop(guard(version).publish(&home.path("public"))));
     // Nothing listens on port 1.
     home.configure("servers = ['http://127.0.0.1:1', 'server', 'public']");
 
     let ran = home.plugin("pack kong-plugin-guard");
     assert!(ran.out.contains("guard 1.0.0"), "{ran:?}");
     assert!(
-        ran.err.contains("skipped    http://127.0.0.1:1") && ran.err.contains("public, up to 99.0-1"),
+        ran.err.contains("skipped    http://127.0.0.1:1")
+            && ran.err.contains("public, up to 99.0-1"),
         "{ran:?}"
     );
     assert_eq!(home.packed("kong-plugin-guard 99.0"), "99.0");
-    refused(&home.plugin("pack other"), &["DOWNLOAD_FAILED", "127.0.0.1:1"]);
+    refused(
+        &home.plugin("pack other"),
+        &["DOWNLOAD_FAILED", "127.0.0.1:1"],
+    );
 
     std::fs::remove_file(home.path("server/kong-plugin-guard-1.0.0-1.src.rock")).unwrap();
     assert_eq!(home.packed("kong-plugin-guard"), "1.0.0");
     std::fs::write(home.path("server/manifest-5.1.json"), "<html>").unwrap();
-    refused(&home.plugin("search guard --rocks-server server"), &["manifest-5.1.json is no manifest"]);
+    refused(
+        &home.plugin("search guard --rocks-server server"),
+        &["manifest-5.1.json is no manifest"],
+    );
 }

@@ -19,11 +19,17 @@ fn version(number: usize) -> RockVersion {
 
 fn is_solution(root: &Root, known: &Knowledge, chosen: &BTreeMap<String, RockVersion>) -> bool {
     let of_rocks = chosen.iter().flat_map(|(name, version)| {
-        let all = known.rocks[&(name.clone(), version.clone())].iter().flatten();
+        let all = known.rocks[&(name.clone(), version.clone())]
+            .iter()
+            .flatten();
         all.filter(move |requirement| requirement.name != *name)
     });
     let mut all = root.requirements.iter().chain(of_rocks);
-    all.all(|requirement| chosen.get(&requirement.name).is_some_and(|version| requirement.matches(version)))
+    all.all(|requirement| {
+        chosen
+            .get(&requirement.name)
+            .is_some_and(|version| requirement.matches(version))
+    })
 }
 
 proptest! {

@@ -7,7 +7,9 @@ use kctl_rocks::{Requirement, RockVersion};
 use proptest::prelude::*;
 
 fn holds(version: &str, constraint: &str) -> bool {
-    Requirement::parse(&format!("x {constraint}")).unwrap().matches(&RockVersion::parse(version).unwrap())
+    Requirement::parse(&format!("x {constraint}"))
+        .unwrap()
+        .matches(&RockVersion::parse(version).unwrap())
 }
 
 #[test]
@@ -31,9 +33,16 @@ fn constraints_hold_as_in_luarocks() {
         ("1.0b-1", "> 1.0", true),
         ("1.5-1", "@>=1, <2 ~= 1.4", true),
     ] {
-        assert_eq!(holds(version, constraint), expected, "{version} {constraint}");
+        assert_eq!(
+            holds(version, constraint),
+            expected,
+            "{version} {constraint}"
+        );
     }
-    assert_eq!(Requirement::parse("User/Lua-X = 1").unwrap().to_string(), "user/lua-x == 1");
+    assert_eq!(
+        Requirement::parse("User/Lua-X = 1").unwrap().to_string(),
+        "user/lua-x == 1"
+    );
     for text in ["x ^1.2", "x => 1", "x >=", "", "a/../x"] {
         assert_eq!(Requirement::parse(text), None, "{text}");
     }
@@ -54,25 +63,39 @@ end"#;
 
 fn ask_luarocks(lua: &str, pairs: &[(String, String)]) -> Option<Vec<String>> {
     let mut command = Command::new(lua);
-    command.args(["-e", JUDGE]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command
+        .args(["-e", JUDGE])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
     let mut child = command.spawn().ok()?;
     let lines: String = pairs.iter().map(|(a, b)| format!("{a} {b}\n")).collect();
     child.stdin.take()?.write_all(lines.as_bytes()).ok()?;
-    let output = child.wait_with_output().ok().filter(|output| output.status.success())?;
-    Some(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
+    let output = child
+        .wait_with_output()
+        .ok()
+        .filter(|output| output.status.success())?;
+    Some(
+        String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .map(str::to_owned)
+            .collect(),
+    )
 }
 
 #[test]
 fn versions_compare_as_in_the_real_luarocks() {
     // Few digits, so that many pairs are equal in their first parts.
     const VERSION: &str = "(0|1|2|10|scm|dev|v1)([._-]?(0|1|2|01|rc|pre|beta|alpha|cvs|b|RC)){0,3}";
-    let Some(lua) = ["lua5.1", "lua", "luajit"].into_iter().find(|lua| ask_luarocks(lua, &[]).is_some())
+    let Some(lua) = ["lua5.1", "lua", "luajit"]
+        .into_iter()
+        .find(|lua| ask_luarocks(lua, &[]).is_some())
     else {
         return kctl_tests::skip("there is no Lua with LuaRocks");
     };
     // On a server every version has a revision; in a constraint it may have one.
-    let pair =
-        (VERSION, "-[0-2]", VERSION, "(-[0-2])?").prop_map(|(a, of_a, b, of_b)| (a + &of_a, b + &of_b));
+    let pair = (VERSION, "-[0-2]", VERSION, "(-[0-2])?")
+        .prop_map(|(a, of_a, b, of_b)| (a + &of_a, b + &of_b));
 
     proptest!(ProptestConfig::with_cases(20), |(pairs in prop::collection::vec(pair, 1..500))| {
         let theirs = ask_luarocks(lua, &pairs).unwrap();

@@ -25,14 +25,19 @@ fn scrape(cluster: &Cluster, member: &Value) -> String {
 /// The sum of the samples that begin with `prefix`; `None` if there are none.
 fn sum(page: &str, prefix: &str) -> Option<u64> {
     let samples = page.lines().filter(|line| line.starts_with(prefix));
-    samples.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).reduce(|a, b| a + b)
+    samples
+        .map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap())
+        .reduce(|a, b| a + b)
 }
 
 /// Waits until the member reports all these sums at once.
 pub fn reports(cluster: &Cluster, member: &Value, expected: &[(&str, u64)]) {
     until(&format!("{expected:?} on member {}", member["id"]), || {
         let page = scrape(cluster, member);
-        expected.iter().all(|(prefix, value)| sum(&page, prefix) == Some(*value)).then_some(())
+        expected
+            .iter()
+            .all(|(prefix, value)| sum(&page, prefix) == Some(*value))
+            .then_some(())
     });
 }
 
@@ -43,20 +48,43 @@ fn repository(path: &str) -> PathBuf {
 #[test]
 fn an_upgrade_shows_no_dip_and_counts_once() {
     const ENABLED: &str = "kctl_plugin_nodes_enabled{";
-    const NEW: &str = r#"kctl_plugin_nodes_enabled{group="default",plugin="moody",version="2.0.0"}"#;
+    const NEW: &str =
+        r#"kctl_plugin_nodes_enabled{group="default",plugin="moody",version="2.0.0"}"#;
     let cluster = Cluster::start_with(3, 3, &["--no-restart"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for member in cluster.members() {
-        reports(&cluster, &member, &[(r#"kctl_nodes{state="Live"}"#, 3), ("kctl_reloads_total", 0)]);
+        reports(
+            &cluster,
+            &member,
+            &[
+                (r#"kctl_nodes{state="Live"}"#, 3),
+                ("kctl_reloads_total", 0),
+            ],
+        );
     }
-    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .ok();
     for member in [&leader, &follower] {
         reports(&cluster, member, &[(ENABLED, 3)]);
     }
 
     // Each wave waits for a promotion, so that every mix of versions is scraped.
-    let waves = ["--canary", "1", "--waves", "1,2,100%", "--pause-after", "1", "--pause-after", "2"];
-    let id = begin(&cluster, &plugins::good(cluster.temp(), "moody", "2.0.0"), &waves);
+    let waves = [
+        "--canary",
+        "1",
+        "--waves",
+        "1,2,100%",
+        "--pause-after",
+        "1",
+        "--pause-after",
+        "2",
+    ];
+    let id = begin(
+        &cluster,
+        &plugins::good(cluster.temp(), "moody", "2.0.0"),
+        &waves,
+    );
     for upgraded in 1..=3 {
         until(&format!("wave {upgraded}"), || {
             let pages = [&leader, &follower].map(|member| scrape(&cluster, member));
@@ -68,12 +96,17 @@ fn an_upgrade_shows_no_dip_and_counts_once() {
             (sum(&pages[0], NEW) == Some(upgraded) && (has_paused || has_ended)).then_some(())
         });
         if upgraded < 3 {
-            cluster.kctl(&["operation", "promote", &id, "--detach"]).ok();
+            cluster
+                .kctl(&["operation", "promote", &id, "--detach"])
+                .ok();
         }
     }
 
     let counted = [
-        (r#"kctl_operations_ended_total{kind="upgrade",outcome="Succeeded"}"#, 1),
+        (
+            r#"kctl_operations_ended_total{kind="upgrade",outcome="Succeeded"}"#,
+            1,
+        ),
         ("kctl_operations_ended_total", 2),
         ("kctl_operation_duration_seconds_count", 2),
         (r#"kctl_node_step_duration_seconds_count{step="enable"}"#, 6),
@@ -90,9 +123,17 @@ fn an_upgrade_shows_no_dip_and_counts_once() {
     reports(
         &cluster,
         &leader,
-        &[(ENABLED, 3), ("kctl_operations_ended_total", 0), ("kctl_reloads_total", 0)],
+        &[
+            (ENABLED, 3),
+            ("kctl_operations_ended_total", 0),
+            ("kctl_reloads_total", 0),
+        ],
     );
-    reports(&cluster, &follower, &[&counted[..], &[(ENABLED, 3)]].concat());
+    reports(
+        &cluster,
+        &follower,
+        &[&counted[..], &[(ENABLED, 3)]].concat(),
+    );
 }
 
 #[test]
@@ -100,12 +141,26 @@ fn errors_and_rollbacks_are_counted() {
     let cluster = Cluster::start(1, 1);
     let member = cluster.leader();
     let errors = r#"kctl_plugin_errors_total{group="default",plugin="moody"}"#;
-    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .ok();
     reports(&cluster, &member, &[(errors, 0)]);
 
-    assert_eq!(cluster.install(&plugins::broken_init_worker(cluster.temp(), "moody", "2.0.0")).code, 3);
+    assert_eq!(
+        cluster
+            .install(&plugins::broken_init_worker(
+                cluster.temp(),
+                "moody",
+                "2.0.0"
+            ))
+            .code,
+        3
+    );
     let counted = [
-        (r#"kctl_operations_ended_total{kind="upgrade",outcome="Failed"}"#, 1),
+        (
+            r#"kctl_operations_ended_total{kind="upgrade",outcome="Failed"}"#,
+            1,
+        ),
         (r#"kctl_rollbacks_total{kind="upgrade",cause="failure"}"#, 1),
         ("kctl_rollbacks_total", 1),
         ("kctl_rollback_duration_seconds_count", 1),
@@ -113,7 +168,12 @@ fn errors_and_rollbacks_are_counted() {
     reports(&cluster, &member, &counted);
 
     let throws = "function Handler:access(conf) return conf.limits.minute end";
-    install(&cluster, &plugins::with_code(cluster.temp(), "moody", "3.0.0", throws), &[]).ok();
+    install(
+        &cluster,
+        &plugins::with_code(cluster.temp(), "moody", "3.0.0", throws),
+        &[],
+    )
+    .ok();
     let before = sum(&scrape(&cluster, &member), errors);
     use_on_route(&cluster, "moody");
     let _clients = Clients::of(&cluster.nodes());
@@ -124,25 +184,37 @@ fn errors_and_rollbacks_are_counted() {
     every_metric_is_documented_and_every_used_one_exists(&page);
     let file = cluster.temp().join("metrics");
     fs::write(&file, page).unwrap();
-    promtool(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(file).unwrap()));
+    promtool(
+        Command::new("promtool")
+            .args(["check", "metrics"])
+            .stdin(File::open(file).unwrap()),
+    );
 }
 
 fn every_metric_is_documented_and_every_used_one_exists(page: &str) {
     let names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        words.filter(|word| word.starts_with("kctl_")).map(str::to_owned).collect()
+        words
+            .filter(|word| word.starts_with("kctl_"))
+            .map(str::to_owned)
+            .collect()
     };
 
     let manual = fs::read_to_string(repository("docs/monitoring.md")).unwrap();
     for line in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let metric = line.split(' ').next().unwrap();
-        assert!(manual.contains(&format!("| `{metric}` |")), "docs/monitoring.md lacks {metric}");
+        assert!(
+            manual.contains(&format!("| `{metric}` |")),
+            "docs/monitoring.md lacks {metric}"
+        );
     }
 
     let exported = names(page);
-    for file in
-        ["docs/monitoring.md", "deploy/monitoring/alerts.yml", "deploy/monitoring/grafana-dashboard.json"]
-    {
+    for file in [
+        "docs/monitoring.md",
+        "deploy/monitoring/alerts.yml",
+        "deploy/monitoring/grafana-dashboard.json",
+    ] {
         let used = names(&fs::read_to_string(repository(file)).unwrap());
         assert!(
             used.len() > 5 && used.is_subset(&exported),
@@ -162,14 +234,27 @@ fn promtool(command: &mut Command) {
 #[test]
 fn promtool_accepts_the_rules_and_the_queries_of_the_dashboard() {
     let directory = repository("deploy/monitoring");
-    promtool(Command::new("promtool").args(["check", "rules"]).arg(directory.join("alerts.yml")));
-    promtool(Command::new("promtool").args(["test", "rules"]).arg(directory.join("alerts.test.yml")));
+    promtool(
+        Command::new("promtool")
+            .args(["check", "rules"])
+            .arg(directory.join("alerts.yml")),
+    );
+    promtool(
+        Command::new("promtool")
+            .args(["test", "rules"])
+            .arg(directory.join("alerts.test.yml")),
+    );
 
     let dashboard = fs::read_to_string(directory.join("grafana-dashboard.json")).unwrap();
-    let dashboard = dashboard.replace("$__rate_interval", "5m").replace("$__range", "6h");
+    let dashboard = dashboard
+        .replace("$__rate_interval", "5m")
+        .replace("$__range", "6h");
     let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
-    let targets =
-        dashboard["panels"].as_array().unwrap().iter().flat_map(|p| p["targets"].as_array().unwrap());
+    let targets = dashboard["panels"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|p| p["targets"].as_array().unwrap());
     let rules: Vec<_> = targets
         .enumerate()
         .map(|(n, target)| json!({"record": format!("query:{n}"), "expr": target["expr"]}))
@@ -177,6 +262,14 @@ fn promtool_accepts_the_rules_and_the_queries_of_the_dashboard() {
     assert!(!rules.is_empty());
 
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string()).unwrap();
-    promtool(Command::new("promtool").args(["check", "rules"]).arg(file.path()));
+    fs::write(
+        &file,
+        json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string(),
+    )
+    .unwrap();
+    promtool(
+        Command::new("promtool")
+            .args(["check", "rules"])
+            .arg(file.path()),
+    );
 }

@@ -32,13 +32,28 @@ impl Hook {
         let url = format!("http://{}/{SECRET}", listener.local_addr().unwrap());
         let (received, requests) = mpsc::channel();
         std::thread::spawn(move || {
-            for (stream, status) in listener.incoming().zip(statuses.iter().chain(std::iter::repeat(&200))) {
+            for (stream, status) in listener
+                .incoming()
+                .zip(statuses.iter().chain(std::iter::repeat(&200)))
+            {
                 let mut stream = BufReader::new(stream.unwrap());
-                let head: Vec<_> =
-                    stream.by_ref().lines().map(Result::unwrap).take_while(|l| !l.is_empty()).collect();
-                let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
-                let body = serde_json::from_reader(stream.by_ref().take(length.parse().unwrap())).unwrap();
-                write!(stream.get_mut(), "HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n").unwrap();
+                let head: Vec<_> = stream
+                    .by_ref()
+                    .lines()
+                    .map(Result::unwrap)
+                    .take_while(|l| !l.is_empty())
+                    .collect();
+                let length = head
+                    .iter()
+                    .find_map(|line| line.strip_prefix("content-length: "))
+                    .unwrap();
+                let body =
+                    serde_json::from_reader(stream.by_ref().take(length.parse().unwrap())).unwrap();
+                write!(
+                    stream.get_mut(),
+                    "HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n"
+                )
+                .unwrap();
                 let _ended = received.send((head.join("\n"), body));
             }
         });
@@ -50,7 +65,8 @@ impl Hook {
         loop {
             let (head, body) = self.requests.recv_timeout(deadline()).unwrap();
             assert!(
-                head.starts_with(&format!("POST /{SECRET} ")) && head.contains(&format!("x-key: {SECRET}")),
+                head.starts_with(&format!("POST /{SECRET} "))
+                    && head.contains(&format!("x-key: {SECRET}")),
                 "{head}"
             );
             if wanted(&body) {
@@ -62,24 +78,34 @@ impl Hook {
 
 #[track_caller]
 fn assert_is(event: &Value, kind: &str, operation: &str) {
-    assert_eq!((text(event, "event"), text(&event["operation"], "id")), (kind, operation), "{event:#}");
+    assert_eq!(
+        (text(event, "event"), text(&event["operation"], "id")),
+        (kind, operation),
+        "{event:#}"
+    );
 }
 
 #[test]
 fn each_event_arrives_once_although_the_leader_changes() {
     let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
     let root = cluster.temp();
-    cluster.install(&plugins::good(root, "earlier", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(root, "earlier", "1.0.0"))
+        .ok();
 
     let hook = Hook::start(&[503, 200, 404]);
     let (url, headers) = (root.join("url"), root.join("headers"));
     fs::write(&url, format!("{}\n", hook.url)).unwrap();
     fs::write(&headers, format!("X-Key: {SECRET}\n")).unwrap();
-    let table =
-        format!("webhook = {{ url_file = {url:?}, headers_file = {headers:?}, stalled_after = \"1s\" }}");
+    let table = format!(
+        "webhook = {{ url_file = {url:?}, headers_file = {headers:?}, stalled_after = \"1s\" }}"
+    );
     for member in cluster.members() {
         stop(&member["pid"]);
-        prepend(&cluster.member_config(member["id"].as_u64().unwrap()), &table);
+        prepend(
+            &cluster.member_config(member["id"].as_u64().unwrap()),
+            &table,
+        );
     }
     let start = |id| Daemon::member(&cluster.member_config(id));
     let mut members = BTreeMap::from([1, 2, 3].map(|id| (id, start(id))));
@@ -93,7 +119,9 @@ fn each_event_arrives_once_although_the_leader_changes() {
     cluster.leader_id();
 
     // The replayed install is not reported. A 503 is retried.
-    cluster.kctl(&["group", "hold", "default", "-m", "<!channel>"]).ok();
+    cluster
+        .kctl(&["group", "hold", "default", "-m", "<!channel>"])
+        .ok();
     let first = begin(&cluster, &plugins::good(root, "first", "1.0.0"), &[]);
     let stalled = hook.next(|_| true);
     assert_is(&stalled, "operation.stalled", &first);
@@ -110,7 +138,10 @@ fn each_event_arrives_once_although_the_leader_changes() {
     let dropped = [(r#"kctl_webhook_events_total{outcome="dropped"}"#, 1)];
     reports(&cluster, &cluster.leader(), &dropped);
     let log = kill_leader();
-    assert!(log.contains("404 Not Found") && !log.contains(SECRET), "{log}");
+    assert!(
+        log.contains("404 Not Found") && !log.contains(SECRET),
+        "{log}"
+    );
 
     // A member ignores operations that end before it has replayed its log.
     cluster.settle();
@@ -118,8 +149,8 @@ fn each_event_arrives_once_although_the_leader_changes() {
     // On a slow machine, any step may stall for a second.
     cluster.kctl(&["group", "unhold", "default"]).ok();
     let is_end = |event: &Value| event["event"] == "operation.ended";
-    let ended =
-        [hook.next(is_end), hook.next(is_end)].map(|event| text(&event["operation"], "id").to_owned());
+    let ended = [hook.next(is_end), hook.next(is_end)]
+        .map(|event| text(&event["operation"], "id").to_owned());
     assert_eq!(BTreeSet::from(ended), BTreeSet::from([first, second]));
 
     // The next leader does not repeat them, if it saw them end while it was a follower.
@@ -127,11 +158,18 @@ fn each_event_arrives_once_although_the_leader_changes() {
         reports(&cluster, &member, &[("kctl_operations_ended_total", 2)]);
     }
     kill_leader();
-    let broken = begin(&cluster, &plugins::broken_init_worker(root, "broken", "1.0.0"), &[]);
+    let broken = begin(
+        &cluster,
+        &plugins::broken_init_worker(root, "broken", "1.0.0"),
+        &[],
+    );
     let failed = hook.next(is_end);
     assert_is(&failed, "operation.ended", &broken);
     let words = text(&failed, "text");
-    assert!(words.contains("install broken 1.0.0 in group default ended: Failed"), "{words}");
+    assert!(
+        words.contains("install broken 1.0.0 in group default ended: Failed"),
+        "{words}"
+    );
     assert!(words.contains("init_worker went wrong"), "{words}");
 }
 
@@ -147,15 +185,30 @@ fn a_bad_table_is_rejected_without_quoting_secrets() {
         (format!("{{ uri = {url} }}"), "unknown field `uri`"),
         (format!("{{ url = {url}"), "member-1.toml, line"),
         ("{}".into(), "either url or url_file"),
-        (format!("{{ url = {url}, url_file = {file:?} }}"), "either url or url_file"),
+        (
+            format!("{{ url = {url}, url_file = {file:?} }}"),
+            "either url or url_file",
+        ),
         (format!("{{ url_file = {url} }}"), "cannot read url_file"),
-        (format!("{{ url_file = {file:?} }}"), "url_file must hold one URL"),
-        (format!("{{ url = {url}, headers_file = {file:?} }}"), "line 1 of headers_file"),
-        (format!("{{ url = {url}, stalled_after = \"0s\" }}"), "positive duration"),
+        (
+            format!("{{ url_file = {file:?} }}"),
+            "url_file must hold one URL",
+        ),
+        (
+            format!("{{ url = {url}, headers_file = {file:?} }}"),
+            "line 1 of headers_file",
+        ),
+        (
+            format!("{{ url = {url}, stalled_after = \"0s\" }}"),
+            "positive duration",
+        ),
     ] {
         let config = MemberFile::write(root.path(), 1, "http", &format!("webhook = {table}")).path;
         Daemon::member(&config).fails_with(words);
         let log = fs::read_to_string(config.with_extension("log")).unwrap();
-        assert!(log.contains("CONFIG_INVALID") && !log.contains(SECRET), "{log}");
+        assert!(
+            log.contains("CONFIG_INVALID") && !log.contains(SECRET),
+            "{log}"
+        );
     }
 }

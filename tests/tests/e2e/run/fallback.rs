@@ -17,22 +17,30 @@ const ANNOUNCED: &str = "starting from the fallback";
 fn pod(cluster: &Cluster, id: &str) -> Pod {
     let mut pod = Pod::new(cluster, id);
     let dir = pod.path("fallback");
-    cluster.kctl(&["plugin", "export", "--installed", "--to", &dir]).ok();
+    cluster
+        .kctl(&["plugin", "export", "--installed", "--to", &dir])
+        .ok();
     pod.set("KCTL_FALLBACK_DIR", &dir);
     pod
 }
 
 fn until_status_has(cluster: &Cluster, words: &str) -> String {
-    until(words, || Some(cluster.kctl(&["status"]).out).filter(|status| status.contains(words)))
+    until(words, || {
+        Some(cluster.kctl(&["status"]).out).filter(|status| status.contains(words))
+    })
 }
 
 #[test]
 fn new_pods_serve_from_the_fallback_and_catch_up() {
     let cluster = cluster();
     use_on_route(&cluster, "moody");
-    cluster.install(&plugins::good(cluster.temp(), "gone", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "gone", "1.0.0"))
+        .ok();
     let stale = pod(&cluster, "stale");
-    cluster.install(&plugins::good(cluster.temp(), "moody", "2.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
+        .ok();
     cluster.remove("gone").ok();
     let current = pod(&cluster, "current");
     stop(&cluster.members()[0]["pid"]);
@@ -45,7 +53,9 @@ fn new_pods_serve_from_the_fallback_and_catch_up() {
 
     let _member = restart_member(&cluster);
     until_serves(&stale, "2.0.0");
-    until("the removed plugin to go", || stale.loaded()?.get("gone").is_none().then_some(()));
+    until("the removed plugin to go", || {
+        stale.loaded()?.get("gone").is_none().then_some(())
+    });
     until_status_has(
         &cluster,
         "stale: started from the fallback with gone 1.0.0, moody 1.0.0, because no member answered; the group",
@@ -69,15 +79,33 @@ fn a_fallback_is_not_used_if_it_is_damaged_or_unsigned_or_the_token_is_rejected(
     let cluster = cluster();
     let [mut damaged, mut strict, mut rejected] =
         ["damaged", "strict", "rejected"].map(|id| pod(&cluster, id));
-    let run =
-        |pod: &Pod| KctlOutput::from(pod.under_run(&["sh", "-c", "echo $KONG_PLUGINS"]).output().unwrap());
-    fs::write(damaged.path("fallback/kong/plugins/moody/handler.lua"), "return {}").unwrap();
+    let run = |pod: &Pod| {
+        KctlOutput::from(
+            pod.under_run(&["sh", "-c", "echo $KONG_PLUGINS"])
+                .output()
+                .unwrap(),
+        )
+    };
+    fs::write(
+        damaged.path("fallback/kong/plugins/moody/handler.lua"),
+        "return {}",
+    )
+    .unwrap();
     let key = "RWQBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fICEiIyQlJico";
-    fs::write(strict.path("agent.toml"), format!("signed_by = [{key:?}]\n")).unwrap();
+    fs::write(
+        strict.path("agent.toml"),
+        format!("signed_by = [{key:?}]\n"),
+    )
+    .unwrap();
     strict.set("KCTL_AGENT_CONFIG", &strict.path("agent.toml"));
 
     let with_member = run(&damaged);
-    assert!(with_member.err.contains("the files of moody 1.0.0 were changed"), "{with_member:?}");
+    assert!(
+        with_member
+            .err
+            .contains("the files of moody 1.0.0 were changed"),
+        "{with_member:?}"
+    );
     assert_eq!(with_member.ok(), "bundled,moody\n");
     rejected.set("KCTL_GROUP", "other");
     run(&rejected).fails_with("rejects this agent");

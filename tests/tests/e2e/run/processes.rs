@@ -22,15 +22,21 @@ fn kong_outlives_a_killed_agent_and_does_not_wait_for_a_stopped_one() {
     let (master, first) = (container.master(), container.agent().unwrap());
 
     kill(&first);
-    let second = until("another agent", || container.agent().filter(|agent| *agent != first));
-    cluster.install(&plugins::good(cluster.temp(), "moody", "2.0.0")).ok();
+    let second = until("another agent", || {
+        container.agent().filter(|agent| *agent != first)
+    });
+    cluster
+        .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
+        .ok();
     assert_eq!(container.master(), master);
 
     hold(&second);
     let reloads = || container.said().matches("(SIGHUP) received").count();
     let before = reloads();
     signal(&container.pid(), "HUP");
-    until("the reload in the log", || (reloads() > before).then_some(()));
+    until("the reload in the log", || {
+        (reloads() > before).then_some(())
+    });
     until_serves(&pod, "2.0.0");
 
     assert_eq!(container.stop("TERM"), Some(0));
@@ -47,18 +53,29 @@ fn the_container_ends_with_the_code_of_its_command() {
     let processes = container.descendants();
     kill(&container.master());
     // A real `kong start` stays above the master, and reports its death with 1.
-    let code = if std::env::var_os("KCTL_TEST_KONG").is_some() { 1 } else { 137 };
+    let code = if std::env::var_os("KCTL_TEST_KONG").is_some() {
+        1
+    } else {
+        137
+    };
     assert_eq!(container.exit_code(), Some(code));
-    processes.into_iter().for_each(|pid| until_ended(&pid.into()));
+    processes
+        .into_iter()
+        .for_each(|pid| until_ended(&pid.into()));
 
     // More than a pipe holds, and not even text.
-    let noisy = script(&pod, "noisy", "head -c 20000000 /dev/zero >&2; printf 'last words' >&2; exit 42");
+    let noisy = script(
+        &pod,
+        "noisy",
+        "head -c 20000000 /dev/zero >&2; printf 'last words' >&2; exit 42",
+    );
     let mut container = pod.spawn(pod.under_run(&[&noisy, "kong", "docker-start"]));
     assert_eq!(container.exit_code(), Some(42));
     let said = container.said();
     assert!(said.contains("\0last words") && said.matches('\0').count() == 20_000_000);
-    let kept =
-        fs::read_dir(pod.path("kctl/run")).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
+    let kept = fs::read_dir(pod.path("kctl/run"))
+        .unwrap()
+        .map(|file| file.unwrap().metadata().unwrap().len());
     assert!(kept.sum::<u64>() < 9 << 20);
 
     assert_eq!(pod.start(&cluster).stop("INT"), Some(0));
@@ -70,17 +87,32 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
     let cluster = Cluster::start(1, 1);
     let mut pod = Pod::new(&cluster, "pod");
 
-    let slow = script(&pod, "slow", "(sleep 0.2 & echo $! >orphan); touch started; sleep 100");
+    let slow = script(
+        &pod,
+        "slow",
+        "(sleep 0.2 & echo $! >orphan); touch started; sleep 100",
+    );
     let mut container = pod.spawn(pod.under_run(&[&slow, "kong", "docker-start"]));
-    until("the entrypoint", || Path::new(&pod.path("started")).exists().then_some(()));
-    until_ended(&fs::read_to_string(pod.path("orphan")).unwrap().trim().parse().unwrap());
+    until("the entrypoint", || {
+        Path::new(&pod.path("started")).exists().then_some(())
+    });
+    until_ended(
+        &fs::read_to_string(pod.path("orphan"))
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap(),
+    );
     assert_eq!(container.stop("QUIT"), Some(143));
     until_left(&cluster);
 
     // A member that accepts connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     pod.unset("KCTL_JOIN_TOKEN");
-    pod.set("KCTL_SERVER", &format!("http://{}", silent.local_addr().unwrap()));
+    pod.set(
+        "KCTL_SERVER",
+        &format!("http://{}", silent.local_addr().unwrap()),
+    );
     pod.set("KCTL_DIR", &pod.path("empty"));
     let mut container = pod.spawn(pod.under_run(&[pod.kong(), "start"]));
     silent.set_nonblocking(true).unwrap();
@@ -93,22 +125,46 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     let cluster = with_plugin();
     let upstream = TcpListener::bind("127.0.0.1:0").unwrap();
     let admin = text(&cluster.nodes()[0], "admin").to_owned();
-    let service = json!({"name": "slow", "url": format!("http://{}", upstream.local_addr().unwrap())});
-    for (path, body) in [("services", service), ("services/slow/routes", json!({"paths": ["/slow"]}))] {
-        assert_eq!(request(reqwest::Method::POST, &format!("{admin}/{path}"), Some(body)).unwrap().0, 201);
+    let service =
+        json!({"name": "slow", "url": format!("http://{}", upstream.local_addr().unwrap())});
+    for (path, body) in [
+        ("services", service),
+        ("services/slow/routes", json!({"paths": ["/slow"]})),
+    ] {
+        assert_eq!(
+            request(
+                reqwest::Method::POST,
+                &format!("{admin}/{path}"),
+                Some(body)
+            )
+            .unwrap()
+            .0,
+            201
+        );
     }
     // The name puts it into the first wave. The last one does not bake.
     let pod = Pod::new(&cluster, "first");
     let mut container = pod.start(&cluster);
 
     let upgrade = plugins::good(cluster.temp(), "moody", "2.0.0");
-    let args = ["plugin", "install", upgrade.to_str().unwrap(), "--all-nodes", "--bake", "1h", "--detach"];
+    let args = [
+        "plugin",
+        "install",
+        upgrade.to_str().unwrap(),
+        "--all-nodes",
+        "--bake",
+        "1h",
+        "--detach",
+    ];
     let operation = cluster.kctl(&args).ok();
     until_serves(&pod, "2.0.0");
     cluster.waits_for(operation.trim(), "BAKING");
 
-    let mut client = TcpStream::connect(text(&pod.node, "proxy").trim_start_matches("http://")).unwrap();
-    client.write_all(b"GET /slow HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n").unwrap();
+    let mut client =
+        TcpStream::connect(text(&pod.node, "proxy").trim_start_matches("http://")).unwrap();
+    client
+        .write_all(b"GET /slow HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n")
+        .unwrap();
     upstream.set_nonblocking(true).unwrap();
     let (mut held, _) = until("the request", || upstream.accept().ok());
     // As `kong quit` does it: the supervisor gets no signal.
@@ -119,6 +175,7 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     cluster.promote(operation.trim());
     assert_eq!(cluster.wait_ended(operation.trim())["phase"], "Succeeded");
     assert!(container.is_running() && container.agent().is_none());
-    held.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").unwrap();
+    held.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+        .unwrap();
     assert_eq!(container.exit_code(), Some(0));
 }

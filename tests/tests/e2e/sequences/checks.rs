@@ -41,18 +41,36 @@ struct Answer {
 }
 
 fn ask(node: &Value, route: Route, key: &str) -> Answer {
-    let (_, head) = send(node, route.as_str(), &format!("Connection: close\r\nX-Key: {key}\r\n"));
-    let header = head.lines().find_map(|line| line.strip_prefix(HEADER)?.strip_prefix(": "));
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    Answer { status: status.unwrap_or_default(), header: header.map(str::to_owned) }
+    let (_, head) = send(
+        node,
+        route.as_str(),
+        &format!("Connection: close\r\nX-Key: {key}\r\n"),
+    );
+    let header = head
+        .lines()
+        .find_map(|line| line.strip_prefix(HEADER)?.strip_prefix(": "));
+    let status = head
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok());
+    Answer {
+        status: status.unwrap_or_default(),
+        header: header.map(str::to_owned),
+    }
 }
 
 fn predict(model: &Model, language: Language, route: Route, key: &str) -> Answer {
     let Some((release, config)) = model.release().zip(model.config(route)) else {
-        return Answer { status: 200, header: None };
+        return Answer {
+            status: 200,
+            header: None,
+        };
     };
-    let extra =
-        if release.has_extra { config.extra.unwrap_or(DEFAULT_EXTRA).to_string() } else { "-".to_owned() };
+    let extra = if release.has_extra {
+        config.extra.unwrap_or(DEFAULT_EXTRA).to_string()
+    } else {
+        "-".to_owned()
+    };
     Answer {
         status: if key == config.key { 200 } else { 401 },
         header: (language == Language::Lua).then(|| format!("{} {extra}", release.version())),
@@ -68,7 +86,10 @@ pub fn find_wrong_answer(gateway: &Gateway, model: &Model) -> Option<String> {
                 let expected = predict(model, gateway.setup.language, route, key);
                 let answer = ask(node, route, key);
                 if answer != expected {
-                    return Some(format!("{} /{route} with {key}: {answer:?}, not {expected:?}", node["id"]));
+                    return Some(format!(
+                        "{} /{route} with {key}: {answer:?}, not {expected:?}",
+                        node["id"]
+                    ));
                 }
             }
         }
@@ -83,21 +104,38 @@ pub fn assert_served(gateway: &Gateway, model: &Model) {
     }
     // The plugin in Go does not tell its version to clients.
     let loaded = gateway.cluster().loaded(&gateway.nodes[0], NAME);
-    assert_eq!(loaded, model.release().map(Release::version), "Kong runs another release");
+    assert_eq!(
+        loaded,
+        model.release().map(Release::version),
+        "Kong runs another release"
+    );
 }
 
 /// The codes of the problems that `status` names.
 pub fn problems(status: &Value) -> Vec<&str> {
-    status["attention"].as_array().into_iter().flatten().filter_map(|item| item["code"].as_str()).collect()
+    status["attention"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|item| item["code"].as_str())
+        .collect()
 }
 
 pub fn assert_at_rest(gateway: &Gateway, model: &Model, has_websockets: bool) {
     // A disabled plugin is a paused removal.
-    let expected: &[&str] = if model.is_disabled { &["OPERATION_WAITING"] } else { &[] };
+    let expected: &[&str] = if model.is_disabled {
+        &["OPERATION_WAITING"]
+    } else {
+        &[]
+    };
     within(QUIET_WITHIN, "a quiet status", || {
         let status = gateway.status();
         let running = status["operations"].as_array().map_or(0, Vec::len);
-        assert_eq!(running, expected.len(), "an operation is left running\n{status:#}");
+        assert_eq!(
+            running,
+            expected.len(),
+            "an operation is left running\n{status:#}"
+        );
         assert_fixes_parse(&status);
 
         let mut named = problems(&status);
@@ -118,10 +156,15 @@ pub fn assert_commands_parse(text: &str) {
     for command in suggested_commands(text) {
         // kctl rejects this format and this directory right after it has parsed its arguments, so nothing runs.
         let mut kctl = Command::new(kctl_binary());
-        kctl.args(command.split(' ')).args(["-o", "sarif"]).env("KCTL_LOCAL_DIR", "/dev/null/local");
+        kctl.args(command.split(' '))
+            .args(["-o", "sarif"])
+            .env("KCTL_LOCAL_DIR", "/dev/null/local");
         let error = KctlOutput::from(kctl.output().unwrap()).err;
         let has_parsed = error.contains("FORMAT_UNKNOWN") || error.contains("STATE_DIR");
-        assert!(has_parsed, "a suggested command does not parse\nkctl {command}\n{error}");
+        assert!(
+            has_parsed,
+            "a suggested command does not parse\nkctl {command}\n{error}"
+        );
     }
 }
 
@@ -129,14 +172,25 @@ pub fn assert_commands_parse(text: &str) {
 fn suggested_commands(text: &str) -> impl Iterator<Item = &str> {
     const ENDS: [&str; 8] = ["\n", ";", ", ", ". ", "  ", "`", ")", " &&"];
     let phrases = text.split("kctl ").skip(1).map(|rest| {
-        let end = ENDS.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
+        let end = ENDS
+            .iter()
+            .filter_map(|end| rest.find(end))
+            .min()
+            .unwrap_or(rest.len());
         rest[..end].trim_end_matches(['.', ' '])
     });
-    phrases.filter(|phrase| phrase.split(' ').next().is_some_and(|word| NOUNS.contains(&word)))
+    phrases.filter(|phrase| {
+        phrase
+            .split(' ')
+            .next()
+            .is_some_and(|word| NOUNS.contains(&word))
+    })
 }
 
 #[test]
 #[should_panic(expected = "a suggested command does not parse\nkctl operation excuse ID")]
 fn a_suggested_command_without_a_required_option_breaks_the_law() {
-    assert_commands_parse("kctl waits: kctl status --local; or: kctl operation excuse ID -m REASON.");
+    assert_commands_parse(
+        "kctl waits: kctl status --local; or: kctl operation excuse ID -m REASON.",
+    );
 }

@@ -35,7 +35,11 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn start(setup: Setup) -> Self {
-        let count = if setup.control == Control::Local { 1 } else { 2 };
+        let count = if setup.control == Control::Local {
+            1
+        } else {
+            2
+        };
         let cluster = Cluster::start_with(1, count, &["--no-restart"]);
         let nodes = cluster.nodes();
         for node in &nodes {
@@ -55,7 +59,12 @@ impl Gateway {
             Control::Cluster => Kongs::Cluster(cluster),
             Control::Local => Kongs::Lone(LoneKong::of(cluster)),
         };
-        let mut gateway = Self { setup, packaged: Vec::new(), kongs, nodes };
+        let mut gateway = Self {
+            setup,
+            packaged: Vec::new(),
+            kongs,
+            nodes,
+        };
         match setup.layout {
             Layout::Packaged if can_switch_users() => gateway.package(Master::Root),
             Layout::Rootless if can_switch_users() => gateway.package(Master::KongsUser),
@@ -73,7 +82,11 @@ impl Gateway {
     fn package(&mut self, master: Master) {
         let convert = |node| PackagedNode::convert(self.cluster(), text(node, "id"), master);
         self.packaged = self.nodes.iter().map(convert).collect();
-        self.nodes = self.packaged.iter().map(|packaged| packaged.node.clone()).collect();
+        self.nodes = self
+            .packaged
+            .iter()
+            .map(|packaged| packaged.node.clone())
+            .collect();
         match &mut self.kongs {
             Kongs::Cluster(_) => self.packaged.iter_mut().for_each(PackagedNode::start_agent),
             Kongs::Lone(lone) => lone.node = self.nodes[0].clone(),
@@ -88,7 +101,11 @@ impl Gateway {
 
     /// The nodes that serve clients.
     pub fn proxies(&self) -> &[Value] {
-        if self.setup.store == Store::Hybrid { &self.nodes[1..] } else { &self.nodes }
+        if self.setup.store == Store::Hybrid {
+            &self.nodes[1..]
+        } else {
+            &self.nodes
+        }
     }
 
     pub fn kctl(&self, args: &[&str]) -> KctlOutput {
@@ -112,26 +129,41 @@ impl Gateway {
         for node in self.proxies() {
             let url = format!("{}/{}", text(node, "proxy"), websockets::ROUTE);
             until("all workers to have the routes", || {
-                (0..10).all(|_| matches!(get(&url), Ok((200, _)))).then_some(())
+                (0..10)
+                    .all(|_| matches!(get(&url), Ok((200, _))))
+                    .then_some(())
             });
         }
         until("kctl to see that Kong is ready", || {
-            self.status()["nodes"].as_array()?.iter().all(|node| node["ready"] == true).then_some(())
+            self.status()["nodes"]
+                .as_array()?
+                .iter()
+                .all(|node| node["ready"] == true)
+                .then_some(())
         });
     }
 
     pub fn print_logs(&self) {
         let mut logs = match &self.kongs {
-            Kongs::Cluster(cluster) => {
-                fs::read_dir(cluster.dir.join("log")).unwrap().map(|log| log.unwrap().path()).collect()
-            }
+            Kongs::Cluster(cluster) => fs::read_dir(cluster.dir.join("log"))
+                .unwrap()
+                .map(|log| log.unwrap().path())
+                .collect(),
             Kongs::Lone(lone) => vec![lone.directory().join("state/log")],
         };
-        logs.extend(self.nodes.iter().map(|node| Path::new(text(node, "prefix")).join("logs/error.log")));
+        logs.extend(
+            self.nodes
+                .iter()
+                .map(|node| Path::new(text(node, "prefix")).join("logs/error.log")),
+        );
         for log in logs {
             let content = fs::read_to_string(&log).unwrap_or_default();
             let lines: Vec<&str> = content.lines().collect();
-            eprintln!("--- {}\n{}", log.display(), lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"));
+            eprintln!(
+                "--- {}\n{}",
+                log.display(),
+                lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+            );
         }
     }
 }
@@ -139,7 +171,8 @@ impl Gateway {
 fn configure(node: &Value, setup: Setup) {
     // With one worker, a single websocket keeps a whole set of old workers. With several, Kong 3.4 itself can give a
     // plugin in Go the wrong configuration.
-    let workers = if setup.connections == Connections::Websockets || setup.language == Language::Go {
+    let workers = if setup.connections == Connections::Websockets || setup.language == Language::Go
+    {
         "1"
     } else {
         "2"
@@ -151,13 +184,19 @@ fn configure(node: &Value, setup: Setup) {
     ];
     let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
     if setup.store == Store::DbLess {
-        let mut content = format!("_format_version: '3.0'\nservices:\n- {}\nroutes:\n", service());
+        let mut content = format!(
+            "_format_version: '3.0'\nservices:\n- {}\nroutes:\n",
+            service()
+        );
         for mut route in routes(setup) {
             route["service"] = "shop".into();
             content += &format!("- {route}\n");
         }
         fs::write(&file, content).unwrap();
-        lines.extend([("database", "off"), ("declarative_config", file.to_str().unwrap())]);
+        lines.extend([
+            ("database", "off"),
+            ("declarative_config", file.to_str().unwrap()),
+        ]);
     }
     reshape(node, &lines);
 }
@@ -168,9 +207,15 @@ fn service() -> Value {
 
 /// The route of the websockets is last, so a Kong that serves it has all of them.
 fn routes(setup: Setup) -> impl Iterator<Item = Value> {
-    let unused = if setup.routes == Routes::Thousand { 0..1000 } else { 0..0 };
+    let unused = if setup.routes == Routes::Thousand {
+        0..1000
+    } else {
+        0..0
+    };
     let names = unused.map(|number| format!("unused-{number}"));
-    let names = names.chain(Route::ALL.iter().map(Route::to_string)).chain([websockets::ROUTE.to_owned()]);
+    let names = names
+        .chain(Route::ALL.iter().map(Route::to_string))
+        .chain([websockets::ROUTE.to_owned()]);
     names.map(|name| json!({"name": name, "paths": [format!("/{name}")]}))
 }
 

@@ -89,13 +89,21 @@ impl Model {
 
     /// The release that Kong runs.
     pub fn release(&self) -> Option<Release> {
-        if self.is_disabled { None } else { *self.history.last()? }
+        if self.is_disabled {
+            None
+        } else {
+            *self.history.last()?
+        }
     }
 
     /// The configuration with which the plugin runs on the route.
     pub fn config(&self, route: Route) -> Option<&Config> {
         self.release()?;
-        if route == Route::ByHand { self.by_hand.as_ref() } else { self.configs.get(&route) }
+        if route == Route::ByHand {
+            self.by_hand.as_ref()
+        } else {
+            self.configs.get(&route)
+        }
     }
 
     pub fn has_extra(&self) -> bool {
@@ -104,20 +112,34 @@ impl Model {
 
     /// The value that the user gave `extra`, if it is in effect.
     pub fn chosen_extra(&self) -> Option<u32> {
-        if self.has_extra() { self.config(Route::Busy)?.extra } else { None }
+        if self.has_extra() {
+            self.config(Route::Busy)?.extra
+        } else {
+            None
+        }
     }
 
     pub fn new_release(&self, flaw: Option<Flaw>) -> Release {
-        Release { number: self.step, has_extra: self.has_extra(), flaw }
+        Release {
+            number: self.step,
+            has_extra: self.has_extra(),
+            flaw,
+        }
     }
 
     /// A new release that has `extra` if its language can.
     pub fn new_wide_release(&self, flaw: Option<Flaw>) -> Release {
-        Release { has_extra: self.setup.language == Language::Lua, ..self.new_release(flaw) }
+        Release {
+            has_extra: self.setup.language == Language::Lua,
+            ..self.new_release(flaw)
+        }
     }
 
     pub fn new_schema(&self) -> Release {
-        Release { has_extra: !self.has_extra(), ..self.new_release(None) }
+        Release {
+            has_extra: !self.has_extra(),
+            ..self.new_release(None)
+        }
     }
 
     pub fn new_key(&self) -> String {
@@ -130,10 +152,19 @@ impl Model {
 
     /// The first file keeps the schema. Later ones use `extra`.
     pub fn new_file(&self) -> File {
-        let release =
-            if self.oldest_file.is_none() { self.new_release(None) } else { self.new_wide_release(None) };
-        let config = Config { key: self.new_key(), extra: release.has_extra.then(|| self.new_extra()) };
-        File { release, configs: [(Route::Busy, config)].into() }
+        let release = if self.oldest_file.is_none() {
+            self.new_release(None)
+        } else {
+            self.new_wide_release(None)
+        };
+        let config = Config {
+            key: self.new_key(),
+            extra: release.has_extra.then(|| self.new_extra()),
+        };
+        File {
+            release,
+            configs: [(Route::Busy, config)].into(),
+        }
     }
 
     fn undo_target(&self) -> Option<Release> {
@@ -149,10 +180,15 @@ impl Model {
         let is_installed = self.release().is_some();
         let is_used = self.config(Route::Busy).is_some();
         match command {
-            Command::Install | Command::InstallBroken | Command::CanaryAndAbort | Command::Apply => true,
+            Command::Install
+            | Command::InstallBroken
+            | Command::CanaryAndAbort
+            | Command::Apply => true,
             Command::Restart => !self.history.is_empty(),
             Command::Enable => false,
-            Command::SetKey | Command::SetIdleKey | Command::Disable | Command::Remove => is_installed,
+            Command::SetKey | Command::SetIdleKey | Command::Disable | Command::Remove => {
+                is_installed
+            }
             Command::InstallThrowing | Command::HarmAndUndo | Command::DetachAndAbort => is_used,
             Command::ChangeSchema => is_installed && self.setup.language == Language::Lua,
             Command::SetExtra => is_used && self.has_extra(),
@@ -161,14 +197,16 @@ impl Model {
                 is_installed && self.by_hand.is_none() && self.setup.store != Store::DbLess
             }
             Command::UndoConfig => is_installed && self.former_configs.is_some(),
-            Command::ApplyFormer => {
-                self.oldest_file.as_ref().is_some_and(|file| Some(file.release) != self.release())
-            }
-            Command::Undo | Command::UndoAndAbort => {
-                self.undo_target().is_some_and(|target| Some(target) != self.release())
-            }
+            Command::ApplyFormer => self
+                .oldest_file
+                .as_ref()
+                .is_some_and(|file| Some(file.release) != self.release()),
+            Command::Undo | Command::UndoAndAbort => self
+                .undo_target()
+                .is_some_and(|target| Some(target) != self.release()),
             Command::UndoToFirst => {
-                (2..=KEPT_REVISIONS).contains(&self.history.len()) && self.history[0] != self.release()
+                (2..=KEPT_REVISIONS).contains(&self.history.len())
+                    && self.history[0] != self.release()
             }
         }
     }

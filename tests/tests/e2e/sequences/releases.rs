@@ -18,19 +18,29 @@ pub fn write_release(root: &Path, language: Language, release: Release) -> PathB
         (Language::Go, None) => go::build(root, &version, Mode::Good),
         (Language::Go, Some(Flaw::Throws)) => go::build(root, &version, Mode::Panic),
         (Language::Go, Some(Flaw::DoesNotStart)) => go::build(root, &version, Mode::NoStart),
-        (Language::Lua, _) => {
-            plugins::write(root, &version, NAME, Some(&handler(release)), Some(&schema(release)))
-        }
+        (Language::Lua, _) => plugins::write(
+            root,
+            &version,
+            NAME,
+            Some(&handler(release)),
+            Some(&schema(release)),
+        ),
     }
 }
 
 fn handler(release: Release) -> String {
     let version = release.version();
-    let extra = if release.has_extra { "tostring(conf.extra)" } else { "'-'" };
+    let extra = if release.has_extra {
+        "tostring(conf.extra)"
+    } else {
+        "'-'"
+    };
     let flaw = match release.flaw {
         None => "",
         Some(Flaw::Throws) => "function Handler:access() error('the release throws') end",
-        Some(Flaw::DoesNotStart) => "function Handler:init_worker() error('the release does not start') end",
+        Some(Flaw::DoesNotStart) => {
+            "function Handler:init_worker() error('the release does not start') end"
+        }
     };
     format!(
         "local Handler = {{ PRIORITY = 2000, VERSION = '{version}' }}
@@ -60,7 +70,8 @@ pub fn write_file(root: &Path, language: Language, file: &File) -> PathBuf {
     let version = file.release.version();
     let source = write_release(root, language, file.release);
     let entries = file.configs.iter().map(|(route, config)| {
-        let mut entry = json!({"name": NAME, "route": route.as_str(), "config": {"key": config.key}});
+        let mut entry =
+            json!({"name": NAME, "route": route.as_str(), "config": {"key": config.key}});
         if let Some(extra) = config.extra {
             entry["config"]["extra"] = extra.into();
         }

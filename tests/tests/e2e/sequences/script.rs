@@ -101,7 +101,11 @@ impl Command {
         match self {
             Self::Undo | Self::SetExtra => 4,
             Self::Enable | Self::SetKey | Self::ChangeSchema => 3,
-            Self::Apply | Self::ApplyFormer | Self::InstallThrowing | Self::Remove | Self::UndoConfig => 2,
+            Self::Apply
+            | Self::ApplyFormer
+            | Self::InstallThrowing
+            | Self::Remove
+            | Self::UndoConfig => 2,
             _ => 1,
         }
     }
@@ -131,9 +135,21 @@ impl Setup {
         Self {
             store,
             control,
-            language: if seed % 4 == 3 { Language::Go } else { Language::Lua },
-            routes: if seed % 7 == 1 { Routes::Thousand } else { Routes::Few },
-            connections: if seed % 3 == 2 { Connections::Short } else { Connections::Websockets },
+            language: if seed % 4 == 3 {
+                Language::Go
+            } else {
+                Language::Lua
+            },
+            routes: if seed % 7 == 1 {
+                Routes::Thousand
+            } else {
+                Routes::Few
+            },
+            connections: if seed % 3 == 2 {
+                Connections::Short
+            } else {
+                Connections::Websockets
+            },
             layout: match seed % 11 {
                 1 | 4 | 9 => Layout::OneUser,
                 0 | 3 | 6 | 8 => Layout::Packaged,
@@ -145,8 +161,18 @@ impl Setup {
 
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { store, control, language, routes, connections, layout } = self;
-        write!(f, "{store} {control} {language} {routes} {connections} {layout}")
+        let Self {
+            store,
+            control,
+            language,
+            routes,
+            connections,
+            layout,
+        } = self;
+        write!(
+            f,
+            "{store} {control} {language} {routes} {connections} {layout}"
+        )
     }
 }
 
@@ -158,18 +184,28 @@ pub struct Script {
 
 impl Script {
     pub fn random(seed: u64, length: usize) -> Self {
-        let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..Config::default() });
-        let weighted = Command::ALL.iter().flat_map(|command| vec![*command; command.weight()]);
+        let mut runner = TestRunner::new(Config {
+            rng_seed: RngSeed::Fixed(seed),
+            ..Config::default()
+        });
+        let weighted = Command::ALL
+            .iter()
+            .flat_map(|command| vec![*command; command.weight()]);
         let strategy = select(Vec::from_iter(weighted));
         let random = std::iter::repeat_with(|| strategy.new_tree(&mut runner).unwrap().current());
 
         let setup = Setup::of(seed);
-        Self { setup, commands: keep_possible(setup, random).take(length).collect() }
+        Self {
+            setup,
+            commands: keep_possible(setup, random).take(length).collect(),
+        }
     }
 
     /// Reads the words of a [`Setup`], and then those of commands. `#` begins a comment.
     pub fn parse(text: &str) -> Self {
-        let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
+        let lines = text
+            .lines()
+            .map(|line| line.split('#').next().unwrap_or_default());
         let words: Vec<&str> = lines.flat_map(str::split_whitespace).collect();
         let [store, control, language, routes, connections, commands @ ..] = &words[..] else {
             panic!("a script begins with a gateway, such as: {}", Setup::of(0));
@@ -185,7 +221,13 @@ impl Script {
             connections: Connections::parse(connections).expect(connections),
             layout: layout.unwrap_or(Layout::OneUser),
         };
-        Self { setup, commands: commands.iter().map(|word| Command::parse(word).expect(word)).collect() }
+        Self {
+            setup,
+            commands: commands
+                .iter()
+                .map(|word| Command::parse(word).expect(word))
+                .collect(),
+        }
     }
 
     /// The scripts that lack a run of commands, but end with the same one. Those that lack the longest runs come first.
@@ -195,18 +237,29 @@ impl Script {
             (*length > 1).then_some(length / 2)
         });
         let gaps = lengths.flat_map(move |length| {
-            (1..=last).rev().step_by(length).map(move |end| end.saturating_sub(length)..end)
+            (1..=last)
+                .rev()
+                .step_by(length)
+                .map(move |end| end.saturating_sub(length)..end)
         });
         let scripts = gaps.map(|gap| {
-            let rest = self.commands[..gap.start].iter().chain(&self.commands[gap.end..]);
-            Self { setup: self.setup, commands: keep_possible(self.setup, rest.copied()).collect() }
+            let rest = self.commands[..gap.start]
+                .iter()
+                .chain(&self.commands[gap.end..]);
+            Self {
+                setup: self.setup,
+                commands: keep_possible(self.setup, rest.copied()).collect(),
+            }
         });
         scripts.filter(|script| script.commands.last() == self.commands.last())
     }
 }
 
 /// Skips each command that makes no sense after the earlier ones.
-fn keep_possible(setup: Setup, commands: impl Iterator<Item = Command>) -> impl Iterator<Item = Command> {
+fn keep_possible(
+    setup: Setup,
+    commands: impl Iterator<Item = Command>,
+) -> impl Iterator<Item = Command> {
     let mut model = Model::new(setup);
     commands.filter(move |command| {
         let is_possible = model.allows(*command);

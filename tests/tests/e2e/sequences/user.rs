@@ -53,7 +53,10 @@ impl User {
     }
 
     pub fn run(&mut self, command: Command) {
-        assert!(self.model.allows(command), "the script cannot {command} here");
+        assert!(
+            self.model.allows(command),
+            "the script cannot {command} here"
+        );
         let before = self.model.clone();
         self.model.follow(command);
         self.output.clear();
@@ -62,11 +65,18 @@ impl User {
         self.last_command = Some(command);
 
         checks::assert_served(&self.gateway, &self.model);
-        assert!(self.websockets.iter().flatten().all(Websocket::echoes), "{command} has cut a websocket");
+        assert!(
+            self.websockets.iter().flatten().all(Websocket::echoes),
+            "{command} has cut a websocket"
+        );
         let has_lost_field = self.model.release().is_some() && !self.model.has_extra();
         if has_lost_field && let Some(extra) = before.chosen_extra() {
             let is_shown = self.output.contains(&format!("config.extra = {extra}"));
-            assert!(is_shown, "kctl does not show the value that it drops\n{}", self.output);
+            assert!(
+                is_shown,
+                "kctl does not show the value that it drops\n{}",
+                self.output
+            );
         }
         checks::assert_commands_parse(&self.output);
         checks::assert_at_rest(&self.gateway, &self.model, !self.websockets.is_empty());
@@ -75,8 +85,14 @@ impl User {
     /// Tries a throwing release while no client closes its websocket, and gives up.
     pub fn assert_change_waits_for_old_workers(&mut self) {
         let _clients = self.start_clients();
-        self.install(self.model.new_release(Some(Flaw::Throws)), &["--detach"], DONE);
-        self.gateway.cluster().waits_for(NAME, "TOO_MANY_OLD_WORKERS");
+        self.install(
+            self.model.new_release(Some(Flaw::Throws)),
+            &["--detach"],
+            DONE,
+        );
+        self.gateway
+            .cluster()
+            .waits_for(NAME, "TOO_MANY_OLD_WORKERS");
         checks::assert_served(&self.gateway, &self.model);
 
         self.kctl(&["operation", "abort", NAME], DONE);
@@ -89,8 +105,12 @@ impl User {
         let is_fix = self.last_command == Some(Command::InstallThrowing);
         let limit = match command {
             _ if self.gateway.setup.connections == Connections::Short => return,
-            Command::Disable | Command::Remove | Command::Restart => return self.websockets.clear(),
-            Command::Undo | Command::UndoToFirst | Command::UndoAndAbort | Command::Enable => usize::MAX,
+            Command::Disable | Command::Remove | Command::Restart => {
+                return self.websockets.clear();
+            }
+            Command::Undo | Command::UndoToFirst | Command::UndoAndAbort | Command::Enable => {
+                usize::MAX
+            }
             Command::Install if is_fix => MOST_OLD_SETS + 1,
             Command::Install
             | Command::ChangeSchema
@@ -105,7 +125,8 @@ impl User {
         while self.websockets.len() >= limit {
             self.websockets.remove(0);
         }
-        self.websockets.push(self.gateway.proxies().iter().map(Websocket::open).collect());
+        self.websockets
+            .push(self.gateway.proxies().iter().map(Websocket::open).collect());
     }
 
     fn act(&mut self, command: Command, before: &Model) {
@@ -115,8 +136,16 @@ impl User {
             Command::Install => self.install(before.new_release(None), &[], DONE),
             Command::ChangeSchema if before.chosen_extra().is_some() => {
                 self.install(before.new_schema(), &[], TAKEN_BACK);
-                let code = if has_database { "CONFIG_BREAKS" } else { "DECLARATIVE_CONFIG_INVALID" };
-                assert!(self.output.contains(code), "kctl gives another reason\n{}", self.output);
+                let code = if has_database {
+                    "CONFIG_BREAKS"
+                } else {
+                    "DECLARATIVE_CONFIG_INVALID"
+                };
+                assert!(
+                    self.output.contains(code),
+                    "kctl gives another reason\n{}",
+                    self.output
+                );
             }
             Command::ChangeSchema => self.install(before.new_schema(), &[], DONE),
             Command::InstallThrowing => {
@@ -128,7 +157,11 @@ impl User {
             }
             Command::InstallBroken => {
                 let unchecked = ["--no-lint", "--preflight", "parse"];
-                self.install(before.new_wide_release(Some(Flaw::DoesNotStart)), &unchecked, TAKEN_BACK);
+                self.install(
+                    before.new_wide_release(Some(Flaw::DoesNotStart)),
+                    &unchecked,
+                    TAKEN_BACK,
+                );
             }
             Command::HarmAndUndo => self.harm_and_undo(before.new_wide_release(Some(Flaw::Throws))),
             Command::CanaryAndAbort => {
@@ -139,7 +172,10 @@ impl User {
             Command::DetachAndAbort => {
                 self.change_plugin(&["remove", NAME, "--step", "detach"], DONE);
                 // An abort that re-creates entities ends as compensated.
-                self.kctl(&["operation", "abort", NAME], if has_database { TAKEN_BACK } else { DONE });
+                self.kctl(
+                    &["operation", "abort", NAME],
+                    if has_database { TAKEN_BACK } else { DONE },
+                );
             }
             Command::SetKey => self.set(Route::Busy, &key),
             Command::SetIdleKey => self.set(Route::Idle, &key),
@@ -162,25 +198,36 @@ impl User {
     }
 
     fn kctl(&mut self, args: &[&str], expected: i32) {
-        let line =
-            format!("kctl {}", args.join(" ")).replace(self.gateway.cluster().temp().to_str().unwrap(), ".");
+        let line = format!("kctl {}", args.join(" "))
+            .replace(self.gateway.cluster().temp().to_str().unwrap(), ".");
         self.command_lines.push(line.clone());
-        let KctlOutput { code, out, err } = self.gateway.kctl(&[args, &["--timeout", TIMEOUT]].concat());
+        let KctlOutput { code, out, err } =
+            self.gateway.kctl(&[args, &["--timeout", TIMEOUT]].concat());
         println!("$ {line}\n{err}{out}");
-        assert!(code == expected, "the exit code is {code}, not {expected}\n{line}\n{err}{out}");
+        assert!(
+            code == expected,
+            "the exit code is {code}, not {expected}\n{line}\n{err}{out}"
+        );
         self.output += &(err + &out);
     }
 
     fn change_plugin(&mut self, args: &[&str], expected: i32) {
-        let target: &[&str] =
-            if self.gateway.setup.control == Control::Cluster { &["--all-nodes"] } else { &[] };
+        let target: &[&str] = if self.gateway.setup.control == Control::Cluster {
+            &["--all-nodes"]
+        } else {
+            &[]
+        };
         self.kctl(&[&["plugin"], args, target, &["-y"]].concat(), expected);
     }
 
     fn write(&self, release: Release) -> String {
-        write_release(self.gateway.cluster().temp(), self.gateway.setup.language, release)
-            .display()
-            .to_string()
+        write_release(
+            self.gateway.cluster().temp(),
+            self.gateway.setup.language,
+            release,
+        )
+        .display()
+        .to_string()
     }
 
     fn install(&mut self, release: Release, options: &[&str], expected: i32) {
@@ -189,27 +236,53 @@ impl User {
     }
 
     fn set(&mut self, route: Route, value: &str) {
-        self.kctl(&["config", "set", NAME, value, "--route", route.as_str(), "-y"], DONE);
+        self.kctl(
+            &[
+                "config",
+                "set",
+                NAME,
+                value,
+                "--route",
+                route.as_str(),
+                "-y",
+            ],
+            DONE,
+        );
     }
 
     fn apply(&mut self, file: &File) {
-        let path = write_file(self.gateway.cluster().temp(), self.gateway.setup.language, file);
-        self.kctl(&["apply", "-f", path.to_str().unwrap(), "--prune", "-y"], DONE);
+        let path = write_file(
+            self.gateway.cluster().temp(),
+            self.gateway.setup.language,
+            file,
+        );
+        self.kctl(
+            &["apply", "-f", path.to_str().unwrap(), "--prune", "-y"],
+            DONE,
+        );
     }
 
     fn configure_by_hand(&mut self, key: &str) {
         let path = format!("/routes/{}/plugins", Route::ByHand);
         self.command_lines.push(format!("POST {path}"));
-        create(&self.gateway.nodes[0], &path, json!({"name": NAME, "config": {"key": key}}));
+        create(
+            &self.gateway.nodes[0],
+            &path,
+            json!({"name": NAME, "config": {"key": key}}),
+        );
         // Nothing tells when the last worker has it, except many answers in a row.
         until("all workers to have the configuration", || {
-            (0..20).all(|_| checks::find_wrong_answer(&self.gateway, &self.model).is_none()).then_some(())
+            (0..20)
+                .all(|_| checks::find_wrong_answer(&self.gateway, &self.model).is_none())
+                .then_some(())
         });
     }
 
     fn start_clients(&self) -> Clients {
         let clients = Clients::of(self.gateway.proxies());
-        until("traffic", || (clients.fewest_requests() >= WARM_UP_REQUESTS).then_some(()));
+        until("traffic", || {
+            (clients.fewest_requests() >= WARM_UP_REQUESTS).then_some(())
+        });
         clients
     }
 
@@ -220,7 +293,8 @@ impl User {
             let status = self.gateway.status();
             checks::assert_fixes_parse(&status);
             let named = checks::problems(&status);
-            (named.contains(&"PLUGIN_THROWS") || named.contains(&"PLUGIN_SERVER_DOWN")).then_some(())
+            (named.contains(&"PLUGIN_THROWS") || named.contains(&"PLUGIN_SERVER_DOWN"))
+                .then_some(())
         });
         self.change_plugin(&["undo", NAME], DONE);
     }

@@ -27,7 +27,8 @@ pub static UPSTREAM: LazyLock<SocketAddr> = LazyLock::new(|| {
 
 fn serve(mut stream: &TcpStream) -> io::Result<()> {
     if !read_head(stream)?.contains("upgrade: websocket") {
-        return stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        return stream
+            .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     }
     stream.write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}\r\n").as_bytes())?;
     io::copy(&mut BufReader::new(stream), &mut stream).map(drop)
@@ -45,7 +46,9 @@ fn read_head(stream: &TcpStream) -> io::Result<String> {
 pub fn send(node: &Value, route: &str, headers: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(text(node, "proxy").trim_start_matches("http://")).unwrap();
     stream.set_read_timeout(Some(deadline())).unwrap();
-    stream.write_all(format!("GET /{route} HTTP/1.1\r\nHost: kong\r\n{headers}\r\n").as_bytes()).unwrap();
+    stream
+        .write_all(format!("GET /{route} HTTP/1.1\r\nHost: kong\r\n{headers}\r\n").as_bytes())
+        .unwrap();
     let head = read_head(&stream).unwrap();
     (stream, head)
 }
@@ -55,12 +58,18 @@ pub struct Websocket(TcpStream);
 impl Websocket {
     pub fn open(node: &Value) -> Self {
         let (stream, head) = send(node, ROUTE, UPGRADE);
-        assert!(head.starts_with("http/1.1 101"), "Kong accepts no websocket\n{head}");
+        assert!(
+            head.starts_with("http/1.1 101"),
+            "Kong accepts no websocket\n{head}"
+        );
         Self(stream)
     }
 
     pub fn echoes(&self) -> bool {
         let mut stream = &self.0;
-        stream.write_all(b"x").and_then(|()| stream.read_exact(&mut [0])).is_ok()
+        stream
+            .write_all(b"x")
+            .and_then(|()| stream.read_exact(&mut [0]))
+            .is_ok()
     }
 }

@@ -17,23 +17,45 @@ fn enterprise(nodes: usize) -> Option<Cluster> {
         skip("it needs the stand-in, which plays Kong Enterprise");
         return None;
     }
-    Some(Cluster::start_with(1, nodes, &["--no-restart", "--kong-version", VERSION]))
+    Some(Cluster::start_with(
+        1,
+        nodes,
+        &["--no-restart", "--kong-version", VERSION],
+    ))
 }
 
 /// Installs a plugin, and checks that neither the status nor a doctor finds anything.
 fn needs_no_attention(cluster: &Cluster) {
-    cluster.install(&plugins::good(cluster.temp(), "mine", "1.0.0")).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "mine", "1.0.0"))
+        .ok();
 
     until("a calm status", || {
-        cluster.kctl(&["status"]).out.contains("Nothing needs attention").then_some(())
+        cluster
+            .kctl(&["status"])
+            .out
+            .contains("Nothing needs attention")
+            .then_some(())
     });
     for node in cluster.nodes() {
         let view = cluster.json(&["node", "get", text(&node, "id")]);
-        assert_eq!((text(&view, "kong_version"), &view["found"]), (VERSION, &json!([])), "{view}");
+        assert_eq!(
+            (text(&view, "kong_version"), &view["found"]),
+            (VERSION, &json!([])),
+            "{view}"
+        );
 
-        let place =
-            ["--conf", text(&node, "conf"), "--prefix", text(&node, "prefix"), "--kong", text(&node, "kong")];
-        let doctor = cluster.kctl(&[&["doctor", "--local"][..], &place].concat()).ok();
+        let place = [
+            "--conf",
+            text(&node, "conf"),
+            "--prefix",
+            text(&node, "prefix"),
+            "--kong",
+            text(&node, "kong"),
+        ];
+        let doctor = cluster
+            .kctl(&[&["doctor", "--local"][..], &place].concat())
+            .ok();
         assert!(!doctor.contains(PAID), "{doctor}");
     }
 }
@@ -43,7 +65,12 @@ fn a_paid_plugin_in_the_database_needs_no_attention() {
     let Some(cluster) = enterprise(2) else { return };
     let nodes = cluster.nodes();
     let url = format!("{}/plugins", text(&nodes[0], "admin"));
-    assert_eq!(request(reqwest::Method::POST, &url, Some(json!({ "name": PAID }))).unwrap().0, 201);
+    assert_eq!(
+        request(reqwest::Method::POST, &url, Some(json!({ "name": PAID })))
+            .unwrap()
+            .0,
+        201
+    );
     reshape(&nodes[1], &[("admin_listen", "off")]);
 
     needs_no_attention(&cluster);
@@ -53,11 +80,21 @@ fn a_paid_plugin_in_the_database_needs_no_attention() {
 fn a_paid_plugin_in_the_declarative_file_needs_no_attention() {
     let Some(cluster) = enterprise(2) else { return };
     let file = cluster.temp().join("kong.yml");
-    fs::write(&file, format!("_format_version: '3.0'\nplugins:\n- name: {PAID}\n")).unwrap();
-    let without_database = [("database", "off"), ("declarative_config", file.to_str().unwrap())];
+    fs::write(
+        &file,
+        format!("_format_version: '3.0'\nplugins:\n- name: {PAID}\n"),
+    )
+    .unwrap();
+    let without_database = [
+        ("database", "off"),
+        ("declarative_config", file.to_str().unwrap()),
+    ];
     let nodes = cluster.nodes();
     reshape(&nodes[0], &without_database);
-    reshape(&nodes[1], &[&without_database[..], &[("admin_listen", "off")]].concat());
+    reshape(
+        &nodes[1],
+        &[&without_database[..], &[("admin_listen", "off")]].concat(),
+    );
 
     needs_no_attention(&cluster);
 }
@@ -74,7 +111,11 @@ fn ship(cluster: &Cluster, node: &Value, modules: &[&str]) {
     std::os::unix::fs::symlink(kctl_binary(), &kong).unwrap();
     fs::write(
         &script,
-        format!("#!/bin/sh\nLUA_PATH='{}/?.lua;;' exec {} \"$@\"\n", root.display(), kong.display()),
+        format!(
+            "#!/bin/sh\nLUA_PATH='{}/?.lua;;' exec {} \"$@\"\n",
+            root.display(),
+            kong.display()
+        ),
     )
     .unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
@@ -85,8 +126,13 @@ fn ship(cluster: &Cluster, node: &Value, modules: &[&str]) {
 fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
     let Some(cluster) = enterprise(1) else { return };
     let handler = format!("kong/plugins/{PAID}/handler.lua");
-    let modules =
-        ["kong/meta.lua", "kong/db/schema/typedefs.lua", "kong/tools/paid.lua", "resty/kafka.lua", &handler];
+    let modules = [
+        "kong/meta.lua",
+        "kong/db/schema/typedefs.lua",
+        "kong/tools/paid.lua",
+        "resty/kafka.lua",
+        &handler,
+    ];
     ship(&cluster, &cluster.nodes()[0], &modules);
     let library = |module: &str| {
         let root = cluster.temp().join(module);
@@ -102,15 +148,24 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
     let plan = |name: &str, code: &str, more: &[&str]| {
         let source = plugins::with_code(cluster.temp(), name, "1.0.0", code);
         cluster.kctl(
-            &[&["plugin", "install", source.to_str().unwrap()], more, &["--all-nodes", "--dry-run"]].concat(),
+            &[
+                &["plugin", "install", source.to_str().unwrap()],
+                more,
+                &["--all-nodes", "--dry-run"],
+            ]
+            .concat(),
         )
     };
 
-    let is_missed =
-        |name: &str| plan(name, &format!("require 'kong.tools.{name}'"), &[]).err.contains("not found");
+    let is_missed = |name: &str| {
+        plan(name, &format!("require 'kong.tools.{name}'"), &[])
+            .err
+            .contains("not found")
+    };
     until("the node's modules", || (!is_missed("paid")).then_some(()));
     assert!(is_missed("unpaid"));
-    plan("brings", "", &[&library("resty.kafka")]).fails_with("Kong 3.9.1.2 has the module resty.kafka");
+    plan("brings", "", &[&library("resty.kafka")])
+        .fails_with("Kong 3.9.1.2 has the module resty.kafka");
     plan("brings", "", &[&library("resty.kafka.more")]).ok();
     plan(PAID, "", &[]).fails_with("PLUGIN_BUNDLED");
 

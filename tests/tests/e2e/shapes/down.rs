@@ -17,12 +17,21 @@ fn outdated(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
          return {{ PRIORITY = 1, VERSION = '{version}' }}\n",
         cluster.temp().display()
     );
-    plugins::write(cluster.temp(), &format!("{name}-old"), name, Some(&handler), Some(plugins::SCHEMA))
+    plugins::write(
+        cluster.temp(),
+        &format!("{name}-old"),
+        name,
+        Some(&handler),
+        Some(plugins::SCHEMA),
+    )
 }
 
 fn install(cluster: &Cluster, path: &Path) {
     let ran = cluster.install_unjudged(path);
-    assert!(ran.code == 0 && !ran.err.contains("KONG_PLUGINS"), "{ran:?}");
+    assert!(
+        ran.code == 0 && !ran.err.contains("KONG_PLUGINS"),
+        "{ran:?}"
+    );
 }
 
 fn start(node: &Value) -> String {
@@ -37,7 +46,13 @@ fn stop(cluster: &Cluster, node: &Value) {
 
 fn upgrade_kong(cluster: &Cluster, node: &Value) {
     stop(cluster, node);
-    fs::write(cluster.temp().join(format!("upgraded-{}", text(node, "id"))), "").unwrap();
+    fs::write(
+        cluster
+            .temp()
+            .join(format!("upgraded-{}", text(node, "id"))),
+        "",
+    )
+    .unwrap();
     let said = start(node);
     assert!(said.contains("made for an older Kong"), "{said}");
 }
@@ -58,20 +73,37 @@ fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
     install(&cluster, &plugins::good(cluster.temp(), "beta", "0.9.0"));
     install(&cluster, &outdated(&cluster, "beta", "1.0.0"));
     install(&cluster, &outdated(&cluster, "alpha", "1.0.0"));
-    cluster.nodes().iter().for_each(|node| upgrade_kong(&cluster, node));
+    cluster
+        .nodes()
+        .iter()
+        .for_each(|node| upgrade_kong(&cluster, node));
 
     let wrong = cluster.install_unjudged(&plugins::BROKEN[3].write(cluster.temp(), "alpha"));
-    assert!(wrong.code != 0 && wrong.err.contains(plugins::BROKEN[3].words), "{wrong:?}");
+    assert!(
+        wrong.code != 0 && wrong.err.contains(plugins::BROKEN[3].words),
+        "{wrong:?}"
+    );
 
     let fixed = cluster.install(&plugins::good(cluster.temp(), "alpha", "2.0.0"));
     let undone = cluster.kctl(&["plugin", "undo", "beta", "--all-nodes", "--yes"]);
-    assert!(fixed.err.contains("still keeps Kong from starting") && fixed.err.contains("beta"), "{fixed:?}");
+    assert!(
+        fixed.err.contains("still keeps Kong from starting") && fixed.err.contains("beta"),
+        "{fixed:?}"
+    );
     assert!(!undone.err.contains("still keeps"), "{undone:?}");
     for ran in [fixed, undone] {
-        assert!(!ran.out.contains('✔') && ran.err.contains("▲ kong-2: Kong is down"), "{ran:?}");
+        assert!(
+            !ran.out.contains('✔') && ran.err.contains("▲ kong-2: Kong is down"),
+            "{ran:?}"
+        );
     }
-    cluster.nodes().iter().for_each(|node| starts_with(&cluster, node, "2.0.0"));
-    until("doctor to find no problem", || (cluster.kctl(&["doctor"]).code == 0).then_some(()));
+    cluster
+        .nodes()
+        .iter()
+        .for_each(|node| starts_with(&cluster, node, "2.0.0"));
+    until("doctor to find no problem", || {
+        (cluster.kctl(&["doctor"]).code == 0).then_some(())
+    });
 }
 
 #[test]
@@ -83,9 +115,19 @@ fn a_rollback_ends_and_leaves_the_fix_where_the_former_release_does_not_load() {
     stop(&cluster, &nodes[1]);
 
     let fix = plugins::good(cluster.temp(), "alpha", "2.0.0");
-    let args = ["plugin", "install", fix.to_str().unwrap(), "--all-nodes", "--pause-after", "2", "--detach"];
+    let args = [
+        "plugin",
+        "install",
+        fix.to_str().unwrap(),
+        "--all-nodes",
+        "--pause-after",
+        "2",
+        "--detach",
+    ];
     let id = cluster.kctl(&args).out.trim().to_owned();
-    until("the pause after the last wave", || (cluster.operation(&id)["phase"] == "Paused").then_some(()));
+    until("the pause after the last wave", || {
+        (cluster.operation(&id)["phase"] == "Paused").then_some(())
+    });
     cluster.kctl(&["operation", "abort", &id]);
     assert_eq!(cluster.wait_ended(&id)["phase"], "Aborted");
 
@@ -102,9 +144,17 @@ fn only_the_first_install_warns_of_a_start_that_kctl_cannot_see() {
     assert!(start(&node).contains("Kong started"));
 
     let first = cluster.install(&plugins::good(cluster.temp(), "alpha", "1.0.0"));
-    let warnings: Vec<_> =
-        first.err.lines().filter(|line| line.contains("KONG_PLUGINS=bundled,alpha")).collect();
-    assert!(first.code == 0 && matches!(warnings[..], [line] if line.starts_with("▲ kong-2: ")), "{first:?}");
-    until("doctor to find no problem", || (cluster.kctl(&["doctor"]).code == 0).then_some(()));
+    let warnings: Vec<_> = first
+        .err
+        .lines()
+        .filter(|line| line.contains("KONG_PLUGINS=bundled,alpha"))
+        .collect();
+    assert!(
+        first.code == 0 && matches!(warnings[..], [line] if line.starts_with("▲ kong-2: ")),
+        "{first:?}"
+    );
+    until("doctor to find no problem", || {
+        (cluster.kctl(&["doctor"]).code == 0).then_some(())
+    });
     install(&cluster, &plugins::good(cluster.temp(), "beta", "1.0.0"));
 }

@@ -57,15 +57,30 @@ impl Guarded {
                 ("plugins", "bundled,go-auth,handmade"),
                 ("lua_package_path", &format!("{}/?.lua;;", lua.display())),
                 ("pluginserver_names", "go-auth"),
-                ("pluginserver_go_auth_socket", &format!("{dir}/go-auth.socket")),
-                ("pluginserver_go_auth_start_cmd", &format!("/bin/sh {dir}/start")),
-                ("pluginserver_go_auth_query_cmd", &format!("{program} -dump")),
+                (
+                    "pluginserver_go_auth_socket",
+                    &format!("{dir}/go-auth.socket"),
+                ),
+                (
+                    "pluginserver_go_auth_start_cmd",
+                    &format!("/bin/sh {dir}/start"),
+                ),
+                (
+                    "pluginserver_go_auth_query_cmd",
+                    &format!("{program} -dump"),
+                ),
             ],
         );
 
         guard_route(&node, "go-auth");
         let earlier_reloads = cluster.hups(&node);
-        let guarded = Self { cluster, node, home, earlier_reloads, settled: AtomicUsize::new(0) };
+        let guarded = Self {
+            cluster,
+            node,
+            home,
+            earlier_reloads,
+            settled: AtomicUsize::new(0),
+        };
         until_guarded(std::slice::from_ref(&guarded.node));
         Some(guarded)
     }
@@ -75,14 +90,19 @@ impl Guarded {
     }
 
     fn servers(&self) -> Vec<u32> {
-        fs::read_to_string(self.home.join("pids")).unwrap().lines().map(|pid| pid.parse().unwrap()).collect()
+        fs::read_to_string(self.home.join("pids"))
+            .unwrap()
+            .lines()
+            .map(|pid| pid.parse().unwrap())
+            .collect()
     }
 
     /// Checks that Kong was reloaded `reloads` times in all, and that only its start and these reloads started a server.
     #[track_caller]
     fn settle(&self, reloads: usize) {
         assert_eq!(self.reloads(), reloads);
-        let runs = |pid: &u32| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty());
+        let runs =
+            |pid: &u32| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty());
         until("the newest server to take over", || {
             let servers = self.servers();
             assert!(servers.len() <= reloads + 1, "{servers:?}");
@@ -98,9 +118,12 @@ impl Guarded {
             let (working, over) = channel::<()>();
             let client = scope.spawn(move || {
                 let mut wrong = Vec::new();
-                while over.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
-                    let (settled, answers) = (self.settled.load(Ordering::SeqCst), answers(&self.node));
-                    wrong.extend((answers != RIGHT && self.reloads() == settled).then_some(answers));
+                while over.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout)
+                {
+                    let (settled, answers) =
+                        (self.settled.load(Ordering::SeqCst), answers(&self.node));
+                    wrong
+                        .extend((answers != RIGHT && self.reloads() == settled).then_some(answers));
                 }
                 wrong
             });
@@ -112,16 +135,21 @@ impl Guarded {
 
     fn doctor(&self) -> KctlOutput {
         let (conf, kong) = (text(&self.node, "conf"), text(&self.node, "kong"));
-        self.cluster.kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
+        self.cluster
+            .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
     }
 
     fn status(&self, words: &str) -> String {
-        until(words, || Some(self.cluster.kctl(&["status"]).out).filter(|status| status.contains(words)))
+        until(words, || {
+            Some(self.cluster.kctl(&["status"]).out).filter(|status| status.contains(words))
+        })
     }
 }
 
 fn changes_leave_the_server_alone(version: &str) {
-    let Some(guarded) = Guarded::start(version) else { return };
+    let Some(guarded) = Guarded::start(version) else {
+        return;
+    };
     let (cluster, id) = (&guarded.cluster, text(&guarded.node, "id"));
     let release = |version: &str| -> PathBuf { plugins::good(cluster.temp(), "hello", version) };
 
@@ -131,10 +159,14 @@ fn changes_leave_the_server_alone(version: &str) {
         assert!(!status.contains(&format!("adopt {id} go-auth")), "{status}");
         assert!(guarded.doctor().ok().contains("external plugins: go-auth"));
         guarded.status(&format!("adopt {id} handmade"));
-        cluster.kctl(&["node", "adopt", id, "go-auth", "--yes"]).fails_with("plugin server");
+        cluster
+            .kctl(&["node", "adopt", id, "go-auth", "--yes"])
+            .fails_with("plugin server");
         cluster.kctl(&["node", "adopt", id, "--yes"]).ok();
         let broken = plugins::broken_init_worker(cluster.temp(), "hello", "0.1.0");
-        cluster.install_unjudged(&broken).fails_with("INIT_WORKER_FAILED");
+        cluster
+            .install_unjudged(&broken)
+            .fails_with("INIT_WORKER_FAILED");
         guarded.settle(0);
 
         cluster.install(&release("1.0.0")).ok();
@@ -160,12 +192,26 @@ fn changes_leave_the_server_of_kong_3_4_alone() {
 
 #[test]
 fn a_dead_socket_and_a_server_that_exits_are_named() {
-    let Some(guarded) = Guarded::start("3.4.2") else { return };
-    let is_old = guarded.cluster.json(&["node", "get", text(&guarded.node, "id")])["kong_version"] == "3.4.2";
-    let effect = if is_old { "lets requests through" } else { "requests get 500" };
+    let Some(guarded) = Guarded::start("3.4.2") else {
+        return;
+    };
+    let is_old = guarded
+        .cluster
+        .json(&["node", "get", text(&guarded.node, "id")])["kong_version"]
+        == "3.4.2";
+    let effect = if is_old {
+        "lets requests through"
+    } else {
+        "requests get 500"
+    };
     let is_named = |words: &str| {
         for said in [guarded.status(words), guarded.doctor().out] {
-            assert!([words, effect, "PLUGIN_SERVER_DOWN"].iter().all(|part| said.contains(part)), "{said}");
+            assert!(
+                [words, effect, "PLUGIN_SERVER_DOWN"]
+                    .iter()
+                    .all(|part| said.contains(part)),
+                "{said}"
+            );
             assert!(!said.contains("PLUGIN_THROWS"), "{said}");
         }
     };

@@ -18,18 +18,32 @@ fn encrypt(node: &Value, servers: &[&str], more: &[(&str, &str)]) {
     let listeners = conf.lines().filter_map(|line| line.split_once(" = "));
     let listeners = listeners.filter(|(key, _)| servers.contains(&key.trim_end_matches("_listen")));
     // The Status API of older versions has no HTTP/2.
-    let flags = |key| if key == "status_listen" { "ssl" } else { "http2 ssl" };
-    let listeners: Vec<_> =
-        listeners.map(|(key, address)| (key, format!("{address} {}", flags(key)))).collect();
+    let flags = |key| {
+        if key == "status_listen" {
+            "ssl"
+        } else {
+            "http2 ssl"
+        }
+    };
+    let listeners: Vec<_> = listeners
+        .map(|(key, address)| (key, format!("{address} {}", flags(key))))
+        .collect();
 
-    let lines: Vec<_> = listeners.iter().map(|(key, value)| (*key, value.as_str())).collect();
+    let lines: Vec<_> = listeners
+        .iter()
+        .map(|(key, value)| (*key, value.as_str()))
+        .collect();
     reshape(node, &[&lines, more].concat());
 }
 
 /// Writes a new certificate for another host, and returns its path and that of its key.
 fn certificate(cluster: &Cluster, name: &str) -> [String; 2] {
     let made = rcgen::generate_simple_self_signed([format!("{name}.example")]).unwrap();
-    [("crt", made.cert.pem()), ("key", made.signing_key.serialize_pem())].map(|(extension, pem)| {
+    [
+        ("crt", made.cert.pem()),
+        ("key", made.signing_key.serialize_pem()),
+    ]
+    .map(|(extension, pem)| {
         let path = cluster.temp().join(name).with_extension(extension);
         fs::write(&path, pem).unwrap();
         path.display().to_string()
@@ -38,8 +52,16 @@ fn certificate(cluster: &Cluster, name: &str) -> [String; 2] {
 
 fn doctor(cluster: &Cluster, more: &[&str]) -> KctlOutput {
     let node = cluster.node("kong-1");
-    let args =
-        ["doctor", "--local", "--conf", text(&node, "conf"), "--kong", text(&node, "kong"), "-o", "json"];
+    let args = [
+        "doctor",
+        "--local",
+        "--conf",
+        text(&node, "conf"),
+        "--kong",
+        text(&node, "kong"),
+        "-o",
+        "json",
+    ];
     cluster.kctl(&[&args, more].concat())
 }
 
@@ -57,8 +79,18 @@ fn plugins_are_managed_with_the_certificates_that_kong_generates() {
     encrypt(&node, &["admin", "status"], &[]);
 
     succeeds(cluster.install(&plugins::good(cluster.temp(), "second", "2.0.0")));
-    succeeds(cluster.kctl(&["config", "set", "second", "header=x-second", "--route", "r", "-y"]));
-    until("the configuration to act", || header(&node, "/r", "x-second"));
+    succeeds(cluster.kctl(&[
+        "config",
+        "set",
+        "second",
+        "header=x-second",
+        "--route",
+        "r",
+        "-y",
+    ]));
+    until("the configuration to act", || {
+        header(&node, "/r", "x-second")
+    });
 
     goes(&cluster, "golden");
     succeeds(cluster.kctl(&["plugin", "undo", "golden", "--all-nodes", "--yes"]));
@@ -80,11 +112,27 @@ fn certificates_may_be_given_as_content_also_for_probes() {
     encrypt(&cluster.node("kong-1"), &["admin", "proxy"], &settings);
 
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
-    let install = ["plugin", "install", plugin.to_str().unwrap(), "--all-nodes", "--probe", "GET /none"];
+    let install = [
+        "plugin",
+        "install",
+        plugin.to_str().unwrap(),
+        "--all-nodes",
+        "--probe",
+        "GET /none",
+    ];
     let ran = cluster.kctl(&install);
-    assert!(ran.code != 0 && format!("{}{}", ran.out, ran.err).contains("404"), "{ran:?}");
+    assert!(
+        ran.code != 0 && format!("{}{}", ran.out, ran.err).contains("404"),
+        "{ran:?}"
+    );
     succeeds(
-        cluster.kctl(&[&install[..], &["--probe-status", "404", "--probe-host", "api.localhost"]].concat()),
+        cluster.kctl(
+            &[
+                &install[..],
+                &["--probe-status", "404", "--probe-host", "api.localhost"],
+            ]
+            .concat(),
+        ),
     );
 }
 
@@ -93,12 +141,19 @@ fn a_replaced_certificate_is_trusted_only_by_the_agent_that_verified_it() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.node("kong-1");
     let [cert, key] = certificate(&cluster, "kong");
-    encrypt(&node, &["admin"], &[("admin_ssl_cert", &cert), ("admin_ssl_cert_key", &key)]);
+    encrypt(
+        &node,
+        &["admin"],
+        &[("admin_ssl_cert", &cert), ("admin_ssl_cert_key", &key)],
+    );
     succeeds(cluster.install(&plugins::good(cluster.temp(), "golden", "1.0.0")));
 
     certificate(&cluster, "kong");
     let ran = doctor(&cluster, &[]);
-    assert!(ran.code != 0 && ran.out.contains("ADMIN_API_UNTRUSTED") && ran.out.contains(&cert), "{ran:?}");
+    assert!(
+        ran.code != 0 && ran.out.contains("ADMIN_API_UNTRUSTED") && ran.out.contains(&cert),
+        "{ran:?}"
+    );
 
     succeeds(cluster.remove("golden"));
     succeeds(doctor(&cluster, &[]));
@@ -109,12 +164,20 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
     for server in ["admin", "status"] {
         let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
         let node = cluster.node("kong-1");
-        let ([cert, key], [_, other_key]) = (certificate(&cluster, "agent"), certificate(&cluster, "other"));
-        let [verify, trusted] =
-            ["verify_client", "client_certificate"].map(|name| format!("nginx_{server}_ssl_{name}"));
+        let ([cert, key], [_, other_key]) = (
+            certificate(&cluster, "agent"),
+            certificate(&cluster, "other"),
+        );
+        let [verify, trusted] = ["verify_client", "client_certificate"]
+            .map(|name| format!("nginx_{server}_ssl_{name}"));
         encrypt(&node, &[server], &[(&verify, "on"), (&trusted, &cert)]);
 
-        let with_key = |key| doctor(&cluster, &["--admin-cert-file", &cert, "--admin-key-file", key]);
+        let with_key = |key| {
+            doctor(
+                &cluster,
+                &["--admin-cert-file", &cert, "--admin-key-file", key],
+            )
+        };
         for (ran, said) in [
             (doctor(&cluster, &[]), "requires a client certificate"),
             (with_key(&other_key), "is not the key of"),
@@ -124,17 +187,36 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
         succeeds(with_key(&key));
 
         // Without the certificate, the agent could not prove a reload, so it starts none.
-        let (plugin, reloads) = (plugins::good(cluster.temp(), "golden", "1.0.0"), cluster.hups(&node));
-        succeeds(cluster.kctl(&["plugin", "install", plugin.to_str().unwrap(), "--all-nodes", "--detach"]));
+        let (plugin, reloads) = (
+            plugins::good(cluster.temp(), "golden", "1.0.0"),
+            cluster.hups(&node),
+        );
+        succeeds(cluster.kctl(&[
+            "plugin",
+            "install",
+            plugin.to_str().unwrap(),
+            "--all-nodes",
+            "--detach",
+        ]));
         until("the operation to name the setting", || {
-            cluster.newest_operation().to_string().contains("kong.admin_cert_file").then_some(())
+            cluster
+                .newest_operation()
+                .to_string()
+                .contains("kong.admin_cert_file")
+                .then_some(())
         });
         assert_eq!(cluster.hups(&node), reloads);
 
         kill(&node["agent_pid"]);
         let config = agent_config(&node);
         let keys = format!("[kong]\nadmin_cert_file = {cert:?}\nadmin_key_file = {key:?}\n");
-        fs::write(&config, fs::read_to_string(&config).unwrap().replace("[kong]\n", &keys)).unwrap();
+        fs::write(
+            &config,
+            fs::read_to_string(&config)
+                .unwrap()
+                .replace("[kong]\n", &keys),
+        )
+        .unwrap();
         let _agent = Daemon::agent(&config);
         cluster.wait_ended(text(&cluster.newest_operation(), "id"));
         succeeds(cluster.install(&plugin));

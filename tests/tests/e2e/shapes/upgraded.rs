@@ -17,7 +17,11 @@ fn old_cluster(nodes: usize) -> Option<Cluster> {
         skip("it needs the stand-in, which plays two versions of Kong");
         return None;
     }
-    Some(Cluster::start_with(1, nodes, &["--no-restart", "--kong-version", "3.4.2"]))
+    Some(Cluster::start_with(
+        1,
+        nodes,
+        &["--no-restart", "--kong-version", "3.4.2"],
+    ))
 }
 
 fn write(path: &Path, text: &str) {
@@ -27,9 +31,21 @@ fn write(path: &Path, text: &str) {
 
 /// Lists a plugin in the node's kong.conf, as a person would. Returns its handler.
 fn install_by_hand(cluster: &Cluster, node: &Value, code: &str, more: &[(&str, &str)]) -> PathBuf {
-    let root = plugins::with_code(&cluster.temp().join(text(node, "id")), "by-hand", "1.0.0", code);
+    let root = plugins::with_code(
+        &cluster.temp().join(text(node, "id")),
+        "by-hand",
+        "1.0.0",
+        code,
+    );
     let path = format!("{}/?.lua;;", root.display());
-    reshape(node, &[&[("plugins", "bundled,by-hand"), ("lua_package_path", &path)], more].concat());
+    reshape(
+        node,
+        &[
+            &[("plugins", "bundled,by-hand"), ("lua_package_path", &path)],
+            more,
+        ]
+        .concat(),
+    );
     root.join("kong/plugins/by-hand/handler.lua")
 }
 
@@ -47,7 +63,10 @@ fn put_on_disk(cluster: &Cluster, version: &str) {
 
     let (kong, script) = (tree.join(format!("kong-{version}")), tree.join("script"));
     let _exists = symlink(kctl_binary(), &kong);
-    write(&script, &format!("#!/bin/sh\nexec {} \"$@\"\n", kong.display()));
+    write(
+        &script,
+        &format!("#!/bin/sh\nexec {} \"$@\"\n", kong.display()),
+    );
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     fs::rename(script, text(&cluster.nodes()[0], "kong")).unwrap();
 }
@@ -58,48 +77,79 @@ fn until_failing(cluster: &Cluster, expected: &[&str]) -> Value {
         let status = cluster.json(&["status"]);
         let with = |code: &str| -> Vec<&str> {
             let nodes = status["nodes"].as_array().unwrap().iter();
-            let has =
-                |node: &&Value| node["conditions"].as_array().unwrap().iter().any(|c| c["code"] == code);
+            let has = |node: &&Value| {
+                node["conditions"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .any(|c| c["code"] == code)
+            };
             nodes.filter(has).map(|node| text(node, "id")).collect()
         };
-        (with("RESTART_WOULD_FAIL") == expected && with("VERSION_SKEW").is_empty()).then(|| status.clone())
+        (with("RESTART_WOULD_FAIL") == expected && with("VERSION_SKEW").is_empty())
+            .then(|| status.clone())
     })
 }
 
 #[test]
 fn the_linter_names_what_the_next_kong_breaks_or_takes() {
-    let Some(cluster) = old_cluster(1) else { return };
+    let Some(cluster) = old_cluster(1) else {
+        return;
+    };
     let lint = |more: &[&str]| cluster.kctl(&[&["plugin", "lint", "--installed"], more].concat());
     assert!(lint(&[]).ok().starts_with("✔ no plugins"));
 
     install_by_hand(&cluster, &cluster.nodes()[0], "", &[]);
-    let fallback = format!("if not pcall(require, 'kong.observability.tracing.propagation') then {OLD} end");
+    let fallback =
+        format!("if not pcall(require, 'kong.observability.tracing.propagation') then {OLD} end");
     let later = |module: &str| format!("function Handler:log() require '{module}' end");
     let mut sources = Vec::new();
     for (name, code, extra) in [
         ("at-load", OLD, None),
         ("later", &later("kong.tracing.propagation"), None),
-        ("guarded", "pcall(require, 'kong.tracing.propagation')", None),
+        (
+            "guarded",
+            "pcall(require, 'kong.tracing.propagation')",
+            None,
+        ),
         ("both", &fallback, None),
         ("redirect", "", None),
-        ("brings", "require 'resty.ljsonschema'", Some(("resty/ljsonschema.lua", "return {}"))),
-        ("extra", "require 'acme.trace'", Some(("acme/trace.lua", OLD))),
+        (
+            "brings",
+            "require 'resty.ljsonschema'",
+            Some(("resty/ljsonschema.lua", "return {}")),
+        ),
+        (
+            "extra",
+            "require 'acme.trace'",
+            Some(("acme/trace.lua", OLD)),
+        ),
         ("borrows", &later("acme.trace"), None),
     ] {
         let root = plugins::with_code(cluster.temp(), name, "1.0.0", code);
-        extra.iter().for_each(|(path, text)| write(&root.join(path), text));
+        extra
+            .iter()
+            .for_each(|(path, text)| write(&root.join(path), text));
         sources.push(root.display().to_string());
     }
     let sources: Vec<&str> = sources.iter().map(String::as_str).collect();
-    cluster.kctl(&[&["plugin", "install", "--all-nodes"], &sources[..]].concat()).ok();
+    cluster
+        .kctl(&[&["plugin", "install", "--all-nodes"], &sources[..]].concat())
+        .ok();
 
     let ran = lint(&["--kong", "3.9", "-o", "json"]);
     let reports: Vec<Value> = serde_json::from_str(&ran.out).unwrap();
     let line = |report: &Value| {
         let findings = report["findings"].as_array().unwrap().iter();
         let shown = findings.filter(|f| f["severity"] != "note" && f["rule"] != "PRIORITY_TAKEN");
-        let rules: String = shown.map(|finding| format!(" {}", text(finding, "rule"))).collect();
-        format!("{} {}{rules}", text(report, "plugin"), text(report, "verdict"))
+        let rules: String = shown
+            .map(|finding| format!(" {}", text(finding, "rule")))
+            .collect();
+        format!(
+            "{} {}{rules}",
+            text(report, "plugin"),
+            text(report, "verdict")
+        )
     };
     let expected = [
         "at-load refused MODULE_NOT_FOUND",
@@ -116,17 +166,28 @@ fn the_linter_names_what_the_next_kong_breaks_or_takes() {
     assert_eq!((ran.code, &reports[0]["nodes"]), (1, &json!(["kong-1"])));
 
     let last = |more: &[&str]| lint(more).ok().lines().last().unwrap().to_owned();
-    assert_eq!(last(&["--kong", "3.4"]), "? no errors for Kong 3.4, but kctl cannot tell for by-hand");
+    assert_eq!(
+        last(&["--kong", "3.4"]),
+        "? no errors for Kong 3.4, but kctl cannot tell for by-hand"
+    );
     assert!(last(&["--name", "later", "--policy", "MODULE_GONE=warning"]).starts_with('✔'));
     assert!(last(&["--name", "both", "--kong", "3.99"]).starts_with('?'));
     lint(&["--name", "other"]).fails_with("PLUGIN_NOT_INSTALLED");
     lint(&["--group", "other"]).fails_with("GROUP_NOT_FOUND");
-    assert_eq!((lint(&["./source"]).code, cluster.kctl(&["plugin", "lint"]).code), (64, 64));
+    assert_eq!(
+        (
+            lint(&["./source"]).code,
+            cluster.kctl(&["plugin", "lint"]).code
+        ),
+        (64, 64)
+    );
 }
 
 #[test]
 fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
-    let Some(cluster) = old_cluster(2) else { return };
+    let Some(cluster) = old_cluster(2) else {
+        return;
+    };
     let nodes = cluster.nodes();
     let handler = install_by_hand(&cluster, &nodes[0], OLD, &[]);
     install_by_hand(&cluster, &nodes[1], OLD, &[("admin_listen", "off")]);
@@ -134,13 +195,19 @@ fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
         let node = cluster.json(&["node", "get", "kong-2"]);
         (node["has_admin_api"] == false && node["found"][0]["loaded"] == true).then_some(())
     });
-    assert_eq!(cluster.json(&["node", "get", "kong-1"]).get("kong_rocks"), None);
+    assert_eq!(
+        cluster.json(&["node", "get", "kong-1"]).get("kong_rocks"),
+        None
+    );
     let reloads = cluster.hups(&nodes[0]);
 
     put_on_disk(&cluster, "3.9.1");
     let status = until_failing(&cluster, &["kong-1", "kong-2"]);
     for node in status["nodes"].as_array().unwrap() {
-        assert_eq!((text(node, "kong_version"), node.get("kong_rocks")), ("3.4.2", None));
+        assert_eq!(
+            (text(node, "kong_version"), node.get("kong_rocks")),
+            ("3.4.2", None)
+        );
     }
     let shown = cluster.kctl(&["status"]).ok();
     for words in [
@@ -152,9 +219,14 @@ fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
         assert!(shown.contains(words), "{words}: {shown}");
     }
     let rocks = json!({ "kong": "3.9.1-0", "lpeg": "1.1.0-2" });
-    until("the rocks", || (cluster.json(&["node", "get", "kong-1"])["kong_rocks"] == rocks).then_some(()));
+    until("the rocks", || {
+        (cluster.json(&["node", "get", "kong-1"])["kong_rocks"] == rocks).then_some(())
+    });
 
-    write(&handler, &fs::read_to_string(&handler).unwrap().replace(OLD, ""));
+    write(
+        &handler,
+        &fs::read_to_string(&handler).unwrap().replace(OLD, ""),
+    );
     until_failing(&cluster, &["kong-2"]);
     put_on_disk(&cluster, "3.4.2");
     until_failing(&cluster, &[]);

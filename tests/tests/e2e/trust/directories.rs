@@ -32,7 +32,9 @@ fn guarded(master: Master) -> Option<(Site, PathBuf)> {
     );
     site.kong.start_agent();
     site.install("1.0.0").ok();
-    site.cluster.install(&go::build(site.cluster.temp(), "1.0.0", Mode::Good)).ok();
+    site.cluster
+        .install(&go::build(site.cluster.temp(), "1.0.0", Mode::Good))
+        .ok();
     go::guard_route(&site.kong.node, go::NAME);
     go::until_guarded(std::slice::from_ref(&site.kong.node));
     let home = until("one server", || {
@@ -45,12 +47,20 @@ fn guarded(master: Master) -> Option<(Site, PathBuf)> {
 
 #[test]
 fn the_agent_leaves_a_lua_directory_of_kongs_user() {
-    let Some((mut site, keeper)) = guarded(Master::KongsUser) else { return };
+    let Some((mut site, keeper)) = guarded(Master::KongsUser) else {
+        return;
+    };
     let former = site.kong.path("lua_dir");
     fs::remove_file(&keeper).unwrap();
-    write_with_mode(&keeper, &format!("#!/bin/sh\ntouch {}\n", site.at("ran-as-root").display()), 0o755);
+    write_with_mode(
+        &keeper,
+        &format!("#!/bin/sh\ntouch {}\n", site.at("ran-as-root").display()),
+        0o755,
+    );
     give_to_kong(&former);
-    go::processes(&former, KEEPER).into_iter().for_each(|pid| kill(&pid.into()));
+    go::processes(&former, KEEPER)
+        .into_iter()
+        .for_each(|pid| kill(&pid.into()));
 
     let wrong = go::wrong_answers(&[site.kong.node.clone()], || {
         site.kong.start_agent();
@@ -59,8 +69,14 @@ fn the_agent_leaves_a_lua_directory_of_kongs_user() {
             go::processes(&former, go::NAME).is_empty().then_some(())
         });
         site.install("2.0.0").ok();
-        assert!(!fs::read_to_string(site.kong.path("conf")).unwrap().contains(former.to_str().unwrap()));
-        site.cluster.kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--yes"]).ok();
+        assert!(
+            !fs::read_to_string(site.kong.path("conf"))
+                .unwrap()
+                .contains(former.to_str().unwrap())
+        );
+        site.cluster
+            .kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--yes"])
+            .ok();
     });
     assert!(wrong.is_empty(), "{wrong:?}");
 
@@ -74,10 +90,17 @@ fn the_agent_leaves_a_lua_directory_of_kongs_user() {
 
 #[test]
 fn a_keeper_is_renewed_with_kctl_while_its_server_goes_on() {
-    let Some((mut site, keeper)) = guarded(Master::Root) else { return };
+    let Some((mut site, keeper)) = guarded(Master::Root) else {
+        return;
+    };
     let older = keeper.with_extension("older");
     fs::copy(&keeper, &older).unwrap();
-    File::options().append(true).open(&older).unwrap().write_all(b"another build").unwrap();
+    File::options()
+        .append(true)
+        .open(&older)
+        .unwrap()
+        .write_all(b"another build")
+        .unwrap();
     fs::rename(older, &keeper).unwrap();
     let lua_dir = site.kong.path("lua_dir");
     let servers = go::processes(&lua_dir, go::NAME);
@@ -98,7 +121,11 @@ fn root_starts_no_local_directory_that_others_can_change() {
         return;
     }
     let lone = LoneKong::start();
-    let list_in = |directory: &Path| run(lone.command(&["plugin", "list"]).env("KCTL_LOCAL_DIR", directory));
+    let list_in = |directory: &Path| {
+        run(lone
+            .command(&["plugin", "list"])
+            .env("KCTL_LOCAL_DIR", directory))
+    };
     let home = lone.temp().join("home");
     list_in(&home.join("in-use")).ok();
     std::os::unix::fs::chown(&home, Some(kctl_tests::packaged::STRANGER), None).unwrap();
@@ -111,5 +138,8 @@ fn root_starts_no_local_directory_that_others_can_change() {
         assert!(!directory.join("local.toml").exists());
     }
     let warned = list_in(&home.join("in-use"));
-    assert!(warned.code == 0 && warned.err.contains("others can replace"), "{warned:?}");
+    assert!(
+        warned.code == 0 && warned.err.contains("others can replace"),
+        "{warned:?}"
+    );
 }

@@ -13,7 +13,8 @@ fn stopped(master: Master) -> Option<Site> {
     site.install("1.0.0").ok();
     site.kong.shut_down();
     site.kong.upgrade_package();
-    site.kong.as_kong(&format!("sed -i 's/,{PLUGIN}//' etc/kong.conf"));
+    site.kong
+        .as_kong(&format!("sed -i 's/,{PLUGIN}//' etc/kong.conf"));
     site.kong.forget_calls();
     Some(site)
 }
@@ -27,7 +28,10 @@ fn it_tests_as_the_last_master_after_an_upgrade_of_the_package() {
     for master in [Master::Root, Master::KongsUser] {
         let Some(site) = stopped(master) else { return };
         let passed = run(&mut site.kong.boot_gate());
-        assert!(passed.code == 0 && passed.out.starts_with('✔'), "{passed:?}");
+        assert!(
+            passed.code == 0 && passed.out.starts_with('✔'),
+            "{passed:?}"
+        );
         site.start_kong();
         site.assert_runs("1.0.0");
     }
@@ -35,36 +39,60 @@ fn it_tests_as_the_last_master_after_an_upgrade_of_the_package() {
 
 #[test]
 fn a_unit_in_use_counts_more_than_the_last_master() {
-    let Some(site) = stopped(Master::Root) else { return };
+    let Some(site) = stopped(Master::Root) else {
+        return;
+    };
     let calls_under = |state: &str| {
         let unit = format!(
             "Id=kong.service\nLoadState=loaded\nUnitFileState={state}\nJob=\nUser={ACCOUNT}\nSupplementaryGroups={KEY_GROUP}\n\
              AmbientCapabilities=cap_net_bind_service\nEnvironment=REGION=north\nExecStart={{ argv[]=nginx -p {} ; }}",
             site.kong.path("prefix").display()
         );
-        write_with_mode(&site.at("systemd/systemctl"), &format!("#!/bin/sh\necho '{unit}'\n"), 0o755);
-        let path = format!("{}:{}", site.at("systemd").display(), std::env::var("PATH").unwrap());
+        write_with_mode(
+            &site.at("systemd/systemctl"),
+            &format!("#!/bin/sh\necho '{unit}'\n"),
+            0o755,
+        );
+        let path = format!(
+            "{}:{}",
+            site.at("systemd").display(),
+            std::env::var("PATH").unwrap()
+        );
         site.kong.forget_calls();
         let passed = run(site.kong.boot_gate().env("PATH", path));
-        assert!(passed.code == 0 && passed.out.starts_with('✔'), "{passed:?}");
+        assert!(
+            passed.code == 0 && passed.out.starts_with('✔'),
+            "{passed:?}"
+        );
         site.kong.calls()
     };
 
     let calls = calls_under("enabled");
-    assert!(calls.contains("north") && !calls.contains("call by 0"), "{calls}");
+    assert!(
+        calls.contains("north") && !calls.contains("call by 0"),
+        "{calls}"
+    );
     assert!(calls_under("disabled").contains("call by 0"));
 }
 
 #[test]
 fn a_guessed_user_never_keeps_kong_down() {
-    let Some(site) = stopped(Master::Root) else { return };
+    let Some(site) = stopped(Master::Root) else {
+        return;
+    };
     forget_master(&site);
 
     let passed = run(&mut site.kong.boot_gate());
     assert!(passed.code == 0 && !passed.out.contains('✔'), "{passed:?}");
-    assert!(passed.err.contains("guessed") && passed.err.contains("not tested"), "{passed:?}");
+    assert!(
+        passed.err.contains("guessed") && passed.err.contains("not tested"),
+        "{passed:?}"
+    );
     let examined = run(&mut site.doctor(&[]));
-    assert!(examined.out.contains("guessed") && !examined.out.contains("CONF_REFUSED"), "{examined:?}");
+    assert!(
+        examined.out.contains("guessed") && !examined.out.contains("CONF_REFUSED"),
+        "{examined:?}"
+    );
     assert!(!site.kong.calls().contains("call by 0"));
     site.start_kong();
     site.assert_runs("1.0.0");
@@ -72,17 +100,26 @@ fn a_guessed_user_never_keeps_kong_down() {
 
 #[test]
 fn only_the_failure_of_a_plugin_keeps_kong_down() {
-    let Some(site) = stopped(Master::Root) else { return };
+    let Some(site) = stopped(Master::Root) else {
+        return;
+    };
     let untested = run(site.kong.boot_gate().env("TMPDIR", site.at("missing")));
-    assert!(untested.code == 0 && untested.err.contains("SCRATCH_FAILED"), "{untested:?}");
+    assert!(
+        untested.code == 0 && untested.err.contains("SCRATCH_FAILED"),
+        "{untested:?}"
+    );
     assert!(site.cluster.directive(&site.kong.node).contains(PLUGIN));
 
-    site.kong.as_kong("sed -i 's/= bundled/= bundled,ghost/' etc/kong.conf");
+    site.kong
+        .as_kong("sed -i 's/= bundled/= bundled,ghost/' etc/kong.conf");
     run(&mut site.kong.boot_gate()).fails_with("ghost");
     site.kong.as_kong("sed -i 's/,ghost//' etc/kong.conf");
 
     for (file, code) in [
-        (&site.kong.path("agent_dir").join("ledger"), "LEDGER_CORRUPT"),
+        (
+            &site.kong.path("agent_dir").join("ledger"),
+            "LEDGER_CORRUPT",
+        ),
         (&site.kong.config, "CONFIG_INVALID"),
     ] {
         fs::write(file, "damaged").unwrap();
@@ -95,7 +132,9 @@ fn only_the_failure_of_a_plugin_keeps_kong_down() {
 
 #[test]
 fn it_deletes_only_the_stale_sockets_of_the_prefix() {
-    let Some(site) = stopped(Master::Root) else { return };
+    let Some(site) = stopped(Master::Root) else {
+        return;
+    };
     site.kong.as_kong("mkdir -p prefix/sockets");
     let stale = ["prefix/worker_events.sock", "prefix/sockets/old"].map(|name| site.at(name));
     for socket in &stale {
@@ -104,10 +143,13 @@ fn it_deletes_only_the_stale_sockets_of_the_prefix() {
     }
     let _server = UnixListener::bind(site.at("prefix/python.socket")).unwrap();
     run(&mut site.kong.boot_gate()).ok();
-    assert!(stale.iter().all(|socket| !socket.exists()) && site.at("prefix/python.socket").exists());
+    assert!(
+        stale.iter().all(|socket| !socket.exists()) && site.at("prefix/python.socket").exists()
+    );
 
     UnixListener::bind(site.at("roots.socket")).unwrap();
-    site.kong.as_kong("rm -r prefix/sockets; ln -s .. prefix/sockets");
+    site.kong
+        .as_kong("rm -r prefix/sockets; ln -s .. prefix/sockets");
     run(&mut site.kong.boot_gate()).ok();
     assert!(site.at("roots.socket").exists());
 }

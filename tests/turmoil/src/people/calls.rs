@@ -20,7 +20,10 @@ use crate::chaos::MEMBERS;
 use crate::run::url;
 use crate::world::now_ms;
 
-const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(1), keepalive: Duration::from_secs(2) };
+const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(1),
+    keepalive: Duration::from_secs(2),
+};
 /// Timeout of one call.
 const CALL: Duration = Duration::from_secs(6);
 /// After so many rejections the user does something else.
@@ -34,7 +37,11 @@ impl Person {
     ) -> Result<T, Fault> {
         let leader = self.leader.clone();
         let answer = async {
-            let channel = self.dialer.connect(&leader, TIMEOUTS).await.map_err(|f| (f, None))?;
+            let channel = self
+                .dialer
+                .connect(&leader, TIMEOUTS)
+                .await
+                .map_err(|f| (f, None))?;
             match tokio::time::timeout(CALL, call(channel)).await {
                 Ok(Ok(answer)) => Ok(answer.into_inner()),
                 Ok(Err(status)) => Err(Fault::from_status(&status)),
@@ -59,7 +66,10 @@ impl Person {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(fault) => fault,
             };
-            if !matches!(fault.code.as_str(), "UNREACHABLE" | "NOT_LEADER" | "NO_QUORUM") {
+            if !matches!(
+                fault.code.as_str(),
+                "UNREACHABLE" | "NOT_LEADER" | "NO_QUORUM"
+            ) {
                 told += 1;
                 self.world().say(format!("{}: told {fault}", self.plugin));
             }
@@ -67,7 +77,10 @@ impl Person {
                 return Ok(None);
             }
             if self.late(since) {
-                return Err(format!("liveness: {} gets no answer without faults: {fault}", self.plugin));
+                return Err(format!(
+                    "liveness: {} gets no answer without faults: {fault}",
+                    self.plugin
+                ));
             }
             self.rest(100..1_000).await;
         }
@@ -94,7 +107,10 @@ impl Person {
             digest: package.digest().to_string(),
             version: package.version.clone(),
             group: "default".into(),
-            target: Some(Target { all_nodes: true, nodes: Vec::new() }),
+            target: Some(Target {
+                all_nodes: true,
+                nodes: Vec::new(),
+            }),
             policy: Some(self.policy(calm)),
             ..InstallRequest::default()
         };
@@ -111,7 +127,10 @@ impl Person {
             request_id,
             plugin: self.plugin.to_string(),
             group: "default".into(),
-            target: Some(Target { all_nodes: true, nodes: Vec::new() }),
+            target: Some(Target {
+                all_nodes: true,
+                nodes: Vec::new(),
+            }),
             policy: Some(self.policy(calm)),
             ..RemoveRequest::default()
         };
@@ -123,23 +142,35 @@ impl Person {
     }
 
     fn step_in(&mut self, id: &str) -> StepInRequest {
-        StepInRequest { request_id: uuid(self.rng.random()), id: id.to_owned(), ..StepInRequest::default() }
+        StepInRequest {
+            request_id: uuid(self.rng.random()),
+            id: id.to_owned(),
+            ..StepInRequest::default()
+        }
     }
 
     /// Retries an operation that paused because nodes failed.
     pub(super) async fn again(&mut self, id: &str) {
         let step_in = self.step_in(id);
-        let request = RetryRequest { step_in: Some(step_in), failed_only: false };
-        if let Err(fault) = self.call(|c| async { OperationServiceClient::new(c).retry(request).await }).await
+        let request = RetryRequest {
+            step_in: Some(step_in),
+            failed_only: false,
+        };
+        if let Err(fault) = self
+            .call(|c| async { OperationServiceClient::new(c).retry(request).await })
+            .await
         {
-            self.world().say(format!("{}: no retry: {fault}", self.plugin));
+            self.world()
+                .say(format!("{}: no retry: {fault}", self.plugin));
         }
         self.world().count("operations tried again");
     }
 
     pub(super) async fn abort(&mut self, id: &str) {
         let request = self.step_in(id);
-        let answer = self.call(|c| async { OperationServiceClient::new(c).abort(request).await }).await;
+        let answer = self
+            .call(|c| async { OperationServiceClient::new(c).abort(request).await })
+            .await;
         let told = answer.map_or_else(|f| f.code.into(), |v| v.phase);
         self.world().say(format!("{}: abort: {told}", self.plugin));
     }

@@ -16,7 +16,11 @@ impl Person {
         let since = now_ms();
         loop {
             let listed = self.call(|c| async {
-                PluginServiceClient::new(c).list(ListPluginsRequest { group: "default".into() }).await
+                PluginServiceClient::new(c)
+                    .list(ListPluginsRequest {
+                        group: "default".into(),
+                    })
+                    .await
             });
             let differs = match listed.await {
                 Ok(list) => {
@@ -43,9 +47,15 @@ impl Person {
                 self.plugin
             ));
         }
-        let used = world.entities.values().any(|(plugin, _)| *plugin == self.plugin);
+        let used = world
+            .entities
+            .values()
+            .any(|(plugin, _)| *plugin == self.plugin);
         if present.is_none() && used {
-            return Some(format!("{} was removed but still has entities", self.plugin));
+            return Some(format!(
+                "{} was removed but still has entities",
+                self.plugin
+            ));
         }
         let wanted: BTreeSet<Digest> = present.into_iter().collect();
         let differs = |node: &&Node| {

@@ -28,26 +28,41 @@ pub(crate) struct Rollout<'a> {
 }
 
 impl<'a> Rollout<'a> {
-    pub fn of(state: &'a ClusterState, fleet: &'a Fleet, operation: &'a Operation, now: Timestamp) -> Self {
+    pub fn of(
+        state: &'a ClusterState,
+        fleet: &'a Fleet,
+        operation: &'a Operation,
+        now: Timestamp,
+    ) -> Self {
         // The first dispatch counts: a retry finds the release loaded.
         let mut dispatched = BTreeMap::new();
-        for (node, entry) in
-            operation.steps.iter().filter(|s| s.kind == StepKind::Enable).flat_map(|s| s.entries())
+        for (node, entry) in operation
+            .steps
+            .iter()
+            .filter(|s| s.kind == StepKind::Enable)
+            .flat_map(|s| s.entries())
         {
             if let Some(at) = entry.dispatched_at {
                 dispatched.entry(node).or_insert((at, entry.finished_at));
             }
         }
-        let loaded = |(node, (dispatched, finished)): (&&'a NodeId, &(Timestamp, Option<Timestamp>))| {
-            let witness = Witness::of(fleet, node)?;
-            let reload = witness.history.reloads().take_while(|at| at >= dispatched).last();
-            Some((*node, (witness, reload.or(*finished)?)))
-        };
+        let loaded =
+            |(node, (dispatched, finished)): (&&'a NodeId, &(Timestamp, Option<Timestamp>))| {
+                let witness = Witness::of(fleet, node)?;
+                let reload = witness
+                    .history
+                    .reloads()
+                    .take_while(|at| at >= dispatched)
+                    .last();
+                Some((*node, (witness, reload.or(*finished)?)))
+            };
 
         let group = || state.nodes_of(&operation.group).map(|(node, _)| node);
         let is_earlier = |node: &&NodeId| {
             dispatched.contains_key(node)
-                && operation.current().is_some_and(|step| !step.nodes.contains_key(*node))
+                && operation
+                    .current()
+                    .is_some_and(|step| !step.nodes.contains_key(*node))
         };
         Self {
             state,
@@ -64,13 +79,19 @@ impl<'a> Rollout<'a> {
 
     /// What is or may be worse on the node since it loaded the release, gravest first. The release's own errors are not among it.
     pub fn findings(&self, node: &NodeId) -> Vec<Finding> {
-        let Some((witness, at)) = self.changed.get(node) else { return Vec::new() };
+        let Some((witness, at)) = self.changed.get(node) else {
+            return Vec::new();
+        };
         let (group, others) = (&self.operation.group, self.others(node));
-        let mut findings =
-            witness.findings(self.state, *at, others, |error| !is_judged_elsewhere(self.state, group, error));
+        let mut findings = witness.findings(self.state, *at, others, |error| {
+            !is_judged_elsewhere(self.state, group, error)
+        });
         // A node that has passed its wave is not failed on its past alone.
         if others.is_empty() && !self.is_current(node) {
-            for rise in findings.iter_mut().filter(|f| !matches!(f.harm, Harm::Crashes | Harm::Throws)) {
+            for rise in findings
+                .iter_mut()
+                .filter(|f| !matches!(f.harm, Harm::Crashes | Harm::Throws))
+            {
                 rise.certainty = rise.certainty.min(Certainty::Suspected);
             }
         }
@@ -80,25 +101,37 @@ impl<'a> Rollout<'a> {
     /// The failure of a node where the release clearly does harm of a kind that `counts`.
     pub fn failure(&self, node: &NodeId, counts: fn(Harm) -> bool) -> Option<Failure> {
         let fails = |finding: &Finding| {
-            finding.certainty == Certainty::Clear && counts(finding.harm) && !self.accepts(finding.harm)
+            finding.certainty == Certainty::Clear
+                && counts(finding.harm)
+                && !self.accepts(finding.harm)
         };
         let Finding { harm, figures, .. } = self.findings(node).into_iter().find(fails)?;
 
-        let Operation { plugin, version, release, .. } = self.operation;
+        let Operation {
+            plugin,
+            version,
+            release,
+            ..
+        } = self.operation;
         let (witness, at) = self.changed.get(node)?;
         let logs = witness.log_line(*at, |line| line.release == Some(*release));
-        let option =
-            Accepted::of(harm).map(|rise| format!("; if that is intended, add --accept {}", rise.as_str()));
+        let option = Accepted::of(harm)
+            .map(|rise| format!("; if that is intended, add --accept {}", rise.as_str()));
         Some(Failure::new(
             harm.code(),
-            format!("with {plugin} {version}, {figures}{logs}{}", option.unwrap_or_default()),
+            format!(
+                "with {plugin} {version}, {figures}{logs}{}",
+                option.unwrap_or_default()
+            ),
         ))
     }
 
     /// Whether a watch of `watched_ms` is too short to tell if the release does harm on the node. The comparison ends at the
     /// last report of the other nodes. So the watch waits until a silent node reports again or drops out of the comparison.
     pub fn is_in_doubt(&self, node: &NodeId, watched_ms: u64) -> bool {
-        let Some((_, at)) = self.changed.get(node) else { return false };
+        let Some((_, at)) = self.changed.get(node) else {
+            return false;
+        };
         let lags = |other: &Witness<'_>| other.history.until < at.plus_ms(WATCH_MS);
         (watched_ms < WATCH_MS || self.others(node).iter().any(lags))
             && self
@@ -117,12 +150,16 @@ impl<'a> Rollout<'a> {
     }
 
     fn is_current(&self, node: &NodeId) -> bool {
-        self.operation.current().is_some_and(|step| step.nodes.contains_key(node))
+        self.operation
+            .current()
+            .is_some_and(|step| step.nodes.contains_key(node))
     }
 
     /// An undo restores what people knew, with its 4xx and its time.
     fn accepts(&self, harm: Harm) -> bool {
-        let Operation { policy, undo_to, .. } = self.operation;
+        let Operation {
+            policy, undo_to, ..
+        } = self.operation;
         Accepted::of(harm).is_some_and(|rise| undo_to.is_some() || policy.accept.contains(&rise))
     }
 }

@@ -81,7 +81,12 @@ pub struct Change<'a> {
 impl<'a> Change<'a> {
     /// The part of the node's history that the other nodes have reported on too.
     fn compared(&self) -> History<'a> {
-        self.node.up_to(self.others.iter().map(|other| other.until).fold(self.node.until, Timestamp::min))
+        self.node.up_to(
+            self.others
+                .iter()
+                .map(|other| other.until)
+                .fold(self.node.until, Timestamp::min),
+        )
     }
 }
 
@@ -135,21 +140,39 @@ fn crashes(change: Change<'_>) -> Option<Finding> {
     let (before, since) = (past(change.node, change.at), change.node.since(change.from));
     let is_more = |before: Counts| {
         before.crashes == 0
-            || (since.crashes > 2 && since.crashes * before.ms > MORE_CRASHES * before.crashes * since.ms)
+            || (since.crashes > 2
+                && since.crashes * before.ms > MORE_CRASHES * before.crashes * since.ms)
     };
-    if since.crashes == 0 || !is_more(before) || !is_more(change.node.up_to(change.at).last(JUST_BEFORE_MS)) {
+    if since.crashes == 0
+        || !is_more(before)
+        || !is_more(change.node.up_to(change.at).last(JUST_BEFORE_MS))
+    {
         return None;
     }
 
-    let elsewhere: u64 = change.others.iter().map(|other| other.since(change.from).crashes).sum();
+    let elsewhere: u64 = change
+        .others
+        .iter()
+        .map(|other| other.since(change.from).crashes)
+        .sum();
     let certainty = match change.compared().since(change.from).crashes {
         _ if MORE_CRASHES * elsewhere >= since.crashes => Certainty::Explained,
         0 => Certainty::Suspected,
         _ => Certainty::Clear,
     };
-    let others =
-        if change.others.is_empty() { String::new() } else { format!(", {elsewhere} on other nodes") };
+    let others = if change.others.is_empty() {
+        String::new()
+    } else {
+        format!(", {elsewhere} on other nodes")
+    };
     let crashed = count(since.crashes, "worker");
-    let figures = format!("{crashed} crashed since the change, {} before{others}", before.crashes);
-    Some(Finding { harm: Harm::Crashes, certainty, figures })
+    let figures = format!(
+        "{crashed} crashed since the change, {} before{others}",
+        before.crashes
+    );
+    Some(Finding {
+        harm: Harm::Crashes,
+        certainty,
+        figures,
+    })
 }

@@ -117,11 +117,16 @@ fn create(
     let now = at.proposed_at;
     let tokens = &mut state.access.tokens;
     if tokens.contains_key(&id) {
-        return Err(Rejection::new(Code::REQUEST_ID_REUSED, format!("there is a token {id} already")));
+        return Err(Rejection::new(
+            Code::REQUEST_ID_REUSED,
+            format!("there is a token {id} already"),
+        ));
     }
     let is_kept = |token: &TokenRecord| now.since(token.expires_at) < KEPT_MS;
     let is_full = match state.feature_level {
-        Level::ONE | Level::TWO => tokens.values().filter(|token| is_kept(token)).count() >= MAX_TOKENS,
+        Level::ONE | Level::TWO => {
+            tokens.values().filter(|token| is_kept(token)).count() >= MAX_TOKENS
+        }
         _ => tokens.values().filter(|token| token.is_valid(now)).count() >= limit,
     };
     if is_full {
@@ -136,7 +141,9 @@ fn create(
     // Ended tokens only explain errors, so the oldest one makes room.
     if tokens.len() >= 2 * MAX_TOKENS {
         let ended = tokens.iter().filter(|(_, token)| !token.is_valid(now));
-        let oldest = ended.min_by_key(|(_, token)| token.created_at).map(|(id, _)| id.clone());
+        let oldest = ended
+            .min_by_key(|(_, token)| token.created_at)
+            .map(|(id, _)| id.clone());
         oldest.and_then(|id| tokens.remove(&id));
     }
     tokens.insert(id, token);
@@ -149,7 +156,9 @@ pub(in crate::state) fn is_so(state: &ClusterState, change: &AccessChange) -> bo
     match change {
         AccessChange::RevokeToken { id } => tokens.get(id).is_some_and(|token| token.revoked),
         AccessChange::Require => state.access.required,
-        AccessChange::Redeem { id, key, .. } => tokens.get(id).is_some_and(|token| token.keys.contains(key)),
+        AccessChange::Redeem { id, key, .. } => {
+            tokens.get(id).is_some_and(|token| token.keys.contains(key))
+        }
         _ => false,
     }
 }
@@ -159,13 +168,20 @@ pub(in crate::state) fn change(
     at: LogStamp,
     change: AccessChange,
 ) -> Result<Vec<Event>, Rejection> {
-    let event = Event::AccessChanged { verb: change.verb().into() };
+    let event = Event::AccessChanged {
+        verb: change.verb().into(),
+    };
     if !state.access.is_secured() && !matches!(change, AccessChange::Secure { .. }) {
         return Err(not_secured());
     }
 
     match change {
-        AccessChange::Secure { authority, id, token, required } => {
+        AccessChange::Secure {
+            authority,
+            id,
+            token,
+            required,
+        } => {
             if state.access.is_secured() {
                 return Err(outdated("the cluster uses certificates already"));
             }
@@ -176,10 +192,25 @@ pub(in crate::state) fn change(
         AccessChange::Require => state.access.required = true,
         AccessChange::CreateToken { id, token } => {
             let is_login = matches!(token.purpose, TokenPurpose::Requests { once: true, .. });
-            create(state, at, id, token, if is_login { MAX_TOKENS + RESERVED } else { MAX_TOKENS })?;
+            create(
+                state,
+                at,
+                id,
+                token,
+                if is_login {
+                    MAX_TOKENS + RESERVED
+                } else {
+                    MAX_TOKENS
+                },
+            )?;
         }
         AccessChange::ExchangeToken { used, id, token } => {
-            if state.access.tokens.get(&used).is_none_or(|used| used.revoked) {
+            if state
+                .access
+                .tokens
+                .get(&used)
+                .is_none_or(|used| used.revoked)
+            {
                 return Err(Rejection::new(
                     Code::TOKEN_REVOKED,
                     format!("the token {used} was used for a login already"),
@@ -187,29 +218,65 @@ pub(in crate::state) fn change(
                 .hint("ask an administrator for: kctl auth token create"));
             }
             create(state, at, id, token, usize::MAX)?;
-            state.access.tokens.entry(used).and_modify(|used| used.revoked = true);
+            state
+                .access
+                .tokens
+                .entry(used)
+                .and_modify(|used| used.revoked = true);
         }
         AccessChange::RevokeToken { id } => {
             let Some(token) = state.access.tokens.get_mut(&id) else {
-                return Err(Rejection::new(Code::TOKEN_NOT_FOUND, format!("there is no token {id}"))
-                    .hint("kctl auth token list"));
+                return Err(Rejection::new(
+                    Code::TOKEN_NOT_FOUND,
+                    format!("there is no token {id}"),
+                )
+                .hint("kctl auth token list"));
             };
             token.revoked = true;
         }
-        AccessChange::Redeem { id, hash, subject, installation, key } => {
+        AccessChange::Redeem {
+            id,
+            hash,
+            subject,
+            installation,
+            key,
+        } => {
             let subject = subject.parse()?;
-            state.access.find(&id, &hash, at.proposed_at)?.may_certify(state, &subject, &key)?;
-            let Some(token) = state.access.tokens.get_mut(&id) else { return Ok(vec![event]) };
+            state
+                .access
+                .find(&id, &hash, at.proposed_at)?
+                .may_certify(state, &subject, &key)?;
+            let Some(token) = state.access.tokens.get_mut(&id) else {
+                return Ok(vec![event]);
+            };
             token.count_use(key);
-            if let (TokenPurpose::Nodes { group, .. }, Subject::Node(node)) = (&token.purpose, subject) {
-                state.access.admitted.insert(node, Admission { group: group.clone(), installation });
+            if let (TokenPurpose::Nodes { group, .. }, Subject::Node(node)) =
+                (&token.purpose, subject)
+            {
+                state.access.admitted.insert(
+                    node,
+                    Admission {
+                        group: group.clone(),
+                        installation,
+                    },
+                );
             }
         }
-        AccessChange::RedeemEphemeral { id, hash, node, group, key } => {
+        AccessChange::RedeemEphemeral {
+            id,
+            hash,
+            node,
+            group,
+            key,
+        } => {
             let token = state.access.find(&id, &hash, at.proposed_at)?;
             token.uses_for(&group)?;
             token.may_certify(state, &Subject::Node(node), &key)?;
-            state.access.tokens.entry(id).and_modify(|token| token.count_use(key));
+            state
+                .access
+                .tokens
+                .entry(id)
+                .and_modify(|token| token.count_use(key));
         }
         AccessChange::AddAuthority { authority } => state.access.authorities.push(authority),
         AccessChange::RetireAuthorities => {
@@ -230,18 +297,45 @@ mod tests {
     #[test]
     fn only_valid_tokens_count_and_an_administrator_can_always_log_in() {
         let token = |once, ttl_ms| {
-            let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once };
-            TokenRecord::new(Digest([0; 32]), purpose, String::new(), Timestamp(0), ttl_ms)
+            let purpose = TokenPurpose::Requests {
+                role: Role::Admin,
+                group: None,
+                once,
+            };
+            TokenRecord::new(
+                Digest([0; 32]),
+                purpose,
+                String::new(),
+                Timestamp(0),
+                ttl_ms,
+            )
         };
         let create = |state: &mut ClusterState, id: &str, once| {
-            let at = LogStamp { index: 1, offset: 0, proposed_at: Timestamp(10) };
-            let made = change(state, at, AccessChange::CreateToken { id: id.into(), token: token(once, 99) });
+            let at = LogStamp {
+                index: 1,
+                offset: 0,
+                proposed_at: Timestamp(10),
+            };
+            let made = change(
+                state,
+                at,
+                AccessChange::CreateToken {
+                    id: id.into(),
+                    token: token(once, 99),
+                },
+            );
             made.map(drop).map_err(|rejection| rejection.code)
         };
         let with = |count: usize, ttl_ms| {
-            let tokens = (0..count).map(|n| (n.to_string(), token(false, ttl_ms))).collect();
+            let tokens = (0..count)
+                .map(|n| (n.to_string(), token(false, ttl_ms)))
+                .collect();
             ClusterState {
-                access: Access { required: true, tokens, ..Access::default() },
+                access: Access {
+                    required: true,
+                    tokens,
+                    ..Access::default()
+                },
                 ..ClusterState::current()
             }
         };
@@ -254,17 +348,35 @@ mod tests {
         assert_eq!(create(&mut full, "new", false), Err(Code::TOO_MANY_TOKENS));
         assert_eq!(create(&mut full, "login", true), Ok(()));
 
-        let mut mixed = ClusterState { feature_level: Level::ONE, ..with(MAX_TOKENS, 5) };
-        assert_eq!(create(&mut mixed, "new", false), Err(Code::TOO_MANY_TOKENS), "as older members decide");
+        let mut mixed = ClusterState {
+            feature_level: Level::ONE,
+            ..with(MAX_TOKENS, 5)
+        };
+        assert_eq!(
+            create(&mut mixed, "new", false),
+            Err(Code::TOO_MANY_TOKENS),
+            "as older members decide"
+        );
     }
 
     #[test]
     fn the_audit_text_of_a_released_level_stays() {
         let purpose = TokenPurpose::Members { uses: 1 };
         let token = TokenRecord::new(Digest([0; 32]), purpose, String::new(), Timestamp(0), 99);
-        let change = AccessChange::CreateToken { id: "t".into(), token };
+        let change = AccessChange::CreateToken {
+            id: "t".into(),
+            token,
+        };
 
-        assert!(change.detail(Level::THREE).starts_with("t: join as a member, 1 times, until"));
-        assert!(change.detail(Level::FOUR).starts_with("t: join as a member, 1 time, until"));
+        assert!(
+            change
+                .detail(Level::THREE)
+                .starts_with("t: join as a member, 1 times, until")
+        );
+        assert!(
+            change
+                .detail(Level::FOUR)
+                .starts_with("t: join as a member, 1 time, until")
+        );
     }
 }

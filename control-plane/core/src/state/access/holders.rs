@@ -14,8 +14,11 @@ use crate::state::members::MemberState;
 use crate::state::model::ClusterState;
 
 fn revoked(node: &NodeId, why: &str) -> Fault {
-    Fault::new(Code::CERTIFICATE_REVOKED, format!("the certificate of node {node} does not count: {why}"))
-        .hint("let the node join again: kctl node token create")
+    Fault::new(
+        Code::CERTIFICATE_REVOKED,
+        format!("the certificate of node {node} does not count: {why}"),
+    )
+    .hint("let the node join again: kctl node token create")
 }
 
 /// Rejects removed members, decommissioned nodes, and every installation of a node except the registered one.
@@ -24,16 +27,32 @@ fn revoked(node: &NodeId, why: &str) -> Fault {
 /// `CERTIFICATE_REVOKED`.
 pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> {
     match &holder.subject {
-        Subject::Member(id) if state.members.get(id).is_some_and(|m| m.standing == MemberState::Removed) => {
-            Err(Fault::new(Code::CERTIFICATE_REVOKED, format!("member {id} was removed from the cluster"))
-                .hint("let the machine join with a new id: kctl cluster token create"))
+        Subject::Member(id)
+            if state
+                .members
+                .get(id)
+                .is_some_and(|m| m.standing == MemberState::Removed) =>
+        {
+            Err(Fault::new(
+                Code::CERTIFICATE_REVOKED,
+                format!("member {id} was removed from the cluster"),
+            )
+            .hint("let the machine join with a new id: kctl cluster token create"))
         }
         Subject::Node(node) if state.gone.contains_key(node) => {
             Err(revoked(node, "the node was decommissioned"))
         }
-        Subject::Node(node) if state.nodes.get(node).is_some_and(|known| !holder.fits(&known.nonce)) => {
-            Err(revoked(node, "the node is registered with another installation")
-                .hint(format!("if this installation replaces it: kctl node approve {node}")))
+        Subject::Node(node)
+            if state
+                .nodes
+                .get(node)
+                .is_some_and(|known| !holder.fits(&known.nonce)) =>
+        {
+            Err(
+                revoked(node, "the node is registered with another installation").hint(format!(
+                    "if this installation replaces it: kctl node approve {node}"
+                )),
+            )
         }
         _ => Ok(()),
     }
@@ -49,7 +68,9 @@ pub fn check_agent(
     group: &GroupName,
     nonce: &str,
 ) -> Result<(), Fault> {
-    let Subject::Node(node) = &holder.subject else { return Ok(()) };
+    let Subject::Node(node) = &holder.subject else {
+        return Ok(());
+    };
     if !holder.fits(nonce) {
         return Err(revoked(node, "it was issued to another installation"));
     }
@@ -58,7 +79,11 @@ pub fn check_agent(
 
     // An ephemeral node has no admission: its token was checked against the group in its nonce.
     if let Some(own) = nonce::group(nonce).filter(|_| !has_joined) {
-        return if own == group.as_str() { Ok(()) } else { Err(wrong_group(node, own, group)) };
+        return if own == group.as_str() {
+            Ok(())
+        } else {
+            Err(wrong_group(node, own, group))
+        };
     }
 
     // A new installation may take the id of a decommissioned node without approval, so it needs a token of its own. A cluster
@@ -76,7 +101,8 @@ pub fn check_agent(
 }
 
 fn wrong_group(node: &NodeId, admitted: &str, group: &GroupName) -> Fault {
-    let message = format!("node {node} joined with a token for group {admitted}, not for group {group}");
+    let message =
+        format!("node {node} joined with a token for group {admitted}, not for group {group}");
     Fault::new(Code::WRONG_GROUPING, message)
         .hint("correct `group` in the agent's configuration, or let it join with another token")
 }

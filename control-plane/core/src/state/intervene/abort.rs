@@ -29,8 +29,20 @@ pub(super) fn abort(
     reason: String,
     steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
-    let message = if reason.is_empty() { "called off".into() } else { format!("called off: {reason}") };
-    roll_back(state, at, id, from, Failure::new(Code::ABORTED, message), true, steps)
+    let message = if reason.is_empty() {
+        "called off".into()
+    } else {
+        format!("called off: {reason}")
+    };
+    roll_back(
+        state,
+        at,
+        id,
+        from,
+        Failure::new(Code::ABORTED, message),
+        true,
+        steps,
+    )
 }
 
 /// Rolls an operation back because of `error`. `aborted`: it ends as called off, not as failed.
@@ -48,13 +60,22 @@ pub(in crate::state) fn roll_back(
     rolling_back(operation)?;
     let removes = operation.kind == OperationKind::Remove;
     if removes && operation.is_past_return() && !Mutant::AbortDuringPurge.is_planted() {
-        let message = format!("operation {id} has already begun to delete the files of {}", operation.plugin);
-        return Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message)
-            .hint(format!("wait until it ends, then install {} again", operation.plugin)));
+        let message = format!(
+            "operation {id} has already begun to delete the files of {}",
+            operation.plugin
+        );
+        return Err(
+            Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(format!(
+                "wait until it ends, then install {} again",
+                operation.plugin
+            )),
+        );
     }
     if !removes && operation.has_begun_to_attach() {
-        let message =
-            format!("operation {id} has already begun to re-create configurations of {}", operation.plugin);
+        let message = format!(
+            "operation {id} has already begun to re-create configurations of {}",
+            operation.plugin
+        );
         return Err(Rejection::new(Code::ATTACHING, message).hint(format!(
             "wait until it ends, then kctl plugin remove {} --all-nodes{}",
             operation.plugin,
@@ -64,14 +85,20 @@ pub(in crate::state) fn roll_back(
     batch::check_may_roll_back(state, operation)?;
 
     // The leader expanded the steps from an earlier state, so check that they still undo the operation.
-    let is_rollback =
-        if removes { compensates(state, operation, &steps) } else { operation.is_valid_rollback(&steps) };
+    let is_rollback = if removes {
+        compensates(state, operation, &steps)
+    } else {
+        operation.is_valid_rollback(&steps)
+    };
     if !is_rollback {
-        return Err(outdated(format!("operation {id} has moved on, so these steps no longer undo it")));
+        return Err(outdated(format!(
+            "operation {id} has moved on, so these steps no longer undo it"
+        )));
     }
 
     // With no step to undo, the operation ends at once. Agents take configurations out of declarative files without a step.
-    let has_left_files = state.configures_files(&operation.group) && configs::has_managed(state, operation);
+    let has_left_files =
+        state.configures_files(&operation.group) && configs::has_managed(state, operation);
     let ends = steps.is_empty() && !has_left_files;
     interning::steps(&state.nodes, &mut steps);
     let operation = edit(state, id)?;
@@ -79,7 +106,9 @@ pub(in crate::state) fn roll_back(
     operation.interventions.hold = None;
     operation.error = Some(error);
     if ends {
-        operation.steps[from..].iter_mut().for_each(|step| step.phase = StepPhase::Skipped);
+        operation.steps[from..]
+            .iter_mut()
+            .for_each(|step| step.phase = StepPhase::Skipped);
     } else {
         turn(operation, at, from, steps);
         operation.phase = Phase::RollingBack;
@@ -89,20 +118,37 @@ pub(in crate::state) fn roll_back(
     maintenance::leave_out(state, id);
     configs::begin_finishing(state, at, id);
     state.generation = at.index;
-    Ok(if ends { lifecycle::end(state, at, id, Phase::Aborted) } else { Vec::new() })
+    Ok(if ends {
+        lifecycle::end(state, at, id, Phase::Aborted)
+    } else {
+        Vec::new()
+    })
 }
 
 /// Whether `steps` undo the removal completely. Exactly the nodes that may have dropped the plugin get it back, those
 /// with an Admin API last, because an Admin API must not accept configuration that some node cannot run. Then all
 /// entities that may have been deleted are re-created.
 fn compensates(state: &ClusterState, operation: &Operation, steps: &[Step]) -> bool {
-    let restoring: Vec<_> = steps.iter().take_while(|s| s.kind == StepKind::Restore).collect();
-    let rest: Vec<_> = steps[restoring.len()..].iter().map(|s| (s.kind, s.nodes.len())).collect();
-    let attach: &[_] = if state.has_to_attach(operation) { &[(StepKind::Attach, 0)] } else { &[] };
+    let restoring: Vec<_> = steps
+        .iter()
+        .take_while(|s| s.kind == StepKind::Restore)
+        .collect();
+    let rest: Vec<_> = steps[restoring.len()..]
+        .iter()
+        .map(|s| (s.kind, s.nodes.len()))
+        .collect();
+    let attach: &[_] = if state.has_to_attach(operation) {
+        &[(StepKind::Attach, 0)]
+    } else {
+        &[]
+    };
     let named: Vec<_> = restoring.iter().flat_map(|s| s.nodes.keys()).collect();
     let once: BTreeSet<_> = named.iter().map(|n| (*n).clone()).collect();
     let any = |s: &Step, admin| any_admin_api(&state.nodes, s, admin);
-    let first_admin = restoring.iter().position(|s| any(s, true)).unwrap_or(restoring.len());
+    let first_admin = restoring
+        .iter()
+        .position(|s| any(s, true))
+        .unwrap_or(restoring.len());
     rest == attach
         && once.len() == named.len()
         && once == operation.touched(&[StepKind::Disable])

@@ -31,16 +31,23 @@ pub(super) fn excuse(
         return Err(see_status(id, Code::NOTHING_TO_EXCUSE, message));
     }
     let excused = &operation.interventions.excused;
-    if operation.nodes().iter().all(|other| other == node || excused.contains_key(other)) {
-        let message =
-            format!("{node} is the last node of operation {id}; without it, the operation has nothing to do");
-        return Err(
-            Rejection::new(Code::EXCUSE_LAST_NODE, message).hint(format!("kctl operation abort {id}"))
+    if operation
+        .nodes()
+        .iter()
+        .all(|other| other == node || excused.contains_key(other))
+    {
+        let message = format!(
+            "{node} is the last node of operation {id}; without it, the operation has nothing to do"
         );
+        return Err(Rejection::new(Code::EXCUSE_LAST_NODE, message)
+            .hint(format!("kctl operation abort {id}")));
     }
 
     let operation = edit(state, id)?;
-    let excuse = Excuse { reason, at: at.proposed_at };
+    let excuse = Excuse {
+        reason,
+        at: at.proposed_at,
+    };
     operation.interventions.excused.insert(node.clone(), excuse);
     let open = operation.steps.iter_mut().filter(|step| !step.is_over());
     open.for_each(|step| step.excuse(node, at.proposed_at));
@@ -56,5 +63,8 @@ fn waited_for(operation: &Operation, node: &kctl_shared::name::NodeId) -> bool {
         let entry = step.nodes.get(node);
         entry.is_some_and(|e| !matches!(e.verdict, Some(Verdict::Verified | Verdict::Excused)))
     };
-    operation.steps.iter().any(|step| !step.is_over() && waits(step))
+    operation
+        .steps
+        .iter()
+        .any(|step| !step.is_over() && waits(step))
 }

@@ -18,8 +18,11 @@ pub(super) fn pause(
     let operation = state.operation(id)?;
     rolling_back(operation)?;
     if operation.phase == Phase::Paused {
-        return Err(Rejection::new(Code::OPERATION_PAUSED, format!("operation {id} is paused already"))
-            .hint(format!("kctl operation resume {id}")));
+        return Err(Rejection::new(
+            Code::OPERATION_PAUSED,
+            format!("operation {id} is paused already"),
+        )
+        .hint(format!("kctl operation resume {id}")));
     }
     // Fails if all steps are over: then only the end has to be recorded.
     at_step(state, id, operation.cursor)?;
@@ -30,11 +33,20 @@ pub(super) fn pause(
 pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
     let Some(hold) = operation.interventions.hold.clone() else {
-        return Err(see_status(id, Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused")));
+        return Err(see_status(
+            id,
+            Code::OPERATION_NOT_PAUSED,
+            format!("operation {id} is not paused"),
+        ));
     };
-    let failed = operation.current().filter(|step| operation.stops_at(step).is_some());
+    let failed = operation
+        .current()
+        .filter(|step| operation.stops_at(step).is_some());
     if let Some((node, failure)) = failed.and_then(|step| step.failed_nodes().next()) {
-        let message = format!("operation {id} cannot continue because {node} failed: {}", failure.message);
+        let message = format!(
+            "operation {id} cannot continue because {node} failed: {}",
+            failure.message
+        );
         return Err(Rejection::new(Code::FAILED_NODES, message).hint(format!(
             "kctl operation retry {id} --failed-only, kctl operation excuse {id} --node {node} -m REASON, or kctl operation abort {id}"
         )));
@@ -47,7 +59,11 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
     Ok(())
 }
 
-pub(super) fn promote(state: &mut ClusterState, id: &OperationId, step: usize) -> Result<(), Rejection> {
+pub(super) fn promote(
+    state: &mut ClusterState,
+    id: &OperationId,
+    step: usize,
+) -> Result<(), Rejection> {
     let operation = at_step(state, id, step)?;
     // Ephemeral nodes may enter a wave while it is paused.
     let is_refilled = operation.churn.is_some() && operation.phase == Phase::Paused;

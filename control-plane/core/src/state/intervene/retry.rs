@@ -23,17 +23,26 @@ pub(super) fn retry(
 ) -> Result<(), Rejection> {
     let operation = at_step(state, id, from)?;
     if operation.phase != Phase::Paused {
-        return Err(Rejection::new(Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused"))
-            .hint(format!("kctl operation pause {id}, or wait until it ends and install again")));
+        return Err(Rejection::new(
+            Code::OPERATION_NOT_PAUSED,
+            format!("operation {id} is not paused"),
+        )
+        .hint(format!(
+            "kctl operation pause {id}, or wait until it ends and install again"
+        )));
     }
-    if steps.first().is_none_or(|first| first.nodes == operation.steps[from].nodes) {
+    if steps
+        .first()
+        .is_none_or(|first| first.nodes == operation.steps[from].nodes)
+    {
         let message = format!("no node of operation {id} needs a retry");
-        return Err(
-            Rejection::new(Code::NOTHING_TO_RETRY, message).hint(format!("kctl operation resume {id}"))
-        );
+        return Err(Rejection::new(Code::NOTHING_TO_RETRY, message)
+            .hint(format!("kctl operation resume {id}")));
     }
     if !continues(operation, from, &steps) {
-        return Err(outdated(format!("operation {id} has moved on in the meantime")).hint("try again"));
+        return Err(
+            outdated(format!("operation {id} has moved on in the meantime")).hint("try again"),
+        );
     }
     interning::steps(&state.nodes, &mut steps);
     let operation = edit(state, id)?;

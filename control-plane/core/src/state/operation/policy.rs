@@ -118,7 +118,11 @@ word_enum! {
 impl Operation {
     /// The purpose of the steps that are left.
     pub fn purpose(&self) -> Purpose {
-        if self.phase == Phase::RollingBack { Purpose::Rescue } else { self.policy.purpose }
+        if self.phase == Phase::RollingBack {
+            Purpose::Rescue
+        } else {
+            self.policy.purpose
+        }
     }
 
     /// What the failures of `step` lead to; `None` if the barrier may be passed in spite of them.
@@ -143,7 +147,12 @@ impl Operation {
     /// Nodes whose latest verdict on the way forward is not `Verified`.
     pub fn unserved(&self) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
-        let forward = |s: &&Step| !matches!(s.kind, StepKind::Restore | StepKind::Unstage | StepKind::Attach);
+        let forward = |s: &&Step| {
+            !matches!(
+                s.kind,
+                StepKind::Restore | StepKind::Unstage | StepKind::Attach
+            )
+        };
         for (node, entry) in self.steps.iter().filter(forward).flat_map(|s| &s.nodes) {
             match entry.verdict {
                 Some(Verdict::Failed(_) | Verdict::Excused) => nodes.insert(node.clone()),
@@ -164,14 +173,20 @@ impl Operation {
     pub fn baking_until(&self, index: usize) -> Option<Timestamp> {
         let step = self.steps.get(index).filter(|s| s.kind.in_waves())?;
         let follows = index + 1 < self.steps.len();
-        let bakes = self.policy.bake_ms > 0 && follows && self.interventions.promoted != Some(index);
+        let bakes =
+            self.policy.bake_ms > 0 && follows && self.interventions.promoted != Some(index);
         let settled = step.nodes.values().filter_map(|n| n.finished_at).max();
-        settled.filter(|_| bakes).map(|at| at.plus_ms(self.policy.bake_ms))
+        settled
+            .filter(|_| bakes)
+            .map(|at| at.plus_ms(self.policy.bake_ms))
     }
 
     /// Why the barrier of step `index` needs a person's approval; `None` if it needs none or has it.
     pub fn asks_after(&self, index: usize) -> Option<PauseCause> {
-        let step = self.steps.get(index).filter(|_| self.interventions.promoted != Some(index))?;
+        let step = self
+            .steps
+            .get(index)
+            .filter(|_| self.interventions.promoted != Some(index))?;
         if self.stops_after(index) {
             return Some(PauseCause::Step(step.kind));
         }
@@ -193,9 +208,22 @@ impl Operation {
 
     /// The latest time at which a node got a verdict, a step began or ended, or a person intervened.
     pub fn progressed_at(&self) -> Timestamp {
-        let settled = self.steps.iter().flat_map(|s| s.nodes.values()).filter_map(|n| n.finished_at);
-        let steps = self.steps.iter().flat_map(|s| [s.started_at, s.finished_at]).flatten();
+        let settled = self
+            .steps
+            .iter()
+            .flat_map(|s| s.nodes.values())
+            .filter_map(|n| n.finished_at);
+        let steps = self
+            .steps
+            .iter()
+            .flat_map(|s| [s.started_at, s.finished_at])
+            .flatten();
         let notes = self.interventions.notes.iter().map(|n| n.at);
-        settled.chain(steps).chain(notes).max().unwrap_or_default().max(self.created_at)
+        settled
+            .chain(steps)
+            .chain(notes)
+            .max()
+            .unwrap_or_default()
+            .max(self.created_at)
     }
 }

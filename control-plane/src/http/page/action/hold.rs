@@ -19,11 +19,21 @@ impl HoldAction {
     async fn send(&self, visit: &Visit, reason: String, dry_run: bool) -> Result<String, Fault> {
         let (name, change) = (visit.name.clone(), self.change.into());
         if self.is_of_group {
-            let asked =
-                SetGroupRequest { group: name, hold: change, reason, dry_run, ..SetGroupRequest::default() };
+            let asked = SetGroupRequest {
+                group: name,
+                hold: change,
+                reason,
+                dry_run,
+                ..SetGroupRequest::default()
+            };
             return answer(visit.groups().set(asked).await).map(|_| "/groups".into());
         }
-        let asked = HoldNodesRequest { nodes: vec![name], what: change, reason, dry_run };
+        let asked = HoldNodesRequest {
+            nodes: vec![name],
+            what: change,
+            reason,
+            dry_run,
+        };
         answer(visit.nodes().hold(asked).await).map(|_| link::node(&visit.name))
     }
 }
@@ -32,21 +42,36 @@ impl Action for HoldAction {
     fn of(visit: &Visit) -> Result<Self, Fault> {
         let change = HoldChange::parse(&visit.verb).filter(|change| *change != HoldChange::Drain);
         let is_of_group = visit.uri.path().starts_with("/groups/");
-        Ok(Self { change: change.ok_or_else(|| no_such_verb(visit))?, is_of_group })
+        Ok(Self {
+            change: change.ok_or_else(|| no_such_verb(visit))?,
+            is_of_group,
+        })
     }
 
     async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
         let back = self.send(visit, String::new(), true).await?;
-        let (noun, verb, name) = (if self.is_of_group { "group" } else { "node" }, self.change, &visit.name);
+        let (noun, verb, name) = (
+            if self.is_of_group { "group" } else { "node" },
+            self.change,
+            &visit.name,
+        );
         let text = if self.change == HoldChange::Unhold {
-            format!("kctl may change {noun} {name} again. Operations that wait for it continue at once.")
+            format!(
+                "kctl may change {noun} {name} again. Operations that wait for it continue at once."
+            )
         } else {
             format!(
                 "kctl begins no change on {noun} {name} until you unhold it. Kong keeps serving requests."
             )
         };
         let command = format!("kctl {noun} {verb} {name}");
-        Ok(Preview { title: format!("{verb} {noun} {name}"), text, command, back, ..Preview::default() })
+        Ok(Preview {
+            title: format!("{verb} {noun} {name}"),
+            text,
+            command,
+            back,
+            ..Preview::default()
+        })
     }
 
     async fn perform(&self, visit: &Visit, reason: String) -> Result<String, Fault> {

@@ -21,16 +21,38 @@ word_enum! {
 }
 
 impl OperationAction {
-    async fn send(self, visit: &Visit, reason: String, dry_run: bool) -> Result<OperationView, Fault> {
-        let asked = StepInRequest { request_id: request_id(), id: subject(visit).into(), reason, dry_run };
+    async fn send(
+        self,
+        visit: &Visit,
+        reason: String,
+        dry_run: bool,
+    ) -> Result<OperationView, Fault> {
+        let asked = StepInRequest {
+            request_id: request_id(),
+            id: subject(visit).into(),
+            reason,
+            dry_run,
+        };
         let mut client = visit.operations();
         answer(match self {
             Self::Pause => client.pause(asked).await,
             Self::Resume => client.resume(asked).await,
             Self::Promote => client.promote(asked).await,
-            Self::Retry => client.retry(RetryRequest { step_in: Some(asked), failed_only: false }).await,
+            Self::Retry => {
+                client
+                    .retry(RetryRequest {
+                        step_in: Some(asked),
+                        failed_only: false,
+                    })
+                    .await
+            }
             Self::Excuse => {
-                client.excuse(ExcuseRequest { step_in: Some(asked), node: visit.query.node.clone() }).await
+                client
+                    .excuse(ExcuseRequest {
+                        step_in: Some(asked),
+                        node: visit.query.node.clone(),
+                    })
+                    .await
             }
             Self::Abort => client.abort(asked).await,
         })
@@ -42,9 +64,13 @@ impl OperationAction {
                 "Nodes that are being changed finish. No other node starts until you resume, retry or abort."
             }
             Self::Resume => "The operation continues with its next step.",
-            Self::Promote => "The bake and the pause after this wave end now, and the next step begins.",
+            Self::Promote => {
+                "The bake and the pause after this wave end now, and the next step begins."
+            }
             Self::Retry => "The interrupted step runs again on the nodes that are not verified.",
-            Self::Excuse => "No barrier waits for this node any more, and the operation ends as partial.",
+            Self::Excuse => {
+                "No barrier waits for this node any more, and the operation ends as partial."
+            }
             Self::Abort => "The operation rolls back, until every node is as it was before.",
         }
     }
@@ -52,8 +78,13 @@ impl OperationAction {
 
 /// The id that a verb applies to. The operations of a batch move together, so it is that of the batch if there is one.
 fn subject(visit: &Visit) -> &str {
-    let batch = visit.running().find(|o| o.id == visit.name).map(|o| o.batch.as_str());
-    batch.filter(|batch| !batch.is_empty()).unwrap_or(&visit.name)
+    let batch = visit
+        .running()
+        .find(|o| o.id == visit.name)
+        .map(|o| o.batch.as_str());
+    batch
+        .filter(|batch| !batch.is_empty())
+        .unwrap_or(&visit.name)
 }
 
 impl Action for OperationAction {
@@ -70,12 +101,22 @@ impl Action for OperationAction {
         };
 
         // Another person may have approved this wave meanwhile. The confirmation must not approve the next one.
-        let step = plan.steps.iter().filter(|step| step.finished_at.is_some()).count();
+        let step = plan
+            .steps
+            .iter()
+            .filter(|step| step.finished_at.is_some())
+            .count();
         let approves = matches!(self, Self::Promote | Self::Resume);
-        let of_batch: Vec<_> =
-            visit.running().filter(|o| !o.batch.is_empty() && o.batch == plan.batch).map(what).collect();
+        let of_batch: Vec<_> = visit
+            .running()
+            .filter(|o| !o.batch.is_empty() && o.batch == plan.batch)
+            .map(what)
+            .collect();
         let warning = (of_batch.len() > 1).then(|| {
-            format!("This applies to each operation of the batch that allows it: {}.", of_batch.join(", "))
+            format!(
+                "This applies to each operation of the batch that allows it: {}.",
+                of_batch.join(", ")
+            )
         });
         Ok(Preview {
             warnings: warning.into_iter().collect(),
@@ -83,7 +124,11 @@ impl Action for OperationAction {
             text: self.text().into(),
             command: format!("kctl operation {verb} {}{flags}", subject(visit)),
             back: link::operation(&visit.name),
-            terms: if approves { step.to_string() } else { String::new() },
+            terms: if approves {
+                step.to_string()
+            } else {
+                String::new()
+            },
             needs_reason: is_excuse,
             plan: Some(plan),
             ..Preview::default()
@@ -91,6 +136,8 @@ impl Action for OperationAction {
     }
 
     async fn perform(&self, visit: &Visit, reason: String) -> Result<String, Fault> {
-        self.send(visit, reason, false).await.map(|_| link::operation(&visit.name))
+        self.send(visit, reason, false)
+            .await
+            .map(|_| link::operation(&visit.name))
     }
 }

@@ -33,9 +33,17 @@ enum Verb {
 }
 
 impl PluginAction {
-    async fn send(&self, visit: &Visit, reason: String, dry_run: bool) -> Result<OperationAccepted, Fault> {
+    async fn send(
+        &self,
+        visit: &Visit,
+        reason: String,
+        dry_run: bool,
+    ) -> Result<OperationAccepted, Fault> {
         let (request_id, plugin, group) = (request_id(), visit.name.clone(), self.group.clone());
-        let target = Some(Target { all_nodes: self.nodes.is_empty(), nodes: self.nodes.clone() });
+        let target = Some(Target {
+            all_nodes: self.nodes.is_empty(),
+            nodes: self.nodes.clone(),
+        });
         let mut client = visit.plugins();
         answer(match self.verb {
             Verb::Undo(to) => {
@@ -71,18 +79,42 @@ impl PluginAction {
     /// The warning that an undo brings a removed plugin to more nodes than its removal took it from.
     fn widening(&self, visit: &Visit, plan: &OperationView) -> Option<String> {
         let size = |operation: &OperationView| {
-            operation.steps.iter().map(|s| s.nodes.len() + s.forgotten as usize).max()
+            operation
+                .steps
+                .iter()
+                .map(|s| s.nodes.len() + s.forgotten as usize)
+                .max()
         };
-        let removal = visit.shared.state.reads.operation(&self.removal.as_ref()?.operation)?;
+        let removal = visit
+            .shared
+            .state
+            .reads
+            .operation(&self.removal.as_ref()?.operation)?;
         let (before, now) = (size(&removal)?, size(plan)?);
-        let command = format!("kctl plugin undo {} --node NODE{}", visit.name, group_flag(&self.group));
+        let command = format!(
+            "kctl plugin undo {} --node NODE{}",
+            visit.name,
+            group_flag(&self.group)
+        );
         let nodes = plural::count(now, "node");
         (now > before).then(|| format!("This installs it on {nodes}, but it was removed from {before}. To choose the nodes: {command}"))
     }
 
     fn flags(&self) -> String {
-        let nodes: String = self.nodes.iter().map(|node| format!(" --node {node}")).collect();
-        format!("{}{}", if nodes.is_empty() { " --all-nodes" } else { &nodes }, group_flag(&self.group))
+        let nodes: String = self
+            .nodes
+            .iter()
+            .map(|node| format!(" --node {node}"))
+            .collect();
+        format!(
+            "{}{}",
+            if nodes.is_empty() {
+                " --all-nodes"
+            } else {
+                &nodes
+            },
+            group_flag(&self.group)
+        )
     }
 }
 
@@ -93,25 +125,40 @@ impl Action for PluginAction {
             "remove" => Verb::Remove,
             "undo" if to.is_empty() => Verb::Undo(0),
             "undo" => Verb::Undo(to.parse().map_err(|_| {
-                Fault::new(Code::REVISION_NOT_FOUND, format!("{to:?} is not the number of a revision"))
+                Fault::new(
+                    Code::REVISION_NOT_FOUND,
+                    format!("{to:?} is not the number of a revision"),
+                )
             })?),
             _ => return Err(no_such_verb(visit)),
         };
 
         let subject = Subject::of(visit)?;
-        let nodes = subject.installed.map(|plugin| plugin.target_nodes.clone()).unwrap_or_default();
-        let removal = subject.history.last().filter(|newest| newest.what == OperationKind::Remove).cloned();
-        Ok(Self { verb, group: subject.group, nodes, removal })
+        let nodes = subject
+            .installed
+            .map(|plugin| plugin.target_nodes.clone())
+            .unwrap_or_default();
+        let removal = subject
+            .history
+            .last()
+            .filter(|newest| newest.what == OperationKind::Remove)
+            .cloned();
+        Ok(Self {
+            verb,
+            group: subject.group,
+            nodes,
+            removal,
+        })
     }
 
     async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
         let accepted = self.send(visit, String::new(), true).await?;
         let (name, group) = (&visit.name, &self.group);
         let Some(plan) = accepted.operation else {
-            let message = format!("{name} is already in that state in group {group}; there is nothing to do");
-            return Err(
-                Fault::new(Code::NOTHING_TO_UNDO, message).hint(format!("kctl plugin history {name}"))
-            );
+            let message =
+                format!("{name} is already in that state in group {group}; there is nothing to do");
+            return Err(Fault::new(Code::NOTHING_TO_UNDO, message)
+                .hint(format!("kctl plugin history {name}")));
         };
 
         let (text, command, typed) = match (self.verb, &accepted.preview) {
@@ -121,9 +168,15 @@ impl Action for PluginAction {
                 Some(name.clone()),
             ),
             (Verb::Undo(_), _) => {
-                let nodes = if self.nodes.is_empty() { "all nodes".into() } else { names(&self.nodes) };
+                let nodes = if self.nodes.is_empty() {
+                    "all nodes".into()
+                } else {
+                    names(&self.nodes)
+                };
                 let revision = match &self.removal {
-                    Some(removal) if removal.revision == plan.undo_to => "as before its removal".into(),
+                    Some(removal) if removal.revision == plan.undo_to => {
+                        "as before its removal".into()
+                    }
                     _ => format!("revision {}", plan.undo_to),
                 };
                 let restores = plan.steps_of(StepKind::Attach).next().is_some();
@@ -147,7 +200,12 @@ impl Action for PluginAction {
             title: format!("{} {name} in group {group}", visit.verb),
             terms: format!("{text} {} {}", plan.digest, self.flags()),
             text,
-            warnings: accepted.warnings.into_iter().chain(note).chain(self.widening(visit, &plan)).collect(),
+            warnings: accepted
+                .warnings
+                .into_iter()
+                .chain(note)
+                .chain(self.widening(visit, &plan))
+                .collect(),
             command: command + &self.flags(),
             back: link::plugin(name, group),
             plan: Some(plan),
@@ -158,6 +216,9 @@ impl Action for PluginAction {
 
     async fn perform(&self, visit: &Visit, reason: String) -> Result<String, Fault> {
         let started = self.send(visit, reason, false).await?.operation;
-        Ok(started.map_or_else(|| link::plugin(&visit.name, &self.group), |o| link::operation(&o.id)))
+        Ok(started.map_or_else(
+            || link::plugin(&visit.name, &self.group),
+            |o| link::operation(&o.id),
+        ))
     }
 }

@@ -3,7 +3,15 @@
 use super::*;
 
 fn machine(units: &[(Service, &str)], is_enabled: bool) -> Machine {
-    let unit = |(service, user): &(Service, &str)| (*service, Unit { is_enabled, user: (*user).into() });
+    let unit = |(service, user): &(Service, &str)| {
+        (
+            *service,
+            Unit {
+                is_enabled,
+                user: (*user).into(),
+            },
+        )
+    };
     Machine {
         bin: "/usr/bin".into(),
         links: ["kctl-control-plane", "kctl-node-agent"].into(),
@@ -27,8 +35,18 @@ fn new_member() -> MemberFacts {
 }
 
 fn old_member(account: Account) -> MemberFacts {
-    let facts = MemberFacts { new_config: None, has_store: true, needs_certificate: false, ..new_member() };
-    MemberFacts { account, user_exists: account == Account::Own, is_running: true, ..facts }
+    let facts = MemberFacts {
+        new_config: None,
+        has_store: true,
+        needs_certificate: false,
+        ..new_member()
+    };
+    MemberFacts {
+        account,
+        user_exists: account == Account::Own,
+        is_running: true,
+        ..facts
+    }
 }
 
 fn new_node(kong_unit: &str) -> NodeFacts {
@@ -57,7 +75,12 @@ fn written<'a>(plan: &'a Plan, end: &str) -> Option<&'a str> {
 #[test]
 fn a_member_from_cargo_install_gets_all_that_a_package_has() {
     let executable = Executable::Missing("/downloads/kctl".into());
-    let bare = Machine { bin: "/usr/local/bin".into(), executable, links: [].into(), ..machine(&[], false) };
+    let bare = Machine {
+        bin: "/usr/local/bin".into(),
+        executable,
+        links: [].into(),
+        ..machine(&[], false)
+    };
     let plan = member(&bare, &new_member());
 
     assert_eq!(
@@ -76,7 +99,11 @@ fn a_member_from_cargo_install_gets_all_that_a_package_has() {
             "wait until the member votes",
         ]
     );
-    assert!(written(&plan, "kctl-control-plane.service").unwrap().contains("\nUser=kctl\n"));
+    assert!(
+        written(&plan, "kctl-control-plane.service")
+            .unwrap()
+            .contains("\nUser=kctl\n")
+    );
     assert!(plan.warnings.is_empty());
 }
 
@@ -84,20 +111,41 @@ fn a_member_from_cargo_install_gets_all_that_a_package_has() {
 fn a_new_member_runs_as_its_own_user_and_an_old_one_as_the_owner_of_its_data() {
     let root = old_member(Account::Owner { uid: 0, gid: 0 });
     for (units, facts, drop_in) in [
-        (&[(Service::Member, "")][..], new_member(), Some("[Service]\nUser=kctl\n")),
+        (
+            &[(Service::Member, "")][..],
+            new_member(),
+            Some("[Service]\nUser=kctl\n"),
+        ),
         (&[(Service::Member, "kctl")], new_member(), None),
         (&[(Service::Member, "")], root.clone(), None),
         (&[], root.clone(), Some("[Service]\nUser=root\n")),
     ] {
-        assert_eq!(written(&member(&machine(units, true), &facts), "kctl.conf"), drop_in, "{units:?}");
+        assert_eq!(
+            written(&member(&machine(units, true), &facts), "kctl.conf"),
+            drop_in,
+            "{units:?}"
+        );
     }
-    assert_eq!(lines(&member(&machine(&[(Service::Member, "")], true), &root)).len(), 1);
+    assert_eq!(
+        lines(&member(&machine(&[(Service::Member, "")], true), &root)).len(),
+        1
+    );
 }
 
 #[test]
 fn a_machine_that_is_set_up_only_waits() {
-    let done = machine(&[(Service::Member, "kctl"), (Service::Agent, ""), (Service::Gate, "")], true);
-    assert_eq!(member(&done, &old_member(Account::Own)).steps, [Step::Await(Service::Member)]);
+    let done = machine(
+        &[
+            (Service::Member, "kctl"),
+            (Service::Agent, ""),
+            (Service::Gate, ""),
+        ],
+        true,
+    );
+    assert_eq!(
+        member(&done, &old_member(Account::Own)).steps,
+        [Step::Await(Service::Member)]
+    );
 
     let facts = NodeFacts {
         config: AgentConfig::Current,
@@ -126,16 +174,32 @@ fn a_node_has_its_spec_before_kong_requires_the_gate() {
             "wait until the node is live",
         ]
     );
-    assert!(written(&plan, "kctl-node-sync.service").unwrap().contains("=/usr/bin/kctl-node-agent sync"));
+    assert!(
+        written(&plan, "kctl-node-sync.service")
+            .unwrap()
+            .contains("=/usr/bin/kctl-node-agent sync")
+    );
 }
 
 #[test]
 fn the_agent_follows_a_kong_unit_of_another_name() {
     let mut machine = machine(&[], false);
     let plan = node(&machine, &new_node("edge.service"));
-    assert_eq!(written(&plan, "edge.service.d/kctl.conf"), Some(GATE_DROP_IN));
-    assert!(written(&plan, "kctl-node-agent.service.d/kctl.conf").unwrap().contains("PartOf=edge.service"));
+    assert_eq!(
+        written(&plan, "edge.service.d/kctl.conf"),
+        Some(GATE_DROP_IN)
+    );
+    assert!(
+        written(&plan, "kctl-node-agent.service.d/kctl.conf")
+            .unwrap()
+            .contains("PartOf=edge.service")
+    );
 
-    machine.drop_ins = ["edge.service", Service::Agent.unit()].map(files::drop_in_path).into();
-    assert_eq!(written(&node(&machine, &new_node("edge.service")), "kctl.conf"), None);
+    machine.drop_ins = ["edge.service", Service::Agent.unit()]
+        .map(files::drop_in_path)
+        .into();
+    assert_eq!(
+        written(&node(&machine, &new_node("edge.service")), "kctl.conf"),
+        None
+    );
 }

@@ -13,7 +13,10 @@ pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     ignored
         .map(|line| {
             let (key, number, shown) = (&line.key, line.number(), line.shown());
-            let message = format!("Kong ignores `{key}` in line {number} of {path}: {}", line.why);
+            let message = format!(
+                "Kong ignores `{key}` in line {number} of {path}: {}",
+                line.why
+            );
             let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
                 .about(key)
                 .detail(format!("`{shown}` is not in effect"))
@@ -32,15 +35,18 @@ pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 /// Keys that are set on several lines.
 pub fn repeated(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     let repeated = conf.text.iter().flat_map(|text| text.repeated());
-    repeated.filter_map(|repeated| several(facts, conf, &repeated)).collect()
+    repeated
+        .filter_map(|repeated| several(facts, conf, &repeated))
+        .collect()
 }
 
 fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Finding> {
     let (path, key, counts) = (facts.conf_path.display(), &repeated.key, repeated.counts());
     let (last, earlier) = repeated.settings.split_last()?;
     let numbers = repeated.numbers();
-    let message =
-        format!("`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line {counts}");
+    let message = format!(
+        "`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line {counts}"
+    );
     let mut finding = Finding::warning(Code::CONF_KEY_TWICE, message);
 
     let joined = repeated.joined();
@@ -49,25 +55,41 @@ fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Findin
         let mut lost = joined.as_deref().map(names_meant).unwrap_or_default();
         lost.retain(|name| !counted.contains(name));
         if !lost.is_empty() {
-            finding = finding.detail(format!("only in lines that Kong ignores: {}", lost.join(", ")));
+            finding = finding.detail(format!(
+                "only in lines that Kong ignores: {}",
+                lost.join(", ")
+            ));
         }
     } else {
         finding = finding.about(key);
     }
     if key == "lua_package_path" {
         for (name, line) in &conf.lost {
-            finding = finding.detail(format!("Kong needs line {line} to find the files of {name}"));
+            finding = finding.detail(format!(
+                "Kong needs line {line} to find the files of {name}"
+            ));
         }
     }
 
-    let mut edits: Vec<(usize, Option<String>)> =
-        earlier.iter().flat_map(|setting| setting.lines.clone()).map(|line| (line, None)).collect();
+    let mut edits: Vec<(usize, Option<String>)> = earlier
+        .iter()
+        .flat_map(|setting| setting.lines.clone())
+        .map(|line| (line, None))
+        .collect();
     let finding = finding.fix(facts.then_load(&repeated.advice()));
     Some(match joined {
         Some(value) if value == last.value => finding.repair(Repair::Lines(edits)),
         Some(value) => {
-            let line = conf.text.as_ref().map(|text| text.line_with(key, &value)).unwrap_or_default();
-            edits.extend(last.lines.clone().map(|number| (number, (number == counts).then(|| line.clone()))));
+            let line = conf
+                .text
+                .as_ref()
+                .map(|text| text.line_with(key, &value))
+                .unwrap_or_default();
+            edits.extend(
+                last.lines
+                    .clone()
+                    .map(|number| (number, (number == counts).then(|| line.clone()))),
+            );
             finding.repair_if_allowed(Repair::Lines(edits))
         }
         None => finding,
@@ -78,15 +100,33 @@ fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Findin
 pub fn list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Finding {
     let written = conf.values.get(list.key).cloned().unwrap_or_default();
     let names = list.names.join(",");
-    let line = conf.text.as_ref().map(|text| text.line_with(list.key, &names)).unwrap_or_default();
-    Finding::error(list.code(), format!("{}: {}", facts.conf_path.display(), list.why()))
-        .detail(format!("`{} = {written}` should probably list {}", list.key, list.names.join(", ")))
-        .fix(facts.then_load(&format!("change it to `{}`", list.line())))
-        .repair(edits(&list.lines, line))
+    let line = conf
+        .text
+        .as_ref()
+        .map(|text| text.line_with(list.key, &names))
+        .unwrap_or_default();
+    Finding::error(
+        list.code(),
+        format!("{}: {}", facts.conf_path.display(), list.why()),
+    )
+    .detail(format!(
+        "`{} = {written}` should probably list {}",
+        list.key,
+        list.names.join(", ")
+    ))
+    .fix(facts.then_load(&format!("change it to `{}`", list.line())))
+    .repair(edits(&list.lines, line))
 }
 
 /// Replaces all `lines` with `text`.
 fn edits(lines: &[usize], text: String) -> Repair {
     let others = lines.iter().skip(1).map(|line| (*line, None));
-    Repair::Lines(lines.first().map(|first| (*first, Some(text))).into_iter().chain(others).collect())
+    Repair::Lines(
+        lines
+            .first()
+            .map(|first| (*first, Some(text)))
+            .into_iter()
+            .chain(others)
+            .collect(),
+    )
 }

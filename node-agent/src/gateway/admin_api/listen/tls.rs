@@ -14,7 +14,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -27,7 +29,8 @@ use crate::rights::Rights;
 /// shows the former one until its next reload.
 static ACCEPTED: Mutex<BTreeSet<(SocketAddr, Vec<u8>)>> = Mutex::new(BTreeSet::new());
 
-const NOT_PINNED: Error = Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
+const NOT_PINNED: Error =
+    Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
 
 /// PEM files for a listener that verifies its clients.
 #[derive(Clone, Debug)]
@@ -39,16 +42,29 @@ pub struct ClientCertificate {
 
 impl ClientCertificate {
     fn load(&self, provider: &CryptoProvider) -> Result<CertifiedKey, Failure> {
-        let Self { cert_file, key_file } = self;
+        let Self {
+            cert_file,
+            key_file,
+        } = self;
         let chain = read_chain(cert_file)?;
-        let key = PrivateKeyDer::from_pem_file(key_file)
-            .map_err(|e| invalid(key_file, format!("cannot read an unencrypted PEM key ({e})")))?;
-        let key = provider.key_provider.load_private_key(key).map_err(|e| invalid(key_file, e))?;
+        let key = PrivateKeyDer::from_pem_file(key_file).map_err(|e| {
+            invalid(
+                key_file,
+                format!("cannot read an unencrypted PEM key ({e})"),
+            )
+        })?;
+        let key = provider
+            .key_provider
+            .load_private_key(key)
+            .map_err(|e| invalid(key_file, e))?;
 
         let certified =
             public_key(&chain[0]).map_err(|_| invalid(cert_file, "the certificate is damaged"))?;
         if key.public_key().is_some_and(|own| *own != *certified.raw) {
-            return Err(invalid(key_file, format!("this is not the key of {}", cert_file.display())));
+            return Err(invalid(
+                key_file,
+                format!("this is not the key of {}", cert_file.display()),
+            ));
         }
         Ok(CertifiedKey::new(chain, key))
     }
@@ -83,14 +99,19 @@ pub fn config(
 /// Explains `error` if its cause is that the listener shows none of the certificates in `files`.
 pub fn distrust(error: &(dyn std::error::Error + 'static), files: &[PathBuf]) -> Option<String> {
     // `source` skips the error that an `io::Error` wraps.
-    let mut causes = std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
-        Some(wrapper) => wrapper.get_ref().map(|inner| inner as _),
-        None => error.source(),
+    let mut causes = std::iter::successors(Some(error), |&error| {
+        match error.downcast_ref::<io::Error>() {
+            Some(wrapper) => wrapper.get_ref().map(|inner| inner as _),
+            None => error.source(),
+        }
     });
     causes.find(|cause| cause.downcast_ref() == Some(&NOT_PINNED))?;
 
     if let Some(unreadable) = files.iter().find_map(|file| read_chain(file).err()) {
-        return Some(format!("cannot verify the listener: {}", unreadable.message));
+        return Some(format!(
+            "cannot verify the listener: {}",
+            unreadable.message
+        ));
     }
     let files: Vec<_> = files.iter().map(|file| file.to_string_lossy()).collect();
     Some(format!(
@@ -104,18 +125,24 @@ fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
     // Certificates are public, and nothing else in the file is used.
     let text = Rights::own().read(file).map_err(|e| invalid(file, e))?;
     let chain = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
-    chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| invalid(file, "this is not a PEM certificate"))
+    chain
+        .ok()
+        .filter(|chain| !chain.is_empty())
+        .ok_or_else(|| invalid(file, "this is not a PEM certificate"))
 }
 
 /// rustls's own parser rejects X.509 version 1, which `openssl x509 -req` writes and nginx accepts.
 fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfo<'_>, CertificateError> {
-    let (_, parsed) =
-        x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+        .map_err(|_| CertificateError::BadEncoding)?;
     Ok(parsed.tbs_certificate.subject_pki)
 }
 
 fn invalid(file: &Path, why: impl Display) -> Failure {
-    Failure::new(Code::CERTIFICATE_INVALID, format!("{}: {why}", file.display()))
+    Failure::new(
+        Code::CERTIFICATE_INVALID,
+        format!("{}: {why}", file.display()),
+    )
 }
 
 /// Accepts a server that owns the key of the first certificate in one of the files.
@@ -135,7 +162,9 @@ impl ServerCertVerifier for Pins {
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(files) = &self.files else { return Ok(ServerCertVerified::assertion()) };
+        let Some(files) = &self.files else {
+            return Ok(ServerCertVerified::assertion());
+        };
         let shown = public_key(certificate)?.raw;
         let mut chains = files.iter().filter_map(|file| read_chain(file).ok());
         let is_named = chains.any(|chain| public_key(&chain[0]).is_ok_and(|key| key.raw == shown));
@@ -157,9 +186,17 @@ impl ServerCertVerifier for Pins {
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = public_key(certificate)?.subject_public_key.data;
         // In TLS 1.2 a scheme does not determine the curve, so it has several algorithms.
-        let schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        let schemes = self
+            .algorithms
+            .mapping
+            .iter()
+            .filter(|(scheme, _)| *scheme == signed.scheme);
         let mut algorithms = schemes.flat_map(|(_, algorithms)| *algorithms);
-        if algorithms.any(|algorithm| algorithm.verify_signature(&key, message, signed.signature()).is_ok()) {
+        if algorithms.any(|algorithm| {
+            algorithm
+                .verify_signature(&key, message, signed.signature())
+                .is_ok()
+        }) {
             return Ok(HandshakeSignatureValid::assertion());
         }
         Err(CertificateError::BadSignature.into())

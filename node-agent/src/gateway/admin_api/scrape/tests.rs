@@ -36,7 +36,9 @@ kong_latency_bucket{service="s1",route="r1",type="kong",le="00001.0"} 4
 fn scraped(text: &str) -> Option<(u64, u64)> {
     let mut scrape = Scrape::default();
     scrape.feed(text.as_bytes());
-    scrape.end().map(|answers| (answers.answers(), answers.server_errors))
+    scrape
+        .end()
+        .map(|answers| (answers.answers(), answers.server_errors))
 }
 
 #[test]
@@ -64,10 +66,19 @@ fn bodies_without_counters_yield_none() {
 #[test]
 fn label_values_may_contain_any_character() {
     for (line, expected) in [
-        (r#"kong_http_status{service="a\"b,code=\"500\"",route="}{",code="200"} 3"#, Some((3, 0))),
-        (r#"kong_http_status{service="a\\",route="\\\"",code="503"} 3"#, Some((3, 3))),
+        (
+            r#"kong_http_status{service="a\"b,code=\"500\"",route="}{",code="200"} 3"#,
+            Some((3, 0)),
+        ),
+        (
+            r#"kong_http_status{service="a\\",route="\\\"",code="503"} 3"#,
+            Some((3, 3)),
+        ),
         (r#"kong_http_status{code="500"} 1e+03"#, Some((1000, 1000))),
-        (r#"kong_http_status{code="500"} 2 1700000000000"#, Some((2, 2))),
+        (
+            r#"kong_http_status{code="500"} 2 1700000000000"#,
+            Some((2, 2)),
+        ),
         (r#"kong_http_status{code="500",} 2"#, Some((2, 2))),
         // Incomplete lines and values that are no counts.
         (r#"kong_http_status{code="500"}"#, None),
@@ -92,7 +103,13 @@ fn endless_lines_are_not_buffered() {
         assert!(scrape.line.len() <= MAX_LINE + 1);
     }
     scrape.feed(b"\",code=\"500\"} 3\nkong_http_status{code=\"500\"} 2\n");
-    assert_eq!(scrape.end(), Some(Counts { server_errors: 2, ..Counts::default() }));
+    assert_eq!(
+        scrape.end(),
+        Some(Counts {
+            server_errors: 2,
+            ..Counts::default()
+        })
+    );
 }
 
 proptest! {
@@ -122,7 +139,13 @@ fn counters_without_requests_yet_are_zero() {
     let text = "kong_datastore_reachable 1\nkong_nginx_metric_errors_total 0\n";
     for piece in 1..text.len() {
         let mut scrape = Scrape::default();
-        text.as_bytes().chunks(piece).for_each(|bytes| scrape.feed(bytes));
-        assert_eq!(scrape.end(), Some(Counts::default()), "in pieces of {piece}");
+        text.as_bytes()
+            .chunks(piece)
+            .for_each(|bytes| scrape.feed(bytes));
+        assert_eq!(
+            scrape.end(),
+            Some(Counts::default()),
+            "in pieces of {piece}"
+        );
     }
 }

@@ -56,8 +56,8 @@ impl Snapshot {
         // The first two pages describe the last two transactions.
         let meta = |offset: u64| {
             let meta = read(&file, offset + PAGE_HEADER as u64, 136)?;
-            let is_known =
-                u32::from_ne_bytes(at(&meta, 0)?) == MAGIC && u32::from_ne_bytes(at(&meta, 4)?) == FORMAT;
+            let is_known = u32::from_ne_bytes(at(&meta, 0)?) == MAGIC
+                && u32::from_ne_bytes(at(&meta, 4)?) == FORMAT;
             let page_size = u32::from_ne_bytes(at(&meta, 24)?);
             is_known.then_some((
                 u64::from_ne_bytes(at(&meta, 128)?),
@@ -69,35 +69,70 @@ impl Snapshot {
         let (transaction, root, _) = first.max(meta(page_size.into())?);
 
         let version = (file.metadata().ok()?.ino(), transaction);
-        Some(Self { file, page_size: page_size as usize, root, version })
+        Some(Self {
+            file,
+            page_size: page_size as usize,
+            root,
+            version,
+        })
     }
 
     /// Calls `take` with the value of each key of `database` that begins with `prefix`.
-    pub fn each_value(&self, database: &str, prefix: &str, take: &mut dyn FnMut(&[u8])) -> Option<()> {
+    pub fn each_value(
+        &self,
+        database: &str,
+        prefix: &str,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Option<()> {
         let mut root = None;
-        self.walk(self.root, database.as_bytes(), 0, &mut |record| root = root.or(at(record, ROOT)))?;
-        self.walk(root.map_or(NO_PAGE, u64::from_ne_bytes), prefix.as_bytes(), 0, take)
+        self.walk(self.root, database.as_bytes(), 0, &mut |record| {
+            root = root.or(at(record, ROOT))
+        })?;
+        self.walk(
+            root.map_or(NO_PAGE, u64::from_ne_bytes),
+            prefix.as_bytes(),
+            0,
+            take,
+        )
     }
 
-    fn walk(&self, number: u64, prefix: &[u8], depth: usize, take: &mut dyn FnMut(&[u8])) -> Option<()> {
+    fn walk(
+        &self,
+        number: u64,
+        prefix: &[u8],
+        depth: usize,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Option<()> {
         if number == NO_PAGE {
             return Some(());
         }
-        let page = self.read(number, self.page_size).filter(|_| depth < MAX_DEPTH)?;
+        let page = self
+            .read(number, self.page_size)
+            .filter(|_| depth < MAX_DEPTH)?;
         let nodes = nodes(&page)?;
 
         match u16::from_ne_bytes(at(&page, 10)?) & (BRANCH | LEAF) {
-            LEAF => nodes.iter().filter(|node| node.key.starts_with(prefix)).try_for_each(|node| {
-                take(&self.value(node)?);
-                Some(())
-            }),
+            LEAF => nodes
+                .iter()
+                .filter(|node| node.key.starts_with(prefix))
+                .try_for_each(|node| {
+                    take(&self.value(node)?);
+                    Some(())
+                }),
             BRANCH => {
                 // A child has the keys from its own up to that of the next one. The first child's key does not count.
                 let keys = || nodes.iter().skip(1).map(|node| node.key);
                 let first = keys().take_while(|key| *key <= prefix).count();
-                let last = keys().take_while(|key| *key <= prefix || key.starts_with(prefix)).count();
+                let last = keys()
+                    .take_while(|key| *key <= prefix || key.starts_with(prefix))
+                    .count();
                 nodes.get(first..=last)?.iter().try_for_each(|node| {
-                    self.walk(u64::from(node.size) | u64::from(node.flags) << 32, prefix, depth + 1, take)
+                    self.walk(
+                        u64::from(node.size) | u64::from(node.flags) << 32,
+                        prefix,
+                        depth + 1,
+                        take,
+                    )
                 })
             }
             _ => None,
@@ -109,7 +144,10 @@ impl Snapshot {
         if node.flags & OVERFLOWS == 0 {
             return node.rest.get(..size).map(<[u8]>::to_vec);
         }
-        Some(self.read(u64::from_ne_bytes(at(node.rest, 0)?), PAGE_HEADER + size)?.split_off(PAGE_HEADER))
+        Some(
+            self.read(u64::from_ne_bytes(at(node.rest, 0)?), PAGE_HEADER + size)?
+                .split_off(PAGE_HEADER),
+        )
     }
 
     fn read(&self, page: u64, length: usize) -> Option<Vec<u8>> {
@@ -121,8 +159,9 @@ fn nodes(page: &[u8]) -> Option<Vec<Node<'_>>> {
     let offsets = page.get(PAGE_HEADER..u16::from_ne_bytes(at(page, 12)?).into())?;
     let node = |offset: &[u8]| {
         let node = page.get(u16::from_ne_bytes(at(offset, 0)?).into()..)?;
-        let (key, rest) =
-            node.get(NODE_HEADER..)?.split_at_checked(u16::from_ne_bytes(at(node, 6)?).into())?;
+        let (key, rest) = node
+            .get(NODE_HEADER..)?
+            .split_at_checked(u16::from_ne_bytes(at(node, 6)?).into())?;
         Some(Node {
             key,
             size: u32::from_ne_bytes(at(node, 0)?),

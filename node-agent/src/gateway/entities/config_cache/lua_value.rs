@@ -23,7 +23,8 @@ impl Reader<'_> {
             6 => i32::from_le_bytes(self.bytes()?).into(),
             7 => number(f64::from_le_bytes(self.bytes()?)),
             tag @ 8..=13 if depth < MAX_DEPTH => self.table(tag, depth + 1)?,
-            tag => String::from_utf8_lossy(self.0.split_off(..tag.checked_sub(STRING)? as usize)?).into(),
+            tag => String::from_utf8_lossy(self.0.split_off(..tag.checked_sub(STRING)? as usize)?)
+                .into(),
         })
     }
 
@@ -31,19 +32,32 @@ impl Reader<'_> {
     fn table(&mut self, tag: u32, depth: usize) -> Option<Value> {
         let slots = if tag & 6 == 0 { 0 } else { self.count()? };
         let pairs = if tag & 1 == 0 { 0 } else { self.count()? };
-        let items: Vec<Value> =
-            (u32::from(tag & 4 != 0)..slots).map(|_| self.value(depth)).collect::<Option<_>>()?;
-        let pairs: Vec<(Value, Value)> =
-            (0..pairs).map(|_| Some((self.value(depth)?, self.value(depth)?))).collect::<Option<_>>()?;
+        let items: Vec<Value> = (u32::from(tag & 4 != 0)..slots)
+            .map(|_| self.value(depth))
+            .collect::<Option<_>>()?;
+        let pairs: Vec<(Value, Value)> = (0..pairs)
+            .map(|_| Some((self.value(depth)?, self.value(depth)?)))
+            .collect::<Option<_>>()?;
 
         // LuaJIT may keep items of a list in the hash part.
         if pairs.iter().all(|(key, _)| key.is_u64()) && !(items.is_empty() && pairs.is_empty()) {
             let mut later = pairs;
             later.sort_by_key(|(index, _)| index.as_u64());
-            return Some(items.into_iter().chain(later.into_iter().map(|(_, item)| item)).collect());
+            return Some(
+                items
+                    .into_iter()
+                    .chain(later.into_iter().map(|(_, item)| item))
+                    .collect(),
+            );
         }
         let name = |key: Value| key.as_str().map_or_else(|| key.to_string(), str::to_owned);
-        Some(pairs.into_iter().map(|(key, value)| (name(key), value)).collect::<Map<_, _>>().into())
+        Some(
+            pairs
+                .into_iter()
+                .map(|(key, value)| (name(key), value))
+                .collect::<Map<_, _>>()
+                .into(),
+        )
     }
 
     /// A number in one, two or five bytes.
@@ -64,5 +78,8 @@ impl Reader<'_> {
 
 /// Lua has only floats, and prints a whole one without a fraction.
 fn number(float: f64) -> Value {
-    float.to_string().parse::<i64>().map_or_else(|_| float.into(), Value::from)
+    float
+        .to_string()
+        .parse::<i64>()
+        .map_or_else(|_| float.into(), Value::from)
 }

@@ -9,12 +9,22 @@ fn text(text: &str) -> Vec<u8> {
 }
 
 fn table(pairs: &[(&str, Vec<u8>)]) -> Vec<u8> {
-    let fields = pairs.iter().flat_map(|(key, value)| [text(key), value.clone()].concat());
-    [9, u8::try_from(pairs.len()).unwrap()].into_iter().chain(fields).collect()
+    let fields = pairs
+        .iter()
+        .flat_map(|(key, value)| [text(key), value.clone()].concat());
+    [9, u8::try_from(pairs.len()).unwrap()]
+        .into_iter()
+        .chain(fields)
+        .collect()
 }
 
 fn plugin(id: &str, name: &str, config: Vec<u8>) -> Vec<u8> {
-    table(&[("ws_id", text("w")), ("config", config), ("id", text(id)), ("name", text(name))])
+    table(&[
+        ("ws_id", text("w")),
+        ("config", config),
+        ("id", text(id)),
+        ("name", text(name)),
+    ])
 }
 
 /// A page with these nodes: key, size or child, flags, and value.
@@ -26,14 +36,27 @@ fn page(flags: u16, nodes: &[(&str, usize, u16, &[u8])]) -> Vec<u8> {
     for (key, size, flags, value) in nodes {
         head.extend(short(start + body.len()));
         let size = u32::try_from(*size).unwrap().to_ne_bytes();
-        body.extend([&size[..], &flags.to_ne_bytes(), &short(key.len()), key.as_bytes(), value].concat());
+        body.extend(
+            [
+                &size[..],
+                &flags.to_ne_bytes(),
+                &short(key.len()),
+                key.as_bytes(),
+                value,
+            ]
+            .concat(),
+        );
     }
     [head, body].concat()
 }
 
 fn meta(transaction: u64, root: u64) -> Vec<u8> {
     let mut page = vec![0; 152];
-    for (at, number) in [(16, 0xBEEF_C0DE), (20, 1), (40, u32::try_from(PAGE).unwrap())] {
+    for (at, number) in [
+        (16, 0xBEEF_C0DE),
+        (20, 1),
+        (40, u32::try_from(PAGE).unwrap()),
+    ] {
         page[at..at + 4].copy_from_slice(&number.to_ne_bytes());
     }
     page[128..136].copy_from_slice(&root.to_ne_bytes());
@@ -44,15 +67,28 @@ fn meta(transaction: u64, root: u64) -> Vec<u8> {
 /// A file whose plugins are in two leaves and an overflow page. Its last page is left from a former configuration.
 fn cache() -> Vec<u8> {
     let small = plugin("1", "cors", table(&[("name", text("not-a-plugin"))]));
-    let large = plugin("2", "hello", table(&[("list", vec![12, 3, 2, 7, 0, 0, 0, 0, 0, 0, 0x14, 0x40])]));
-    let (route, former) = (plugin("3", "a-route", vec![8]), plugin("4", "deleted", vec![8]));
+    let large = plugin(
+        "2",
+        "hello",
+        table(&[("list", vec![12, 3, 2, 7, 0, 0, 0, 0, 0, 0, 0x14, 0x40])]),
+    );
+    let (route, former) = (
+        plugin("3", "a-route", vec![8]),
+        plugin("4", "deleted", vec![8]),
+    );
     let database = [&[0; 40][..], &3_u64.to_ne_bytes()].concat();
     let pages = [
         meta(6, u64::MAX),
         meta(7, 2),
         page(2, &[(DATABASE, database.len(), 2, &database)]),
         page(1, &[("", 4, 0, &[]), ("plugins|w|*|2", 5, 0, &[])]),
-        page(2, &[("plugins|*|*|1", 13, 0, b"plugins|w|*|1"), ("plugins|w|*|1", small.len(), 0, &small)]),
+        page(
+            2,
+            &[
+                ("plugins|*|*|1", 13, 0, b"plugins|w|*|1"),
+                ("plugins|w|*|1", small.len(), 0, &small),
+            ],
+        ),
         page(
             2,
             &[
@@ -63,7 +99,10 @@ fn cache() -> Vec<u8> {
         [vec![0; 16], large].concat(),
         page(2, &[("plugins|w|*|4", former.len(), 0, &former)]),
     ];
-    pages.into_iter().flat_map(|page| page.into_iter().chain([0; PAGE]).take(PAGE)).collect()
+    pages
+        .into_iter()
+        .flat_map(|page| page.into_iter().chain([0; PAGE]).take(PAGE))
+        .collect()
 }
 
 fn read(bytes: &[u8]) -> Option<Vec<Value>> {

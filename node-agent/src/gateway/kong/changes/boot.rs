@@ -27,13 +27,23 @@ impl Kong {
     /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it uses only the settings
     /// that kong.conf does not have. Those came from Kong's start environment, like `own`.
     pub async fn test_load(&self, wanted: &WantedPlugins, own: &Environment) -> LoadVerdict {
-        let too_slow =
-            |_| Err(Failure::new(Code::KONG_HANGS, format!("the test did not end within {LIMIT:?}")));
+        let too_slow = |_| {
+            Err(Failure::new(
+                Code::KONG_HANGS,
+                format!("the test did not end within {LIMIT:?}"),
+            ))
+        };
         let verdict = tokio::time::timeout(LIMIT, Box::pin(self.judge_load(wanted, own))).await;
-        verdict.unwrap_or_else(too_slow).unwrap_or_else(LoadVerdict::Untested)
+        verdict
+            .unwrap_or_else(too_slow)
+            .unwrap_or_else(LoadVerdict::Untested)
     }
 
-    async fn judge_load(&self, wanted: &WantedPlugins, own: &Environment) -> Result<LoadVerdict, Failure> {
+    async fn judge_load(
+        &self,
+        wanted: &WantedPlugins,
+        own: &Environment,
+    ) -> Result<LoadVerdict, Failure> {
         let dialect = self.ask_version().await?;
         let (conf, edited) = self.edited(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
@@ -43,7 +53,9 @@ impl Kong {
         let directory = self.running_in();
         let judge = async || {
             let environment = self.start_settings(&cli, &conf, wanted, own).await?;
-            self.trial(&cli, &environment, &directory, Preflight::Parse).judge(&edited, &conf.text).await
+            self.trial(&cli, &environment, &directory, Preflight::Parse)
+                .judge(&edited, &conf.text)
+                .await
         };
         let failure = match judge().await {
             Ok(_) => return Ok(LoadVerdict::Loads),
@@ -55,9 +67,13 @@ impl Kong {
         let mut environment = self.start_settings(&cli, &conf, &none, own).await?;
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
-        let trial =
-            Trial { must_start: true, ..self.trial(&cli, &environment, &directory, Preflight::Parse) };
-        trial.load(&self.edit(&conf, &self.change_for(&none))?).await?;
+        let trial = Trial {
+            must_start: true,
+            ..self.trial(&cli, &environment, &directory, Preflight::Parse)
+        };
+        trial
+            .load(&self.edit(&conf, &self.change_for(&none))?)
+            .await?;
         Ok(LoadVerdict::Rejected(failure))
     }
 }

@@ -78,7 +78,9 @@ impl Kong {
                 Ok(()) => return Ok(()),
                 Err(ReloadFailure::Sent(failure)) => {
                     sent += 1;
-                    if self.running().is_err() || !self.is_explained_by_outage(&failure, began).await {
+                    if self.running().is_err()
+                        || !self.is_explained_by_outage(&failure, began).await
+                    {
                         return Err(ReloadFailure::Sent(failure));
                     }
                     if sent == MOST_RELOADS {
@@ -87,7 +89,8 @@ impl Kong {
                     tracing::info!(%failure, "the reload waits for the database");
                 }
                 Err(not_sent) if sent == 0 => return Err(not_sent),
-                Err(ReloadFailure::NotSent(failure)) if failure.code == Code::DATABASE_UNREACHABLE => {}
+                Err(ReloadFailure::NotSent(failure))
+                    if failure.code == Code::DATABASE_UNREACHABLE => {}
                 // An earlier try sent a signal.
                 Err(ReloadFailure::NotSent(failure)) => return Err(ReloadFailure::Sent(failure)),
             }

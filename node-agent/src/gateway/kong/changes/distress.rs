@@ -70,11 +70,18 @@ impl Kong {
         names: &[String],
         checks: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
-        if !armed.plugins().is_ok_and(|running| running.iter().all(|name| names.contains(name))) {
+        if !armed
+            .plugins()
+            .is_ok_and(|running| running.iter().all(|name| names.contains(name)))
+        {
             return checks.await;
         }
         match self.unless_unresponsive(armed, checks).await {
-            Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE && self.has_crashes() => Ok(()),
+            Some(Err(failure))
+                if failure.code == Code::ADMIN_API_UNREACHABLE && self.has_crashes() =>
+            {
+                Ok(())
+            }
             checked => checked.unwrap_or(Ok(())),
         }
     }

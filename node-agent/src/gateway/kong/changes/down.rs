@@ -38,19 +38,37 @@ impl Kong {
         let directory = self.running_in();
         let trial = self.trial(&cli, &environment, &directory, how);
         let refitted = self.refit_file(wanted)?.map(|(_, text)| text);
-        let trial =
-            Trial { declared: declared.as_deref(), refitted: refitted.as_deref(), must_start: true, ..trial };
-        let Err(failure) = self.noted(trial.load(&edited).await) else { return Ok((environment, None)) };
-        let rejects_file =
-            failure.code == Code::DECLARATIVE_CONFIG_INVALID && !failure.message.contains("not enabled");
-        if rejects_file || is_inconclusive(&failure.code) || trial.rejection(&conf.text).await.is_none() {
+        let trial = Trial {
+            declared: declared.as_deref(),
+            refitted: refitted.as_deref(),
+            must_start: true,
+            ..trial
+        };
+        let Err(failure) = self.noted(trial.load(&edited).await) else {
+            return Ok((environment, None));
+        };
+        let rejects_file = failure.code == Code::DECLARATIVE_CONFIG_INVALID
+            && !failure.message.contains("not enabled");
+        if rejects_file
+            || is_inconclusive(&failure.code)
+            || trial.rejection(&conf.text).await.is_none()
+        {
             return Err(failure);
         }
 
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
-        let alone = Trial { must_start: true, ..self.trial(&cli, &environment, &directory, how) };
+        let alone = Trial {
+            must_start: true,
+            ..self.trial(&cli, &environment, &directory, how)
+        };
         self.noted(alone.load(&edited).await)?;
-        let message = format!("another plugin still keeps Kong from starting: {}", failure.message);
-        Ok((environment, Some(Failure::new(Code::NODE_ALREADY_BROKEN, message))))
+        let message = format!(
+            "another plugin still keeps Kong from starting: {}",
+            failure.message
+        );
+        Ok((
+            environment,
+            Some(Failure::new(Code::NODE_ALREADY_BROKEN, message)),
+        ))
     }
 }

@@ -27,7 +27,11 @@ const RESCUE_PATIENCE: Duration = Duration::from_secs(1);
 impl Kong {
     /// How long a change waits for an answer of Kong that it can do without.
     pub(super) fn patience(&self, purpose: Purpose) -> Duration {
-        if purpose == Purpose::Rescue { RESCUE_PATIENCE } else { self.limits.proof }
+        if purpose == Purpose::Rescue {
+            RESCUE_PATIENCE
+        } else {
+            self.limits.proof
+        }
     }
 
     /// Call it before the reload. Afterwards, Kong no longer shows these values.
@@ -39,8 +43,13 @@ impl Kong {
     ) -> Vec<DroppedValues> {
         let mut found = Vec::new();
         for (plugin, operation) in &intent.operations {
-            let Some((old, new)) = before.listed.get(plugin).zip(wanted.listed.get(plugin)) else { continue };
-            let Some((mut from, to)) = self.schemas().get(&old.digest).zip(self.schemas().get(&new.digest))
+            let Some((old, new)) = before.listed.get(plugin).zip(wanted.listed.get(plugin)) else {
+                continue;
+            };
+            let Some((mut from, to)) = self
+                .schemas()
+                .get(&old.digest)
+                .zip(self.schemas().get(&new.digest))
             else {
                 continue;
             };
@@ -48,9 +57,18 @@ impl Kong {
                 continue;
             }
 
-            from.secrets.extend(intent.secrets.get(plugin.as_str()).into_iter().flatten().cloned());
-            let listing =
-                tokio::time::timeout(self.patience(intent.purpose), self.list_dropped(plugin, &from, &to));
+            from.secrets.extend(
+                intent
+                    .secrets
+                    .get(plugin.as_str())
+                    .into_iter()
+                    .flatten()
+                    .cloned(),
+            );
+            let listing = tokio::time::timeout(
+                self.patience(intent.purpose),
+                self.list_dropped(plugin, &from, &to),
+            );
             let (first, count) = match listing.await {
                 Ok(Ok((_, 0))) => continue,
                 Ok(Ok(listed)) => listed,
@@ -70,7 +88,12 @@ impl Kong {
     /// Replaces what the node reports about the changed plugins.
     pub(super) fn report_dropped(&self, intent: &Intent, found: Vec<DroppedValues>) {
         let mut reported = self.dropped.lock();
-        reported.retain(|values| intent.operations.keys().all(|plugin| plugin.as_str() != values.plugin));
+        reported.retain(|values| {
+            intent
+                .operations
+                .keys()
+                .all(|plugin| plugin.as_str() != values.plugin)
+        });
         reported.extend(found);
     }
 
@@ -96,33 +119,47 @@ impl Kong {
             Some(api) => api.entities(plugin).await?,
             None => config_cache::entities(self.prefix(), &armed, plugin.as_str()),
         };
-        let bodies: Vec<Value> =
-            entities.iter().filter_map(|entity| serde_json::from_str(&entity.body).ok()).collect();
+        let bodies: Vec<Value> = entities
+            .iter()
+            .filter_map(|entity| serde_json::from_str(&entity.body).ok())
+            .collect();
         let mut earlier = self.hidden_fields(plugin);
         let mut hidden = HiddenFields::new();
         let mut all = Vec::new();
         for body in &bodies {
-            let Some(config) = body["config"].as_object() else { continue };
+            let Some(config) = body["config"].as_object() else {
+                continue;
+            };
             let lost = losses(from, to, config);
             let id = body["id"].as_str().unwrap_or_default();
-            let paths =
-                earlier.remove(id).into_iter().flatten().chain(lost.iter().map(|loss| loss.path.clone()));
+            let paths = earlier
+                .remove(id)
+                .into_iter()
+                .flatten()
+                .chain(lost.iter().map(|loss| loss.path.clone()));
             hidden.insert(id.to_owned(), paths.collect());
             all.extend(lost.into_iter().map(|loss| (body, loss)));
         }
-        if let Err(error) =
-            write_private(&self.hidden_path(plugin), &serde_json::to_vec(&hidden).unwrap_or_default())
-        {
+        if let Err(error) = write_private(
+            &self.hidden_path(plugin),
+            &serde_json::to_vec(&hidden).unwrap_or_default(),
+        ) {
             tracing::warn!(%plugin, %error, "cannot record which fields are dropped");
         }
 
         // The control plane reports for its data planes, because it knows the names of routes.
-        let Some(api) = api else { return Ok((Vec::new(), 0)) };
+        let Some(api) = api else {
+            return Ok((Vec::new(), 0));
+        };
         all.sort_by_key(|(_, loss)| loss.is_default);
 
         let mut lines = Vec::new();
         for (body, loss) in all.iter().take(NAMED) {
-            lines.push(format!("{}: {}", api.scope_of(body).await.describe(), describe(loss)));
+            lines.push(format!(
+                "{}: {}",
+                api.scope_of(body).await.describe(),
+                describe(loss)
+            ));
         }
         Ok((lines, all.len() as u64))
     }
@@ -133,6 +170,10 @@ fn describe(loss: &Loss) -> String {
     if let Some((end, _)) = value.char_indices().nth(SHOWN_CHARS) {
         value.replace_range(end.., "…");
     }
-    let note = if loss.is_default { " (the default)" } else { "" };
+    let note = if loss.is_default {
+        " (the default)"
+    } else {
+        ""
+    };
     format!("{} = {value}{note}", loss.path)
 }

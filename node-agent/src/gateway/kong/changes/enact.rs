@@ -39,7 +39,9 @@ impl Kong {
     ) -> Result<(), EnactError> {
         // A repair may need no more than this. If it fails, the agent tries again, a limited number of times.
         if wanted == before {
-            self.start_servers(wanted).await.map_err(EnactError::Waiting)?;
+            self.start_servers(wanted)
+                .await
+                .map_err(EnactError::Waiting)?;
         }
         if self.proven_soon(wanted).await.is_ok() {
             return Ok(());
@@ -51,27 +53,47 @@ impl Kong {
         let armed = self.armed().map_err(refused)?;
         let change = self.change_for(wanted);
         let (conf, edited) = self.edited(&change).map_err(refused)?;
-        let room = if purpose.goes_back() { ROOM_TO_GO_BACK } else { durable::HEADROOM };
+        let room = if purpose.goes_back() {
+            ROOM_TO_GO_BACK
+        } else {
+            durable::HEADROOM
+        };
         ensure_free(&[self.prefix(), &self.config.state_dir], room).map_err(refused)?;
-        self.can_be_restarted(&armed, Some(&tree)).map_err(refused)?;
-        effective::check_directives(&conf, &armed, &self.ours, &self.explained(wanted)).map_err(refused)?;
+        self.can_be_restarted(&armed, Some(&tree))
+            .map_err(refused)?;
+        effective::check_directives(&conf, &armed, &self.ours, &self.explained(wanted))
+            .map_err(refused)?;
         effective::check_nginx(&conf, &armed, &self.own_nginx(&conf, wanted)).map_err(refused)?;
         effective::check_servers(&conf, &armed, wanted).map_err(refused)?;
         let names = self.names(&edited).map_err(refused)?;
-        self.posted_allows(&armed, &names, IfBroken::Wait).await.map_err(waiting)?;
+        self.posted_allows(&armed, &names, IfBroken::Wait)
+            .await
+            .map_err(waiting)?;
         let clear = self.nothing_in_the_way(&armed, &tree, &names);
         let clear = async {
-            if wanted == before { clear.await } else { self.check_if_responsive(&armed, &names, clear).await }
+            if wanted == before {
+                clear.await
+            } else {
+                self.check_if_responsive(&armed, &names, clear).await
+            }
         };
-        let (repointing, clear) = tokio::join!(self.repointing(&conf, &edited, &armed, &tree), clear);
+        let (repointing, clear) =
+            tokio::join!(self.repointing(&conf, &edited, &armed, &tree), clear);
         clear.map_err(waiting)?;
         let kept = self.reload_keeps_entities(&armed, &wanted.unlisted);
-        self.check_if_responsive(&armed, &names, kept).await.map_err(refused)?;
+        self.check_if_responsive(&armed, &names, kept)
+            .await
+            .map_err(refused)?;
         let cli = self.cli(Some(&tree)).map_err(refused)?;
-        let environment =
-            self.environment(&cli, &edited, &armed, wanted, Some(tree.master)).await.map_err(refused)?;
+        let environment = self
+            .environment(&cli, &edited, &armed, wanted, Some(tree.master))
+            .await
+            .map_err(refused)?;
         self.keeps_nginx_conf(&cli, &tree).map_err(refused)?;
-        self.note_start(before.listed.is_empty() && !wanted.listed.is_empty(), Some(&tree));
+        self.note_start(
+            before.listed.is_empty() && !wanted.listed.is_empty(),
+            Some(&tree),
+        );
 
         progress(StepWord::Configuring);
         self.start_servers(wanted).await.map_err(refused)?;
@@ -81,7 +103,9 @@ impl Kong {
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
         // The release of a rescue has run on this database, and the open migrations of others must not hold it up.
         if purpose != Purpose::Rescue {
-            self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
+            self.migrate(wanted, before, &edited, &cli, &environment)
+                .await
+                .map_err(unchanged)?;
         }
         self.write_and_refit(&change, wanted).map_err(refused)?;
         let repointing = repointing.filter(|_| self.conf().is_ok_and(|now| now.text == edited));
@@ -106,7 +130,11 @@ impl Kong {
         // After it, Kong may run the change and needs a full rollback.
         let reload = || self.reload(wanted, &new_releases, purpose, &cli, &environment, progress);
         let reloading = async {
-            if wanted == before { reload().await } else { self.reload_through_outages(wanted, reload).await }
+            if wanted == before {
+                reload().await
+            } else {
+                self.reload_through_outages(wanted, reload).await
+            }
         };
         let reloaded = tokio::select! {
             biased;
@@ -129,7 +157,9 @@ impl Kong {
                 progress(StepWord::RollingBack);
                 match self.roll_back_now(before, progress).await {
                     // The plugin was posted during the reload. A later configuration may be without it again.
-                    Ok(()) if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&armed) => {
+                    Ok(())
+                        if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&armed) =>
+                    {
                         Err(waiting(failure))
                     }
                     Ok(()) => Err(EnactError::RolledBack(failure)),
@@ -170,8 +200,15 @@ impl Kong {
 
         // Restore the files before requiring a running Kong, so that its next start uses the former configuration.
         let cli = self.cli(tree.as_ref())?;
-        let environment =
-            self.environment(&cli, &edited, &armed, before, tree.as_ref().map(|t| t.master)).await?;
+        let environment = self
+            .environment(
+                &cli,
+                &edited,
+                &armed,
+                before,
+                tree.as_ref().map(|t| t.master),
+            )
+            .await?;
         self.write_and_refit(&change, before)?;
         self.prepare(&cli, &environment).await?;
         self.start_servers(before).await?;
@@ -190,8 +227,16 @@ impl Kong {
         let tree = self.running()?;
         // Check first: a HUP that Kong rejects would do harm once more.
         self.posted_allows(&armed, &names, IfBroken::Reload).await?;
-        self.check_if_responsive(&armed, &names, self.all_in_use_are_listed(&armed, &tree, &names)).await?;
-        match self.reload(before, &[], Purpose::Rescue, &cli, &environment, progress).await {
+        self.check_if_responsive(
+            &armed,
+            &names,
+            self.all_in_use_are_listed(&armed, &tree, &names),
+        )
+        .await?;
+        match self
+            .reload(before, &[], Purpose::Rescue, &cli, &environment, progress)
+            .await
+        {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
         }
@@ -201,12 +246,18 @@ impl Kong {
     /// edit by the agent.
     pub(super) fn explained(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
         let ConfChange { add, remove, .. } = self.change_for(wanted);
-        [add, remove, self.record.memory().unproven()].into_iter().flatten().collect()
+        [add, remove, self.record.memory().unproven()]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     pub(crate) fn running(&self) -> Result<ProcessTree, Failure> {
         match ProcessTree::of(self.prefix()) {
-            None => Err(Failure::new(Code::KONG_DOWN, "Kong is not running on this node; start it")),
+            None => Err(Failure::new(
+                Code::KONG_DOWN,
+                "Kong is not running on this node; start it",
+            )),
             Some(tree) if tree.stopped => Err(Failure::new(
                 Code::KONG_STOPPED,
                 "Kong's master process is stopped (SIGSTOP or a debugger); resume it",
@@ -237,7 +288,8 @@ impl Kong {
                 None => Ok(()),
             }
         };
-        let (database, in_use) = tokio::join!(asked, self.all_in_use_are_listed(armed, tree, names));
+        let (database, in_use) =
+            tokio::join!(asked, self.all_in_use_are_listed(armed, tree, names));
         database?;
         in_use
     }
@@ -252,14 +304,25 @@ impl Kong {
     ) -> Result<(), Failure> {
         if let Some(declared) = self.declared(armed)? {
             let missing = &declared.names() - &armed.dialect.expanded(names);
-            return if missing.is_empty() { Ok(()) } else { Err(in_use(&missing, &declared.place, None)) };
+            return if missing.is_empty() {
+                Ok(())
+            } else {
+                Err(in_use(&missing, &declared.place, None))
+            };
         }
 
-        let Some(api) = self.admin(armed) else { return Ok(()) };
+        let Some(api) = self.admin(armed) else {
+            return Ok(());
+        };
         let root = match api.root().await {
             Ok(root) => root,
             // A broken Admin API cannot answer, and this rollback may be what repairs it.
-            Err(failure) if matches!(failure.code, Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED) => {
+            Err(failure)
+                if matches!(
+                    failure.code,
+                    Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED
+                ) =>
+            {
                 return Ok(());
             }
             // `kong reload` finds out whether only the workers lack the database.
@@ -273,14 +336,21 @@ impl Kong {
             (bundled && armed.dialect.has(name))
                 || (root.has_untold(name, bundled) && !dropped.contains(name))
         };
-        let missing = root.enabled.iter().filter(|n| !names.contains(n) && !came(n));
+        let missing = root
+            .enabled
+            .iter()
+            .filter(|n| !names.contains(n) && !came(n));
         let missing: BTreeSet<String> = missing.cloned().collect();
         if missing.is_empty() {
             return Ok(());
         }
         tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
         let uses = api.uses(&missing).await.unwrap_or_default();
-        Err(in_use(&missing, "an entity in Kong", uses.values().find_map(|objects| objects.advice())))
+        Err(in_use(
+            &missing,
+            "an entity in Kong",
+            uses.values().find_map(|objects| objects.advice()),
+        ))
     }
 
     /// Applies the change to the current kong.conf.
@@ -293,14 +363,17 @@ impl Kong {
             }
 
             // Record the edit and the backup before replacing the file, so that both survive a crash in between.
-            let names = |text: &[u8]| Ok::<BTreeSet<_>, Failure>(self.names(text)?.into_iter().collect());
+            let names =
+                |text: &[u8]| Ok::<BTreeSet<_>, Failure>(self.names(text)?.into_iter().collect());
             let (old, new) = (names(&conf.text)?, names(&edited)?);
             let pending = PendingEdit {
                 added: new.difference(&old).cloned().collect(),
                 removed: old.difference(&new).cloned().collect(),
                 master: ProcessTree::of(self.prefix()).map(|tree| tree.master),
             };
-            let copy = conf.backup(&backups).map_err(|error| conf.not_written(&error))?;
+            let copy = conf
+                .backup(&backups)
+                .map_err(|error| conf.not_written(&error))?;
             let armed = (self.dialect().takes != ReloadMethod::Restart).then(|| self.armed_path());
             self.record.record_intent(
                 pending,
@@ -326,18 +399,34 @@ impl Kong {
         NodeConf::parse(text, self.dialect().grammar)?.plugins()
     }
 
-    pub(super) async fn prepare(&self, cli: &Cli, environment: &Environment) -> Result<(), Failure> {
+    pub(super) async fn prepare(
+        &self,
+        cli: &Cli,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
         if self.dialect().takes == ReloadMethod::Restart {
             return Ok(());
         }
         // Kong deletes the old `.kong_env` before it writes the new one.
         self.record.keep_armed(&self.armed_path())?;
-        let (conf, prefix) = (self.config.conf.to_string_lossy(), self.prefix().to_string_lossy());
+        let (conf, prefix) = (
+            self.config.conf.to_string_lossy(),
+            self.prefix().to_string_lossy(),
+        );
         passed("kong.prepare", "before")?;
-        let ended =
-            cli.run(&["prepare", "-c", &conf, "-p", &prefix], environment, self.limits.command).await?;
+        let ended = cli
+            .run(
+                &["prepare", "-c", &conf, "-p", &prefix],
+                environment,
+                self.limits.command,
+            )
+            .await?;
         passed("kong.prepare", "done")?;
-        if ended.succeeded() { Ok(()) } else { Err(Failure::new(Code::PREPARE_FAILED, ended.quoted())) }
+        if ended.succeeded() {
+            Ok(())
+        } else {
+            Err(Failure::new(Code::PREPARE_FAILED, ended.quoted()))
+        }
     }
 
     /// Restores the files after a failure without a HUP, so that any later reload loads the configuration that runs.
@@ -355,8 +444,18 @@ impl Kong {
     fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
         let mut change = self.change_for(before);
         let pending = self.record.memory().pending.unwrap_or_default();
-        change.remove.extend(pending.added.into_iter().filter(|name| !change.add.contains(name)));
-        change.add.extend(pending.removed.into_iter().filter(|name| !change.remove.contains(name)));
+        change.remove.extend(
+            pending
+                .added
+                .into_iter()
+                .filter(|name| !change.add.contains(name)),
+        );
+        change.add.extend(
+            pending
+                .removed
+                .into_iter()
+                .filter(|name| !change.remove.contains(name)),
+        );
         change
     }
 }
@@ -364,7 +463,9 @@ impl Kong {
 /// The outcome of a failure that left the running Kong as it was.
 fn unchanged(failure: Failure) -> EnactError {
     match failure.code {
-        Code::DATABASE_UNREACHABLE | Code::KONG_DOWN | Code::KONG_STOPPED => EnactError::Waiting(failure),
+        Code::DATABASE_UNREACHABLE | Code::KONG_DOWN | Code::KONG_STOPPED => {
+            EnactError::Waiting(failure)
+        }
         _ => EnactError::Refused(failure),
     }
 }
@@ -372,8 +473,13 @@ fn unchanged(failure: Failure) -> EnactError {
 /// `advice` names the Kubernetes objects to delete.
 pub(crate) fn in_use(missing: &BTreeSet<String>, place: &str, advice: Option<String>) -> Failure {
     let advice = advice.as_deref().unwrap_or("remove it there first");
-    let names = missing.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-    let message = format!("{names} would be in use but not enabled: {place} still uses it; {advice}");
+    let names = missing
+        .iter()
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
+    let message =
+        format!("{names} would be in use but not enabled: {place} still uses it; {advice}");
     Failure::new(Code::IN_USE_NOT_ENABLED, message)
 }
 

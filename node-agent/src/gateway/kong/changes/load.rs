@@ -26,7 +26,8 @@ impl Kong {
         let armed = self.armed()?;
         let names = conf.conf.plugins()?;
         self.check_owns_servers()?;
-        self.reload_keeps_entities(&armed, &Default::default()).await?;
+        self.reload_keeps_entities(&armed, &Default::default())
+            .await?;
         self.posted_allows(&armed, &names, IfBroken::Reload).await?;
         match self.nothing_in_the_way(&armed, &tree, &names).await {
             // The reload may be what repairs an Admin API that does not answer.
@@ -34,10 +35,15 @@ impl Kong {
             Err(_) | Ok(()) => {}
         }
         let cli = self.cli(Some(&tree))?;
-        let wanted =
-            WantedPlugins { generation: conf.conf.generation(&self.ours), ..WantedPlugins::default() };
+        let wanted = WantedPlugins {
+            generation: conf.conf.generation(&self.ours),
+            ..WantedPlugins::default()
+        };
         self.prepare(&cli, environment).await?;
-        match self.reload(&wanted, &[], Purpose::Change, &cli, environment, &|_| {}).await {
+        match self
+            .reload(&wanted, &[], Purpose::Change, &cli, environment, &|_| {})
+            .await
+        {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
         }
@@ -78,7 +84,13 @@ impl Kong {
             );
             return Err(Failure::new(Code::KONG_RUNNING, message));
         }
-        ensure_room(&[self.config.conf.parent().unwrap_or(Path::new("/")), &self.config.state_dir], 0)?;
+        ensure_room(
+            &[
+                self.config.conf.parent().unwrap_or(Path::new("/")),
+                &self.config.state_dir,
+            ],
+            0,
+        )?;
         let change = self.change_for(wanted);
         let (conf, edited) = self.edited(&change)?;
         self.write_and_refit(&change, wanted)?;

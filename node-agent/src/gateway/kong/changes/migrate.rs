@@ -55,7 +55,11 @@ impl Kong {
             if former.remove(plugin) != Some(release.digest) {
                 planned.push(plugin);
             }
-            former.extend(running.filter(|_| is_finished).map(|digest| (plugin.clone(), digest)));
+            former.extend(
+                running
+                    .filter(|_| is_finished)
+                    .map(|digest| (plugin.clone(), digest)),
+            );
         }
         self.migrate_up(&planned, conf, cli, environment).await
     }
@@ -67,7 +71,9 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let Some(migrations) = self.migrations(plugins, conf, cli, environment)? else { return Ok(()) };
+        let Some(migrations) = self.migrations(plugins, conf, cli, environment)? else {
+            return Ok(());
+        };
         self.migrating.lock().hindrance = None;
         migrations.up(|| self.record.migrating(true)).await
     }
@@ -75,13 +81,24 @@ impl Kong {
     /// Finishes the migrations of the proven releases: deletes what only earlier releases needed.
     pub(super) async fn finish_now(&self) -> Result<(), Failure> {
         let memory = self.record.memory();
-        let rests = self.migrating.lock().hindrance.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY);
+        let rests = self
+            .migrating
+            .lock()
+            .hindrance
+            .as_ref()
+            .is_some_and(|(at, _)| at.elapsed() < RETRY);
         let is_due = memory.migrating && memory.pending.is_none() && !rests;
-        let Some(proof) = memory.proof.filter(|_| is_due) else { return Ok(()) };
+        let Some(proof) = memory.proof.filter(|_| is_due) else {
+            return Ok(());
+        };
 
         let finished = self.finish(&proof.wanted).await;
         self.migrating.lock().hindrance = finished.clone().err().map(|why| (Instant::now(), why));
-        if finished? { self.record.migrating(false) } else { Ok(()) }
+        if finished? {
+            self.record.migrating(false)
+        } else {
+            Ok(())
+        }
     }
 
     async fn finish(&self, proven: &WantedPlugins) -> Result<bool, Failure> {
@@ -92,7 +109,9 @@ impl Kong {
         }
 
         let cli = self.cli(Some(&tree))?;
-        let environment = self.environment(&cli, &conf.text, &armed, proven, Some(tree.master)).await?;
+        let environment = self
+            .environment(&cli, &conf.text, &armed, proven, Some(tree.master))
+            .await?;
         let plugins: Vec<_> = proven.listed.keys().collect();
         match self.migrations(&plugins, &conf.text, &cli, &environment)? {
             Some(migrations) => migrations.finish().await,
@@ -114,11 +133,17 @@ impl Kong {
     pub fn unfinished(&self) -> Option<Failure> {
         let hindrance = self.migrating.lock().hindrance.clone().map(|(_, why)| why);
         let why = hindrance.map_or_else(
-            || "kctl finishes them once every node of the group is proven to run the new release".to_owned(),
+            || {
+                "kctl finishes them once every node of the group is proven to run the new release"
+                    .to_owned()
+            },
             |why| why.message,
         );
         let message = format!("migrations of plugins are not finished; {why}");
-        self.record.memory().migrating.then(|| Failure::new(Code::MIGRATIONS_UNFINISHED, message))
+        self.record
+            .memory()
+            .migrating
+            .then(|| Failure::new(Code::MIGRATIONS_UNFINISHED, message))
     }
 
     /// `None` if the node has no database, or none of `plugins` has tables.
@@ -131,16 +156,21 @@ impl Kong {
     ) -> Result<Option<Migrations<'a>>, Failure> {
         let (dialect, directory) = (self.dialect(), self.running_in());
         let parsed = NodeConf::parse(conf, dialect.grammar)?;
-        let home = ConfigHome::of(|key| environment.get(&variable(key)).cloned().or_else(|| parsed.get(key)));
+        let home = ConfigHome::of(|key| {
+            environment
+                .get(&variable(key))
+                .cloned()
+                .or_else(|| parsed.get(key))
+        });
         if !dialect.tells_migrations() || home != ConfigHome::Database {
             return Ok(None);
         }
 
         let path = parsed.get("lua_package_path").unwrap_or_default();
         let has_tables = |plugin: &String| {
-            MODULES
-                .iter()
-                .any(|part| resolve(&path, &directory, &format!("kong.plugins.{plugin}.{part}")).is_some())
+            MODULES.iter().any(|part| {
+                resolve(&path, &directory, &format!("kong.plugins.{plugin}.{part}")).is_some()
+            })
         };
         let migrations = Migrations {
             cli,
@@ -149,7 +179,11 @@ impl Kong {
             environment: resolve::spelled_out(environment, conf, dialect.grammar, &directory),
             dialect,
             limit: self.limits.command,
-            planned: plugins.iter().map(ToString::to_string).filter(has_tables).collect(),
+            planned: plugins
+                .iter()
+                .map(ToString::to_string)
+                .filter(has_tables)
+                .collect(),
         };
         Ok((!migrations.planned.is_empty()).then_some(migrations))
     }

@@ -88,7 +88,9 @@ impl ReloadBaseline {
     }
 
     fn exit(&self) -> Option<Failure> {
-        self.new_servers.iter().find_map(|(server, exits)| server.exit_since(*exits))
+        self.new_servers
+            .iter()
+            .find_map(|(server, exits)| server.exit_since(*exits))
     }
 
     fn has(&self, worker: ProcessId) -> bool {
@@ -105,7 +107,9 @@ impl Kong {
         self.says(wanted, &conf.conf, Code::NOT_CONFIGURED, "kong.conf")?;
         let (nginx, own) = (wanted.nginx(), conf.conf.own_nginx_keys());
         let (written, users) = (conf.conf.nginx(), conf.conf.users_nginx());
-        let stray = (&written - &users).into_iter().find(|s| own.contains(&s.key) && !nginx.contains(s));
+        let stray = (&written - &users)
+            .into_iter()
+            .find(|s| own.contains(&s.key) && !nginx.contains(s));
         if let Some(setting) = nginx.difference(&written).next().or(stray.as_ref()) {
             let message = format!("kong.conf differs from what is wanted in `{setting}`");
             return Err(Failure::new(Code::NOT_CONFIGURED, message));
@@ -118,7 +122,12 @@ impl Kong {
                 format!("the prepared configuration lacks `{setting}`"),
             ));
         }
-        self.says(wanted, &armed.conf, Code::NOT_ARMED, "the prepared configuration")?;
+        self.says(
+            wanted,
+            &armed.conf,
+            Code::NOT_ARMED,
+            "the prepared configuration",
+        )?;
 
         let tree = self.running()?;
         let memory = self.record.memory();
@@ -134,7 +143,11 @@ impl Kong {
 
         // Kong cannot tell its plugins without its database, but proven workers still have theirs.
         if let Some(outage) = self.confirm_outage().await {
-            return if remembered { self.files(wanted, &armed, &tree) } else { Err(outage) };
+            return if remembered {
+                self.files(wanted, &armed, &tree)
+            } else {
+                Err(outage)
+            };
         }
 
         self.answers(wanted, &armed, &tree).await?;
@@ -156,7 +169,11 @@ impl Kong {
         tree: &ProcessTree,
         memory: &AdapterState,
     ) -> Result<(), Failure> {
-        let oldest = tree.serving().map(|worker| worker.started).min().unwrap_or(u64::MAX);
+        let oldest = tree
+            .serving()
+            .map(|worker| worker.started)
+            .min()
+            .unwrap_or(u64::MAX);
         let path = self.searched(armed);
         let is_newer = |plugin: &PluginName| {
             let changed = resolve::changed(&path, self.prefix(), plugin);
@@ -174,7 +191,8 @@ impl Kong {
         match wanted.listed.iter().find(is_stale) {
             None => Ok(()),
             Some((plugin, _)) => {
-                let message = format!("the files of {plugin} changed after Kong's workers had loaded them");
+                let message =
+                    format!("the files of {plugin} changed after Kong's workers had loaded them");
                 Err(Failure::new(Code::RELOAD_NOT_TAKEN, message))
             }
         }
@@ -188,12 +206,16 @@ impl Kong {
     /// As [`Self::proven_now`], but waits for workers that are still starting.
     pub(super) async fn proven_soon(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         // Kong stays unready after a reload that it rejected for its database.
-        let grace =
-            if self.database_outage.affecting_clients().is_some() { Duration::ZERO } else { READY_GRACE };
+        let grace = if self.database_outage.affecting_clients().is_some() {
+            Duration::ZERO
+        } else {
+            READY_GRACE
+        };
         let deadline = Instant::now() + grace;
         loop {
             // A master has no workers while it loads the plugins.
-            let is_starting = ProcessTree::of(self.prefix()).is_some_and(|tree| tree.workers.is_empty());
+            let is_starting =
+                ProcessTree::of(self.prefix()).is_some_and(|tree| tree.workers.is_empty());
             let may_pass = |code: &Code| match code {
                 Code::RELOAD_NOT_TAKEN => is_starting,
                 code => matches!(code, Code::NOT_READY | Code::WORKER_GENERATION_INCOMPLETE),
@@ -208,7 +230,13 @@ impl Kong {
         }
     }
 
-    fn says(&self, wanted: &WantedPlugins, conf: &NodeConf, code: Code, what: &str) -> Result<(), Failure> {
+    fn says(
+        &self,
+        wanted: &WantedPlugins,
+        conf: &NodeConf,
+        code: Code,
+        what: &str,
+    ) -> Result<(), Failure> {
         let names = conf.plugins()?;
         let has = |plugin: &&PluginName| names.iter().any(|name| name == plugin.as_str());
         if let Some(plugin) = wanted.listed.keys().find(|plugin| !has(plugin)) {
@@ -218,10 +246,16 @@ impl Kong {
             return Err(Failure::new(code, format!("{what} still lists {plugin}")));
         }
         if !self.names_servers(conf, wanted) {
-            return Err(Failure::new(code, format!("{what} does not name the wanted plugin servers")));
+            return Err(Failure::new(
+                code,
+                format!("{what} does not name the wanted plugin servers"),
+            ));
         }
         if conf.generation(&self.ours) != wanted.generation {
-            return Err(Failure::new(code, format!("{what} does not name the wanted directory of plugins")));
+            return Err(Failure::new(
+                code,
+                format!("{what} does not name the wanted directory of plugins"),
+            ));
         }
         Ok(())
     }
@@ -241,15 +275,21 @@ impl Kong {
         let mut runtime_words = None;
         let mut start_checked_at = Instant::now();
         let mut new_since: Option<Instant> = None;
-        let mut patience = Some(if before.ends_distress { HUNG_IN_DISTRESS_AFTER } else { HUNG_AFTER });
+        let mut patience = Some(if before.ends_distress {
+            HUNG_IN_DISTRESS_AFTER
+        } else {
+            HUNG_AFTER
+        });
 
         loop {
             let tree = self.running();
             let master = tree.as_ref().unwrap_or(&before.tree).master.pid;
-            let is_loading =
-                tree.as_ref().is_ok_and(|t| t.starting == 0 && t.serving().all(|w| before.has(w)));
+            let is_loading = tree
+                .as_ref()
+                .is_ok_and(|t| t.starting == 0 && t.serving().all(|w| before.has(w)));
             if let Some((limit, tree)) = patience.zip(tree.as_ref().ok()) {
-                let (hung, new): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| before.has(*worker));
+                let (hung, new): (Vec<_>, Vec<_>) =
+                    tree.serving().partition(|worker| before.has(*worker));
                 if !new.is_empty() && new_since.get_or_insert_with(Instant::now).elapsed() > limit {
                     hung.into_iter().for_each(process::kill_hung);
                     patience = None;
@@ -347,8 +387,8 @@ impl Kong {
 
         match self.readiness(&armed).await {
             Some(Readiness::NotReady(reason)) => {
-                let as_before =
-                    !is_unfinished(&reason) && before.readiness == Some(Readiness::NotReady(reason.clone()));
+                let as_before = !is_unfinished(&reason)
+                    && before.readiness == Some(Readiness::NotReady(reason.clone()));
                 if !as_before && !is_accepted(&reason) {
                     return Err(late(not_ready(&reason)));
                 }
@@ -369,7 +409,9 @@ impl Kong {
         armed: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        let Some(api) = self.admin(armed) else { return Ok(()) };
+        let Some(api) = self.admin(armed) else {
+            return Ok(());
+        };
         let count = (tree.serving().count() * 2).clamp(FEWEST_ANSWERS, MOST_ANSWERS);
         // Concurrent requests are more likely to reach several workers.
         let asked = std::iter::repeat_with(|| self.answer(wanted, &api)).take(count);
@@ -390,30 +432,49 @@ impl Kong {
         }
 
         // A worker that was started with another directory runs another release, whatever its version says.
-        match root.lua_package_path.filter(|path| self.ours.generation_in(path) != wanted.generation) {
-            Some(path) => not_taken(format!("the running Kong was loaded with lua_package_path {path}")),
+        match root
+            .lua_package_path
+            .filter(|path| self.ours.generation_in(path) != wanted.generation)
+        {
+            Some(path) => not_taken(format!(
+                "the running Kong was loaded with lua_package_path {path}"
+            )),
             None => Ok(()),
         }
     }
 
     /// Checks that Lua finds the files of the expected releases, and that the workers can read them.
-    fn files(&self, wanted: &WantedPlugins, armed: &KongEnv, tree: &ProcessTree) -> Result<(), Failure> {
+    fn files(
+        &self,
+        wanted: &WantedPlugins,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
         let path = self.searched(armed);
-        let reader: Option<WorkerUser> =
-            tree.serving().next().and_then(|worker| process::credentials(worker.pid));
-        self.servers(wanted).iter().try_for_each(|server| self.prove_server(server, armed, tree))?;
-        wanted.listed.iter().filter(|(_, release)| release.runtime.is_lua()).try_for_each(
-            |(plugin, release)| {
+        let reader: Option<WorkerUser> = tree
+            .serving()
+            .next()
+            .and_then(|worker| process::credentials(worker.pid));
+        self.servers(wanted)
+            .iter()
+            .try_for_each(|server| self.prove_server(server, armed, tree))?;
+        wanted
+            .listed
+            .iter()
+            .filter(|(_, release)| release.runtime.is_lua())
+            .try_for_each(|(plugin, release)| {
                 resolve::check(
                     &path,
                     &self.running_in(),
-                    wanted.generation.as_deref().filter(|_| !release.method.is_in_place()),
+                    wanted
+                        .generation
+                        .as_deref()
+                        .filter(|_| !release.method.is_in_place()),
                     plugin,
                     release,
                     reader.as_ref(),
                 )
-            },
-        )
+            })
     }
 }
 
@@ -426,10 +487,15 @@ pub(crate) fn took(armed: &KongEnv, tree: &ProcessTree, remembered: bool) -> Res
 }
 
 /// Checks that all workers that take connections are new, and that none is missing or still starting.
-fn whole(tree: &ProcessTree, expected: usize, is_new: impl Fn(ProcessId) -> bool) -> Result<(), Failure> {
+fn whole(
+    tree: &ProcessTree,
+    expected: usize,
+    is_new: impl Fn(ProcessId) -> bool,
+) -> Result<(), Failure> {
     let (new, old): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| is_new(*worker));
     if new.is_empty() && tree.starting == 0 {
-        let message = "Kong took the signal but kept its old workers; its error log gives no reason";
+        let message =
+            "Kong took the signal but kept its old workers; its error log gives no reason";
         return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
     }
     if !old.is_empty() || tree.starting > 0 || new.len() < expected {
@@ -459,5 +525,8 @@ fn is_accepted(reason: &str) -> bool {
 }
 
 fn not_ready(reason: &str) -> Failure {
-    Failure::new(Code::NOT_READY, format!("Kong says it is not ready: {reason}"))
+    Failure::new(
+        Code::NOT_READY,
+        format!("Kong says it is not ready: {reason}"),
+    )
 }

@@ -37,8 +37,11 @@ impl Kong {
 
     pub(super) async fn learn_running_schemas(&self) {
         let Ok(armed) = self.armed() else { return };
-        let Some(api) = self.admin(&armed) else { return };
-        self.unless_unresponsive(&armed, self.schemas().learn(&api, &self.running_plugins())).await;
+        let Some(api) = self.admin(&armed) else {
+            return;
+        };
+        self.unless_unresponsive(&armed, self.schemas().learn(&api, &self.running_plugins()))
+            .await;
     }
 
     /// Removes the values from the `stored` entities that the wanted release may drop, so that the preflight does not reject them.
@@ -49,22 +52,36 @@ impl Kong {
         check: &ConfigCheck,
         stored: &mut ExistingConfigs,
     ) {
-        let schema_in = |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
-        let Some(next) = schema_in(wanted) else { return };
-        let present = self.record.memory().proof.and_then(|proof| schema_in(&proof.wanted));
+        let schema_in =
+            |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
+        let Some(next) = schema_in(wanted) else {
+            return;
+        };
+        let present = self
+            .record
+            .memory()
+            .proof
+            .and_then(|proof| schema_in(&proof.wanted));
 
         if let Some(present) = &present {
             stored.hidden = self.hidden_fields(plugin);
-            stored.hidden.values_mut().for_each(|paths| paths.retain(|path| !present.has(path)));
+            stored
+                .hidden
+                .values_mut()
+                .for_each(|paths| paths.retain(|path| !present.has(path)));
         }
 
         for entity in &mut stored.entities {
             let mut body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
-            let Some(Value::Object(config)) = body.get_mut("config") else { continue };
+            let Some(Value::Object(config)) = body.get_mut("config") else {
+                continue;
+            };
             let loses_only_defaults = || {
-                present
-                    .as_ref()
-                    .is_some_and(|present| losses(present, &next, config).iter().all(|loss| loss.is_default))
+                present.as_ref().is_some_and(|present| {
+                    losses(present, &next, config)
+                        .iter()
+                        .all(|loss| loss.is_default)
+                })
             };
             let may_drop = check.goes_back || loses_only_defaults();
             if fit(&next, config).is_empty() {
@@ -98,8 +115,17 @@ impl Kong {
             return Ok(());
         }
         let path = self.own_entries_path();
-        durable::replace("declarative", &path, &serde_json::to_vec(&ids).unwrap_or_default())
-            .map_err(|error| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {error}", path.display())))
+        durable::replace(
+            "declarative",
+            &path,
+            &serde_json::to_vec(&ids).unwrap_or_default(),
+        )
+        .map_err(|error| {
+            Failure::new(
+                Code::STATE_NOT_WRITTEN,
+                format!("{}: {error}", path.display()),
+            )
+        })
     }
 
     /// The path and the text of the declarative file, if kctl has entries there.
@@ -114,7 +140,8 @@ impl Kong {
 
     /// Whether the declarative file has values that wait for a release with their fields.
     pub(super) fn keeps_values(&self) -> bool {
-        self.read_own_file().is_some_and(|(_, text)| text.contains(KEPT))
+        self.read_own_file()
+            .is_some_and(|(_, text)| text.contains(KEPT))
     }
 
     /// The declarative file with the text that it needs for `wanted`; `None` if it fits.
@@ -122,7 +149,9 @@ impl Kong {
         &self,
         wanted: &WantedPlugins,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
-        let Some((path, text)) = self.read_own_file() else { return Ok(None) };
+        let Some((path, text)) = self.read_own_file() else {
+            return Ok(None);
+        };
         // Kong itself judges a file that cannot be edited.
         let Ok(fitted) = refit(&text, &self.own_entries(), &self.schemas().of(wanted)) else {
             return Ok(None);
@@ -132,14 +161,23 @@ impl Kong {
         }
         let file = DeclarativeFile::open(path, &self.identity().rights, &self.targets)?;
         if file.text != text {
-            return Err(invalid(file.place(), "another program changed it at the same moment"));
+            return Err(invalid(
+                file.place(),
+                "another program changed it at the same moment",
+            ));
         }
         Ok(Some((file, fitted)))
     }
 
     /// Writes kong.conf, and fits the declarative file to `wanted`.
-    pub(super) fn write_and_refit(&self, change: &ConfChange, wanted: &WantedPlugins) -> Result<(), Failure> {
-        let Some((file, text)) = self.refit_file(wanted)? else { return self.write(change) };
+    pub(super) fn write_and_refit(
+        &self,
+        change: &ConfChange,
+        wanted: &WantedPlugins,
+    ) -> Result<(), Failure> {
+        let Some((file, text)) = self.refit_file(wanted)? else {
+            return self.write(change);
+        };
         let staged = file.stage(&text)?;
         // Kong must be able to start between the two writes, so the file lacks a value until kong.conf has its release.
         let restores_values = text.matches(KEPT).count() < file.text.matches(KEPT).count();

@@ -38,11 +38,15 @@ impl Kong {
         environment: &Environment,
         progress: Progress<'_>,
     ) -> Result<(), ReloadFailure> {
-        let mut new_servers =
-            self.renew_servers(purpose, cli, environment).await.map_err(ReloadFailure::NotSent)?;
+        let mut new_servers = self
+            .renew_servers(purpose, cli, environment)
+            .await
+            .map_err(ReloadFailure::NotSent)?;
         new_servers.retain(|server| new_releases.contains(&server.digest));
 
-        let outcome = self.signal_and_prove(wanted, &new_servers, cli, environment, progress).await;
+        let outcome = self
+            .signal_and_prove(wanted, &new_servers, cli, environment, progress)
+            .await;
         if !matches!(outcome, Err(ReloadFailure::NotSent(_))) {
             self.reloads.fetch_add(1, Ordering::Relaxed);
         }
@@ -70,13 +74,26 @@ impl Kong {
         // Mark the log and record the reload before the signal.
         // The proof, even after a crash, reads only newer log lines.
         let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
-        let earlier: Option<PathBuf> = self.record.memory().proof.and_then(|proof| proof.wanted.generation);
-        let readiness = self.unless_unresponsive(&armed, self.recent_readiness(&armed)).await.flatten();
+        let earlier: Option<PathBuf> = self
+            .record
+            .memory()
+            .proof
+            .and_then(|proof| proof.wanted.generation);
+        let readiness = self
+            .unless_unresponsive(&armed, self.recent_readiness(&armed))
+            .await
+            .flatten();
         *self.ready_at.lock() = None;
         let ends_distress = self.is_in_distress();
         let may_end_harm = ends_distress || self.record.memory().ends_a_release(wanted);
         self.record
-            .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
+            .sending(
+                &tree,
+                earlier,
+                wanted.generation.clone(),
+                log.marks(),
+                cli.template_path(),
+            )
             .map_err(ReloadFailure::NotSent)?;
         let mut before = ReloadBaseline {
             at: process::ticks_now(),
@@ -85,7 +102,10 @@ impl Kong {
             tree,
             restarts: false,
             ends_distress,
-            new_servers: new_servers.iter().map(|server| (server.clone(), server.exits().count)).collect(),
+            new_servers: new_servers
+                .iter()
+                .map(|server| (server.clone(), server.exits().count))
+                .collect(),
         };
 
         progress(StepWord::Reloading);
@@ -93,20 +113,33 @@ impl Kong {
             before.restarts = true;
             // If this agent ends before Kong is up again, the next agent starts Kong.
             self.record.restarting().map_err(ReloadFailure::NotSent)?;
-            self.restart(cli, &armed, environment).await.map_err(ReloadFailure::Sent)?;
+            self.restart(cli, &armed, environment)
+                .await
+                .map_err(ReloadFailure::Sent)?;
             progress(StepWord::Proving);
-            return self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent);
+            return self
+                .prove(wanted, &mut before)
+                .await
+                .map_err(ReloadFailure::Sent);
         }
 
         passed("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
-        if !(self.signal_suffices(&armed, &before.tree, may_end_harm).await && before.tree.hang_up()) {
-            self.run_reload(cli, &armed, environment, &before.tree).await.map_err(ReloadFailure::NotSent)?;
+        if !(self
+            .signal_suffices(&armed, &before.tree, may_end_harm)
+            .await
+            && before.tree.hang_up())
+        {
+            self.run_reload(cli, &armed, environment, &before.tree)
+                .await
+                .map_err(ReloadFailure::NotSent)?;
         }
 
         // Kong may reject the configuration after either, so only the proof decides.
         passed("kong.reload", "done").map_err(ReloadFailure::Sent)?;
         progress(StepWord::Proving);
-        self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent)
+        self.prove(wanted, &mut before)
+            .await
+            .map_err(ReloadFailure::Sent)
     }
 
     /// Runs `kong reload`, which renders everything a second time before it sends the HUP. An error means that it sent none.
@@ -124,7 +157,14 @@ impl Kong {
             environment.insert("KONG_DECLARATIVE_CONFIG".into(), file.to_owned());
         }
 
-        match cli.run(&["reload", "-p", &prefix], &environment, self.limits.command).await {
+        match cli
+            .run(
+                &["reload", "-p", &prefix],
+                &environment,
+                self.limits.command,
+            )
+            .await
+        {
             Ok(ended) if ended.succeeded() => Ok(()),
             Ok(ended) => Err(self.not_reloaded(&ended, tree)),
             // The command may have been stopped before or after it sent the signal. Only the processes show which.
@@ -141,10 +181,16 @@ impl Kong {
         let words = ended.words();
         if !words.contains("nginx not running") {
             let is_database = kong_messages::is_about_database(&words);
-            let code = if is_database { Code::DATABASE_UNREACHABLE } else { Code::RELOAD_FAILED };
+            let code = if is_database {
+                Code::DATABASE_UNREACHABLE
+            } else {
+                Code::RELOAD_FAILED
+            };
             return Failure::new(code, ended.quoted());
         }
-        if ProcessTree::of(self.prefix()).is_none_or(|now| now.master != tree.master || now.is_quitting()) {
+        if ProcessTree::of(self.prefix())
+            .is_none_or(|now| now.master != tree.master || now.is_quitting())
+        {
             return Failure::new(Code::KONG_DOWN, ended.quoted());
         }
 
@@ -161,8 +207,15 @@ impl Kong {
     /// Whether a HUP after `kong prepare` does all that `kong reload` does. Before Kong 3, that command carries a declarative
     /// configuration over. It also checks the pid file, and the database, which the agent can do only through an API. A reload
     /// that may end harm waits for neither check, unless the database is known to be away.
-    async fn signal_suffices(&self, armed: &KongEnv, tree: &ProcessTree, may_end_harm: bool) -> bool {
-        if !may_end_harm && process::pid_file(self.prefix()).is_none_or(|(_, pid)| pid != tree.master.pid) {
+    async fn signal_suffices(
+        &self,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+        may_end_harm: bool,
+    ) -> bool {
+        if !may_end_harm
+            && process::pid_file(self.prefix()).is_none_or(|(_, pid)| pid != tree.master.pid)
+        {
             return false;
         }
         if armed.home() != ConfigHome::Database {

@@ -23,8 +23,10 @@ use crate::guarded;
 
 impl Kong {
     pub(crate) fn template(&self, tree: Option<&ProcessTree>) -> Option<Template> {
-        let found =
-            || start_command::template(self.prefix(), tree).or_else(|| self.record.memory().template(tree));
+        let found = || {
+            start_command::template(self.prefix(), tree)
+                .or_else(|| self.record.memory().template(tree))
+        };
         Some(Template {
             path: self.config.nginx_conf.clone().or_else(found)?,
             prefix: self.prefix().to_owned(),
@@ -37,11 +39,19 @@ impl Kong {
     /// `NGINX_CONF_DIFFERS`.
     pub(super) fn keeps_nginx_conf(&self, cli: &Cli, tree: &ProcessTree) -> Result<(), Failure> {
         // The check passed before that edit. An interrupted `prepare` may have left incomplete files since.
-        if self.record.memory().pending.is_some_and(|edit| edit.master == Some(tree.master)) {
+        if self
+            .record
+            .memory()
+            .pending
+            .is_some_and(|edit| edit.master == Some(tree.master))
+        {
             return Ok(());
         }
-        let option = "name that file as kong.nginx_conf in the agent's configuration and restart the agent";
-        self.inferred.rendered().check(self.prefix(), cli.template_path(), option)
+        let option =
+            "name that file as kong.nginx_conf in the agent's configuration and restart the agent";
+        self.inferred
+            .rendered()
+            .check(self.prefix(), cli.template_path(), option)
     }
 
     /// Checks that a repair of kong.conf keeps the template. Renders the prepared settings, because those in the file
@@ -51,19 +61,32 @@ impl Kong {
     /// `NGINX_CONF_DIFFERS`.
     pub async fn keeps_template(&self) -> Result<(), Failure> {
         let renders = self.ask_version().await?.takes == ReloadMethod::Reload;
-        let (true, Some(tree), Ok(armed), Ok(settings)) =
-            (renders, ProcessTree::of(self.prefix()), self.armed(), guarded::read(self.armed_path()))
-        else {
+        let (true, Some(tree), Ok(armed), Ok(settings)) = (
+            renders,
+            ProcessTree::of(self.prefix()),
+            self.armed(),
+            guarded::read(self.armed_path()),
+        ) else {
             return Ok(());
         };
 
         let cli = self.cli(Some(&tree))?;
         let scratch = Scratch::for_nginx(self.prefix(), &cli)?;
         // Kong writes the files even if nginx then rejects them, which may be the fault to repair.
-        scratch.run(&cli, &["prepare"], &settings, &Environment::new(), self.limits.command).await?;
+        scratch
+            .run(
+                &cli,
+                &["prepare"],
+                &settings,
+                &Environment::new(),
+                self.limits.command,
+            )
+            .await?;
 
-        let rendered =
-            NginxFiles::read(&scratch.prefix(), armed.get("prefix").map_or(self.prefix(), Path::new));
+        let rendered = NginxFiles::read(
+            &scratch.prefix(),
+            armed.get("prefix").map_or(self.prefix(), Path::new),
+        );
         rendered.main_only().check(
             self.prefix(),
             cli.template_path(),
@@ -73,9 +96,21 @@ impl Kong {
 
     /// Fills the cache of [`Self::environment`].
     pub(crate) async fn render_ahead(&self) -> Option<Environment> {
-        let (conf, armed, tree) = (self.conf().ok()?, self.armed().ok()?, ProcessTree::of(self.prefix())?);
+        let (conf, armed, tree) = (
+            self.conf().ok()?,
+            self.armed().ok()?,
+            ProcessTree::of(self.prefix())?,
+        );
         let cli = self.cli(Some(&tree)).ok()?;
-        self.environment(&cli, &conf.text, &armed, &WantedPlugins::default(), Some(tree.master)).await.ok()
+        self.environment(
+            &cli,
+            &conf.text,
+            &armed,
+            &WantedPlugins::default(),
+            Some(tree.master),
+        )
+        .await
+        .ok()
     }
 
     /// The environment in which rendering `text` changes only settings that kctl manages.
@@ -92,12 +127,19 @@ impl Kong {
             return Ok(Environment::new());
         }
         let ours = self.changing_keys(text, wanted, armed)?;
-        let renderer =
-            effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
+        let renderer = effective::Renderer {
+            cli,
+            prefix: self.prefix(),
+            limit: self.limits.command,
+            ours: &ours,
+        };
         let inferred = self.inferred.settle(&renderer, text, armed, master).await;
         let inferred = inferred.map_err(|failure| self.upgrade.lock().explain(failure))?;
         // Migrations read `KONG_DATABASE` from the result.
-        Ok(supervised::environment().into_iter().chain(inferred).collect())
+        Ok(supervised::environment()
+            .into_iter()
+            .chain(inferred)
+            .collect())
     }
 
     /// Keys whose values may differ from the running Kong. These are the keys of kctl's nginx lines, in the current
@@ -113,12 +155,26 @@ impl Kong {
         let present = self.conf()?.conf;
         let mut keys = &present.own_nginx_keys() | &conf.own_nginx_keys();
         keys.extend(super::servers::shared_keys([&present, &conf, &armed.conf]));
-        let proven = self.record.memory().proof.map(|proof| proof.wanted.nginx()).unwrap_or_default();
-        keys.extend(proven.into_iter().chain(wanted.nginx()).map(|setting| setting.key));
+        let proven = self
+            .record
+            .memory()
+            .proof
+            .map(|proof| proof.wanted.nginx())
+            .unwrap_or_default();
+        keys.extend(
+            proven
+                .into_iter()
+                .chain(wanted.nginx())
+                .map(|setting| setting.key),
+        );
         let (users, running) = (conf.users_nginx(), armed.conf.nginx());
         let explained = |key: &str| running.iter().all(|s| s.key != key || users.contains(s));
         let needed = wanted.listed.values().flat_map(|release| &release.nginx);
-        keys.extend(needed.filter(|s| users.contains(s) && explained(&s.key)).map(|s| s.key.clone()));
+        keys.extend(
+            needed
+                .filter(|s| users.contains(s) && explained(&s.key))
+                .map(|s| s.key.clone()),
+        );
         Ok(keys)
     }
 }

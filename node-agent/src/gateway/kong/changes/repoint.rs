@@ -37,10 +37,17 @@ impl Kong {
         tree: &ProcessTree,
     ) -> Option<Repointing> {
         let name = |conf: &NodeConf| Some(format!("{}/", conf.generation(&self.ours)?.to_str()?));
-        let (from, to) = (name(&armed.conf)?, name(&NodeConf::parse(edited, armed.dialect.grammar).ok()?)?);
+        let (from, to) = (
+            name(&armed.conf)?,
+            name(&NodeConf::parse(edited, armed.dialect.grammar).ok()?)?,
+        );
 
-        let is_only_edit =
-            from != to && str::from_utf8(&conf.text).ok()?.replace(&from, &to).as_bytes() == edited;
+        let is_only_edit = from != to
+            && str::from_utf8(&conf.text)
+                .ok()?
+                .replace(&from, &to)
+                .as_bytes()
+                == edited;
         let is_prepared = self.record.memory().pending.is_none()
             && conf.modified.max(self.installed_at()) <= armed.modified
             && conf.conf.plugins().ok()? == armed.plugins().ok()?
@@ -51,20 +58,27 @@ impl Kong {
         }
 
         let cli = self.cli(Some(tree)).ok()?;
-        cli.nginx_accepts(tree, self.prefix(), self.limits.command).await.then_some(Repointing { from, to })
+        cli.nginx_accepts(tree, self.prefix(), self.limits.command)
+            .await
+            .then_some(Repointing { from, to })
     }
 
     /// Points the prepared files at another generation, and returns whether that worked.
     pub(super) fn repoint(&self, repointing: &Repointing) -> bool {
         self.edit_prepared(repointing)
-            && kong_env::rendered_lua_path(self.prefix()).is_some_and(|path| path.contains(&repointing.to))
-            && self.armed().is_ok_and(|armed| armed.lua_path().contains(&repointing.to))
+            && kong_env::rendered_lua_path(self.prefix())
+                .is_some_and(|path| path.contains(&repointing.to))
+            && self
+                .armed()
+                .is_ok_and(|armed| armed.lua_path().contains(&repointing.to))
     }
 
     /// Replaces a directory in the prepared files, and returns whether they could be written.
     pub(super) fn edit_prepared(&self, repointing: &Repointing) -> bool {
-        let is_rendered =
-            |path: &&PathBuf| path.file_name().is_some_and(|n| rendered::is_kongs(&n.to_string_lossy()));
+        let is_rendered = |path: &&PathBuf| {
+            path.file_name()
+                .is_some_and(|n| rendered::is_kongs(&n.to_string_lossy()))
+        };
         let edit_all = || {
             sorted_entries(self.prefix())
                 .iter()
@@ -76,13 +90,18 @@ impl Kong {
             pass(STEP, "done")
         };
 
-        edit_all().inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files")).is_ok()
+        edit_all()
+            .inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files"))
+            .is_ok()
     }
 }
 
 impl Repointing {
     pub(super) fn between(from: &Path, to: &Path) -> Self {
-        Self { from: format!("{}/", from.display()), to: format!("{}/", to.display()) }
+        Self {
+            from: format!("{}/", from.display()),
+            to: format!("{}/", to.display()),
+        }
     }
 
     /// Replaces the file, with its owner and mode. The prefix belongs to Kong's user, so links are not followed.

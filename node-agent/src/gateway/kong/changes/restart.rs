@@ -31,8 +31,9 @@ impl Kong {
             armed.get("nginx_main_env").unwrap_or_default(),
             &self.identity(),
         )?;
-        let in_foreground =
-            ["nginx_main_daemon", "nginx_daemon"].iter().any(|key| armed.get(key) == Some("off"));
+        let in_foreground = ["nginx_main_daemon", "nginx_daemon"]
+            .iter()
+            .any(|key| armed.get(key) == Some("off"));
         if !in_foreground {
             return Ok(());
         }
@@ -47,7 +48,10 @@ impl Kong {
         armed: &KongEnv,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let (conf, prefix) = (self.config.conf.to_string_lossy(), self.prefix().to_string_lossy());
+        let (conf, prefix) = (
+            self.config.conf.to_string_lossy(),
+            self.prefix().to_string_lossy(),
+        );
         let mut args = vec!["restart", "-c", &*conf];
         if self.dialect().armed.is_some() {
             args.extend(["-p", &*prefix]);
@@ -56,7 +60,9 @@ impl Kong {
         let main_env = armed.get("nginx_main_env").unwrap_or_default();
         environment.extend(start_environment::to_restart_with(main_env, &cli.identity));
         // Relative entries of Kong's Lua path start in the directory in which it is started.
-        let ended = cli.run_in(&self.running_in(), &args, &environment, self.limits.command).await?;
+        let ended = cli
+            .run_in(&self.running_in(), &args, &environment, self.limits.command)
+            .await?;
         if ended.succeeded() {
             return Ok(());
         }
@@ -66,6 +72,9 @@ impl Kong {
         } else {
             Code::RESTART_FAILED
         };
-        Err(Failure::new(kong_messages::load_failure_code(&words, code), ended.quoted()))
+        Err(Failure::new(
+            kong_messages::load_failure_code(&words, code),
+            ended.quoted(),
+        ))
     }
 }

@@ -42,21 +42,37 @@ impl Kong {
         let tree = ProcessTree::of(self.prefix());
         let homes = [self.named_homes(), Server::homes(&self.config.lua_dir)].concat();
         let serves = |server: &&Server| {
-            server.is_set_up() && tree.as_ref().is_some_and(|tree| server.clients().serve_in(tree))
+            server.is_set_up()
+                && tree
+                    .as_ref()
+                    .is_some_and(|tree| server.clients().serve_in(tree))
         };
         let choose = |first: Server| {
-            let known: Vec<Server> = homes.iter().filter_map(|home| first.sibling_at(home)).collect();
-            known.iter().find(serves).or(known.first()).cloned().unwrap_or(first)
+            let known: Vec<Server> = homes
+                .iter()
+                .filter_map(|home| first.sibling_at(home))
+                .collect();
+            known
+                .iter()
+                .find(serves)
+                .or(known.first())
+                .cloned()
+                .unwrap_or(first)
         };
         wanted
             .in_go()
-            .map(|(plugin, release)| choose(Server::new(&self.config.lua_dir, plugin, release.digest)))
+            .map(|(plugin, release)| {
+                choose(Server::new(&self.config.lua_dir, plugin, release.digest))
+            })
             .collect()
     }
 
     /// The homes that the prepared configuration names, followed by those in kong.conf.
     fn named_homes(&self) -> Vec<PathBuf> {
-        let files = [self.armed().map(|armed| armed.conf), self.conf().map(|file| file.conf)];
+        let files = [
+            self.armed().map(|armed| armed.conf),
+            self.conf().map(|file| file.conf),
+        ];
         files.iter().flatten().flat_map(homes_in).collect()
     }
 
@@ -64,7 +80,12 @@ impl Kong {
     pub(crate) fn settings_of(&self, servers: &[Server]) -> BTreeMap<String, ServerSettings> {
         servers
             .iter()
-            .map(|server| (server.plugin.to_string(), server.settings(self.dialect().version)))
+            .map(|server| {
+                (
+                    server.plugin.to_string(),
+                    server.settings(self.dialect().version),
+                )
+            })
             .collect()
     }
 
@@ -78,16 +99,35 @@ impl Kong {
 
     /// What endangers the servers of the running Kong, although they listen.
     pub(crate) fn server_risks(&self, armed: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
-        let risks =
-            |server: Server| [renew::sharing(&server, tree), self.server_groups.lock().failure(&server)];
-        own_servers(armed).into_iter().flat_map(risks).flatten().collect()
+        let risks = |server: Server| {
+            [
+                renew::sharing(&server, tree),
+                self.server_groups.lock().failure(&server),
+            ]
+        };
+        own_servers(armed)
+            .into_iter()
+            .flat_map(risks)
+            .flatten()
+            .collect()
     }
 
     /// Checks that each server of `wanted` that does not run yet would start, and that Kong would use it with the kong.conf
     /// `edited`. Leaves none of them running.
-    pub(super) async fn try_servers(&self, wanted: &WantedPlugins, edited: &[u8]) -> Result<(), Failure> {
-        for server in self.servers(wanted).into_iter().filter(|server| !server.is_running()) {
-            self.check_not_shadowed(&server, &self.setting("lua_package_path").unwrap_or_default())?;
+    pub(super) async fn try_servers(
+        &self,
+        wanted: &WantedPlugins,
+        edited: &[u8],
+    ) -> Result<(), Failure> {
+        for server in self
+            .servers(wanted)
+            .into_iter()
+            .filter(|server| !server.is_running())
+        {
+            self.check_not_shadowed(
+                &server,
+                &self.setting("lua_package_path").unwrap_or_default(),
+            )?;
             self.check_only_server(&server, edited).await?;
             self.set_up(&server).await?;
             blocking(move || server.try_out()).await?;
@@ -123,7 +163,10 @@ impl Kong {
         self.set_up_servers(wanted).await?;
         for server in self.servers(wanted) {
             let start = move || {
-                if server.prove().is_err_and(|failure| failure.code == Code::FILES_CHANGED) {
+                if server
+                    .prove()
+                    .is_err_and(|failure| failure.code == Code::FILES_CHANGED)
+                {
                     server.stop();
                 }
                 server.start()
@@ -135,7 +178,9 @@ impl Kong {
 
     async fn set_up(&self, server: &Server) -> Result<(), Failure> {
         let tree = ProcessTree::of(self.prefix());
-        let serves = self.setting("role").is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
+        let serves = self
+            .setting("role")
+            .is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
         let user = serves.then(|| self.server_user(server, tree.as_ref()));
         let (server, variables) = (server.clone(), self.server_variables(server));
         let clients = match &tree {
@@ -159,12 +204,22 @@ impl Kong {
         let (dialect, plugin) = (self.dialect(), server.plugin.as_str());
         let conf = NodeConf::parse(edited, dialect.grammar)?;
         let tree = ProcessTree::of(self.prefix());
-        let shell = Cli { bin: "/bin/sh".into(), ..self.cli(tree.as_ref())? };
+        let shell = Cli {
+            bin: "/bin/sh".into(),
+            ..self.cli(tree.as_ref())?
+        };
 
         for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
-            let Some(query) = other.query.filter(|_| !settings::is_own(&other.name)) else { continue };
+            let Some(query) = other.query.filter(|_| !settings::is_own(&other.name)) else {
+                continue;
+            };
             let dump = shell
-                .run_in(&self.running_in(), &["-c", &query], &Environment::new(), self.limits.command)
+                .run_in(
+                    &self.running_in(),
+                    &["-c", &query],
+                    &Environment::new(),
+                    self.limits.command,
+                )
                 .await?;
             let dump: Value = serde_json::from_str(&dump.stdout).unwrap_or_default();
             if dump
@@ -185,11 +240,20 @@ impl Kong {
 
     /// Kong prefers a Lua module to a plugin server.
     fn check_not_shadowed(&self, server: &Server, lua_path: &str) -> Result<(), Failure> {
-        let (plugin, path) =
-            (&server.plugin, format!("{};{}", self.ours.without(lua_path), resolve::BUILTIN));
-        let find =
-            |part| resolve::resolve(&path, &self.running_in(), &format!("kong.plugins.{plugin}.{part}"));
-        let Some(found) = ["handler", "schema"].into_iter().find_map(find) else { return Ok(()) };
+        let (plugin, path) = (
+            &server.plugin,
+            format!("{};{}", self.ours.without(lua_path), resolve::BUILTIN),
+        );
+        let find = |part| {
+            resolve::resolve(
+                &path,
+                &self.running_in(),
+                &format!("kong.plugins.{plugin}.{part}"),
+            )
+        };
+        let Some(found) = ["handler", "schema"].into_iter().find_map(find) else {
+            return Ok(());
+        };
 
         let message = format!(
             "Kong would load {} instead of the plugin server of {plugin}; remove that copy",
@@ -225,9 +289,13 @@ impl Kong {
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         let unusable = |why: &str| {
-            Err(Failure::new(Code::PLUGIN_SERVER_DOWN, format!("the server of {} {why}", server.plugin)))
+            Err(Failure::new(
+                Code::PLUGIN_SERVER_DOWN,
+                format!("the server of {} {why}", server.plugin),
+            ))
         };
-        let Some(workers) = workers_user(tree).filter(|_| armed.role() != KongRole::ControlPlane) else {
+        let Some(workers) = workers_user(tree).filter(|_| armed.role() != KongRole::ControlPlane)
+        else {
             return Ok(());
         };
         if !server.user().is_some_and(|own| workers.can_reach(&own)) {
@@ -235,13 +303,19 @@ impl Kong {
         }
 
         // A worker that a proof covers has reached the socket once, which is enough.
-        let proven = self.record.memory().proof.map(|proof| proof.workers).unwrap_or_default();
+        let proven = self
+            .record
+            .memory()
+            .proof
+            .map(|proof| proof.workers)
+            .unwrap_or_default();
         let late = server
             .listens_since()
             .and_then(|since| since.checked_sub(WORKERS_PATIENCE))
             .map(process::ticks_of);
-        let has_given_up =
-            |worker: ProcessId| !proven.contains(&worker) && late.is_some_and(|late| worker.started < late);
+        let has_given_up = |worker: ProcessId| {
+            !proven.contains(&worker) && late.is_some_and(|late| worker.started < late)
+        };
         if servers::needs_start_command(armed.dialect.version) && tree.serving().any(has_given_up) {
             return unusable(
                 "began to listen so late that a worker may skip the plugin until the next reload",
@@ -252,7 +326,10 @@ impl Kong {
 
     /// The homes of servers that kong.conf does not name. They end after the last old worker.
     pub fn old_servers(&self) -> Vec<PathBuf> {
-        let named = self.conf().map(|file| homes_in(&file.conf)).unwrap_or_default();
+        let named = self
+            .conf()
+            .map(|file| homes_in(&file.conf))
+            .unwrap_or_default();
         let mut homes = Server::homes(&self.config.lua_dir);
         homes.retain(|home| !named.contains(home));
         homes
@@ -264,7 +341,10 @@ impl Kong {
             Server::of_query(&found.query)
                 .filter(|server| server.is_set_up() && server.fits(&found, self.dialect().version))
         };
-        let own = conf.as_conf().into_iter().flat_map(|conf| conf.own_servers().into_values());
+        let own = conf
+            .as_conf()
+            .into_iter()
+            .flat_map(|conf| conf.own_servers().into_values());
         own.filter_map(fitting)
             .filter(|server| server.home().starts_with(&self.config.lua_dir))
             .map(|server| server.digest)
@@ -274,20 +354,32 @@ impl Kong {
 
 /// The homes of kctl's servers that `conf` names, whether they exist or not.
 fn homes_in(conf: &NodeConf) -> Vec<PathBuf> {
-    let own = conf.as_conf().into_iter().flat_map(|conf| conf.own_servers().into_values());
-    own.filter_map(|settings| Server::home_in_query(&settings.query)).collect()
+    let own = conf
+        .as_conf()
+        .into_iter()
+        .flat_map(|conf| conf.own_servers().into_values());
+    own.filter_map(|settings| Server::home_in_query(&settings.query))
+        .collect()
 }
 
 /// The servers of kctl's that the next reload gives its workers.
 fn own_servers(armed: &KongEnv) -> Vec<Server> {
-    homes_in(&armed.conf).iter().filter_map(|home| Server::at(home)).collect()
+    homes_in(&armed.conf)
+        .iter()
+        .filter_map(|home| Server::at(home))
+        .collect()
 }
 
 /// The keys outside kctl's own lines that change with its servers, if one of these files has any.
 pub(super) fn shared_keys(files: [&NodeConf; 3]) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     for conf in files.into_iter().filter_map(NodeConf::as_conf) {
-        keys.extend(conf.servers().iter().any(|server| settings::is_own(server)).then(|| NAMES.to_owned()));
+        keys.extend(
+            conf.servers()
+                .iter()
+                .any(|server| settings::is_own(server))
+                .then(|| NAMES.to_owned()),
+        );
         for server in conf.replaced_servers().values() {
             keys.extend(settings::SETTINGS.map(|setting| settings::key(server, setting)));
         }

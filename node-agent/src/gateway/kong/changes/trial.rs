@@ -34,13 +34,21 @@ impl Kong {
         if plugins.values().any(|check| !check.goes_back) {
             needed.push(&running);
         }
-        let count_unknown = || needed.iter().map(|plugins| schemas.count_unknown(plugins)).sum::<usize>();
+        let count_unknown = || {
+            needed
+                .iter()
+                .map(|plugins| schemas.count_unknown(plugins))
+                .sum::<usize>()
+        };
         let unknown = count_unknown();
 
         let verdict = self.tried_with_configs(wanted, how, plugins).await;
         let may_change = match &verdict {
             Ok(()) => self.keeps_values(),
-            Err(failure) => matches!(failure.code, Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID),
+            Err(failure) => matches!(
+                failure.code,
+                Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID
+            ),
         };
         if !may_change {
             return verdict;
@@ -50,7 +58,11 @@ impl Kong {
                 let _judged_below = self.tried(plugins, Preflight::Boot, &[]).await;
             }
         }
-        if count_unknown() < unknown { self.tried_with_configs(wanted, how, plugins).await } else { verdict }
+        if count_unknown() < unknown {
+            self.tried_with_configs(wanted, how, plugins).await
+        } else {
+            verdict
+        }
     }
 
     /// As [`Self::tried`], with the configurations that `plugins` have in Kong.
@@ -67,11 +79,14 @@ impl Kong {
         let reading = async {
             let entities = match &owner {
                 Some(api) => api.entities_of(&names).await?,
-                None => {
-                    names.iter().map(|n| config_cache::entities(self.prefix(), &armed, n.as_str())).collect()
-                }
+                None => names
+                    .iter()
+                    .map(|n| config_cache::entities(self.prefix(), &armed, n.as_str()))
+                    .collect(),
             };
-            let stored = entities.into_iter().zip(plugins.values().map(|check| check.secrets.clone()));
+            let stored = entities
+                .into_iter()
+                .zip(plugins.values().map(|check| check.secrets.clone()));
             let stored = stored.map(|(entities, secrets)| ExistingConfigs {
                 entities,
                 secrets,
@@ -91,8 +106,12 @@ impl Kong {
                 }
                 return self.tried(wanted, how, &stored).await;
             }
-            Some(Err(failure)) if failure.code == Code::DATABASE_UNREACHABLE => return Err(failure),
-            Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot && !goes_back => {
+            Some(Err(failure)) if failure.code == Code::DATABASE_UNREACHABLE => {
+                return Err(failure);
+            }
+            Some(Err(failure))
+                if how.max(self.config.preflight) == Preflight::Boot && !goes_back =>
+            {
                 return Err(failure);
             }
             Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),
@@ -100,7 +119,10 @@ impl Kong {
         };
         self.tried(wanted, how, &[]).await?;
         let names: Vec<&str> = plugins.keys().map(PluginName::as_str).collect();
-        let message = format!("{why}, so the configurations of {} were not checked", names.join(", "));
+        let message = format!(
+            "{why}, so the configurations of {} were not checked",
+            names.join(", ")
+        );
         *self.unchecked.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
         Ok(())
     }
@@ -127,17 +149,23 @@ impl Kong {
             Some(armed) => {
                 // Kong would reject the reload.
                 self.declared(armed)?;
-                self.unless_unresponsive(armed, self.reload_keeps_entities(armed, &wanted.unlisted))
-                    .await
-                    .transpose()?;
+                self.unless_unresponsive(
+                    armed,
+                    self.reload_keeps_entities(armed, &wanted.unlisted),
+                )
+                .await
+                .transpose()?;
                 self.can_be_restarted(armed, tree.as_ref())?;
                 effective::check_directives(&conf, armed, &self.ours, &self.explained(wanted))?;
                 effective::check_nginx(&conf, armed, &self.own_nginx(&conf, wanted))?;
                 effective::check_servers(&conf, armed, wanted)?;
                 start_environment::check(&started, wanted)?;
                 let master = tree.as_ref().map(|t| t.master);
-                let environment = self.environment(&cli, &edited, armed, wanted, master).await?;
-                tree.iter().try_for_each(|tree| self.keeps_nginx_conf(&cli, tree))?;
+                let environment = self
+                    .environment(&cli, &edited, armed, wanted, master)
+                    .await?;
+                tree.iter()
+                    .try_for_each(|tree| self.keeps_nginx_conf(&cli, tree))?;
                 self.inferred.compare(&started);
                 environment
             }
@@ -149,7 +177,11 @@ impl Kong {
         let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
         // A fitted file would hide that the release rejects a value which it may not drop.
         let may_refit = stored.iter().all(|stored| !stored.has_unknown_fields);
-        let refitted = if may_refit { self.refit_file(wanted)?.map(|(_, text)| text) } else { None };
+        let refitted = if may_refit {
+            self.refit_file(wanted)?.map(|(_, text)| text)
+        } else {
+            None
+        };
         let schemas = self.schemas();
         let trial = Trial {
             declared: declared.as_deref(),
@@ -161,7 +193,10 @@ impl Kong {
         match trial.judge(&edited, &conf.text).await {
             // A plugin may fail with such words about a database of its own.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
-                Err(self.find_outage().await.unwrap_or(Failure { code: Code::PREFLIGHT_FAILED, ..failure }))
+                Err(self.find_outage().await.unwrap_or(Failure {
+                    code: Code::PREFLIGHT_FAILED,
+                    ..failure
+                }))
             }
             verdict => self.noted(verdict),
         }
@@ -182,16 +217,26 @@ impl Kong {
         own: &Environment,
     ) -> Result<Environment, Failure> {
         let own = &cli.identity.without_roots(own);
-        let Ok(armed) = self.armed() else { return Ok(own.clone()) };
+        let Ok(armed) = self.armed() else {
+            return Ok(own.clone());
+        };
         let edited = self.edit(conf, &self.change_for(wanted))?;
         let ours = self.changing_keys(&edited, wanted, &armed)?;
-        let renderer =
-            effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
+        let renderer = effective::Renderer {
+            cli,
+            prefix: self.prefix(),
+            limit: self.limits.command,
+            ours: &ours,
+        };
         let (mut keys, _) = renderer.render(&edited, own, &armed).await?;
 
         // An older Kong may have prepared the prefix. Settings that it did not know keep their defaults.
         keys.retain(|key| conf.conf.get(key).is_none() && armed.get(key).is_some());
-        Ok(armed.as_environment(&keys).into_iter().chain(own.clone()).collect())
+        Ok(armed
+            .as_environment(&keys)
+            .into_iter()
+            .chain(own.clone())
+            .collect())
     }
 
     pub(crate) fn trial<'a>(

@@ -38,7 +38,10 @@ impl Kong {
         if !armed.home().is_declarative() {
             return None;
         }
-        let written = self.conf().ok().and_then(|file| file.conf.get("declarative_config"));
+        let written = self
+            .conf()
+            .ok()
+            .and_then(|file| file.conf.get("declarative_config"));
         let file = written.or_else(|| armed.get("declarative_config").map(str::to_owned))?;
         Some(self.running_in().join(file))
     }
@@ -51,7 +54,9 @@ impl Kong {
         if let Some((_, names)) = known.as_ref().filter(|(read, _)| Some(*read) == stamp) {
             return Some(names.clone());
         }
-        let names = self.declared(armed).map(|declared| declared.map(|d| d.names()).unwrap_or_default());
+        let names = self
+            .declared(armed)
+            .map(|declared| declared.map(|d| d.names()).unwrap_or_default());
         *known = stamp.map(|stamp| (stamp, names.clone()));
         Some(names)
     }
@@ -71,7 +76,11 @@ impl Kong {
         edit: &Edit,
         differs: bool,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
-        let file = DeclarativeFile::open(self.declarative_file()?, &self.identity().rights, &self.targets)?;
+        let file = DeclarativeFile::open(
+            self.declarative_file()?,
+            &self.identity().rights,
+            &self.targets,
+        )?;
         let edited = edit.apply(&file.text);
         if edited.as_ref() == Ok(&file.text) && !differs {
             return Ok(None);
@@ -79,7 +88,8 @@ impl Kong {
 
         // This error comes first, because an edit also fails for a route that was only posted.
         let text = edited.as_ref().unwrap_or(&file.text);
-        posted::load_changes_only(edit, &self.entities_api()?, &file.place(), &file.text, text).await?;
+        posted::load_changes_only(edit, &self.entities_api()?, &file.place(), &file.text, text)
+            .await?;
         let text = edited.map_err(|why| invalid(file.place(), why))?;
         Ok(Some((file, text)))
     }
@@ -90,7 +100,10 @@ impl Configurations for Kong {
     async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
         self.ask_version().await?;
         let declarative = self.armed()?.home() != ConfigHome::Database;
-        Ok(KongSnapshot { declarative, ..self.entities_api()?.configuration(needs).await? })
+        Ok(KongSnapshot {
+            declarative,
+            ..self.entities_api()?.configuration(needs).await?
+        })
     }
 
     fn schema_of(&self, release: &Digest) -> Option<Schema> {
@@ -103,11 +116,18 @@ impl Configurations for Kong {
             return Ok(entities);
         }
         let mut hasher = DefaultHasher::new();
-        self.identity().rights.read(&self.declarative_file()?).unwrap_or_default().hash(&mut hasher);
+        self.identity()
+            .rights
+            .read(&self.declarative_file()?)
+            .unwrap_or_default()
+            .hash(&mut hasher);
         Ok(entities.wrapping_add(hasher.finish()))
     }
 
-    async fn validate(&self, body: &serde_json::Value) -> Result<BTreeMap<String, String>, Failure> {
+    async fn validate(
+        &self,
+        body: &serde_json::Value,
+    ) -> Result<BTreeMap<String, String>, Failure> {
         self.entities_api()?.validate(body).await
     }
 
@@ -115,14 +135,24 @@ impl Configurations for Kong {
         self.checked_edit(edit, true).await.map(drop)
     }
 
-    async fn declare(&self, edit: &Edit, differs: bool) -> Result<BTreeMap<String, Failure>, Failure> {
+    async fn declare(
+        &self,
+        edit: &Edit,
+        differs: bool,
+    ) -> Result<BTreeMap<String, Failure>, Failure> {
         let _one = self.changing.lock().await;
         // A release may have changed since the comparison.
         let mut edit = edit.clone();
-        edit.schemas.extend(self.schemas().of(&self.running_plugins()));
-        self.record_own_entries(edit.put.iter().filter_map(|entry| entry.id.clone()), &edit.delete)?;
+        edit.schemas
+            .extend(self.schemas().of(&self.running_plugins()));
+        self.record_own_entries(
+            edit.put.iter().filter_map(|entry| entry.id.clone()),
+            &edit.delete,
+        )?;
 
-        let Some((file, text)) = self.checked_edit(&edit, differs).await? else { return Ok(BTreeMap::new()) };
+        let Some((file, text)) = self.checked_edit(&edit, differs).await? else {
+            return Ok(BTreeMap::new());
+        };
         let staged = (text != file.text).then(|| file.stage(&text)).transpose()?;
 
         // Kong comes first, so that the file never has a text that Kong cannot start with.

@@ -44,7 +44,10 @@ impl DetachWatches {
         let now = Instant::now();
         let mut all = self.watches.lock();
         all.retain(|_, watch| now - watch.looked < CONTINUOUS);
-        let new = Watch { clear_since: None, looked: now };
+        let new = Watch {
+            clear_since: None,
+            looked: now,
+        };
         let watch = all.entry(plugin.clone()).or_insert(new);
         watch.looked = now;
         change(watch)
@@ -65,7 +68,9 @@ impl Kong {
         if !armed.home().is_declarative() {
             return Ok(None);
         }
-        let Some(text) = self.declared_string(armed)? else { return Ok(None) };
+        let Some(text) = self.declared_string(armed)? else {
+            return Ok(None);
+        };
         DeclarativePlugins::parse(text, DECLARED_STRING.into()).map(Some)
     }
 
@@ -74,21 +79,46 @@ impl Kong {
         Ok(text.or_else(|| armed.get(DECLARED_STRING).map(str::to_owned)))
     }
 
-    pub(super) fn is_declared(&self, armed: &KongEnv, plugin: &PluginName, found: &[Entity]) -> Failure {
-        if let Some(advice) = ingress::Objects::of(found).advice().filter(|_| self.is_posted(armed)) {
+    pub(super) fn is_declared(
+        &self,
+        armed: &KongEnv,
+        plugin: &PluginName,
+        found: &[Entity],
+    ) -> Failure {
+        if let Some(advice) = ingress::Objects::of(found)
+            .advice()
+            .filter(|_| self.is_posted(armed))
+        {
             return Failure::new(
                 Code::DECLARED_IN_FILE,
                 format!("{POSTED} still configures {plugin}: {advice}"),
             );
         }
 
-        let uses: Vec<&str> =
-            found.iter().map(|e| if e.target.is_empty() { "global" } else { &e.target }).collect();
+        let uses: Vec<&str> = found
+            .iter()
+            .map(|e| {
+                if e.target.is_empty() {
+                    "global"
+                } else {
+                    &e.target
+                }
+            })
+            .collect();
         let (place, then) = match self.declared(armed) {
-            Ok(Some(declared)) => (declared.place, "remove it there; kctl then reloads Kong and continues"),
-            _ => (POSTED.to_owned(), "post a configuration without it; kctl then continues"),
+            Ok(Some(declared)) => (
+                declared.place,
+                "remove it there; kctl then reloads Kong and continues",
+            ),
+            _ => (
+                POSTED.to_owned(),
+                "post a configuration without it; kctl then continues",
+            ),
         };
-        let message = format!("{place} still configures {plugin} ({}): {then}", uses.join("; "));
+        let message = format!(
+            "{place} still configures {plugin} ({}): {then}",
+            uses.join("; ")
+        );
         Failure::new(Code::DECLARED_IN_FILE, message)
     }
 
@@ -115,17 +145,22 @@ impl Kong {
         if !found.is_empty() {
             // Without this, the hashes could be from before the plugin was configured. The deletion would bring the same
             // hashes back, and every data plane would seem to be late.
-            if found.iter().any(|entity| age(entity).is_some_and(|age| age < push)) {
+            if found
+                .iter()
+                .any(|entity| age(entity).is_some_and(|age| age < push))
+            {
                 return wait(&format!("of {plugin} that was just written"));
             }
             self.remember_planes().await?;
-            self.following.with(plugin, |watch| watch.clear_since = None);
+            self.following
+                .with(plugin, |watch| watch.clear_since = None);
             return Ok(Vec::new());
         }
 
         // The entities are gone. Give connected data planes time for the push before any of them counts as late.
-        let clear =
-            self.following.with(plugin, |watch| watch.clear_since.get_or_insert_with(Instant::now).elapsed());
+        let clear = self.following.with(plugin, |watch| {
+            watch.clear_since.get_or_insert_with(Instant::now).elapsed()
+        });
         if clear < push && planes.iter().any(DataPlane::is_connected) {
             return wait(&format!("without {plugin}"));
         }
@@ -136,8 +171,14 @@ impl Kong {
 /// For how long Kong has had this version of the entity.
 fn age(entity: &Entity) -> Option<Duration> {
     let body: Value = serde_json::from_str(&entity.body).ok()?;
-    let written = body["updated_at"].as_f64().or(body["created_at"].as_f64())?;
+    let written = body["updated_at"]
+        .as_f64()
+        .or(body["created_at"].as_f64())?;
     let written = SystemTime::UNIX_EPOCH + Duration::try_from_secs_f64(written).ok()?;
     // An entity from the future has the age 0.
-    Some(SystemTime::now().duration_since(written).unwrap_or_default())
+    Some(
+        SystemTime::now()
+            .duration_since(written)
+            .unwrap_or_default(),
+    )
 }

@@ -74,8 +74,13 @@ impl Kong {
         let cached = &self.cached.names(self.prefix(), armed) & &dropped;
         if !cached.is_empty() {
             let advice =
-                "delete it on the control plane, and see that this node is connected to it".to_owned();
-            return Err(in_use(&cached, "this data plane's cached configuration", Some(advice)));
+                "delete it on the control plane, and see that this node is connected to it"
+                    .to_owned();
+            return Err(in_use(
+                &cached,
+                "this data plane's cached configuration",
+                Some(advice),
+            ));
         }
 
         if dropped.is_empty() || !self.is_posted(armed) {
@@ -88,7 +93,9 @@ impl Kong {
                 let advice = uses.values().find_map(|objects| objects.advice());
                 Err(in_use(&uses.into_keys().collect(), POSTED, advice))
             }
-            Err(why) if why.code == Code::ADMIN_API_BROKEN && if_broken == IfBroken::Reload => Ok(()),
+            Err(why) if why.code == Code::ADMIN_API_BROKEN && if_broken == IfBroken::Reload => {
+                Ok(())
+            }
             Err(why) => {
                 let message = format!(
                     "kctl cannot read {POSTED}, so it does not reload Kong without {}: {}",
@@ -104,19 +111,31 @@ impl Kong {
     ///
     /// # Errors
     /// `IN_USE_NOT_ENABLED`, and those of the Admin API.
-    pub(crate) async fn posted_loads(&self, armed: &KongEnv, wanted: &WantedPlugins) -> Result<(), Failure> {
+    pub(crate) async fn posted_loads(
+        &self,
+        armed: &KongEnv,
+        wanted: &WantedPlugins,
+    ) -> Result<(), Failure> {
         let applies = !wanted.unlisted.is_empty() && self.is_posted(armed);
-        let Some(api) = self.admin(armed).filter(|_| applies) else { return Ok(()) };
+        let Some(api) = self.admin(armed).filter(|_| applies) else {
+            return Ok(());
+        };
 
         let mut used = api.root().await?.enabled;
         used.retain(|name| wanted.unlisted.iter().any(|plugin| plugin.as_str() == name));
-        if used.is_empty() { Ok(()) } else { Err(in_use(&used, POSTED, None)) }
+        if used.is_empty() {
+            Ok(())
+        } else {
+            Err(in_use(&used, POSTED, None))
+        }
     }
 
     /// Whether such a Kong is unready only because it has never had a configuration.
     pub(crate) fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
-        let was_ready =
-            self.posted.was_ready.fetch_or(readiness == Some(&Readiness::Ready), Ordering::Relaxed);
+        let was_ready = self
+            .posted
+            .was_ready
+            .fetch_or(readiness == Some(&Readiness::Ready), Ordering::Relaxed);
         !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
     }
 
@@ -127,11 +146,18 @@ impl Kong {
         in_use: &BTreeSet<String>,
     ) -> PostedConfig {
         let advice = self.advice(armed, in_use).await.unwrap_or_default();
-        PostedConfig { awaited: self.awaits_config(readiness), advice }
+        PostedConfig {
+            awaited: self.awaits_config(readiness),
+            advice,
+        }
     }
 
     /// See [`PostedConfig::advice`]. Scans only after the configuration has changed.
-    async fn advice(&self, armed: &KongEnv, plugins: &BTreeSet<String>) -> Option<BTreeMap<String, String>> {
+    async fn advice(
+        &self,
+        armed: &KongEnv,
+        plugins: &BTreeSet<String>,
+    ) -> Option<BTreeMap<String, String>> {
         let api = self.admin(armed).filter(|_| !plugins.is_empty())?;
         let mut last = self.posted.scan.lock().await;
         let known = last.take().filter(|scan| scan.plugins == *plugins);
@@ -144,10 +170,16 @@ impl Kong {
                     Some(scan) => scan.advice,
                     None => {
                         let uses = api.uses(plugins).await.ok()?.into_iter();
-                        uses.filter_map(|(plugin, objects)| Some((plugin, objects.advice()?))).collect()
+                        uses.filter_map(|(plugin, objects)| Some((plugin, objects.advice()?)))
+                            .collect()
                     }
                 };
-                Scan { at: Instant::now(), hash, plugins: plugins.clone(), advice }
+                Scan {
+                    at: Instant::now(),
+                    hash,
+                    plugins: plugins.clone(),
+                    advice,
+                }
             }
         };
         Some(last.insert(scan).advice.clone())

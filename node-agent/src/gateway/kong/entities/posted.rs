@@ -40,8 +40,13 @@ impl Kong {
 
         let mut found = differences(&api, &declared.place, &declared.text).await?;
         found.retain(|difference| {
-            let is_removed = removed.iter().any(|name| Some(name.as_str()) == difference.plugin.as_deref());
-            matches!(difference.how, DifferenceKind::OnlyRunning | DifferenceKind::Changed(_)) && !is_removed
+            let is_removed = removed
+                .iter()
+                .any(|name| Some(name.as_str()) == difference.plugin.as_deref());
+            matches!(
+                difference.how,
+                DifferenceKind::OnlyRunning | DifferenceKind::Changed(_)
+            ) && !is_removed
         });
         refuse_any(&declared.place, &found)
     }
@@ -61,7 +66,10 @@ pub(super) async fn load_changes_only(
     if runs(api, former).await? {
         return Ok(());
     }
-    refuse_any(place, &edit.unplanned(differences(api, place, edited).await?))
+    refuse_any(
+        place,
+        &edit.unplanned(differences(api, place, edited).await?),
+    )
 }
 
 /// Whether Kong has loaded exactly this text.
@@ -70,10 +78,16 @@ async fn runs(api: &AdminApi, text: &str) -> Result<bool, Failure> {
 }
 
 async fn differences(api: &AdminApi, place: &str, text: &str) -> Result<Vec<Difference>, Failure> {
-    let (file, running) =
-        (declarative::read(text).map_err(|why| invalid(place, why))?, api.exported().await?);
+    let (file, running) = (
+        declarative::read(text).map_err(|why| invalid(place, why))?,
+        api.exported().await?,
+    );
     let (file, running) = (Entities::new(&file), Entities::new(&running));
-    Ok(declarative::differences(&file, &running, &api.schemas_of(&running).await?))
+    Ok(declarative::differences(
+        &file,
+        &running,
+        &api.schemas_of(&running).await?,
+    ))
 }
 
 fn refuse_any(place: &str, differences: &[Difference]) -> Result<(), Failure> {
@@ -81,7 +95,11 @@ fn refuse_any(place: &str, differences: &[Difference]) -> Result<(), Failure> {
         return Ok(());
     }
 
-    let mut named: Vec<String> = differences.iter().take(NAMED).map(ToString::to_string).collect();
+    let mut named: Vec<String> = differences
+        .iter()
+        .take(NAMED)
+        .map(ToString::to_string)
+        .collect();
     if differences.len() > NAMED {
         named.push(format!("and {} more", differences.len() - NAMED));
     }

@@ -32,7 +32,10 @@ pub(crate) struct Answer {
 impl Kong {
     /// The last dialect that was found; the newest one before the first answer.
     pub(crate) fn dialect(&self) -> Dialect {
-        self.known.lock().as_ref().map_or_else(Dialect::default, |answer| answer.dialect.clone())
+        self.known
+            .lock()
+            .as_ref()
+            .map_or_else(Dialect::default, |answer| answer.dialect.clone())
     }
 
     /// The dialect of this Kong. Runs `kong version` if the last answer is no longer valid.
@@ -52,7 +55,12 @@ impl Kong {
     pub(super) async fn ask_version_again(&self) -> Result<Dialect, Failure> {
         let installation = Installation::of(&self.config.bin);
         let stamp = self.stamp(&installation);
-        let outdate = |_: &Failure| self.known.lock().iter_mut().for_each(|answer| answer.stamp = None);
+        let outdate = |_: &Failure| {
+            self.known
+                .lock()
+                .iter_mut()
+                .for_each(|answer| answer.stamp = None)
+        };
         let mut dialect = self.run_version().await.inspect_err(outdate)?;
 
         // The second question costs more, and its answer changes only with Kong's files.
@@ -62,9 +70,16 @@ impl Kong {
             }
             _ => (None, None),
         };
-        if distribution.as_ref().is_none_or(|(files, _)| *files != stamp.0)
-            && let Some(new) =
-                Distribution::ask(&self.plain_cli(), self.prefix(), &dialect, self.limits.command).await
+        if distribution
+            .as_ref()
+            .is_none_or(|(files, _)| *files != stamp.0)
+            && let Some(new) = Distribution::ask(
+                &self.plain_cli(),
+                self.prefix(),
+                &dialect,
+                self.limits.command,
+            )
+            .await
         {
             (distribution, shipped) = (Some((stamp.0, new)), None);
         }
@@ -89,14 +104,21 @@ impl Kong {
         let stamp = self.stamp(&installation);
         let version = async {
             let dialect = self.run_version().await.ok()?;
-            *self.known.lock() =
-                Some(Answer { installation, stamp: None, dialect, distribution: None, shipped: None });
+            *self.known.lock() = Some(Answer {
+                installation,
+                stamp: None,
+                dialect,
+                distribution: None,
+                shipped: None,
+            });
             let kong = self.clone();
             for_change.then(|| tokio::spawn(async move { kong.render_ahead().await }))
         };
         let cli = self.plain_cli();
-        let (_, distribution) =
-            tokio::join!(version, Distribution::ask(&cli, self.prefix(), &newest, self.limits.command));
+        let (_, distribution) = tokio::join!(
+            version,
+            Distribution::ask(&cli, self.prefix(), &newest, self.limits.command)
+        );
 
         if let (Some(answer), Some(distribution)) = (&mut *self.known.lock(), distribution) {
             answer.dialect.bundled = distribution.bundled.clone();
@@ -106,9 +128,14 @@ impl Kong {
 
     async fn run_version(&self) -> Result<Dialect, Failure> {
         let cli = self.plain_cli();
-        let ended = cli.run(&["version"], &Environment::new(), self.limits.command).await?;
+        let ended = cli
+            .run(&["version"], &Environment::new(), self.limits.command)
+            .await?;
         if !ended.succeeded() {
-            let message = format!("`kong version` failed, so Kong's version is unknown: {}", ended.quoted());
+            let message = format!(
+                "`kong version` failed, so Kong's version is unknown: {}",
+                ended.quoted()
+            );
             return Err(Failure::new(Code::KONG_NOT_RUNNABLE, message));
         }
         Dialect::of(&ended.stdout)
@@ -116,28 +143,49 @@ impl Kong {
 
     /// When the files of the Kong of the last answer came onto the disk.
     pub(crate) fn installed_at(&self) -> SystemTime {
-        self.known.lock().as_ref().map_or(SystemTime::UNIX_EPOCH, |answer| answer.installation.changed())
+        self.known
+            .lock()
+            .as_ref()
+            .map_or(SystemTime::UNIX_EPOCH, |answer| {
+                answer.installation.changed()
+            })
     }
 
     /// A number that changes with these files, and with the rocks in their tree.
     pub(super) fn installation_stamp(&self) -> u64 {
         let known = self.known.lock();
-        known.as_ref().map_or(0, |answer| answer.installation.stamp() ^ answer.installation.rocks_stamp())
+        known.as_ref().map_or(0, |answer| {
+            answer.installation.stamp() ^ answer.installation.rocks_stamp()
+        })
     }
 
     /// What the Kong of the last answer ships. Reads it again only after its tree changed.
     pub(super) fn shipped(&self) -> Arc<Shipped> {
-        let Some(Answer { installation, dialect, distribution, shipped, .. }) = &mut *self.known.lock()
+        let Some(Answer {
+            installation,
+            dialect,
+            distribution,
+            shipped,
+            ..
+        }) = &mut *self.known.lock()
         else {
             return Arc::default();
         };
         let stamp = installation.rocks_stamp();
-        let search_path = distribution.as_ref().map_or(&[][..], |(_, known)| &known.search_path);
+        let search_path = distribution
+            .as_ref()
+            .map_or(&[][..], |(_, known)| &known.search_path);
         shipped.take_if(|(read, _)| *read != stamp);
-        shipped.get_or_insert_with(|| (stamp, installation.shipped(dialect, search_path).into())).1.clone()
+        shipped
+            .get_or_insert_with(|| (stamp, installation.shipped(dialect, search_path).into()))
+            .1
+            .clone()
     }
 
     fn stamp(&self, installation: &Installation) -> Stamp {
-        (installation.stamp(), ProcessTree::of(self.prefix()).map(|tree| tree.master))
+        (
+            installation.stamp(),
+            ProcessTree::of(self.prefix()).map(|tree| tree.master),
+        )
     }
 }

@@ -17,7 +17,9 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::prove::took;
-use crate::gateway::process::{ProcessTree, plugin_servers, private_memory, start_command, supervised};
+use crate::gateway::process::{
+    ProcessTree, plugin_servers, private_memory, start_command, supervised,
+};
 use crate::gateway::scratch::memory;
 
 const READY_FOR: Duration = Duration::from_millis(200);
@@ -27,8 +29,9 @@ fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
     let version = dialect.version;
     let mut limits = Vec::new();
     if restarts {
-        let message =
-            format!("Kong {version} restarts for every change of its plugins, which cuts off its requests");
+        let message = format!(
+            "Kong {version} restarts for every change of its plugins, which cuts off its requests"
+        );
         limits.push(Failure::new(Code::APPLIED_BY_RESTART, message));
     }
     if dialect.trials == PreflightSupport::None {
@@ -41,11 +44,17 @@ fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
 }
 
 fn observe_old_workers(armed: &KongEnv, tree: &ProcessTree, seen: &mut KongObservation) {
-    let set = armed.worker_processes().unwrap_or_else(|| tree.serving().count()).max(1);
+    let set = armed
+        .worker_processes()
+        .unwrap_or_else(|| tree.serving().count())
+        .max(1);
     seen.old_sets = tree.draining().count().div_ceil(set);
     // Without old workers, waiting frees no memory.
     if seen.old_sets > 0 {
-        let one_set: u64 = tree.serving().filter_map(|worker| private_memory(worker.pid)).sum();
+        let one_set: u64 = tree
+            .serving()
+            .filter_map(|worker| private_memory(worker.pid))
+            .sum();
         seen.lacks_memory = memory::room_of(tree.master.pid) < 2 * one_set;
     }
 }
@@ -54,7 +63,9 @@ impl Kong {
     pub(super) async fn observed(&self) -> KongObservation {
         let mut seen = KongObservation::default();
         match self.ask_version().await {
-            Ok(dialect) => (seen.limits, seen.dialect) = (limits(&dialect, self.restarts()), dialect),
+            Ok(dialect) => {
+                (seen.limits, seen.dialect) = (limits(&dialect, self.restarts()), dialect)
+            }
             // The format of the node's file is unknown, but the running Kong can still be observed.
             Err(failure) => seen.trouble = Some(failure),
         }
@@ -68,7 +79,9 @@ impl Kong {
             None => self.conf(),
             Some(failure) => Err(failure.clone()),
         };
-        let sets_plugins = conf.as_ref().is_ok_and(|file| file.conf.get("plugins").is_some());
+        let sets_plugins = conf
+            .as_ref()
+            .is_ok_and(|file| file.conf.get("plugins").is_some());
         match conf.and_then(|file| Ok((file.conf.plugins()?, file.conf))) {
             Ok((plugins, conf)) => {
                 seen.conf_plugins = Some(plugins);
@@ -96,7 +109,9 @@ impl Kong {
             seen.facts.master_pid = tree.master.pid.unsigned_abs();
             seen.facts.old_workers = u32::try_from(tree.draining().count()).unwrap_or(u32::MAX);
             seen.unproven = memory.unproven();
-            seen.old_generations = self.record.old_generations(tree, &self.config.lua_dir.join("gen"));
+            seen.old_generations = self
+                .record
+                .old_generations(tree, &self.config.lua_dir.join("gen"));
         }
 
         let mut hides_version = false;
@@ -107,7 +122,9 @@ impl Kong {
                     observe_old_workers(&armed, tree, &mut seen);
                     hides_version = !seen.facts.has_admin_api || seen.loaded.is_some();
                     seen.limits.extend(self.server_outages(&armed, tree).await);
-                    let own = plugin_servers::of(&armed).into_iter().filter_map(|server| server.own());
+                    let own = plugin_servers::of(&armed)
+                        .into_iter()
+                        .filter_map(|server| server.own());
                     let unusable = Vec::from_iter(
                         own.filter_map(|server| self.check_usable(&server, &armed, tree).err()),
                     );
@@ -125,7 +142,11 @@ impl Kong {
                 self.plugins_origin(armed, seen.conf_plugins.as_deref(), sets_plugins);
         }
 
-        seen.limits.extend(seen.conf_plugins.as_deref().and_then(|names| self.hidden_variables(names)));
+        seen.limits.extend(
+            seen.conf_plugins
+                .as_deref()
+                .and_then(|names| self.hidden_variables(names)),
+        );
         if tree.is_some() {
             *self.obstacle.lock() = None;
             seen.limits.extend(self.unfinished());
@@ -138,21 +159,32 @@ impl Kong {
     }
 
     /// Where the list that Kong runs with is set. A variable that repeats the file leaves no trace in the running Kong.
-    fn plugins_origin(&self, armed: &[String], in_file: Option<&[String]>, file_sets_it: bool) -> String {
+    fn plugins_origin(
+        &self,
+        armed: &[String],
+        in_file: Option<&[String]>,
+        file_sets_it: bool,
+    ) -> String {
         let file = self.config.conf.display();
         match in_file.map(|names| BTreeSet::from_iter(names) == BTreeSet::from_iter(armed)) {
-            _ if supervised::is_supervised() => "the container's settings and kctl node-agent run".into(),
+            _ if supervised::is_supervised() => {
+                "the container's settings and kctl node-agent run".into()
+            }
             None => String::new(),
             Some(true) if file_sets_it => file.to_string(),
             Some(true) => "Kong's default".into(),
-            Some(false) => format!("KONG_PLUGINS, or {file} before an edit that Kong has not loaded"),
+            Some(false) => {
+                format!("KONG_PLUGINS, or {file} before an edit that Kong has not loaded")
+            }
         }
     }
 
     /// Notes before a change whether it has to warn of Kong's start. Only the first one on a node does.
     pub(crate) fn note_start(&self, is_first: bool, tree: Option<&ProcessTree>) {
-        self.start_unseen
-            .store(is_first && !start_command::is_visible(self.prefix(), tree), Ordering::Relaxed);
+        self.start_unseen.store(
+            is_first && !start_command::is_visible(self.prefix(), tree),
+            Ordering::Relaxed,
+        );
     }
 
     /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. One that repeats kong.conf leaves no
@@ -166,7 +198,10 @@ impl Kong {
                 "Kong takes settings from variables that the agent cannot see; if KONG_PLUGINS is one of them",
             )
         } else if self.start_unseen.load(Ordering::Relaxed) {
-            (Code::START_UNSEEN, "kctl cannot see how Kong is started; if that sets KONG_PLUGINS")
+            (
+                Code::START_UNSEEN,
+                "kctl cannot see how Kong is started; if that sets KONG_PLUGINS",
+            )
         } else {
             return None;
         };
@@ -182,7 +217,10 @@ impl Kong {
         seen.armed_generation = armed.conf.generation(&self.ours);
         seen.armed_nginx = armed.conf.nginx();
         seen.has_plugin_servers = !plugin_servers::of(armed).is_empty();
-        seen.lua_path = Some(resolve::absolute(&armed.conf.users_lua_path(&self.ours), &self.running_in()));
+        seen.lua_path = Some(resolve::absolute(
+            &armed.conf.users_lua_path(&self.ours),
+            &self.running_in(),
+        ));
 
         let listener = armed.listener(Server::Admin);
         let facts = &mut seen.facts;
@@ -220,9 +258,12 @@ impl Kong {
         };
         let answers = self.unless_unresponsive(armed, asking).await;
         let is_silent = answers.is_none();
-        let silence =
-            Failure::new(Code::ADMIN_API_UNREACHABLE, "Kong's workers crash or hang, and do not answer");
-        let (root, readiness) = answers.unwrap_or((facts.has_admin_api.then_some(Err(silence)), None));
+        let silence = Failure::new(
+            Code::ADMIN_API_UNREACHABLE,
+            "Kong's workers crash or hang, and do not answer",
+        );
+        let (root, readiness) =
+            answers.unwrap_or((facts.has_admin_api.then_some(Err(silence)), None));
         let is_unreachable =
             matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
         seen.is_unresponsive = is_silent || (is_unreachable && self.is_in_distress());
@@ -234,13 +275,18 @@ impl Kong {
             Some(Ok(root)) => {
                 facts.version = root.version;
                 seen.loaded = Some(root.available);
-                facts.in_use = root.enabled.difference(&armed.dialect.bundled).cloned().collect();
+                facts.in_use = root
+                    .enabled
+                    .difference(&armed.dialect.bundled)
+                    .cloned()
+                    .collect();
                 seen.enabled_in_cluster = Some(root.enabled);
             }
             Some(Err(failure)) => drop(seen.trouble.get_or_insert(failure)),
             None if listener == Listener::Unusable => {
                 let message = "the agent cannot use any listener of admin_listen; add one on 127.0.0.1 without proxy_protocol";
-                seen.trouble.get_or_insert_with(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
+                seen.trouble
+                    .get_or_insert_with(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
                 seen.loaded = self.started_with(armed);
             }
             None => seen.loaded = self.started_with(armed),
@@ -252,7 +298,9 @@ impl Kong {
             seen.trouble = status.check_certificates().await.err();
         }
         if let Some(posted) = &mut seen.facts.posted {
-            *posted = self.observe_posted(armed, readiness.as_ref(), &seen.facts.in_use).await;
+            *posted = self
+                .observe_posted(armed, readiness.as_ref(), &seen.facts.in_use)
+                .await;
         }
         seen.facts.ready = match readiness {
             Some(Readiness::Ready) => true,
@@ -279,7 +327,8 @@ impl Kong {
             let message = format!(
                 "kong.conf differs from the running Kong (environment, or an edit that was never loaded): {keys}"
             );
-            seen.trouble.get_or_insert_with(|| Failure::new(Code::CONF_NOT_IN_EFFECT, message));
+            seen.trouble
+                .get_or_insert_with(|| Failure::new(Code::CONF_NOT_IN_EFFECT, message));
         }
     }
 
@@ -291,7 +340,13 @@ impl Kong {
         let memory = self.record.memory();
         match memory.proof_of(&tree) {
             Some(proof) => {
-                names.retain(|name| !proof.wanted.unlisted.iter().any(|plugin| plugin.as_str() == name));
+                names.retain(|name| {
+                    !proof
+                        .wanted
+                        .unlisted
+                        .iter()
+                        .any(|plugin| plugin.as_str() == name)
+                });
                 names.extend(proof.wanted.listed.keys().map(ToString::to_string));
             }
             None => took(armed, &tree, false).ok()?,
@@ -308,7 +363,10 @@ impl Kong {
 
     /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a connection to its database.
     pub(crate) async fn recent_readiness(&self, armed: &KongEnv) -> Option<Readiness> {
-        let was_ready = self.ready_at.lock().is_some_and(|at| at.elapsed() < READY_FOR);
+        let was_ready = self
+            .ready_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < READY_FOR);
         if was_ready && armed.home() == ConfigHome::Database {
             Some(Readiness::Ready)
         } else {

@@ -22,9 +22,15 @@ impl Kong {
         let mut last = self.server_outages.lock().await;
         let is_due = last.as_ref().is_none_or(|(at, _)| at.elapsed() >= INTERVAL);
         if is_due && plugin_servers::start_time_left(tree).is_zero() {
-            let outages = plugin_servers::outages(armed, tree, self.prefix(), &self.running_in()).await;
-            *last = Some((Instant::now(), outages.into_iter().map(|outage| outage.failure).collect()));
+            let outages =
+                plugin_servers::outages(armed, tree, self.prefix(), &self.running_in()).await;
+            *last = Some((
+                Instant::now(),
+                outages.into_iter().map(|outage| outage.failure).collect(),
+            ));
         }
-        last.as_ref().map(|(_, failures)| failures.clone()).unwrap_or_default()
+        last.as_ref()
+            .map(|(_, failures)| failures.clone())
+            .unwrap_or_default()
     }
 }

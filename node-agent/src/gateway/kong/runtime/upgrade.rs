@@ -47,7 +47,10 @@ pub(crate) struct UpgradeWatch {
 impl UpgradeWatch {
     /// Names the cause if settings differ because another Kong renders them. The usual advice, a reload, would be wrong.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
-        let Some(upgrade) = self.upgrade.filter(|_| failure.code == Code::EFFECTIVE_CONFIG_DIFFERS) else {
+        let Some(upgrade) = self
+            .upgrade
+            .filter(|_| failure.code == Code::EFFECTIVE_CONFIG_DIFFERS)
+        else {
             return failure;
         };
         let message = format!(
@@ -67,8 +70,14 @@ struct LastTest {
 /// The beginning of every warning. `kctl status` takes the version from its second word.
 impl fmt::Display for Upgrade {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let running = self.running.map_or("Kong".to_owned(), |version| version.to_string());
-        write!(f, "Kong {} has replaced the running {running} on the disk", self.on_disk)
+        let running = self
+            .running
+            .map_or("Kong".to_owned(), |version| version.to_string());
+        write!(
+            f,
+            "Kong {} has replaced the running {running} on the disk",
+            self.on_disk
+        )
     }
 }
 
@@ -77,15 +86,26 @@ impl Upgrade {
     fn warning(self, verdict: Option<&Result<(), Failure>>) -> Option<Failure> {
         let (code, rest) = match verdict {
             Some(Ok(())) => return None,
-            None => {
-                (Code::VERSION_SKEW, self.running.map(|_| "the agent is testing whether it starts")?.into())
-            }
-            Some(Err(Failure { code, message })) if is_inconclusive(code) => {
-                (Code::VERSION_SKEW, format!("the agent cannot test whether it starts: {message}"))
-            }
+            None => (
+                Code::VERSION_SKEW,
+                self.running
+                    .map(|_| "the agent is testing whether it starts")?
+                    .into(),
+            ),
+            Some(Err(Failure { code, message })) if is_inconclusive(code) => (
+                Code::VERSION_SKEW,
+                format!("the agent cannot test whether it starts: {message}"),
+            ),
             Some(Err(Failure { code, message })) => {
-                let with = if *code == Code::CONF_REFUSED { "settings" } else { "plugins" };
-                (Code::RESTART_WOULD_FAIL, format!("would not start with this node's {with}: {message}"))
+                let with = if *code == Code::CONF_REFUSED {
+                    "settings"
+                } else {
+                    "plugins"
+                };
+                (
+                    Code::RESTART_WOULD_FAIL,
+                    format!("would not start with this node's {with}: {message}"),
+                )
             }
         };
         Some(Failure::new(code, format!("{self}, and {rest}")))
@@ -96,11 +116,19 @@ impl Upgrade {
 fn without_lua_roots(failure: Failure) -> Failure {
     let below_root = |word: &str| -> String {
         let in_generation = || Some(word.rsplit_once("/gen/")?.1.split_once('/')?.1);
-        let path = word.find("/kong/plugins/").map(|at| &word[at + 1..]).or_else(in_generation);
+        let path = word
+            .find("/kong/plugins/")
+            .map(|at| &word[at + 1..])
+            .or_else(in_generation);
         let quote = if word.starts_with('\'') { "'" } else { "" };
         path.map_or_else(|| word.to_owned(), |path| format!("{quote}{path}"))
     };
-    let message = failure.message.split(' ').map(below_root).collect::<Vec<_>>().join(" ");
+    let message = failure
+        .message
+        .split(' ')
+        .map(below_root)
+        .collect::<Vec<_>>()
+        .join(" ");
     Failure { message, ..failure }
 }
 
@@ -120,7 +148,10 @@ impl Kong {
             return;
         };
 
-        let worker = tree.serving().min_by_key(|worker| worker.started).unwrap_or(tree.master);
+        let worker = tree
+            .serving()
+            .min_by_key(|worker| worker.started)
+            .unwrap_or(tree.master);
         let answered = KongVersion::parse(&seen.facts.version).ok();
         let running = answered.or_else(|| match state.worker {
             Some((known, version)) if known == worker || known == tree.master => version,
@@ -136,7 +167,8 @@ impl Kong {
             state.verdict = None;
         }
         state.upgrade = upgrade;
-        seen.limits.extend(upgrade.and_then(|upgrade| upgrade.warning(state.verdict.as_ref())));
+        seen.limits
+            .extend(upgrade.and_then(|upgrade| upgrade.warning(state.verdict.as_ref())));
     }
 
     /// Tests the Kong on the disk while it is not the running one. Never returns.
@@ -150,7 +182,11 @@ impl Kong {
                 continue;
             }
             if asked.elapsed()
-                > if self.shipped().rocks.is_empty() { BLIND_VERSION_PAUSE } else { VERSION_PAUSE }
+                > if self.shipped().rocks.is_empty() {
+                    BLIND_VERSION_PAUSE
+                } else {
+                    VERSION_PAUSE
+                }
             {
                 // The next observation reports a failure.
                 let _failed = self.ask_version_again().await;
@@ -161,7 +197,9 @@ impl Kong {
                 let state = self.upgrade.lock();
                 (state.upgrade, state.verdict.clone())
             };
-            let Some(Upgrade { on_disk, .. }) = upgrade else { continue };
+            let Some(Upgrade { on_disk, .. }) = upgrade else {
+                continue;
+            };
             let inputs = self.start_inputs();
             let pause = match (last.as_ref().filter(|last| last.inputs == inputs), verdict) {
                 (None, _) | (_, None) => FIRST_PAUSE,
@@ -177,7 +215,11 @@ impl Kong {
                 if state.upgrade.is_some_and(|now| now.on_disk == on_disk) {
                     state.verdict = Some(verdict);
                 }
-                last = Some(LastTest { inputs, ended: Instant::now(), pause });
+                last = Some(LastTest {
+                    inputs,
+                    ended: Instant::now(),
+                    pause,
+                });
             }
         }
     }
@@ -191,7 +233,12 @@ impl Kong {
 
         let Some(armed) = armed else { return stamp };
         let directory = self.running_in();
-        for plugin in armed.plugins().iter().flatten().filter_map(|name| PluginName::parse(name).ok()) {
+        for plugin in armed
+            .plugins()
+            .iter()
+            .flatten()
+            .filter_map(|name| PluginName::parse(name).ok())
+        {
             let changed = resolve::changed(armed.lua_path(), &directory, &plugin);
             let since_epoch = changed.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
             stamp = stamp.wrapping_add(since_epoch.unwrap_or_default().as_secs());
@@ -203,21 +250,33 @@ impl Kong {
     async fn test_start(&self) -> Result<(), Failure> {
         // Older versions need the database, whose schema is still that of the running Kong.
         if self.dialect().trials != PreflightSupport::ParseAndBoot {
-            return Err(Failure::new(Code::NO_PREFLIGHT, "that needs Kong 1.1 or later"));
+            return Err(Failure::new(
+                Code::NO_PREFLIGHT,
+                "that needs Kong 1.1 or later",
+            ));
         }
 
         let tree = ProcessTree::of(self.prefix());
         let (conf, armed) = (self.conf()?, self.armed().ok());
         let cli = self.cli(tree.as_ref())?;
         let started = start_environment::of(tree.as_ref());
-        let proven = self.record.memory().proof.map_or_else(WantedPlugins::default, |proof| proof.wanted);
+        let proven = self
+            .record
+            .memory()
+            .proof
+            .map_or_else(WantedPlugins::default, |proof| proof.wanted);
         let environment = self.start_settings(&cli, &conf, &proven, &started).await?;
 
         let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
         let directory = self.running_in();
         let trial = self.trial(&cli, &environment, &directory, Preflight::Parse);
-        let checked =
-            Trial { declared: declared.as_deref(), must_start: true, ..trial }.load(&conf.text).await?;
+        let checked = Trial {
+            declared: declared.as_deref(),
+            must_start: true,
+            ..trial
+        }
+        .load(&conf.text)
+        .await?;
         checked.gap().map_or(Ok(()), Err)
     }
 }

@@ -83,10 +83,16 @@ impl Readings {
     }
 
     fn count_wait(&mut self, least: Duration) {
-        let (Some(asked), Some(since)) = (self.asked_at, &mut self.waiting_since) else { return };
+        let (Some(asked), Some(since)) = (self.asked_at, &mut self.waiting_since) else {
+            return;
+        };
         if asked.elapsed() >= least {
-            self.counts.waited_ms +=
-                u64::try_from(std::mem::replace(since, Instant::now()).elapsed().as_millis()).unwrap_or(0);
+            self.counts.waited_ms += u64::try_from(
+                std::mem::replace(since, Instant::now())
+                    .elapsed()
+                    .as_millis(),
+            )
+            .unwrap_or(0);
         }
         if asked.elapsed() >= STALL {
             self.stalled_at = Some(Instant::now());
@@ -94,26 +100,48 @@ impl Readings {
     }
 
     fn take(&mut self, read: Option<ServerGauges>) {
-        self.count_wait(if read.is_some() { Duration::ZERO } else { NOTABLE_WAIT });
+        self.count_wait(if read.is_some() {
+            Duration::ZERO
+        } else {
+            NOTABLE_WAIT
+        });
         self.waiting_since = None;
-        let Some(ServerGauges { connections_writing, total_requests }) = read else { return };
+        let Some(ServerGauges {
+            connections_writing,
+            total_requests,
+        }) = read
+        else {
+            return;
+        };
 
         if self.at_rest.is_none() || self.old_workers < self.old_workers_at_rest {
             self.old_workers_at_rest = self.old_workers;
         }
-        if self.workers_changed_at.is_none_or(|at| at.elapsed() >= SETTLING) {
+        if self
+            .workers_changed_at
+            .is_none_or(|at| at.elapsed() >= SETTLING)
+        {
             self.at_rest = self.at_rest.into_iter().chain([connections_writing]).min();
         }
         let left_by_reloads = self.old_workers - self.old_workers_at_rest;
-        let in_flight =
-            self.at_rest.map_or(0, |at_rest| connections_writing.saturating_sub(at_rest + left_by_reloads));
-        self.counts += Counts { readings: 1, in_flight, ..Counts::default() };
+        let in_flight = self.at_rest.map_or(0, |at_rest| {
+            connections_writing.saturating_sub(at_rest + left_by_reloads)
+        });
+        self.counts += Counts {
+            readings: 1,
+            in_flight,
+            ..Counts::default()
+        };
         self.least_in_flight = self.least_in_flight.into_iter().chain([in_flight]).min();
 
         // nginx counts requests to Kong's own APIs too. What may be noise adds up with the next reading.
         let total = total_requests.wrapping_sub(admin_api::requests_sent());
-        let more =
-            u64::try_from(total.wrapping_sub(*self.total.get_or_insert(total)).cast_signed()).unwrap_or(0);
+        let more = u64::try_from(
+            total
+                .wrapping_sub(*self.total.get_or_insert(total))
+                .cast_signed(),
+        )
+        .unwrap_or(0);
         if more > NOISE {
             self.total = Some(total);
             self.counts.requests += if self.are_logged { 0 } else { more };
@@ -131,12 +159,17 @@ impl Kong {
         if !is_due(&self.gauges.lock()) {
             return;
         }
-        let Some(armed) = self.armed_for_samples().filter(|armed| has_proxy(armed)) else { return };
-        let Some(api) = self.status_api(&armed).or_else(|| self.admin(&armed)) else { return };
+        let Some(armed) = self.armed_for_samples().filter(|armed| has_proxy(armed)) else {
+            return;
+        };
+        let Some(api) = self.status_api(&armed).or_else(|| self.admin(&armed)) else {
+            return;
+        };
 
         {
             let mut readings = self.gauges.lock();
-            (readings.asked_at, readings.waiting_since) = (Some(Instant::now()), Some(Instant::now()));
+            (readings.asked_at, readings.waiting_since) =
+                (Some(Instant::now()), Some(Instant::now()));
         }
         let read = api.gauges().await;
         self.gauges.lock().take(read);
@@ -151,12 +184,19 @@ impl Kong {
             !last.are_logged
                 && last.metrics.is_none_or(|(at, took, counters)| {
                     let is_wanted = pace >= Pace::Compared && counters.is_some();
-                    let interval = if is_wanted { METRICS_INTERVAL_IN_CHANGE } else { METRICS_INTERVAL };
+                    let interval = if is_wanted {
+                        METRICS_INTERVAL_IN_CHANGE
+                    } else {
+                        METRICS_INTERVAL
+                    };
                     at.elapsed() >= interval.max(took * METRICS_SHARE)
                 })
         };
         let has_path = || {
-            armed.plugins().is_ok_and(|all| all.iter().any(|name| name == "prometheus" || name == "bundled"))
+            armed.plugins().is_ok_and(|all| {
+                all.iter()
+                    .any(|name| name == "prometheus" || name == "bundled")
+            })
         };
         if !is_due(&self.gauges.lock()) || !has_path() {
             return;
@@ -165,8 +205,10 @@ impl Kong {
         let asked = Instant::now();
         let counters = api.answers().await.ok().flatten();
         let mut readings = self.gauges.lock();
-        let before =
-            readings.metrics.replace((asked, asked.elapsed(), counters)).and_then(|(.., counters)| counters);
+        let before = readings
+            .metrics
+            .replace((asked, asked.elapsed(), counters))
+            .and_then(|(.., counters)| counters);
         if let (Some(before), Some(now)) = (before, counters) {
             readings.counts += now.zip(before, u64::saturating_sub);
         }
@@ -178,9 +220,15 @@ mod tests {
     use super::*;
 
     fn read_in_flight(readings: &mut Readings, old_workers: i32, connections_writing: u64) -> u64 {
-        let mut sample = TrafficSample { draining: (0..old_workers).collect(), ..TrafficSample::default() };
+        let mut sample = TrafficSample {
+            draining: (0..old_workers).collect(),
+            ..TrafficSample::default()
+        };
         readings.add_to(&mut sample);
-        readings.take(Some(ServerGauges { connections_writing, total_requests: 0 }));
+        readings.take(Some(ServerGauges {
+            connections_writing,
+            total_requests: 0,
+        }));
         readings.add_to(&mut sample);
         sample.counts.in_flight
     }

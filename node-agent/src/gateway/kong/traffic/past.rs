@@ -25,7 +25,12 @@ impl Kong {
     }
 
     /// Reads the logs up to their ends.
-    pub(super) fn read_past(&self, sampler: &mut Sampler, armed: &KongEnv, tree: &ProcessTree) -> Past {
+    pub(super) fn read_past(
+        &self,
+        sampler: &mut Sampler,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Past {
         let answers = sampler.access_log.as_mut().and_then(answers);
         sampler.knows_past = answers.is_some() || !has_proxy(armed);
 
@@ -35,20 +40,31 @@ impl Kong {
             read_chunks(log, |text| {
                 for entry in &entry::entries(&entry::decode(text)) {
                     last = entry.time().or(last);
-                    found.extend(last.zip(uncaught::parse(entry, armed.dialect.version, &sampler.modules)));
+                    found.extend(last.zip(uncaught::parse(
+                        entry,
+                        armed.dialect.version,
+                        &sampler.modules,
+                    )));
                 }
             });
 
             // Entries have no time zone, but the last one is as old as the file.
             let end = written_at(log);
-            let before_end = |time: DateTime| last?.duration_since(time).as_millis().try_into().ok();
+            let before_end =
+                |time: DateTime| last?.duration_since(time).as_millis().try_into().ok();
             errors.extend(
-                found.into_iter().map(|(time, error)| (end.minus_ms(before_end(time).unwrap_or(0)), error)),
+                found
+                    .into_iter()
+                    .map(|(time, error)| (end.minus_ms(before_end(time).unwrap_or(0)), error)),
             );
         }
 
         let reloaded_at = self.record.memory().reloaded(tree).map(process::time_of);
-        Past { answers: answers.unwrap_or_default(), errors, reloaded_at }
+        Past {
+            answers: answers.unwrap_or_default(),
+            errors,
+            reloaded_at,
+        }
     }
 }
 
@@ -61,7 +77,9 @@ fn answers(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Timestamp,
         for line in lines(text) {
             let time = reader.formats.time_of(line);
             (has_lines, has_times) = (true, has_times || time.is_some());
-            let Some(time) = time.filter(|time| *time >= begin) else { continue };
+            let Some(time) = time.filter(|time| *time >= begin) else {
+                continue;
+            };
 
             // The failures of upstreams are not matched with these lines, so each of their statuses counts as one.
             let mut counts = Counts::default();

@@ -17,9 +17,10 @@ impl Kong {
 
         let answered = match armed.listener(Server::Proxy) {
             Listener::Off => return None,
-            Listener::Unusable => {
-                Err("proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1".into())
-            }
+            Listener::Unusable => Err(
+                "proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1"
+                    .into(),
+            ),
             Listener::Open(proxy) => self.status_of(probe, proxy).await,
         };
         Some(
@@ -33,15 +34,26 @@ impl Kong {
         let host = probe.headers.iter().find(|(name, _)| name == "host");
         let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
 
-        let client = proxy.client(self.limits.http, None).map_err(|failure| failure.message)?;
-        let method = probe.method.parse::<Method>().map_err(|error| error.to_string())?;
+        let client = proxy
+            .client(self.limits.http, None)
+            .map_err(|failure| failure.message)?;
+        let method = probe
+            .method
+            .parse::<Method>()
+            .map_err(|error| error.to_string())?;
         let request = client.request(method, format!("{}{}", proxy.url(), probe.path));
-        let request =
-            probe.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        let request = probe
+            .headers
+            .iter()
+            .fold(request, |request, (name, value)| {
+                request.header(name, value)
+            });
 
         match request.send().await {
             Ok(response) => Ok(response.status().as_u16()),
-            Err(error) => Err(proxy.distrust(&error).unwrap_or_else(|| http::reason(&error.without_url()))),
+            Err(error) => Err(proxy
+                .distrust(&error)
+                .unwrap_or_else(|| http::reason(&error.without_url()))),
         }
     }
 }

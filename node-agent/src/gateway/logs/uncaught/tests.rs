@@ -5,12 +5,21 @@ const REQUEST: &str = ", client: 127.0.0.1, server: kong, request: \"GET /orders
 const TIMER: &str = ", context: ngx.timer\n";
 
 fn read(text: &str) -> Option<String> {
-    let module = |path: &str| Module { plugin: "moody".into(), path: path.into() };
-    let modules = [module("resty/mood.lua"), module("kong/plugins/moody/deep/below.lua")];
+    let module = |path: &str| Module {
+        plugin: "moody".into(),
+        path: path.into(),
+    };
+    let modules = [
+        module("resty/mood.lua"),
+        module("kong/plugins/moody/deep/below.lua"),
+    ];
     let entry = format!("2026/11/21 00:44:16 [error] 77#0: *25 {text}");
     let found = parse(&Entry::parse(&entry)?, KongVersion::new(3, 9, 1), &modules)?;
     assert_eq!(found.pid, 77);
-    Some(format!("{} {}:{} {}", found.plugin, found.file, found.line, found.words))
+    Some(format!(
+        "{} {}:{} {}",
+        found.plugin, found.file, found.line, found.words
+    ))
 }
 
 #[test]
@@ -24,9 +33,13 @@ fn errors_of_every_phase_and_of_timers_are_found() {
         format!("lua entry thread aborted: runtime error: {FILE}:2: boom\n{stack}{REQUEST}"),
         format!("lua entry thread aborted: runtime error: {FILE}:2: boom\n{stack}{TIMER}"),
         format!("lua user thread aborted: runtime error: {FILE}:2: boom\n{stack}{REQUEST}"),
-        format!("failed to run log_by_lua*: {FILE}:2: boom\n{stack} while logging request{REQUEST}"),
+        format!(
+            "failed to run log_by_lua*: {FILE}:2: boom\n{stack} while logging request{REQUEST}"
+        ),
         format!("failed to run body_filter_by_lua*: boom\n{stack}{REQUEST}"),
-        format!("failed to run header_filter_by_lua*: /k/kong/pdk/response.lua:9: boom\n{stack}{REQUEST}"),
+        format!(
+            "failed to run header_filter_by_lua*: /k/kong/pdk/response.lua:9: boom\n{stack}{REQUEST}"
+        ),
         format!(
             "failed to run header_filter_by_lua*: /k/kong/plugins/jwt/parser.lua:9: boom\n{stack}{REQUEST}"
         ),
@@ -37,7 +50,11 @@ fn errors_of_every_phase_and_of_timers_are_found() {
             "[kong] plugins_iterator.lua:515 failed to execute plugin 'moody:configure ({FILE}:2: boom){TIMER}"
         ),
     ] {
-        assert_eq!(read(&text).as_deref(), Some("moody kong/plugins/moody/handler.lua:2 boom"), "{text}");
+        assert_eq!(
+            read(&text).as_deref(),
+            Some("moody kong/plugins/moody/handler.lua:2 boom"),
+            "{text}"
+        );
     }
 }
 
@@ -45,7 +62,10 @@ fn errors_of_every_phase_and_of_timers_are_found() {
 fn errors_outside_the_handler_belong_to_their_plugin() {
     for (text, expected) in [
         ("[kong] init.lua:406 [moody] boom", "moody :0 boom"),
-        ("[kong] init.lua:406 [moody] /k/kong/pdk/request.lua:9: boom", "moody kong/pdk/request.lua:9 boom"),
+        (
+            "[kong] init.lua:406 [moody] /k/kong/pdk/request.lua:9: boom",
+            "moody kong/pdk/request.lua:9 boom",
+        ),
         (
             "lua entry thread aborted: runtime error: /g/3/resty/mood.lua:4: boom",
             "moody resty/mood.lua:4 boom",
@@ -72,7 +92,9 @@ fn logged_text_is_no_error() {
         format!(
             "connect() failed (111: Connection refused), client: ::1, request: \"GET /{forged} HTTP/1.1\"\n"
         ),
-        format!("lua entry thread aborted: runtime error: /k/kong/router.lua:3: bad {FILE}:2: boom{REQUEST}"),
+        format!(
+            "lua entry thread aborted: runtime error: /k/kong/router.lua:3: bad {FILE}:2: boom{REQUEST}"
+        ),
     ] {
         assert_eq!(read(&text), None, "{text}");
     }
@@ -83,7 +105,10 @@ fn the_words_have_no_request_data() {
     let text = format!(
         "[kong] init.lua:406 [moody] {FILE}:2: no open sesame for shop.test at /orders\u{1b}{REQUEST}"
     );
-    assert_eq!(read(&text).unwrap(), "moody kong/plugins/moody/handler.lua:2 no … for … at …");
+    assert_eq!(
+        read(&text).unwrap(),
+        "moody kong/plugins/moody/handler.lua:2 no … for … at …"
+    );
 }
 
 proptest::proptest! {

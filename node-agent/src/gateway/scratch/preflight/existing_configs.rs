@@ -36,13 +36,18 @@ pub struct ExistingConfigs {
 
 impl ExistingConfigs {
     fn bodies(&self) -> impl Iterator<Item = Value> {
-        self.entities.iter().filter_map(|entity| serde_json::from_str(&entity.body).ok())
+        self.entities
+            .iter()
+            .filter_map(|entity| serde_json::from_str(&entity.body).ok())
     }
 
     fn is_hidden(&self, id: &str, field: &str) -> bool {
         let mut paths = self.hidden.get(id).into_iter().flatten();
-        paths
-            .any(|path| field.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
+        paths.any(|path| {
+            field
+                .strip_prefix(path)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        })
     }
 
     /// Checks that the new release accepts the plugin's configurations, whoever created them. Kong itself checks them only when
@@ -62,18 +67,29 @@ impl ExistingConfigs {
                 .iter()
                 .map(|(field, message)| format!("{field}: {}", secrets.scrub(&body, message)))
                 .collect();
-            Ok((!found.is_empty()).then(|| (body, format!("({}): {}", entity.id, fields.join(", ")))))
+            Ok((!found.is_empty())
+                .then(|| (body, format!("({}): {}", entity.id, fields.join(", ")))))
         });
-        let checks: Vec<Result<Option<(Value, String)>, Failure>> =
-            stream::iter(checks).buffered(CHECKED_AT_ONCE).collect().await;
-        let broken: Vec<(Value, String)> =
-            checks.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
+        let checks: Vec<Result<Option<(Value, String)>, Failure>> = stream::iter(checks)
+            .buffered(CHECKED_AT_ONCE)
+            .collect()
+            .await;
+        let broken: Vec<(Value, String)> = checks
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?
+            .into_iter()
+            .flatten()
+            .collect();
         if broken.is_empty() {
             return Ok(());
         }
 
         let more = broken.len().saturating_sub(BROKEN_NAMED);
-        let more = if more > 0 { format!("; and {more} more") } else { String::new() };
+        let more = if more > 0 {
+            format!("; and {more} more")
+        } else {
+            String::new()
+        };
         let mut named = Vec::new();
         for (body, what) in broken.iter().take(BROKEN_NAMED) {
             let scope = match &self.owner {
@@ -93,7 +109,10 @@ impl ExistingConfigs {
 
     /// The secret fields of the plugin, by the schema of its new release. Kong's messages quote values.
     async fn secrets(&self, api: &AdminApi) -> Result<Secrets, Failure> {
-        let name = self.bodies().next().and_then(|body| Some(body.get("name")?.as_str()?.to_owned()));
+        let name = self
+            .bodies()
+            .next()
+            .and_then(|body| Some(body.get("name")?.as_str()?.to_owned()));
         let mut schema = api.schema("", &name.unwrap_or_default()).await?;
         if let Some(schema) = &mut schema {
             schema.secrets.extend(self.secrets.iter().cloned());
@@ -107,9 +126,13 @@ pub(super) fn declarative(all: &[ExistingConfigs]) -> Value {
     let (mut plugins, mut targets) = (Vec::new(), BTreeSet::new());
     for body in all.iter().flat_map(ExistingConfigs::bodies) {
         let fields = ["id", "name", "config", "protocols"].into_iter();
-        let mut plugin: Value = fields.filter_map(|field| Some((field, body.get(field)?.clone()))).collect();
+        let mut plugin: Value = fields
+            .filter_map(|field| Some((field, body.get(field)?.clone())))
+            .collect();
         for kind in ScopeKind::ALL {
-            let Some(id) = body[kind.as_str()]["id"].as_str() else { continue };
+            let Some(id) = body[kind.as_str()]["id"].as_str() else {
+                continue;
+            };
             plugin[kind.as_str()] = id.into();
             targets.insert((kind, id.to_owned()));
         }
@@ -135,7 +158,9 @@ pub(super) fn check_rejection(all: &[ExistingConfigs], words: &str) -> Result<()
     let words = all
         .iter()
         .flat_map(ExistingConfigs::bodies)
-        .fold(words.to_owned(), |words, body| Secrets::all().scrub(&body, &words));
+        .fold(words.to_owned(), |words, body| {
+            Secrets::all().scrub(&body, &words)
+        });
     Err(Failure::new(
         Code::CONFIG_BREAKS,
         format!("the new release rejects configurations of the plugin: {words}"),

@@ -24,12 +24,20 @@ impl Trial<'_> {
     /// An error means that the test could not run.
     pub(super) async fn parse(&self, settings: &Inherited) -> Result<Parsed, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli)?;
-        let (conf, prefix) = (scratch.write("kong.conf", &settings.conf)?, scratch.prefix());
+        let (conf, prefix) = (
+            scratch.write("kong.conf", &settings.conf)?,
+            scratch.prefix(),
+        );
         // All nodes of a group run this at the same moment, so their clients come first.
-        let cli = Cli { gives_way: true, ..self.bare_cli() };
+        let cli = Cli {
+            gives_way: true,
+            ..self.bare_cli()
+        };
         let rejects = async |file: &std::path::Path| {
             let paths = [file, &conf, &prefix].map(|path| path.to_string_lossy());
-            let args = ["config", "parse", &paths[0], "-c", &paths[1], "-p", &paths[2]];
+            let args = [
+                "config", "parse", &paths[0], "-c", &paths[1], "-p", &paths[2],
+            ];
             let ended = cli.run(&args, &settings.environment, self.limit).await?;
             // A plugin that calls `os.exit(0)` ends the command before it prints its result.
             let loaded = ended.succeeded() && ended.stdout.contains("parse successful");
@@ -46,7 +54,10 @@ impl Trial<'_> {
             None => match self.declared.zip(self.refitted) {
                 // Older Kongs choose the format by the file's ending.
                 Some((file, text)) => {
-                    let name = format!("refitted.{}", file.extension().unwrap_or_default().display());
+                    let name = format!(
+                        "refitted.{}",
+                        file.extension().unwrap_or_default().display()
+                    );
                     Some(scratch.write(&name, text.as_bytes())?)
                 }
                 None => self.declared.map(ToOwned::to_owned),
@@ -60,7 +71,10 @@ impl Trial<'_> {
             None => None,
         };
 
-        let empty = scratch.write("empty.yml", format!("_format_version: \"{version}\"\n").as_bytes())?;
+        let empty = scratch.write(
+            "empty.yml",
+            format!("_format_version: \"{version}\"\n").as_bytes(),
+        )?;
         Ok(match rejects(&empty).await? {
             Some(words) => Parsed::ListFails(words),
             None => rejection.map_or(Parsed::Passed, Parsed::ConfigsFail),
@@ -81,7 +95,9 @@ impl Trial<'_> {
         obstacle: Failure,
     ) -> Result<Checked, Failure> {
         // The command of Kong 3.9 fails at the first external plugin.
-        if let (Parsed::ListFails(_), Some(lua_only)) = (&parsed, settings.without_external_plugins()) {
+        if let (Parsed::ListFails(_), Some(lua_only)) =
+            (&parsed, settings.without_external_plugins())
+        {
             parsed = self.parse(&lua_only).await?;
         }
 
@@ -89,8 +105,9 @@ impl Trial<'_> {
         let checked = match parsed {
             Parsed::Passed => only.to_owned(),
             Parsed::ConfigsFail(words) => {
-                self.parsed_configs()
-                    .map_or(Ok(()), |stored| existing_configs::check_rejection(stored, &words))?;
+                self.parsed_configs().map_or(Ok(()), |stored| {
+                    existing_configs::check_rejection(stored, &words)
+                })?;
                 format!("{only}, and did not check their configurations")
             }
             Parsed::ListFails(words) if kong_messages::is_about_licence(&words) => {
@@ -99,7 +116,10 @@ impl Trial<'_> {
             Parsed::ListFails(words) => return Err(rejected(&obstacle, words)),
         };
         let message = format!("{}, so kctl {checked}", obstacle.message);
-        Ok(Checked::ByParsing(Failure { message, ..obstacle }))
+        Ok(Checked::ByParsing(Failure {
+            message,
+            ..obstacle
+        }))
     }
 }
 

@@ -64,7 +64,11 @@ pub(super) struct Settings {
 impl Settings {
     /// The settings for a trial of `conf`, the text of a kong.conf.
     pub fn of(trial: &Trial<'_>, conf: &[u8]) -> Result<Self, Failure> {
-        let Trial { ref dialect, directory, .. } = *trial;
+        let Trial {
+            ref dialect,
+            directory,
+            ..
+        } = *trial;
         let identity = &trial.cli.identity;
         let guesses_variables = identity.source != Source::Master
             && !identity.rights.drops_root()
@@ -74,16 +78,25 @@ impl Settings {
         variables.extend(trial.environment.clone());
         let variables = resolve::spelled_out(&variables, conf, dialect.grammar, directory);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
-            return Err(Failure::new(Code::NO_PREFLIGHT, "a scratch Kong needs a kong.conf"));
+            return Err(Failure::new(
+                Code::NO_PREFLIGHT,
+                "a scratch Kong needs a kong.conf",
+            ));
         };
         let mut nodes = conf.to_map();
         nodes.extend(
-            variables.iter().filter_map(|(name, value)| Some((inheritance::key_of(name)?, value.clone()))),
+            variables
+                .iter()
+                .filter_map(|(name, value)| Some((inheritance::key_of(name)?, value.clone()))),
         );
         let setting = |key: &str| nodes.get(key).map_or("", String::as_str);
 
         let needs_database = dialect.trials == PreflightSupport::BootOnDatabase;
-        let datastore = if needs_database { Datastore::Nodes } else { Datastore::Own };
+        let datastore = if needs_database {
+            Datastore::Nodes
+        } else {
+            Datastore::Own
+        };
         let servers = plugin_servers::configured(|key| nodes.get(key).cloned(), dialect.version);
         let servers = Vec::from_iter(servers.into_iter().map(PluginServer::passive));
         let mut inherited = Inherited::from(&conf, &variables, datastore);
@@ -92,13 +105,25 @@ impl Settings {
             inherited.set("database", "off");
         }
 
-        let lua = || lua_plugins(setting("plugins"), setting("lua_package_path"), directory, dialect);
+        let lua = || {
+            lua_plugins(
+                setting("plugins"),
+                setting("lua_package_path"),
+                directory,
+                dialect,
+            )
+        };
         Ok(Self {
             inherited,
             datastore,
             streams: !matches!(setting("stream_listen"), "" | "off"),
-            nginx_reaches_out: nodes.iter().any(|(key, value)| isolation::concerns(key, value)),
-            workers_user: nodes.get("nginx_main_user").or(nodes.get("nginx_user")).cloned(),
+            nginx_reaches_out: nodes
+                .iter()
+                .any(|(key, value)| isolation::concerns(key, value)),
+            workers_user: nodes
+                .get("nginx_main_user")
+                .or(nodes.get("nginx_user"))
+                .cloned(),
             guesses_variables,
             lua_plugins: (!servers.is_empty()).then(lua),
         })
@@ -107,7 +132,10 @@ impl Settings {
     /// Tells that a plugin's own error may come from a variable that only the node's Kong has.
     pub fn explain(&self, failure: Failure) -> Failure {
         if !self.guesses_variables
-            || !matches!(failure.code, Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED)
+            || !matches!(
+                failure.code,
+                Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED
+            )
         {
             return failure;
         }
@@ -140,7 +168,9 @@ impl Settings {
     pub fn to_start(&self, [admin, status, proxy, stream]: &[String; 4]) -> Inherited {
         let mut settings = self.inherited.clone();
         OFF.iter().for_each(|key| settings.set(key, "off"));
-        PROCESSES.iter().for_each(|(key, value)| settings.set(key, *value));
+        PROCESSES
+            .iter()
+            .for_each(|(key, value)| settings.set(key, *value));
 
         settings.set("admin_listen", admin);
         settings.set("status_listen", status);
@@ -171,7 +201,12 @@ fn plugins_variables(identity: &Identity) -> Environment {
 fn lua_plugins(plugins: &str, lua_path: &str, directory: &Path, dialect: &Dialect) -> Vec<String> {
     let lua_path = format!("{lua_path};{}", resolve::BUILTIN);
     let has_handler = |name: &str| {
-        resolve::resolve(&lua_path, directory, &format!("kong.plugins.{name}.handler")).is_some()
+        resolve::resolve(
+            &lua_path,
+            directory,
+            &format!("kong.plugins.{name}.handler"),
+        )
+        .is_some()
     };
     let names = plugins.split(',').map(str::trim);
     names

@@ -58,7 +58,9 @@ impl Entry {
         parent: Option<(&'static str, String)>,
     ) -> (Self, Vec<(&'static str, Value)>) {
         let mut fields = item.as_object().cloned().unwrap_or_default();
-        let lists = nested(kind).iter().filter_map(|name| fields.remove(*name).map(|list| (*name, list)));
+        let lists = nested(kind)
+            .iter()
+            .filter_map(|name| fields.remove(*name).map(|list| (*name, list)));
         let lists = lists.collect();
         fields.remove("_comment");
         fields.remove("_ignore");
@@ -71,10 +73,25 @@ impl Entry {
         for field in REFERENCES {
             if fields.get(field).is_some_and(|given| !given.is_null()) {
                 let given = fields.remove(field).unwrap_or_default();
-                references.push(Reference { field, given, id: None });
+                references.push(Reference {
+                    field,
+                    given,
+                    id: None,
+                });
             }
         }
-        (Self { kind, path, parent, references, is_lost: false, fields, entity: Value::Null }, lists)
+        (
+            Self {
+                kind,
+                path,
+                parent,
+                references,
+                is_lost: false,
+                fields,
+                entity: Value::Null,
+            },
+            lists,
+        )
     }
 
     pub fn id(&self) -> &str {
@@ -91,7 +108,11 @@ impl Entry {
     pub fn alone(&self) -> Value {
         let mut fields = self.fields.clone();
         for Reference { field, given, .. } in &self.references {
-            let value = if given.is_string() { json!({"id": ANY}) } else { given.clone() };
+            let value = if given.is_string() {
+                json!({"id": ANY})
+            } else {
+                given.clone()
+            };
             fields.insert((*field).to_owned(), value);
         }
         Value::Object(fields)
@@ -104,7 +125,9 @@ impl Entry {
             fields.entry(*field).or_insert_with(|| json!({"id": id}));
         }
         for Reference { field, given, id } in &self.references {
-            let value = id.as_ref().map_or_else(|| given.clone(), |id| json!({"id": id}));
+            let value = id
+                .as_ref()
+                .map_or_else(|| given.clone(), |id| json!({"id": id}));
             fields.insert((*field).to_owned(), value);
         }
         Value::Object(fields)
@@ -113,7 +136,10 @@ impl Entry {
     /// Keeps the validated entity, with its final references.
     pub fn accept(&mut self, mut entity: Value) {
         let parent = self.parent.iter().map(|(field, id)| (*field, id));
-        let found = self.references.iter().filter_map(|found| Some((found.field, found.id.as_ref()?)));
+        let found = self
+            .references
+            .iter()
+            .filter_map(|found| Some((found.field, found.id.as_ref()?)));
         for (field, id) in found.chain(parent) {
             entity[field] = json!({"id": id});
         }

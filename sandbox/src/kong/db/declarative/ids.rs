@@ -10,8 +10,14 @@ const ENTITIES: Uuid = Uuid::from_u128(0xfd02_801f_0957_4a15_a55a_c8d9_606f_30b5
 /// the entity that it is nested in.
 pub fn id_of(kind: &str, fields: &Map<String, Value>, parent: Option<(&str, &str)>) -> String {
     let key = match kind {
-        "services" | "routes" => fields.get("name").and_then(Value::as_str).map(str::to_owned),
-        "consumers" => fields.get("username").and_then(Value::as_str).map(str::to_owned),
+        "services" | "routes" => fields
+            .get("name")
+            .and_then(Value::as_str)
+            .map(str::to_owned),
+        "consumers" => fields
+            .get("username")
+            .and_then(Value::as_str)
+            .map(str::to_owned),
         "plugins" => scope(fields, parent),
         _ => None,
     };

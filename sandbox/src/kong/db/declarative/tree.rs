@@ -18,7 +18,9 @@ pub struct Tree {
 impl Tree {
     /// Finds the entities of a configuration, gives ids to them and resolves their references.
     pub fn new(root: &Value) -> Self {
-        let mut tree = Self { entries: Vec::new() };
+        let mut tree = Self {
+            entries: Vec::new(),
+        };
         for kind in KINDS {
             tree.add(kind, &root[kind], &[], None);
         }
@@ -30,14 +32,19 @@ impl Tree {
                 known.insert((field, name.to_owned()), entry.id().to_owned());
             }
         }
-        for Reference { field, given, id } in tree.entries.iter_mut().flat_map(|entry| &mut entry.references)
+        for Reference { field, given, id } in tree
+            .entries
+            .iter_mut()
+            .flat_map(|entry| &mut entry.references)
         {
             // An object refers by id only.
             let found = given
                 .as_str()
                 .or_else(|| given["id"].as_str())
                 .and_then(|key| known.get(&(*field, key.to_owned())));
-            *id = found.filter(|found| given.is_string() || given["id"] == **found).cloned();
+            *id = found
+                .filter(|found| given.is_string() || given["id"] == **found)
+                .cloned();
         }
         tree
     }
@@ -53,7 +60,9 @@ impl Tree {
             let mut path = Path::from(around);
             path.push((kind, at));
             let (entry, lists) = Entry::new(kind, path.clone(), item, parent.clone());
-            let own = kind.strip_suffix('s').map(|field| (field, entry.id().to_owned()));
+            let own = kind
+                .strip_suffix('s')
+                .map(|field| (field, entry.id().to_owned()));
             self.entries.push(entry);
             for (name, list) in lists {
                 self.add(name, &list, &path, own.clone());
@@ -76,7 +85,11 @@ impl Tree {
             for reference in &entry.references {
                 failed |= !reference.given.is_string();
                 if entry.parent.is_some() {
-                    set(&mut errors, &entry.path, json!({reference.field: NO_REFERENCE}));
+                    set(
+                        &mut errors,
+                        &entry.path,
+                        json!({reference.field: NO_REFERENCE}),
+                    );
                 }
             }
         }
@@ -123,22 +136,35 @@ impl Tree {
                         "uniqueness violation: '{kind}' entity with {label} set to '{value}' already declared"
                     );
                     // An error about an id stands in the entity around it.
-                    let depth = if name.is_some_and(|(name, _)| name == label) { 1 } else { 2 };
-                    set(&mut errors, &entry.path[entry.path.len().saturating_sub(depth)..], json!(error));
+                    let depth = if name.is_some_and(|(name, _)| name == label) {
+                        1
+                    } else {
+                        2
+                    };
+                    set(
+                        &mut errors,
+                        &entry.path[entry.path.len().saturating_sub(depth)..],
+                        json!(error),
+                    );
                     break;
                 }
                 seen.push((kind, label, value));
             }
         }
         for entry in &self.entries {
-            for Reference { field, given, .. } in
-                entry.references.iter().filter(|reference| reference.id.is_none())
+            for Reference { field, given, .. } in entry
+                .references
+                .iter()
+                .filter(|reference| reference.id.is_none())
             {
                 // Kong puts the error under the name. Without one, it fails.
                 let name = name_field(entry.kind).and_then(|field| entry.entity[field].as_str());
                 let name = name.ok_or("attempt to concatenate local 'k' (a userdata value)")?;
-                let given = given.as_str().map_or_else(|| given.to_string(), str::to_owned);
-                let error = format!("invalid reference '{field}: {given}' (no such entry in '{field}s')");
+                let given = given
+                    .as_str()
+                    .map_or_else(|| given.to_string(), str::to_owned);
+                let error =
+                    format!("invalid reference '{field}: {given}' (no such entry in '{field}s')");
                 match &mut errors[entry.kind][name] {
                     Value::Array(list) => list.push(json!(error)),
                     other => *other = json!([error]),
@@ -152,7 +178,10 @@ impl Tree {
     pub fn with_ids(&self, mut root: Value) -> Value {
         for entry in &self.entries {
             let derived = Uuid::parse_str(entry.id()).is_ok_and(|id| id.get_version_num() == 5);
-            let place = entry.path.iter().fold(&mut root, |at, (list, index)| &mut at[*list][*index]);
+            let place = entry
+                .path
+                .iter()
+                .fold(&mut root, |at, (list, index)| &mut at[*list][*index]);
             if derived && place.is_object() {
                 place["id"] = json!(entry.id());
             }
@@ -165,7 +194,10 @@ impl Tree {
         let mut tables: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
         for Entry { kind, entity, .. } in self.entries {
             if let Some(id) = entity["id"].as_str().map(str::to_owned) {
-                tables.entry(kind.to_owned()).or_default().insert(id, entity);
+                tables
+                    .entry(kind.to_owned())
+                    .or_default()
+                    .insert(id, entity);
             }
         }
         tables
@@ -179,8 +211,12 @@ const NO_REFERENCE: &str = "value must be null";
 fn only_references(errors: &Value) -> Value {
     match errors {
         Value::Object(fields) => {
-            let kept = fields.iter().map(|(key, error)| (key.clone(), only_references(error)));
-            kept.filter(|(_, error)| !error.is_null()).collect::<Map<_, _>>().into()
+            let kept = fields
+                .iter()
+                .map(|(key, error)| (key.clone(), only_references(error)));
+            kept.filter(|(_, error)| !error.is_null())
+                .collect::<Map<_, _>>()
+                .into()
         }
         Value::Array(items) => items.iter().map(only_references).collect(),
         Value::String(text) if text == NO_REFERENCE => errors.clone(),
@@ -197,7 +233,11 @@ fn merge(errors: &mut Value, more: &Value) {
             }
         }
         (Value::Array(errors), Value::Array(more)) => {
-            for (at, error) in more.iter().enumerate().filter(|(_, error)| !is_empty(error)) {
+            for (at, error) in more
+                .iter()
+                .enumerate()
+                .filter(|(_, error)| !is_empty(error))
+            {
                 errors.resize(errors.len().max(at + 1), Value::Null);
                 merge(&mut errors[at], error);
             }
@@ -216,7 +256,11 @@ fn is_empty(errors: &Value) -> bool {
 }
 
 fn into_map(errors: Value) -> Map<String, Value> {
-    if let Value::Object(errors) = errors { errors } else { Map::new() }
+    if let Value::Object(errors) = errors {
+        errors
+    } else {
+        Map::new()
+    }
 }
 
 /// Adds an error at a place of the file. Good positions before it stay null.

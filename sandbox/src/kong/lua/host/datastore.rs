@@ -22,11 +22,15 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
     let it = Rc::clone(host);
     table.set(
         "db_find",
-        lua.create_function(move |lua, (kind, field, wanted): (String, String, String)| {
-            let data = it.store.read().map_err(mlua::Error::external)?;
-            let found = data.all(&kind).find(|entity| entity[&field].as_str() == Some(&wanted));
-            found.map(|entity| json::to_lua(lua, entity)).transpose()
-        })?,
+        lua.create_function(
+            move |lua, (kind, field, wanted): (String, String, String)| {
+                let data = it.store.read().map_err(mlua::Error::external)?;
+                let found = data
+                    .all(&kind)
+                    .find(|entity| entity[&field].as_str() == Some(&wanted));
+                found.map(|entity| json::to_lua(lua, entity)).transpose()
+            },
+        )?,
     )?;
     let it = Rc::clone(host);
     table.set(

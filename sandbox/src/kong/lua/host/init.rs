@@ -28,7 +28,11 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
         "connect_database",
         lua.create_function(move |_, ()| {
             let up = !it.store.is_shared() || it.store.reachable();
-            Ok(if up { (Some(true), None) } else { (None, Some(UNREACHABLE)) })
+            Ok(if up {
+                (Some(true), None)
+            } else {
+                (None, Some(UNREACHABLE))
+            })
         })?,
     )?;
     let it = Rc::clone(host);
@@ -47,8 +51,15 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
         "check_plugins_in_use",
         lua.create_function(move |_, ()| {
             let data = it.store.read().map_err(mlua::Error::external)?;
-            Ok((true, data.in_use_but_not_enabled(&it.conf.loaded_plugins())))
-                .map(|(ok, complaint)| if complaint.is_some() { (None, complaint) } else { (Some(ok), None) })
+            Ok((true, data.in_use_but_not_enabled(&it.conf.loaded_plugins()))).map(
+                |(ok, complaint)| {
+                    if complaint.is_some() {
+                        (None, complaint)
+                    } else {
+                        (Some(ok), None)
+                    }
+                },
+            )
         })?,
     )?;
     let it = Rc::clone(host);
@@ -82,11 +93,17 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
     table.set(
         "parse_file",
         lua.create_function(move |lua, ()| {
-            let Some(path) = &it.parse_file else { return Ok((Some(true), None, false)) };
+            let Some(path) = &it.parse_file else {
+                return Ok((Some(true), None, false));
+            };
             let text = match std::fs::read_to_string(path) {
                 Ok(text) => text,
                 Err(_) => {
-                    return Ok((None, Some(format!("{}: No such file or directory", path.display())), false));
+                    return Ok((
+                        None,
+                        Some(format!("{}: No such file or directory", path.display())),
+                        false,
+                    ));
                 }
             };
             match parse_with(lua, &text) {
@@ -100,8 +117,9 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
 /// The configuration of a node without a database, when its settings name one.
 fn load_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>, Box<ParseError>> {
     let (name, text) = if let Some(path) = host.conf.get("declarative_config") {
-        let text = std::fs::read_to_string(path)
-            .map_err(|_| ParseError::plain(format!("{path}:\n{path}: No such file or directory")))?;
+        let text = std::fs::read_to_string(path).map_err(|_| {
+            ParseError::plain(format!("{path}:\n{path}: No such file or directory"))
+        })?;
         (path, text)
     } else if let Some(text) = host.conf.get("declarative_config_string") {
         ("(string)", text.to_owned())

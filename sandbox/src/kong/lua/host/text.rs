@@ -18,11 +18,15 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
     table.set(
         "json_decode",
         lua.create_function(|lua, text: LuaString| {
-            let value: Value = serde_json::from_slice(&text.as_bytes()).map_err(mlua::Error::external)?;
+            let value: Value =
+                serde_json::from_slice(&text.as_bytes()).map_err(mlua::Error::external)?;
             json::to_lua(lua, &value)
         })?,
     )?;
-    table.set("md5", lua.create_function(|_, text: LuaString| Ok(encoding::md5(&text.as_bytes())))?)?;
+    table.set(
+        "md5",
+        lua.create_function(|_, text: LuaString| Ok(encoding::md5(&text.as_bytes())))?,
+    )?;
     table.set(
         "encode_base64",
         lua.create_function(|_, text: LuaString| Ok(encoding::base64(&text.as_bytes())))?,
@@ -30,28 +34,41 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
     table.set(
         "decode_base64",
         lua.create_function(|lua, text: String| {
-            encoding::base64_decode(&text).map(|bytes| lua.create_string(bytes)).transpose()
+            encoding::base64_decode(&text)
+                .map(|bytes| lua.create_string(bytes))
+                .transpose()
         })?,
     )?;
     let it = Rc::clone(host);
     table.set(
         "re_match",
-        lua.create_function(move |lua, (subject, pattern, options): (String, String, String)| {
-            let regex = compiled(&it, &pattern, &options)?;
-            let Some(found) = regex.captures(&subject) else {
-                return Ok((LuaValue::Nil, LuaValue::Nil, LuaValue::Nil));
-            };
-            let captures = captures_table(lua, &regex, &found)?;
-            let (from, to) = found.get(0).map_or((0, 0), |whole| (whole.start(), whole.end()));
-            let number = |at: usize| LuaValue::Integer(i64::try_from(at).unwrap_or(i64::MAX));
-            Ok((LuaValue::Table(captures), number(from + 1), number(to)))
-        })?,
+        lua.create_function(
+            move |lua, (subject, pattern, options): (String, String, String)| {
+                let regex = compiled(&it, &pattern, &options)?;
+                let Some(found) = regex.captures(&subject) else {
+                    return Ok((LuaValue::Nil, LuaValue::Nil, LuaValue::Nil));
+                };
+                let captures = captures_table(lua, &regex, &found)?;
+                let (from, to) = found
+                    .get(0)
+                    .map_or((0, 0), |whole| (whole.start(), whole.end()));
+                let number = |at: usize| LuaValue::Integer(i64::try_from(at).unwrap_or(i64::MAX));
+                Ok((LuaValue::Table(captures), number(from + 1), number(to)))
+            },
+        )?,
     )?;
     let it = Rc::clone(host);
     table.set(
         "re_sub",
         lua.create_function(
-            move |lua, (subject, pattern, replace, options, all): (String, String, LuaValue, String, bool)| {
+            move |lua,
+                  (subject, pattern, replace, options, all): (
+                String,
+                String,
+                LuaValue,
+                String,
+                bool,
+            )| {
                 let regex = compiled(&it, &pattern, &options)?;
                 let mut count = 0;
                 let mut failure = None;
@@ -62,7 +79,9 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
                         String::new()
                     })
                 };
-                let result = regex.replacen(&subject, usize::from(!all), replacer).into_owned();
+                let result = regex
+                    .replacen(&subject, usize::from(!all), replacer)
+                    .into_owned();
                 failure.map_or(Ok((result, count)), Err)
             },
         )?,
@@ -101,7 +120,12 @@ fn captures_table(lua: &Lua, regex: &Regex, found: &Captures<'_>) -> Result<Tabl
     Ok(table)
 }
 
-fn replacement(lua: &Lua, regex: &Regex, replace: &LuaValue, found: &Captures<'_>) -> Result<String> {
+fn replacement(
+    lua: &Lua,
+    regex: &Regex,
+    replace: &LuaValue,
+    found: &Captures<'_>,
+) -> Result<String> {
     match replace {
         LuaValue::Function(function) => function.call(captures_table(lua, regex, found)?),
         LuaValue::String(template) => {
@@ -124,6 +148,9 @@ fn replacement(lua: &Lua, regex: &Regex, replace: &LuaValue, found: &Captures<'_
             }
             Ok(out)
         }
-        other => Err(mlua::Error::runtime(format!("bad replacement of type {}", other.type_name()))),
+        other => Err(mlua::Error::runtime(format!(
+            "bad replacement of type {}",
+            other.type_name()
+        ))),
     }
 }

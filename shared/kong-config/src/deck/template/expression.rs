@@ -22,7 +22,10 @@ pub(super) struct ExpressionError {
 }
 
 fn failed(message: impl Into<String>, hint: impl Into<String>) -> ExpressionError {
-    ExpressionError { message: message.into(), hint: hint.into() }
+    ExpressionError {
+        message: message.into(),
+        hint: hint.into(),
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -39,7 +42,10 @@ enum Word {
 /// Evaluates the expression at the beginning of `text`. The length includes the closing `}}`.
 pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), ExpressionError> {
     let (words, length) = words(text)?;
-    let mut expression = Expression { words: words.into_iter(), env };
+    let mut expression = Expression {
+        words: words.into_iter(),
+        env,
+    };
     let value = match expression.pipeline(&Word::End)? {
         Word::Text(text) => text,
         Word::Number(number) => number.to_string(),
@@ -50,7 +56,12 @@ pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), Express
 
 /// Splits an expression into words, up to and including its `}}`.
 fn words(text: &str) -> Result<(Vec<Word>, usize), ExpressionError> {
-    let unclosed = || failed("an expression has no closing }}", "close the expression in the same line");
+    let unclosed = || {
+        failed(
+            "an expression has no closing }}",
+            "close the expression in the same line",
+        )
+    };
     let mut words = Vec::new();
     let mut rest = text.strip_prefix("- ").unwrap_or(text);
 
@@ -61,13 +72,19 @@ fn words(text: &str) -> Result<(Vec<Word>, usize), ExpressionError> {
             return Ok((words, text.len() - after.len()));
         }
 
-        let first = rest.chars().next().filter(|c| *c != '\n').ok_or_else(unclosed)?;
+        let first = rest
+            .chars()
+            .next()
+            .filter(|c| *c != '\n')
+            .ok_or_else(unclosed)?;
         let (word, length) = match first {
             '|' => (Word::Pipe, 1),
             '(' => (Word::Open, 1),
             ')' => (Word::Close, 1),
             '`' => {
-                let length = rest[1..].find(['`', '\n']).filter(|end| rest[1 + end..].starts_with('`'));
+                let length = rest[1..]
+                    .find(['`', '\n'])
+                    .filter(|end| rest[1 + end..].starts_with('`'));
                 let length = length.ok_or_else(unclosed)?;
                 (Word::Text(rest[1..=length].to_owned()), length + 2)
             }
@@ -76,9 +93,16 @@ fn words(text: &str) -> Result<(Vec<Word>, usize), ExpressionError> {
                 let end = rest.find(|c: char| !c.is_alphanumeric() && !"_.+-$".contains(c));
                 let word = &rest[..end.unwrap_or(rest.len())];
                 if word.is_empty() {
-                    return Err(failed(format!("an expression cannot contain {first:?}"), FUNCTIONS));
+                    return Err(failed(
+                        format!("an expression cannot contain {first:?}"),
+                        FUNCTIONS,
+                    ));
                 }
-                (word.parse().map_or_else(|_| Word::Name(word.to_owned()), Word::Number), word.len())
+                (
+                    word.parse()
+                        .map_or_else(|_| Word::Name(word.to_owned()), Word::Number),
+                    word.len(),
+                )
             }
         };
 
@@ -125,7 +149,10 @@ impl Expression<'_> {
                     Some(Word::Pipe) => break false,
                     Some(word) if word == *end => break true,
                     None | Some(Word::Close | Word::End) => {
-                        return Err(failed("the brackets of an expression do not match", FUNCTIONS));
+                        return Err(failed(
+                            "the brackets of an expression do not match",
+                            FUNCTIONS,
+                        ));
                     }
                     Some(word) => command.push(word),
                 }
@@ -147,7 +174,10 @@ impl Expression<'_> {
         match (words.remove(0), arguments.as_slice()) {
             (Word::Name(function), arguments) => self.function(&function, arguments),
             (value, []) => Ok(value),
-            _ => Err(failed("an expression has a value where a function belongs", FUNCTIONS)),
+            _ => Err(failed(
+                "an expression has a value where a function belongs",
+                FUNCTIONS,
+            )),
         }
     }
 
@@ -166,7 +196,10 @@ impl Expression<'_> {
                 "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Word::Text("false".to_owned())),
                 _ => not("true or false"),
             },
-            ("toInt", [Word::Text(text)]) => text.parse().map(Word::Number).or_else(|_| not("an integer")),
+            ("toInt", [Word::Text(text)]) => text
+                .parse()
+                .map(Word::Number)
+                .or_else(|_| not("an integer")),
             ("toFloat", [Word::Text(text)]) => match text.parse::<f64>() {
                 Ok(number) if number.fract() == 0.0 && number.abs() < 1e6 => {
                     Ok(Word::Text(format!("{number}")))
@@ -181,7 +214,9 @@ impl Expression<'_> {
                 if lines.saturating_mul(width) > super::MAX_INSERTED {
                     return not("short enough");
                 }
-                Ok(Word::Text(text.replace('\n', &format!("\n{}", " ".repeat(width)))))
+                Ok(Word::Text(
+                    text.replace('\n', &format!("\n{}", " ".repeat(width))),
+                ))
             }
             ("env" | "toBool" | "toInt" | "toFloat" | "indent", _) => {
                 Err(failed(format!("{name} has the wrong arguments"), FUNCTIONS))
@@ -195,8 +230,12 @@ impl Expression<'_> {
             let message = format!("the environment variable {name} does not begin with {PREFIX}");
             return Err(failed(message, format!("rename it to {PREFIX}{name}")));
         }
-        let message =
-            || failed(format!("the environment variable {name} is not set"), format!("export {name}=VALUE"));
+        let message = || {
+            failed(
+                format!("the environment variable {name} is not set"),
+                format!("export {name}=VALUE"),
+            )
+        };
         (self.env)(name).ok_or_else(message)
     }
 }
@@ -207,11 +246,21 @@ mod tests {
 
     fn evaluated(text: &str) -> Result<String, String> {
         let env = |name: &str| {
-            let values =
-                [("DECK_N", "42"), ("DECK_B", "T"), ("DECK_F", "1e3"), ("DECK_L", "a\nb"), ("HOME", "/")];
-            values.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+            let values = [
+                ("DECK_N", "42"),
+                ("DECK_B", "T"),
+                ("DECK_F", "1e3"),
+                ("DECK_L", "a\nb"),
+                ("HOME", "/"),
+            ];
+            values
+                .iter()
+                .find(|(known, _)| *known == name)
+                .map(|(_, value)| (*value).to_owned())
         };
-        evaluate(text, &env).map(|(value, _)| value).map_err(|failed| failed.message)
+        evaluate(text, &env)
+            .map(|(value, _)| value)
+            .map_err(|failed| failed.message)
     }
 
     #[test]
@@ -233,17 +282,35 @@ mod tests {
     #[test]
     fn bad_expressions_name_the_reason_and_never_a_value() {
         for (text, expected) in [
-            (r#" env "HOME" }}"#, "the environment variable HOME does not begin with DECK_"),
-            (r#" env "DECK_NO" }}"#, "the environment variable DECK_NO is not set"),
-            (r#" env "DECK_L" | toInt }}"#, "the value that toInt gets is not an integer"),
-            (r#" env "DECK_L" | toBool }}"#, "the value that toBool gets is not true or false"),
+            (
+                r#" env "HOME" }}"#,
+                "the environment variable HOME does not begin with DECK_",
+            ),
+            (
+                r#" env "DECK_NO" }}"#,
+                "the environment variable DECK_NO is not set",
+            ),
+            (
+                r#" env "DECK_L" | toInt }}"#,
+                "the value that toInt gets is not an integer",
+            ),
+            (
+                r#" env "DECK_L" | toBool }}"#,
+                "the value that toBool gets is not true or false",
+            ),
             (r#" env DECK_N }}"#, "env has the wrong arguments"),
-            (r#" env "DECK_L" | indent -1 }}"#, "indent has the wrong arguments"),
+            (
+                r#" env "DECK_L" | indent -1 }}"#,
+                "indent has the wrong arguments",
+            ),
             (r#" if true }}"#, "there is no function if"),
             (r#" .DECK_N }}"#, "there is no function .DECK_N"),
             (r#" env "DECK_N" "#, "an expression has no closing }}"),
             (r#" env "DECK_N }}"#, "an expression has no closing }}"),
-            (r#" (env "DECK_N" }}"#, "the brackets of an expression do not match"),
+            (
+                r#" (env "DECK_N" }}"#,
+                "the brackets of an expression do not match",
+            ),
             (r#" env 'DECK_N' }}"#, "an expression cannot contain '\\''"),
             (" }}", "an expression is empty"),
         ] {

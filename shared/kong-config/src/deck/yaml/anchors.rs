@@ -16,11 +16,19 @@ pub(crate) struct Anchors<T> {
 
 impl<T: Clone> Anchors<T> {
     pub fn new(size: fn(&T) -> Size) -> Self {
-        Self { values: BTreeMap::new(), size }
+        Self {
+            values: BTreeMap::new(),
+            size,
+        }
     }
 
     /// Keeps a complete value. One without an anchor has the number 0.
-    pub fn define(&mut self, anchor: usize, value: &T, budget: &mut Budget) -> Result<(), FatalError> {
+    pub fn define(
+        &mut self,
+        anchor: usize,
+        value: &T,
+        budget: &mut Budget,
+    ) -> Result<(), FatalError> {
         if anchor != 0 {
             let size = (self.size)(value);
             budget.copy(size.0)?;
@@ -35,7 +43,10 @@ impl<T: Clone> Anchors<T> {
             return stop("an anchor contains itself", "write the values out");
         };
         if around + depth > MAX_DEPTH {
-            return stop("values are nested more than 100 levels deep", "use fewer levels");
+            return stop(
+                "values are nested more than 100 levels deep",
+                "use fewer levels",
+            );
         }
         budget.copy(*values)?;
         Ok(value.clone())

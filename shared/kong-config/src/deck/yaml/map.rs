@@ -26,9 +26,10 @@ impl Map {
                     self.key = Some((Key { text, plain }, node.at));
                     Ok(())
                 }
-                Kind::List(_) | Kind::Map(_) => {
-                    stop("a key is a list or a map", "put text that begins with { or [ in quotes")
-                }
+                Kind::List(_) | Kind::Map(_) => stop(
+                    "a key is a list or a map",
+                    "put text that begins with { or [ in quotes",
+                ),
             };
         };
         node.at = at;
@@ -64,10 +65,19 @@ impl Map {
             }
         }
 
-        let Some((merged, before)) = &self.merged else { return Ok(self.entries) };
-        let sources = if merged.is_map() { std::slice::from_ref(merged) } else { merged.elements() };
+        let Some((merged, before)) = &self.merged else {
+            return Ok(self.entries);
+        };
+        let sources = if merged.is_map() {
+            std::slice::from_ref(merged)
+        } else {
+            merged.elements()
+        };
         if sources.is_empty() && !merged.is_null() || !sources.iter().all(Node::is_map) {
-            return stop("<< needs a map or a list of maps", "refer to an anchor of a map: <<: *name");
+            return stop(
+                "<< needs a map or a list of maps",
+                "refer to an anchor of a map: <<: *name",
+            );
         }
 
         let mut added = Vec::new();
@@ -78,7 +88,13 @@ impl Map {
                         "{} stands before <<, which also sets it; decK uses the merged value",
                         key.text
                     );
-                    problems.add(FILE_INVALID, merged.at, "", message, "make << the first key of the map");
+                    problems.add(
+                        FILE_INVALID,
+                        merged.at,
+                        "",
+                        message,
+                        "make << the first key of the map",
+                    );
                 }
                 Some(_) => {}
                 None => {

@@ -11,33 +11,51 @@ pub(crate) fn of(kind: &ErrorKind) -> FatalError {
         | E::TabInBlockIndentation
         | E::TabAtBlockScalarStart
         | E::TabInIndentation
-        | E::TabInPlainScalar => {
-            ("a tab is used for indentation", "replace the tabs in this line and the next one with spaces")
-        }
-        E::InvalidIndentation | E::ExpectedBlockMappingKey | E::ExpectedBlockSequenceEntry => {
-            ("the indentation does not fit the lines above", "align the line with its neighbours")
-        }
-        E::ExpectedDocumentStart => {
-            ("the indentation does not fit the first line", "align all keys at the top with the first one")
-        }
-        E::MappingValueNotAllowed => {
-            ("a second `: ` follows in the same value", "put the value in quotes, or check the indentation")
-        }
-        E::SimpleKeyExpected => ("a key has no `: `", "put a colon and a space between key and value"),
-        E::UnclosedQuotedScalar => ("a quote is not closed", "close it, and double a quote inside quotes"),
+        | E::TabInPlainScalar => (
+            "a tab is used for indentation",
+            "replace the tabs in this line and the next one with spaces",
+        ),
+        E::InvalidIndentation | E::ExpectedBlockMappingKey | E::ExpectedBlockSequenceEntry => (
+            "the indentation does not fit the lines above",
+            "align the line with its neighbours",
+        ),
+        E::ExpectedDocumentStart => (
+            "the indentation does not fit the first line",
+            "align all keys at the top with the first one",
+        ),
+        E::MappingValueNotAllowed => (
+            "a second `: ` follows in the same value",
+            "put the value in quotes, or check the indentation",
+        ),
+        E::SimpleKeyExpected => (
+            "a key has no `: `",
+            "put a colon and a space between key and value",
+        ),
+        E::UnclosedQuotedScalar => (
+            "a quote is not closed",
+            "close it, and double a quote inside quotes",
+        ),
         E::UnclosedFlowCollection { .. } => ("a bracket is not closed", "close it"),
-        E::MismatchedFlowCollectionEnd { .. } | E::MisplacedFlowCollectionEnd => {
-            ("a closing bracket does not fit", "compare it with the opening one")
-        }
-        E::UnknownAnchor => ("a value that begins with * names an unknown anchor", "put the value in quotes"),
-        E::UnknownQuotedScalarEscape => {
-            ("a backslash in double quotes is followed by an unknown letter", "use single quotes")
-        }
+        E::MismatchedFlowCollectionEnd { .. } | E::MisplacedFlowCollectionEnd => (
+            "a closing bracket does not fit",
+            "compare it with the opening one",
+        ),
+        E::UnknownAnchor => (
+            "a value that begins with * names an unknown anchor",
+            "put the value in quotes",
+        ),
+        E::UnknownQuotedScalarEscape => (
+            "a backslash in double quotes is followed by an unknown letter",
+            "use single quotes",
+        ),
         E::BomInsideDocument => (
             "an invisible character (byte order mark) stands inside the file",
             "delete it and type the line again",
         ),
-        E::RecursionLimitExceeded => ("values are nested more than 100 levels deep", "use fewer levels"),
+        E::RecursionLimitExceeded => (
+            "values are nested more than 100 levels deep",
+            "use fewer levels",
+        ),
         E::UnexpectedCharacter { character: '`' } => (
             "a value cannot begin with `",
             "delete lines with ``` around the file, or put the value in quotes",
@@ -47,7 +65,10 @@ pub(crate) fn of(kind: &ErrorKind) -> FatalError {
             return (message, "put the value in quotes");
         }
         other => {
-            return (format!("the file is not valid YAML: {other}"), "compare the line with its neighbours");
+            return (
+                format!("the file is not valid YAML: {other}"),
+                "compare the line with its neighbours",
+            );
         }
     };
     (message.to_owned(), hint)
@@ -55,7 +76,8 @@ pub(crate) fn of(kind: &ErrorKind) -> FatalError {
 
 /// Finds a no-break space after a colon or in the indentation. Text from web pages has them, and nobody can see them.
 pub(super) fn no_break_space(text: &str) -> Option<usize> {
-    let found =
-        |line: &str| line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}');
+    let found = |line: &str| {
+        line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}')
+    };
     text.lines().position(found).map(|index| index + 1)
 }

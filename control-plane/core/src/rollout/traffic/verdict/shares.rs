@@ -42,12 +42,21 @@ impl Share {
         if self.value() <= base.value() || base.all == 0 {
             return 0.0;
         }
-        let both = Self { part: self.part + base.part, all: self.all + base.all }.value();
+        let both = Self {
+            part: self.part + base.part,
+            all: self.all + base.all,
+        }
+        .value();
         let term = |seen: u64, expected: f64| {
-            if seen == 0 { 0.0 } else { seen as f64 * (seen as f64 / expected).ln() }
+            if seen == 0 {
+                0.0
+            } else {
+                seen as f64 * (seen as f64 / expected).ln()
+            }
         };
-        let side =
-            |s: Self| term(s.part, both * s.all as f64) + term(s.all - s.part, (1.0 - both) * s.all as f64);
+        let side = |s: Self| {
+            term(s.part, both * s.all as f64) + term(s.all - s.part, (1.0 - both) * s.all as f64)
+        };
         2.0 * (side(self) + side(base))
     }
 
@@ -68,38 +77,78 @@ struct Kind {
 
 impl Kind {
     fn share(self, counts: Counts) -> Share {
-        Share { part: (self.count)(&counts).min(counts.answers()), all: counts.answers() }
+        Share {
+            part: (self.count)(&counts).min(counts.answers()),
+            all: counts.answers(),
+        }
     }
 
     /// The share in the node's past, or at its end if it was clearly higher then.
     fn before(self, node: History<'_>, at: Timestamp) -> Share {
         let node = node.up_to(at);
-        let (all, last) = (self.share(past(node, at)), self.share(node.last(JUST_BEFORE_MS)));
-        let usual = if last.exceeds(all, self.margin, SUSPECT) { last } else { all };
+        let (all, last) = (
+            self.share(past(node, at)),
+            self.share(node.last(JUST_BEFORE_MS)),
+        );
+        let usual = if last.exceeds(all, self.margin, SUSPECT) {
+            last
+        } else {
+            all
+        };
 
         // Trouble may have begun within these last seconds. Its full size is the baseline, or it would seem to grow.
         let starts = node.spans().map(|(span, _)| span.start);
-        let sudden = starts.take_while(|start| at.since(*start) <= JUST_BEFORE_MS).filter_map(|start| {
-            let (latest, earlier) =
-                (self.share(node.since(start)), self.share(node.up_to(start).last(JUST_BEFORE_MS)));
-            (latest.all >= LEAST_BASELINE && latest.exceeds(earlier, self.margin, CERTAIN)).then_some(latest)
-        });
-        sudden.fold(usual, |worst, share| if share.value() > worst.value() { share } else { worst })
+        let sudden = starts
+            .take_while(|start| at.since(*start) <= JUST_BEFORE_MS)
+            .filter_map(|start| {
+                let (latest, earlier) = (
+                    self.share(node.since(start)),
+                    self.share(node.up_to(start).last(JUST_BEFORE_MS)),
+                );
+                (latest.all >= LEAST_BASELINE && latest.exceeds(earlier, self.margin, CERTAIN))
+                    .then_some(latest)
+            });
+        sudden.fold(usual, |worst, share| {
+            if share.value() > worst.value() {
+                share
+            } else {
+                worst
+            }
+        })
     }
 }
 
 pub(super) fn server_errors(change: Change<'_>) -> Option<Finding> {
-    let all = Kind { name: "5xx", count: |c| c.server_errors, margin: SERVER_MARGIN };
-    let own = Kind { count: |c| c.server_errors.saturating_sub(c.upstream_errors), ..all };
+    let all = Kind {
+        name: "5xx",
+        count: |c| c.server_errors,
+        margin: SERVER_MARGIN,
+    };
+    let own = Kind {
+        count: |c| c.server_errors.saturating_sub(c.upstream_errors),
+        ..all
+    };
 
     let of_kong = rise(change, own, Some(PRESUMED));
     let (certainty, figures) = rise(change, all, None).or(of_kong.clone())?;
     let is_own = of_kong.is_some_and(|(own, _)| own == certainty || own == Certainty::Clear);
-    Some(Finding { harm: if is_own { Harm::ServerErrors } else { Harm::UpstreamErrors }, certainty, figures })
+    Some(Finding {
+        harm: if is_own {
+            Harm::ServerErrors
+        } else {
+            Harm::UpstreamErrors
+        },
+        certainty,
+        figures,
+    })
 }
 
 pub(super) fn rejections(change: Change<'_>) -> Option<Finding> {
-    let kind = Kind { name: "4xx", count: |c| c.client_errors, margin: CLIENT_MARGIN };
+    let kind = Kind {
+        name: "4xx",
+        count: |c| c.client_errors,
+        margin: CLIENT_MARGIN,
+    };
     let (certainty, figures) = rise(change, kind, None)?;
 
     // A wave of bots adds requests, and as many succeed as before. Other nodes are the better witnesses of that.
@@ -111,12 +160,23 @@ pub(super) fn rejections(change: Change<'_>) -> Option<Finding> {
         && growth(since, |c| c.answers()) > 1.25
         && growth(since, |c| c.successes) > 0.75
         && growth(change.node.last(JUST_BEFORE_MS), |c| c.successes) > 0.25;
-    let certainty = if are_added { Certainty::Explained } else { certainty };
-    Some(Finding { harm: Harm::Rejections, certainty, figures })
+    let certainty = if are_added {
+        Certainty::Explained
+    } else {
+        certainty
+    };
+    Some(Finding {
+        harm: Harm::Rejections,
+        certainty,
+        figures,
+    })
 }
 
 pub(super) fn successes_rose(before: Counts, since: Counts) -> bool {
-    let successes = |c: Counts| Share { part: c.successes, all: c.answers() };
+    let successes = |c: Counts| Share {
+        part: c.successes,
+        all: c.answers(),
+    };
     successes(since).exceeds(successes(before), CLIENT_MARGIN, LIKELY)
 }
 
@@ -128,16 +188,27 @@ fn rise(change: Change<'_>, kind: Kind, presumed: Option<Share>) -> Option<(Cert
     }
 
     // Slices of other nodes have other bounds, so their window is a little wider.
-    let wider = change.from.minus_ms(change.node.until.since(change.from) / 6);
+    let wider = change
+        .from
+        .minus_ms(change.node.until.since(change.from) / 6);
     let others = kind.share(change.others.iter().map(|other| other.since(wider)).sum());
     let own_past = kind.before(change.node, change.at);
-    let before = [own_past, others].into_iter().find(|share| share.all >= LEAST_BASELINE).or(presumed)?;
+    let before = [own_past, others]
+        .into_iter()
+        .find(|share| share.all >= LEAST_BASELINE)
+        .or(presumed)?;
     if !since.exceeds(before, kind.margin, SUSPECT) {
         return None;
     }
 
-    let (answers, were) = (plural::count(since.all, "answer"), plural::verb(since.part, "were"));
-    let mut figures = format!("{} of {answers} {were} {} since the change", since.part, kind.name);
+    let (answers, were) = (
+        plural::count(since.all, "answer"),
+        plural::verb(since.part, "were"),
+    );
+    let mut figures = format!(
+        "{} of {answers} {were} {} since the change",
+        since.part, kind.name
+    );
     for (share, place) in [(own_past, "before"), (others, "on other nodes")] {
         if share.all > 0 {
             figures += &format!(", {} of {} {place}", share.part, share.all);
@@ -145,16 +216,29 @@ fn rise(change: Change<'_>, kind: Kind, presumed: Option<Share>) -> Option<(Cert
     }
 
     // Bursts weigh the moments of an outage differently on each node, so a part of the rise elsewhere explains all of it.
-    let others_past = kind.share(change.others.iter().map(|other| past(*other, change.at)).sum());
+    let others_past = kind.share(
+        change
+            .others
+            .iter()
+            .map(|other| past(*other, change.at))
+            .sum(),
+    );
     let their_rise = (others.value() - others_past.value()).max(0.0);
-    let factor = if others.exceeds(others_past, kind.margin, LIKELY) { 5.0 } else { 2.0 };
+    let factor = if others.exceeds(others_past, kind.margin, LIKELY) {
+        5.0
+    } else {
+        2.0
+    };
     if others.all > 0 && factor * their_rise >= since.value() - before.value() {
         return Some((Certainty::Explained, figures));
     }
 
     // Nodes may have different clients, so the share of the others is lifted to this node's level.
     let lift = (before.value() - others_past.value()).max(0.0) * others.all as f64;
-    let expected = Share { part: (others.part + lift as u64).min(others.all), ..others };
+    let expected = Share {
+        part: (others.part + lift as u64).min(others.all),
+        ..others
+    };
     let compared = change.compared();
     let judged = kind.share(compared.since(change.from));
     let is_patient = compared.until.since(change.from) < PATIENCE_MS;
@@ -167,12 +251,25 @@ fn rise(change: Change<'_>, kind: Kind, presumed: Option<Share>) -> Option<(Cert
     };
     let is_beyond_others = judged.above(expected) >= limit;
 
-    let earlier = kind.share(compared.up_to(compared.until.minus_ms(RECENT_MS)).since(change.from));
+    let earlier = kind.share(
+        compared
+            .up_to(compared.until.minus_ms(RECENT_MS))
+            .since(change.from),
+    );
     let recent = kind.share(compared.last(RECENT_MS));
     let lasts = earlier.exceeds(before, kind.margin, SUSPECT)
         && recent.value() - before.value() > (judged.value() - before.value()) / 3.0;
 
-    let is_clear =
-        judged.part >= LEAST_BAD && judged.exceeds(before, kind.margin, CERTAIN) && lasts && is_beyond_others;
-    Some((if is_clear { Certainty::Clear } else { Certainty::Suspected }, figures))
+    let is_clear = judged.part >= LEAST_BAD
+        && judged.exceeds(before, kind.margin, CERTAIN)
+        && lasts
+        && is_beyond_others;
+    Some((
+        if is_clear {
+            Certainty::Clear
+        } else {
+            Certainty::Suspected
+        },
+        figures,
+    ))
 }

@@ -31,7 +31,11 @@ const LEAST_REQUESTS: u64 = 3;
 pub fn estimate(node: History<'_>, from: Timestamp) -> Option<f64> {
     let counts = node.since(from);
     let least = least_in_flight(node, from.minus_ms(JUST_BEFORE_MS));
-    let standing = if has_old_workers(node) || node.reloads().all(|at| at < from) { least } else { 0.0 };
+    let standing = if has_old_workers(node) || node.reloads().all(|at| at < from) {
+        least
+    } else {
+        0.0
+    };
     is_measured(counts).then(|| time(counts, standing))
 }
 
@@ -43,19 +47,28 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
     }
 
     let compared = change.compared();
-    let (recent, earlier) =
-        (compared.last(WINDOW_MS), compared.up_to(compared.until.minus_ms(WINDOW_MS)).last(WINDOW_MS));
+    let (recent, earlier) = (
+        compared.last(WINDOW_MS),
+        compared
+            .up_to(compared.until.minus_ms(WINDOW_MS))
+            .last(WINDOW_MS),
+    );
     // Long-lived connections stay with the old workers. Without those, clients that never pause are what keeps the level up.
     let is_all_traffic =
         node.reloads().any(|reload| reload >= at) && !has_old_workers(node) && recent.requests > 0;
-    let standing = if is_all_traffic { 0.0 } else { standing(node.up_to(at)) };
+    let standing = if is_all_traffic {
+        0.0
+    } else {
+        standing(node.up_to(at))
+    };
     let just_before = node.up_to(at).last(JUST_BEFORE_MS);
-    let is_worse_lately =
-        just_before.requests >= LEAST_REQUESTS && time(just_before, standing) > time(before, standing);
+    let is_worse_lately = just_before.requests >= LEAST_REQUESTS
+        && time(just_before, standing) > time(before, standing);
     let base = if is_worse_lately { just_before } else { before };
 
-    let is_slow =
-        |counts| (before.readings >= 2 && is_slower(counts, base, standing)) || is_silent(counts, base);
+    let is_slow = |counts| {
+        (before.readings >= 2 && is_slower(counts, base, standing)) || is_silent(counts, base)
+    };
     let is_lasting = compared.until.since(change.from) >= WARM_UP_MS + 2 * WINDOW_MS
         && is_slow(earlier)
         && is_slow(recent)
@@ -67,17 +80,29 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
         return None;
     }
 
-    let now = if is_lasting { recent } else { node.since(at.max(node.until.minus_ms(WINDOW_MS))) };
+    let now = if is_lasting {
+        recent
+    } else {
+        node.since(at.max(node.until.minus_ms(WINDOW_MS)))
+    };
     let (was, is) = (time(base, standing), time(now, standing));
-    let elsewhere = change.others.iter().filter_map(|other| times(*other, at, is_all_traffic));
+    let elsewhere = change
+        .others
+        .iter()
+        .filter_map(|other| times(*other, at, is_all_traffic));
     let elsewhere = elsewhere.max_by(|a, b| (a.1 - a.0).total_cmp(&(b.1 - b.0)));
-    let hangs_alone =
-        is_silent(recent, base) && change.others.iter().all(|other| other.last(WINDOW_MS).readings > 0);
+    let hangs_alone = is_silent(recent, base)
+        && change
+            .others
+            .iter()
+            .all(|other| other.last(WINDOW_MS).readings > 0);
     let certainty = match elsewhere {
         _ if is_lasting && hangs_alone => Certainty::Clear,
         Some((low, high)) if high - low >= SHARED * (is - was) => Certainty::Explained,
         // With few requests, the two estimates differ widely.
-        Some((low, high)) if high - low >= SURELY_SLOWER_MS && high >= FACTOR * low => Certainty::Explained,
+        Some((low, high)) if high - low >= SURELY_SLOWER_MS && high >= FACTOR * low => {
+            Certainty::Explained
+        }
         _ if is_lasting => Certainty::Clear,
         _ => Certainty::Suspected,
     };
@@ -87,33 +112,57 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
     }
 
     let shown = |ms: f64| duration(ms as u64);
-    let others =
-        elsewhere.map(|(_, theirs)| format!(", {} on other nodes", shown(theirs))).unwrap_or_default();
+    let others = elsewhere
+        .map(|(_, theirs)| format!(", {} on other nodes", shown(theirs)))
+        .unwrap_or_default();
     let figures = match now.requests {
-        0 if before.readings < 2 => format!("Kong has answered no request for {}", duration(now.ms)),
+        0 if before.readings < 2 => {
+            format!("Kong has answered no request for {}", duration(now.ms))
+        }
         0 => format!(
             "Kong has answered no request for {}; one took {} before{others}",
             duration(now.ms),
             shown(was)
         ),
-        _ => format!("a request takes about {} since the change, {} before{others}", shown(is), shown(was)),
+        _ => format!(
+            "a request takes about {} since the change, {} before{others}",
+            shown(is),
+            shown(was)
+        ),
     };
-    Some(Finding { harm: Harm::Slowness, certainty, figures })
+    Some(Finding {
+        harm: Harm::Slowness,
+        certainty,
+        figures,
+    })
 }
 
 /// The time of a request on another node: a low one from before `at` or from a moment ago, and a high one of now.
 fn times(other: History<'_>, at: Timestamp, is_all_traffic: bool) -> Option<(f64, f64)> {
     let before = past(other, at);
-    let standing =
-        if is_all_traffic { 0.0 } else { least_in_flight(other.up_to(at), at.minus_ms(before.ms)) };
-    let windows =
-        [other.last(WINDOW_MS), other.last(2 * WINDOW_MS)].into_iter().filter(|counts| is_measured(*counts));
-    let high = windows.map(|counts| time(counts, standing)).reduce(f64::max)?;
+    let standing = if is_all_traffic {
+        0.0
+    } else {
+        least_in_flight(other.up_to(at), at.minus_ms(before.ms))
+    };
+    let windows = [other.last(WINDOW_MS), other.last(2 * WINDOW_MS)]
+        .into_iter()
+        .filter(|counts| is_measured(*counts));
+    let high = windows
+        .map(|counts| time(counts, standing))
+        .reduce(f64::max)?;
 
     // The node may have had cold caches itself before `at`.
     let earlier = other.up_to(other.until.minus_ms(WINDOW_MS)).last(WINDOW_MS);
-    let lows = [before, earlier].into_iter().filter(|counts| counts.requests >= LEAST_REQUESTS);
-    Some((lows.map(|counts| time(counts, standing)).reduce(f64::min).unwrap_or_default(), high))
+    let lows = [before, earlier]
+        .into_iter()
+        .filter(|counts| counts.requests >= LEAST_REQUESTS);
+    Some((
+        lows.map(|counts| time(counts, standing))
+            .reduce(f64::min)
+            .unwrap_or_default(),
+        high,
+    ))
 }
 
 fn is_slower(now: Counts, base: Counts, standing: f64) -> bool {
@@ -142,17 +191,24 @@ fn is_blocked(now: Counts, base: Counts) -> bool {
 /// The long-lived connections at the end of `node`. The lowest reading would also count steady traffic as such. Its requests in
 /// flight vary by the square root of their number, and the lowest reading lies about two such deviations below the mean.
 fn standing(node: History<'_>) -> f64 {
-    let (all, least) =
-        (active(node.last(JUST_BEFORE_MS), 0.0), least_in_flight(node, node.until.minus_ms(JUST_BEFORE_MS)));
+    let (all, least) = (
+        active(node.last(JUST_BEFORE_MS), 0.0),
+        least_in_flight(node, node.until.minus_ms(JUST_BEFORE_MS)),
+    );
     least.min(all - ((all - least) / 2.0).powi(2)).max(0.0)
 }
 
 fn least_in_flight(node: History<'_>, from: Timestamp) -> f64 {
-    node.within(from..node.until).filter_map(|slice| slice.least_in_flight).min().unwrap_or_default() as f64
+    node.within(from..node.until)
+        .filter_map(|slice| slice.least_in_flight)
+        .min()
+        .unwrap_or_default() as f64
 }
 
 fn has_old_workers(node: History<'_>) -> bool {
-    node.spans().next().is_some_and(|(_, slice)| slice.has_old_workers)
+    node.spans()
+        .next()
+        .is_some_and(|(_, slice)| slice.has_old_workers)
 }
 
 fn is_measured(counts: Counts) -> bool {

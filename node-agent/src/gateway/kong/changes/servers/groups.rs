@@ -33,10 +33,19 @@ impl Kong {
     /// Moves a running server to the groups of `master`, once.
     pub(super) async fn move_server(&self, server: &Server, master: ProcessId) {
         let home = server.home();
-        if self.server_groups.lock().moves.get(&home).is_none_or(|(known, _)| *known != master) {
+        if self
+            .server_groups
+            .lock()
+            .moves
+            .get(&home)
+            .is_none_or(|(known, _)| *known != master)
+        {
             let server = server.clone();
             let outcome = blocking(move || server.join(master.pid)).await;
-            self.server_groups.lock().moves.insert(home, (master, outcome));
+            self.server_groups
+                .lock()
+                .moves
+                .insert(home, (master, outcome));
         }
     }
 
@@ -44,9 +53,15 @@ impl Kong {
     ///
     /// Only root may move a process to another unit. Other users stop the server, and the master's query starts it again. If that
     /// has failed, the next reload does without it, because it is the rollback.
-    pub(super) async fn hand_over(&self, unused: Vec<Server>, master: ProcessId) -> Result<(), Failure> {
+    pub(super) async fn hand_over(
+        &self,
+        unused: Vec<Server>,
+        master: ProcessId,
+    ) -> Result<(), Failure> {
         let earlier = std::mem::take(&mut self.server_groups.lock().left_to_master);
-        let can_master_start = earlier.iter().all(|server| server.listens_since().is_some());
+        let can_master_start = earlier
+            .iter()
+            .all(|server| server.listens_since().is_some());
 
         let move_or_stop = move || {
             let mut strays = unused;

@@ -11,14 +11,19 @@ use crate::servers::{Server, User, Variables};
 impl Kong {
     /// A setting of the running Kong, or of its next start.
     pub(super) fn setting(&self, key: &str) -> Option<String> {
-        let given = ProcessTree::of(self.prefix()).is_none().then(|| self.given(key)).flatten();
+        let given = ProcessTree::of(self.prefix())
+            .is_none()
+            .then(|| self.given(key))
+            .flatten();
         given.or_else(|| self.armed().ok()?.get(key).map(str::to_owned))
     }
 
     /// What a visible variable or kong.conf sets for Kong's next start.
     fn given(&self, key: &str) -> Option<String> {
         let variable = start_environment::of_next_start(self.prefix()).remove(&variable(key));
-        variable.or_else(|| self.conf().ok()?.conf.get(key)).filter(|value| !value.is_empty())
+        variable
+            .or_else(|| self.conf().ok()?.conf.get(key))
+            .filter(|value| !value.is_empty())
     }
 
     /// The user of the workers. A running server keeps its own while they can reach it, because a restart harms requests.
@@ -33,24 +38,35 @@ impl Kong {
     /// The user that nginx will give the workers. `former` is their previous user.
     fn next_user(&self, former: Option<User>) -> User {
         let identity = self.identity();
-        let directive = self.given("nginx_main_user").or_else(|| self.given("nginx_user"));
+        let directive = self
+            .given("nginx_main_user")
+            .or_else(|| self.given("nginx_user"));
         // A custom template may name the user.
         let is_unknown =
             identity.source == Source::Guess || (identity.rights.user == 0 && directive.is_none());
-        former.filter(|_| is_unknown).unwrap_or_else(|| identity.workers(directive.as_deref()).into())
+        former
+            .filter(|_| is_unknown)
+            .unwrap_or_else(|| identity.workers(directive.as_deref()).into())
     }
 
     /// The variables of Kong's master. Where they cannot be read, the server keeps its previous variables.
     fn visible_variables(&self, server: &Server) -> Variables {
         let identity = self.identity();
-        let previous = server.variables().into_iter().filter(|_| identity.source != Source::Master);
+        let previous = server
+            .variables()
+            .into_iter()
+            .filter(|_| identity.source != Source::Master);
         previous.chain(identity.likely_variables()).collect()
     }
 
     /// The variables that nginx's `env` directives name, and those of the agent's configuration.
     pub(super) fn server_variables(&self, server: &Server) -> Variables {
-        let setting = self.setting("nginx_main_env").map(|value| format!("env {value};"));
-        let texts = rendered::read(&self.prefix().join(rendered::MAIN)).into_iter().chain(setting);
+        let setting = self
+            .setting("nginx_main_env")
+            .map(|value| format!("env {value};"));
+        let texts = rendered::read(&self.prefix().join(rendered::MAIN))
+            .into_iter()
+            .chain(setting);
         let directives = texts.flat_map(|text| nginx_conf::parse(&text));
         let directives =
             directives.filter(|directive| directive.name == "env" && directive.context.is_empty());
@@ -61,10 +77,17 @@ impl Kong {
             None => Some((entry.to_owned(), visible.get(entry)?.clone())),
         };
 
-        let mut variables: Variables =
-            directives.filter_map(|directive| with_value(directive.first())).collect();
+        let mut variables: Variables = directives
+            .filter_map(|directive| with_value(directive.first()))
+            .collect();
         variables.retain(|name, _| is_for_plugins(name) || name == "PATH");
-        variables.extend(self.config.server_env.get(&server.plugin).cloned().unwrap_or_default());
+        variables.extend(
+            self.config
+                .server_env
+                .get(&server.plugin)
+                .cloned()
+                .unwrap_or_default(),
+        );
         variables
     }
 }

@@ -51,7 +51,10 @@ impl Kong {
             let prefix = self.prefix().to_owned();
             blocking(move || renew(server, &tree, &prefix, purpose))
         });
-        let next = join_all(renewals).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let next = join_all(renewals)
+            .await
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?;
 
         if next != present {
             let generation = self.conf()?.conf.generation(&self.ours);
@@ -69,15 +72,21 @@ impl Kong {
             }
         }
 
-        let unused = next.iter().filter(|server| server.clients() == Clients::after(&tree));
-        self.hand_over(unused.cloned().collect(), tree.master).await?;
+        let unused = next
+            .iter()
+            .filter(|server| server.clients() == Clients::after(&tree));
+        self.hand_over(unused.cloned().collect(), tree.master)
+            .await?;
         Ok(next)
     }
 
     /// Kong's user can write the prepared files, and must not choose the programs that root runs.
     fn check_in_lua_dir(&self, servers: &[Server]) -> Result<(), Failure> {
         let homes = Server::homes(&self.config.lua_dir);
-        let Some(foreign) = servers.iter().find(|server| !homes.contains(&server.home())) else {
+        let Some(foreign) = servers
+            .iter()
+            .find(|server| !homes.contains(&server.home()))
+        else {
             return Ok(());
         };
         let message = format!(
@@ -90,9 +99,13 @@ impl Kong {
 
     /// Checks that the doctor may add servers. The owner of their directory could not remove those of another user.
     pub(crate) fn check_owns_servers(&self) -> Result<(), Failure> {
-        let mut owners = Server::homes(&self.config.lua_dir).into_iter().filter_map(|home| {
-            guarded::find_other_owner(&home).map(|other| other.user).or(Some(home.metadata().ok()?.uid()))
-        });
+        let mut owners = Server::homes(&self.config.lua_dir)
+            .into_iter()
+            .filter_map(|home| {
+                guarded::find_other_owner(&home)
+                    .map(|other| other.user)
+                    .or(Some(home.metadata().ok()?.uid()))
+            });
         let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
             return Ok(());
         };
@@ -105,9 +118,16 @@ impl Kong {
 }
 
 /// The server that the next workers get in place of `present`. Blocks.
-fn renew(present: Server, tree: &ProcessTree, prefix: &Path, purpose: Purpose) -> Result<Server, Failure> {
+fn renew(
+    present: Server,
+    tree: &ProcessTree,
+    prefix: &Path,
+    purpose: Purpose,
+) -> Result<Server, Failure> {
     // A control plane runs no server.
-    let Some(user) = present.user() else { return Ok(present) };
+    let Some(user) = present.user() else {
+        return Ok(present);
+    };
     if !present.clients().may_run_in(tree) {
         present.record_clients(&Clients::after(tree))?;
         return Ok(present);
@@ -117,24 +137,37 @@ fn renew(present: Server, tree: &ProcessTree, prefix: &Path, purpose: Purpose) -
     let start = || {
         next.set_up(Some(&user), &present.variables(), prefix)?;
         next.record_clients(&Clients::after(tree))?;
-        next.start_once(if purpose == Purpose::Rescue { ROLLBACK_PATIENCE } else { servers::START })
+        next.start_once(if purpose == Purpose::Rescue {
+            ROLLBACK_PATIENCE
+        } else {
+            servers::START
+        })
     };
-    let Err(failure) = start() else { return Ok(next) };
+    let Err(failure) = start() else {
+        return Ok(next);
+    };
 
     let _or_later = servers::remove(&next.home());
     if !purpose.goes_back() {
-        let message =
-            format!("each reload needs a new server beside the running one, but {}", failure.message);
+        let message = format!(
+            "each reload needs a new server beside the running one, but {}",
+            failure.message
+        );
         return Err(Failure { message, ..failure });
     }
     tracing::warn!(%failure, "old and new workers share a plugin server");
-    present.record_clients(&Clients::Shared { master: tree.master, why: failure.message })?;
+    present.record_clients(&Clients::Shared {
+        master: tree.master,
+        why: failure.message,
+    })?;
     Ok(present)
 }
 
 /// The warning about a server that a rollback has shared. A wrong configuration may stay after the old workers have ended.
 pub(super) fn sharing(server: &Server, tree: &ProcessTree) -> Option<Failure> {
-    let Clients::Shared { master, why } = server.clients() else { return None };
+    let Clients::Shared { master, why } = server.clients() else {
+        return None;
+    };
     let message = format!(
         "a route may get another route's configuration of {}, so restart Kong; a rollback had to go on without a new server: {why}",
         server.plugin

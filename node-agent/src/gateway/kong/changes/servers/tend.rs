@@ -43,9 +43,16 @@ impl Kong {
 
     /// Stops the servers in the Lua directory that the agent has left, once no worker can use them.
     async fn stop_former_servers(&self) {
-        let homes = self.config.former_lua_dir.as_deref().map(Server::homes).unwrap_or_default();
-        for server in
-            homes.iter().filter_map(|home| Server::at(home)).filter(|server| server.listens_since().is_some())
+        let homes = self
+            .config
+            .former_lua_dir
+            .as_deref()
+            .map(Server::homes)
+            .unwrap_or_default();
+        for server in homes
+            .iter()
+            .filter_map(|home| Server::at(home))
+            .filter(|server| server.listens_since().is_some())
         {
             let has_moved_on = |tree: ProcessTree| {
                 tree.is_settled()
@@ -96,7 +103,10 @@ impl Kong {
 
 /// Records whether Kong still forks workers with `server`. Returns its clients.
 fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]>) -> Clients {
-    let clients = match (server.clients(), serving.map(|serving| serving.contains(server))) {
+    let clients = match (
+        server.clients(),
+        serving.map(|serving| serving.contains(server)),
+    ) {
         // Others have loaded a former kong.conf.
         (Clients::Only(_), Some(true)) => Clients::Any,
         (known @ Clients::Only(_), _) | (known, Some(true) | None) => return known,

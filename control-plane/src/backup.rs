@@ -85,7 +85,8 @@ impl Manifest {
                     .get(&digest)
                     .map(|r| r.version.clone())
                     .unwrap_or_default();
-                let (name, group) = (name.to_string(), group.to_string());
+                let name = name.to_string();
+                let group = group.to_string();
                 Some(PluginPart {
                     name,
                     version,

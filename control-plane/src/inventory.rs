@@ -225,7 +225,8 @@ impl Inventory {
         }
         inner.next += 1;
         let id = inner.next;
-        let (replaced, (asks, asked)) = (CancellationToken::new(), mpsc::channel(ASKS));
+        let replaced = CancellationToken::new();
+        let (asks, asked) = mpsc::channel(ASKS);
         inner.sessions.insert(
             node.clone(),
             SessionEntry {
@@ -432,7 +433,8 @@ mod tests {
 
     #[test]
     fn reports_on_a_replaced_stream_are_ignored() {
-        let (inventory, node) = (Inventory::default(), NodeId::parse("n1").unwrap());
+        let inventory = Inventory::default();
+        let node = NodeId::parse("n1").unwrap();
         let status = |generation| NodeStatus {
             observed_generation: generation,
             ..NodeStatus::default()
@@ -443,7 +445,8 @@ mod tests {
                 .unwrap()
                 .0
         };
-        let (old, new) = (open(1), open(2));
+        let old = open(1);
+        let new = open(2);
         inventory.ingest(&new, status(7), Timestamp(2));
         inventory.ingest(&old, status(6), Timestamp(3));
         inventory.heard(&old, Timestamp(4));
@@ -456,7 +459,8 @@ mod tests {
 
     #[test]
     fn the_version_of_kong_is_kept_until_a_report_has_another() {
-        let (inventory, node) = (Inventory::default(), NodeId::parse("n1").unwrap());
+        let inventory = Inventory::default();
+        let node = NodeId::parse("n1").unwrap();
         let session = inventory
             .open(node.clone(), 1, 0, AgentBuild::default(), Timestamp(1))
             .unwrap()

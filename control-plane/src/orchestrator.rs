@@ -209,7 +209,8 @@ mod tests {
                 before = now;
             }
         };
-        let (inventory, report) = (Inventory::default(), watch::Sender::new(Arc::default()));
+        let inventory = Inventory::default();
+        let report = watch::Sender::new(Arc::default());
         tokio::select! {
             () = lead(&consensus, &inventory, &report, rejected_plan) => panic!("the loop ended"),
             () = watched => {}

@@ -149,7 +149,8 @@ impl Consensus {
     ) -> Result<(Self, RaftServiceServer<RaftRpc>), Fault> {
         let log_dir = config.data_dir.join("raft-log");
         let state_dir = config.data_dir.join("state");
-        let (log_disk, state_disk) = (disks.open_log(&log_dir)?, disks.open(&state_dir)?);
+        let log_disk = disks.open_log(&log_dir)?;
+        let state_disk = disks.open(&state_dir)?;
         claim(&*state_disk, &state_dir, config.id)?;
 
         // The snapshot comes first: it may have a higher level, with which the log only looks damaged.
@@ -224,12 +225,11 @@ impl Consensus {
             leadership,
             Duration::from_millis(config.election_ms.1),
         ));
-        let (proposals, reads) = (
-            propose::start(raft.clone()),
-            ReadBarrier::of_leader(raft.clone(), &machine),
-        );
+        let proposals = propose::start(raft.clone());
+        let reads = ReadBarrier::of_leader(raft.clone(), &machine);
         let catch_up = CatchUp::start(raft.clone(), network, reads.clone());
-        let (ended, lost) = (CancellationToken::new(), Arc::new(Notify::new()));
+        let ended = CancellationToken::new();
+        let lost = Arc::new(Notify::new());
         let succession = Failover {
             raft: raft.clone(),
             dialer,

@@ -131,7 +131,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let mut tasks = JoinSet::new();
     tasks.spawn(identity.keep(shutdown.clone()).map(Ok));
     tasks.spawn(artifacts.clone().run(shutdown.clone()).map(Ok));
-    let (sealer, token) = (vault.clone(), shutdown.clone());
+    let sealer = vault.clone();
+    let token = shutdown.clone();
     tasks.spawn(async move { sealer.keep_stored(&token).await });
     let counters = Counters::of(&consensus);
     if let Some(webhook) = webhook {
@@ -153,11 +154,9 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
                 .map(|ended| ended.unwrap_or(Ok(()))),
         );
     };
-    let (dir, marked, member) = (
-        config.data_dir.clone(),
-        consensus.clone(),
-        consensus.clone(),
-    );
+    let dir = config.data_dir.clone();
+    let marked = consensus.clone();
+    let member = consensus.clone();
     spawn(async move { data_dir::keep_marked(&dir, &marked).await }.boxed());
     spawn(async move { Err(member.rejected().await) }.boxed());
     spawn(

@@ -139,7 +139,8 @@ impl StatusPublisher {
         };
 
         if leadership.is_leader {
-            let (authority, now) = (self.keys.authority_validity(), Timestamp::now());
+            let authority = self.keys.authority_validity();
+            let now = Timestamp::now();
             self.consensus
                 .with_state(|s| expiry::describe(&mut view, &s.access, authority, &holdings, now));
             view.conditions.extend(
@@ -173,8 +174,10 @@ impl StatusPublisher {
     }
 
     async fn make(&self, views: &watch::Sender<Arc<StatusView>>) {
-        let (mut applied, mut heard) = (self.consensus.watch_applied(), self.inventory.watch());
-        let (mut report, mut holdings) = (self.report.clone(), self.holdings.clone());
+        let mut applied = self.consensus.watch_applied();
+        let mut heard = self.inventory.watch();
+        let mut report = self.report.clone();
+        let mut holdings = self.holdings.clone();
         loop {
             applied.mark_unchanged();
             heard.mark_unchanged();

@@ -135,7 +135,8 @@ impl Vault {
             self.consensus
                 .with_state(|s| s.sealing.as_ref().map(|sealing| sealing.key.clone()))
         };
-        let (mut applied, mut stored) = (self.consensus.watch_applied(), recorded());
+        let mut applied = self.consensus.watch_applied();
+        let mut stored = recorded();
         while let Some(Ok(())) = shutdown.run_until_cancelled(applied.changed()).await {
             let key = recorded();
             if key != stored {

@@ -99,7 +99,8 @@ impl Webhook {
         let mut stalls = Stalls::new(self.stalled_after);
         loop {
             tokio::time::sleep(TICK).await;
-            let (view, now) = (views.borrow().clone(), Timestamp::now());
+            let view = views.borrow().clone();
+            let now = Timestamp::now();
             // Followers track stalls too, so that a new leader does not report them again.
             for (operation, since) in stalls.newly_overdue(&view.operations, now) {
                 if is_elected(consensus) {

@@ -65,7 +65,8 @@ impl Cluster {
             );
             listeners.push((id, listener));
         }
-        let (dir, running) = (TempDir::new().unwrap(), BTreeMap::new());
+        let dir = TempDir::new().unwrap();
+        let running = BTreeMap::new();
         (
             Self {
                 dir,
@@ -314,12 +315,9 @@ async fn concurrent_callers_get_their_own_outcomes() {
     });
     for (n, outcomes) in futures_util::future::join_all(calls).await {
         let text = format!("{outcomes:?}");
-        assert!(
-            outcomes.len() == 2
-                && outcomes.iter().all(Result::is_ok)
-                && text.contains(&format!("\"n{n}\"")),
-            "{text}"
-        );
+        assert!(outcomes.len() == 2, "{text}");
+        assert!(outcomes.iter().all(Result::is_ok), "{text}");
+        assert!(text.contains(&format!("\"n{n}\"")), "{text}");
     }
     assert_eq!(count(&consensus), 200);
 }

@@ -261,7 +261,8 @@ impl Client {
         method: impl AsyncFn(&mut A, R) -> Result<Response<T>, Status>,
         request: R,
     ) -> Result<T, Fault> {
-        let (method, request) = (&method, &request);
+        let method = &method;
+        let request = &request;
         let call =
             |connection| async move { method(&mut A::over(connection), request.clone()).await };
         Ok(self.call(call).await?.into_inner())

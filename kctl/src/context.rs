@@ -231,7 +231,8 @@ pub fn name(global: &Global) -> Result<String, Fault> {
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn name_for_login(global: &Global, url: &str, token: &Token) -> Result<String, Fault> {
-    let (current, contexts) = (name(global)?, file()?.contexts);
+    let current = name(global)?;
+    let contexts = file()?.contexts;
     // A forwarded port may lead to another cluster each time, so the authority has to be the same too.
     let is_same = |known: &Context| {
         let stored = known

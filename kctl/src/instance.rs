@@ -241,7 +241,8 @@ fn rebuild(
     placed: Vec<(String, Vec<u8>)>,
 ) -> Result<Package, Fault> {
     let own = format!("kong/plugins/{name}/");
-    let (mut files, mut extras) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut extras = Vec::new();
     for (path, bytes) in placed {
         match path.strip_prefix(&own) {
             Some(rest) => files.push((rest.to_owned(), bytes)),
@@ -256,7 +257,8 @@ fn rebuild(
     } else {
         old.version.clone()
     };
-    let (origin, libraries) = (old.origin.clone(), old.libraries.clone());
+    let origin = old.origin.clone();
+    let libraries = old.libraries.clone();
     Ok(Package {
         version,
         left_out: old.left_out.clone(),

@@ -39,7 +39,8 @@ pub async fn run(
         .inspect_err(|_| directory.remove_if_empty())?;
     let daemons = Daemons::start(&directory, config, &request)
         .inspect_err(|_| directory.remove_if_empty())?;
-    let (client, gateway) = (daemons.client.clone(), daemons.gateway.clone());
+    let client = daemons.client.clone();
+    let gateway = daemons.gateway.clone();
 
     let work = async {
         let kong = daemons.ready().await?;

@@ -78,11 +78,9 @@ pub struct Agent {
 impl Agent {
     /// Runs until `shutdown`. May be dropped at any await: every durable step can be repeated.
     pub async fn run(self, shutdown: CancellationToken) {
-        let (monitor, gateway, status) = (
-            self.monitor.clone(),
-            self.gateway.clone(),
-            self.status.clone(),
-        );
+        let monitor = self.monitor.clone();
+        let gateway = self.gateway.clone();
+        let status = self.status.clone();
         tokio::select! {
             biased;
             () = self.follow(shutdown) => {}

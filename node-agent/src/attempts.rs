@@ -156,7 +156,8 @@ impl Attempts {
         plugin: &PluginName,
         wanted: &WantedPlugins,
     ) -> Option<Preflight> {
-        let (attempt, release) = (self.plugins.get(plugin)?, wanted.listed.get(plugin));
+        let attempt = self.plugins.get(plugin)?;
+        let release = wanted.listed.get(plugin);
         let shared = attempt
             .shared_pass(plugin, release)
             .filter(|s| !attempt.passed_alone(release, s.how))?;

@@ -122,11 +122,9 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         invocation.conf.clone().or_else(|| settings.conf()),
         &variables,
     )?;
-    let (best_effort, fallback, wait) = (
-        settings.best_effort,
-        settings.fallback.take(),
-        settings.wait,
-    );
+    let best_effort = settings.best_effort;
+    let fallback = settings.fallback.take();
+    let wait = settings.wait;
 
     let directory = Directory::choose(&variables)?;
     let (text, config) =

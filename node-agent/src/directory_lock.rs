@@ -188,7 +188,8 @@ mod tests {
     #[test]
     fn directories_accept_only_one_agent() {
         let dir = tempfile::tempdir().unwrap();
-        let (one, other) = (dir.path().join("a"), dir.path().join("b"));
+        let one = dir.path().join("a");
+        let other = dir.path().join("b");
         std::fs::create_dir(&one).unwrap();
         let first = DirectoryLock::on(&[&one, &other]).unwrap();
         assert_eq!(

@@ -234,7 +234,8 @@ pub fn rename(step: &'static str, from: &Path, to: &Path) -> io::Result<()> {
     renamed(from, to)?;
     pass(step, "renamed")?;
     let root = Path::new("/");
-    let (there, here) = (to.parent().unwrap_or(root), from.parent().unwrap_or(root));
+    let there = to.parent().unwrap_or(root);
+    let here = from.parent().unwrap_or(root);
     let both = [there, here].map(Path::to_owned);
     sync_directories(if here == there { &both[..1] } else { &both })?;
     pass(step, "done")

@@ -73,7 +73,8 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
         // A Kong that was never started has no prefix, so there is nothing to lock.
         let _ours = DirectoryLock::on(&[&kong.prefix])?;
         let gateway = Arc::new(kong::Kong::new(kong));
-        let (watched, stop) = (gateway.clone(), shutdown.clone());
+        let watched = gateway.clone();
+        let stop = shutdown.clone();
         let watching = tokio::spawn(async move { stop.run_until_cancelled(watched.watch_upgrades()).await });
         let ports = Ports { gateway: gateway.clone(), network: Arc::new(Tcp), rejection: Default::default() };
         run(config.clone(), ports, shutdown).await?;
@@ -159,7 +160,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         configs: Some(configs::Questions::new(gateway.clone(), leader.clone())),
     };
     let session = tokio::spawn(session.run(shutdown.clone()));
-    let (spec, lease) = (current_spec.clone(), leased.clone());
+    let spec = current_spec.clone();
+    let lease = leased.clone();
     let comparing = configs::run(
         gateway.clone(),
         leader.clone(),

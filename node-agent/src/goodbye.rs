@@ -82,7 +82,8 @@ async fn tell(config: &Config, ending: Ending) -> Result<(), Fault> {
     };
 
     // All members at once, because one that is down would take all the time.
-    let (dialer, request) = (&dialer, &request);
+    let dialer = &dialer;
+    let request = &request;
     let ask = |url: String| {
         Box::pin(async move {
             let answer = connect(dialer, &url).await?.goodbye(request.clone()).await;

@@ -143,10 +143,8 @@ impl LedgerState {
             )
             .hint(format!("kctl node approve {}", spec.node)));
         }
-        let (new, old) = (
-            (spec.epoch, spec.generation),
-            (present.epoch, present.generation),
-        );
+        let new = (spec.epoch, spec.generation);
+        let old = (present.epoch, present.generation);
         let slack = u64::from(Mutant::FenceOffByOne.is_planted());
         if (new.0, new.1 + slack) < old {
             return Err(Fault::new(
@@ -400,7 +398,8 @@ fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
         .iter()
         .position(|b| *b == b'\n')
         .ok_or("the file has no checksum")?;
-    let (sum, body) = (&bytes[..end], &bytes[end + 1..]);
+    let sum = &bytes[..end];
+    let body = &bytes[end + 1..];
     if sum != Digest::of(body).to_string().as_bytes() {
         return Err("the checksum does not match".into());
     }
@@ -443,7 +442,8 @@ mod tests {
             Code::AGENT_RUNNING
         );
         assert!(ledger.accept(spec(5)).unwrap());
-        let (nonce, boot) = (ledger.record().nonce.clone(), ledger.record().boot);
+        let nonce = ledger.record().nonce.clone();
+        let boot = ledger.record().boot;
         drop(ledger);
         assert_eq!(
             Ledger::lock(&config(dir.path(), "node = 'n1'"))

@@ -234,10 +234,8 @@ impl Packages {
     }
 
     fn has_digest(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        let (dir, root) = (
-            self.kept_dir(plugin, placement),
-            self.kept_root(plugin, placement),
-        );
+        let dir = self.kept_dir(plugin, placement);
+        let root = self.kept_root(plugin, placement);
         let found = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
         found.is_ok_and(|(found, ..)| found == placement.digest)
     }

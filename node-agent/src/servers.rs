@@ -295,7 +295,8 @@ impl Server {
         variables: &Variables,
         prefix: &Path,
     ) -> Result<(), Failure> {
-        let (home, socket) = (self.home(), self.socket());
+        let home = self.home();
+        let socket = self.socket();
         if user.is_some() && !self.executable().is_file() && self.files().join(DUMP).is_file() {
             let message = format!(
                 "this release of {} has no executable for {}",

@@ -293,9 +293,11 @@ impl Session {
         let mut ticker = ticker(welcome, Duration::ZERO);
         // The hello message contained the present status.
         let mut told = Instant::now();
-        let (mut seq, mut acked) = (0_u64, 0_u64);
+        let mut seq = 0_u64;
+        let mut acked = 0_u64;
         let mut trusted = String::new();
-        let (mut reported, mut reported_shipped) = (None, None);
+        let mut reported = None;
+        let mut reported_shipped = None;
         // When the heartbeats that are not acknowledged yet were sent, oldest first.
         let mut sent: std::collections::VecDeque<(u64, Instant)> =
             std::collections::VecDeque::new();
@@ -442,7 +444,8 @@ impl Session {
             .iter()
             .find(|f| f.plugin.as_str() == request.plugin)
             .cloned();
-        let (packages, url) = (self.packages.clone(), self.current.borrow().grpc.clone());
+        let packages = self.packages.clone();
+        let url = self.current.borrow().grpc.clone();
         let dialer = self.dialer.clone();
         tokio::spawn(async move {
             let Some(found) =

@@ -300,8 +300,10 @@ fn waiting_for_start(
     observed: &NodeObservation,
     failed: bool,
 ) -> Option<Failure> {
-    let (release, enabled) = (observed.proven.listed.get(plugin)?, spec.enabled.as_ref()?);
-    let (next, version) = (&observed.next_start, &release.version);
+    let release = observed.proven.listed.get(plugin)?;
+    let enabled = spec.enabled.as_ref()?;
+    let next = &observed.next_start;
+    let version = &release.version;
     if !release.is(enabled) {
         let is_kept = failed && next.last_arranged(plugin) == Some(release.digest);
         let message = || {

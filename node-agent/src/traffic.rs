@@ -167,10 +167,8 @@ impl Monitor {
         let answers: Vec<_> = answers.into_iter().flatten().collect();
 
         // Kong runs the log phase between its answer and the line in its access log. A failed probe is reported at once.
-        let (deadline, has_failed) = (
-            Instant::now() + PROBE_COUNT_LIMIT,
-            answers.iter().any(Result::is_err),
-        );
+        let deadline = Instant::now() + PROBE_COUNT_LIMIT;
+        let has_failed = answers.iter().any(Result::is_err);
         if has_failed {
             gateway.check_database().await;
         }

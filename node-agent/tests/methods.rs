@@ -240,7 +240,8 @@ async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
         let other = root.join("share/lua/5.1/resty/other.lua");
         fs::create_dir_all(other.parent().unwrap()).unwrap();
         fs::write(&other, "return 1").unwrap();
-        let (old, new) = (package("hello", "1.0.0"), package("hello", "1.1.0"));
+        let old = package("hello", "1.0.0");
+        let new = package("hello", "1.1.0");
         let place = root.join("share/lua/5.1/kong/plugins/hello");
 
         node.stage(&old, &method).await.unwrap();
@@ -266,10 +267,8 @@ async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
         );
         node.deploy(&[(&new, &method)]).await.unwrap();
         let listed = luarocks(&root, &["list", "--porcelain"]);
-        assert!(
-            listed.contains("\t1.1.0-1\t") && !listed.contains("\t1.0.0-1\t"),
-            "{listed}"
-        );
+        assert!(listed.contains("\t1.1.0-1\t"), "{listed}");
+        assert!(!listed.contains("\t1.0.0-1\t"), "{listed}");
         // Back to the former release. Removing the other one does not touch the files of the installed one.
         node.deploy(&[(&old, &method)]).await.unwrap();
         assert!(
@@ -281,7 +280,8 @@ async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
         assert_eq!(files(&place).len(), 4);
 
         node.remove(&old, &method).await.unwrap();
-        assert!(!place.exists() && !root.join("lib/luarocks/kctl").exists());
+        assert!(!place.exists());
+        assert!(!root.join("lib/luarocks/kctl").exists());
         assert_eq!(luarocks(&root, &["list", "--porcelain"]), "");
         assert!(other.exists());
         assert_eq!((node.stored(&old), node.stored(&new)), (0, 0));
@@ -424,7 +424,8 @@ impl CrashingLuarocks {
             let at = at
                 .expect("LuaRocks is installed (tests/run does it)")
                 .join(bin);
-            let (dir, at) = (dir.display(), at.display());
+            let dir = dir.display();
+            let at = at.display();
             let script = format!(
                 "#!/bin/sh\nMORTAL={dir} exec lua -e 'dofile(\"{dir}/mortal.lua\")' {at} \"$@\"\n"
             );
@@ -433,7 +434,8 @@ impl CrashingLuarocks {
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
         }
         node.packages = Packages::open(&node.path("mortal"), Some(dir.join("luarocks"))).unwrap();
-        let (tree, sources) = (node.path("tree"), node.path("sources"));
+        let tree = node.path("tree");
+        let sources = node.path("sources");
         fs::create_dir_all(&sources).unwrap();
         fs::write(sources.join("other.lua"), "return 3").unwrap();
         let spec = "package = \"other\"\nversion = \"1.0-1\"\nsource = { url = \"file://x\" }\n\
@@ -490,10 +492,8 @@ impl CrashingLuarocks {
             }
             Some(package) => {
                 let line = format!("kong-plugin-hello\t{}-1\t", package.version);
-                assert!(
-                    mine.len() == 1 && mine[0].starts_with(&line),
-                    "{what}: {listed}"
-                );
+                assert!(mine.len() == 1, "{what}: {listed}");
+                assert!(mine[0].starts_with(&line), "{what}: {listed}");
                 let method = tree(&self.tree, false);
                 assert!(
                     self.node
@@ -521,7 +521,8 @@ enum Change {
 /// LuaRocks dies before each of its changes to the disk in turn. A retry must then end as if nothing had happened.
 async fn every_death_is_survived(change: Change) {
     let mortal = CrashingLuarocks::new();
-    let (one, two) = (package("hello", "1.0.0"), package("hello", "2.0.0"));
+    let one = package("hello", "1.0.0");
+    let two = package("hello", "2.0.0");
     let method = tree(&mortal.tree, false);
     for deed in 1.. {
         let (first, last) = match change {
@@ -576,7 +577,8 @@ async fn a_removal_survives_every_death_of_luarocks() {
 
 #[tokio::test]
 async fn nodes_of_one_machine_may_share_a_tree() {
-    let (one, two) = (Node::new(), Node::new());
+    let one = Node::new();
+    let two = Node::new();
     let root = one.path("tree");
     let method = tree(&root, false);
     let package = package("hello", "1.0.0");
@@ -597,7 +599,8 @@ async fn the_same_release_can_change_its_method() {
     let root = node.path("tree");
     let package = package("hello", "1.0.0");
     let place = root.join("share/lua/5.1/kong/plugins/hello");
-    let (rock, made) = (tree(&root, false), tree(&root, true));
+    let rock = tree(&root, false);
+    let made = tree(&root, true);
     for method in [&Method::Store, &rock, &made] {
         node.stage(&package, method).await.unwrap();
         node.deploy(&[(&package, method)]).await.unwrap();
@@ -825,10 +828,8 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
 async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
     let node = Node::new();
     let store = Method::Store;
-    let (one, two) = (
-        with_extra(package("one", "1.0.0"), "return 1"),
-        with_extra(package("two", "1.0.0"), "return 1"),
-    );
+    let one = with_extra(package("one", "1.0.0"), "return 1");
+    let two = with_extra(package("two", "1.0.0"), "return 1");
     let three = with_extra(package("three", "1.0.0"), "return 3");
     for package in [&one, &two, &three] {
         node.stage(package, &store).await.unwrap();

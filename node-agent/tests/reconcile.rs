@@ -169,7 +169,8 @@ impl Node {
                     .flat_map(|(p, s)| s.iter().map(move |d| (p, d)));
                 let mut ours = all.filter(|(_, d)| !matches!(d.method, Method::Path { .. }));
                 if let Some((plugin, placement)) = ours.next_back() {
-                    let (plugin, placement) = (plugin.clone(), placement.clone());
+                    let plugin = plugin.clone();
+                    let placement = placement.clone();
                     self.seen
                         .damaged
                         .entry(plugin)
@@ -305,9 +306,8 @@ impl Node {
                     assert!(stored, "lists {name} without its files");
                 }
                 let foreign = plugin(FOREIGN);
-                assert!(
-                    !wanted.listed.contains_key(&foreign) && !wanted.unlisted.contains(&foreign)
-                );
+                assert!(!wanted.listed.contains_key(&foreign));
+                assert!(!wanted.unlisted.contains(&foreign));
             }
             Action::Preflight { wanted, .. } => {
                 for (name, release) in &wanted.listed {
@@ -670,11 +670,13 @@ fn missing_plugins_in_use_are_always_listed_together() {
 fn staged_node() -> Node {
     let mut node = Node::new(0);
     for name in OURS {
-        let (grant, wanted) = (node.grant(), release(name, 1));
+        let grant = node.grant();
+        let wanted = release(name, 1);
         node.seen
             .stored
             .insert(plugin(name), [wanted.placement()].into());
-        let (staged, preflight) = ([wanted.clone()].into(), Some(wanted));
+        let staged = [wanted.clone()].into();
+        let preflight = Some(wanted);
         let spec = PluginSpec {
             grant,
             staged,

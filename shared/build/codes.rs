@@ -31,7 +31,9 @@ const TOPICS: [(&str, &str); 5] = [
 ];
 
 pub fn generate() -> Result<String, String> {
-    let (mut variants, mut entries, mut seen) = (String::new(), String::new(), BTreeSet::new());
+    let mut variants = String::new();
+    let mut entries = String::new();
+    let mut seen = BTreeSet::new();
     for family in FAMILIES {
         let path = format!("src/codes/{family}.txt");
         println!("cargo:rerun-if-changed={path}");

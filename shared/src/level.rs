@@ -46,7 +46,8 @@ impl Level {
         if self <= Self::SUPPORTED {
             return Ok(());
         }
-        let (version, supported) = (env!("CARGO_PKG_VERSION"), Self::SUPPORTED);
+        let version = env!("CARGO_PKG_VERSION");
+        let supported = Self::SUPPORTED;
         let message = format!(
             "{what} has feature level {self}, but kctl {version} supports only {supported}"
         );

@@ -268,6 +268,7 @@ mod tests {
         ] {
             assert_eq!(known(version), count, "{version:?}");
         }
-        assert!(comes_with("redirect", (3, 9)) && !comes_with("redirect", (3, 8)));
+        assert!(comes_with("redirect", (3, 9)));
+        assert!(!comes_with("redirect", (3, 8)));
     }
 }

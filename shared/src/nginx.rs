@@ -273,8 +273,7 @@ mod tests {
                 "nginx_http_lua_shared_dict = b 2m"
             ]
         );
-        assert!(
-            settings_of("nginx_user", "a b").is_empty() && settings_of("plugins", "a").is_empty()
-        );
+        assert!(settings_of("nginx_user", "a b").is_empty());
+        assert!(settings_of("plugins", "a").is_empty());
     }
 }

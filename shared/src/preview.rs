@@ -19,7 +19,8 @@ pub fn plan(found: &RemovePreview) -> String {
         files,
         ..
     } = preview;
-    let (nodes, files) = (plural::count(nodes, "node"), plural::count(files, "file"));
+    let nodes = plural::count(nodes, "node");
+    let files = plural::count(files, "file");
     let in_files = preview.entities.iter().any(|e| !e.declared_in.is_empty());
     let theirs = found
         .entities
@@ -277,10 +278,8 @@ mod tests {
         }
         let text = plan(&both);
         assert!(text.contains("is used by 1 route: route r."), "{text}");
-        assert!(
-            text.contains("kong-1: /etc") && text.contains("kong-2: /etc"),
-            "{text}"
-        );
+        assert!(text.contains("kong-1: /etc"), "{text}");
+        assert!(text.contains("kong-2: /etc"), "{text}");
     }
 
     #[test]
@@ -294,10 +293,8 @@ mod tests {
         }
         let text = plan(&many);
         assert_eq!(text.matches("kubectl delete").count(), NAMED, "{text}");
-        assert!(
-            text.contains("and 2 more; -o json") && text.contains("kubectl get"),
-            "{text}"
-        );
+        assert!(text.contains("and 2 more; -o json"), "{text}");
+        assert!(text.contains("kubectl get"), "{text}");
     }
 
     #[test]

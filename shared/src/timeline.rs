@@ -155,7 +155,9 @@ impl Timeline {
         self.slices.push(slice);
         self.until = now;
 
-        let (mut age, mut reloads, mut sharp_below) = (0, 0, 0);
+        let mut age = 0;
+        let mut reloads = 0;
+        let mut sharp_below = 0;
         for at in (1..self.slices.len()).rev() {
             let newer = self.slices[at];
             reloads += usize::from(newer.is_reload);
@@ -294,7 +296,10 @@ impl<'a> History<'a> {
             let ms = self.until.since(started).min(window);
             let [from, first, second, to] =
                 [3, 2, 1, 0].map(|thirds| memory(self.until.minus_ms(ms / 3 * thirds)));
-            let (from, first, second, to) = (from?, first?, second?, to?);
+            let from = from?;
+            let first = first?;
+            let second = second?;
+            let to = to?;
             let grown = to.saturating_sub(from);
             let is_steady = [(from, first), (first, second), (second, to)]
                 .iter()
@@ -320,9 +325,11 @@ mod tests {
         fn merging_loses_no_count_and_keeps_the_last_reload_exact(
             samples in prop::collection::vec((1..3_000_u64, 0..500_u64, prop::bool::weighted(0.02)), 1..1_500),
         ) {
-            let (mut timeline, mut now) = (Timeline::default(), Timestamp(1_000));
+            let mut timeline = Timeline::default();
+            let mut now = Timestamp(1_000);
             timeline.push(Slice::default(), now);
-            let (mut all, mut reload) = (0, None);
+            let mut all = 0;
+            let mut reload = None;
             for (ms, requests, is_reload) in samples {
                 all += requests;
                 reload = if is_reload { Some((now, 0)) } else { reload };

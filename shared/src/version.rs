@@ -23,7 +23,8 @@ pub fn kong_line(version: &str) -> Option<(u16, u16)> {
 ///
 /// `1.2.0` and `1.2.0-1` differ by the revision only; `1.2.0-rc.1` and `1.2.0-rc.1-2` are before both.
 pub fn compare(a: &str, b: &str) -> Option<Ordering> {
-    let (a, b) = (Parts::of(a)?, Parts::of(b)?);
+    let a = Parts::of(a)?;
+    let b = Parts::of(b)?;
     let most = a.numbers.len().max(b.numbers.len());
     let at = |numbers: &[u64], n: usize| numbers.get(n).copied().unwrap_or(0);
     let numbers = (0..most)

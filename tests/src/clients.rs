@@ -31,10 +31,8 @@ impl Clients {
         let errors: Arc<Mutex<Vec<Instant>>> = Arc::default();
         let requests: Vec<Arc<AtomicU64>> = nodes.iter().map(|_| Arc::default()).collect();
         let ask = |(node, requests): (&Value, Arc<AtomicU64>)| {
-            let (url, over) = (
-                format!("{}/r?key=opensesame", text(node, "proxy")),
-                Arc::clone(&over),
-            );
+            let url = format!("{}/r?key=opensesame", text(node, "proxy"));
+            let over = Arc::clone(&over);
             let errors = Arc::clone(&errors);
             thread::spawn(move || {
                 while !over.load(Ordering::Relaxed) {

@@ -37,10 +37,8 @@ impl KctlOutput {
     /// Checks that the command failed with an error that contains `words`.
     #[track_caller]
     pub fn fails_with(self, words: &str) {
-        assert!(
-            self.code != 0 && self.err.contains(words),
-            "{words}: {self:?}"
-        );
+        assert!(self.code != 0, "{words}: {self:?}");
+        assert!(self.err.contains(words), "{words}: {self:?}");
     }
 }
 
@@ -110,7 +108,8 @@ impl Cluster {
             _temp: temp,
         };
         let dir = cluster.dir.to_str().unwrap().to_owned();
-        let (members, nodes) = (members.to_string(), nodes.to_string());
+        let members = members.to_string();
+        let nodes = nodes.to_string();
         let mut args = vec![
             "dev",
             "--detach",
@@ -474,7 +473,8 @@ fn answer(
             request = request.json(&body);
         }
         let response = request.send().await?;
-        let (code, headers) = (response.status().as_u16(), response.headers().clone());
+        let code = response.status().as_u16();
+        let headers = response.headers().clone();
         Ok((code, headers, response.text().await?))
     }))
 }

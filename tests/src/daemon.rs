@@ -97,10 +97,8 @@ impl MemberFile {
     pub fn write(root: &Path, id: u64, scheme: &str, more: &str) -> Self {
         let addresses = Members::free_addresses(3);
         let [grpc, http, raft] = [0, 1, 2].map(|n: usize| &addresses[n]);
-        let (path, data_dir) = (
-            root.join(format!("member-{id}.toml")),
-            root.join(format!("data-{id}")),
-        );
+        let path = root.join(format!("member-{id}.toml"));
+        let data_dir = root.join(format!("data-{id}"));
         let text = format!(
             "{more}\nid = {id}\ndata_dir = {data_dir:?}\nlisten = {{ grpc = \"{grpc}\", http = \"{http}\", raft = \"{raft}\" }}\n\
              [members.{id}]\ngrpc = \"{scheme}://{grpc}\"\nhttp = \"{scheme}://{http}\"\nraft = \"{scheme}://{raft}\"\n"

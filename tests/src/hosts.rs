@@ -96,7 +96,8 @@ impl Hosts {
 
     /// Drops everything that `from` sends to `to`; the other direction still works.
     pub fn deafen(&self, to: u8, from: u8) {
-        let (host, address) = (self.name(from), self.address(to));
+        let host = self.name(from);
+        let address = self.address(to);
         ip(&format!(
             "-n {host} neigh replace {address} lladdr 02:00:00:00:00:99 dev eth0 nud permanent"
         ))

@@ -27,8 +27,10 @@ impl Relay {
     /// Those of binding a port on loopback.
     pub fn to(target: &str) -> io::Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
-        let (address, state) = (listener.local_addr()?, Arc::<Mutex<State>>::default());
-        let (target, shared) = (target.to_owned(), Arc::clone(&state));
+        let address = listener.local_addr()?;
+        let state = Arc::<Mutex<State>>::default();
+        let target = target.to_owned();
+        let shared = Arc::clone(&state);
         // Ends with the test's process.
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -62,7 +64,8 @@ fn pass(client: TcpStream, target: &str, state: &Mutex<State>) -> io::Result<()>
     let server = TcpStream::connect(target)?;
     for (from, to) in [(&client, &server), (&server, &client)] {
         state.open.push(from.try_clone()?);
-        let (mut from, mut to) = (from.try_clone()?, to.try_clone()?);
+        let mut from = from.try_clone()?;
+        let mut to = to.try_clone()?;
         thread::spawn(move || {
             let _ = io::copy(&mut from, &mut to);
             let _ = to.shutdown(Shutdown::Both);

@@ -62,7 +62,8 @@ pub fn exchange(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String
         .unwrap()
         .split_once('/')
         .unwrap();
-    let (method, length) = (if form.is_empty() { "GET" } else { "POST" }, form.len());
+    let method = if form.is_empty() { "GET" } else { "POST" };
+    let length = form.len();
     let request = format!(
         "{method} /{path} HTTP/1.0\r\nHost: {host}\r\n{headers}Content-Type: application/x-www-form-urlencoded\r\n\
          Content-Length: {length}\r\n\r\n{form}"

@@ -174,7 +174,8 @@ mod tests {
         let stats = histogram.percentile_stats();
         assert_eq!(stats.samples, 1000);
         for (seen, exact) in [(stats.p10, 100), (stats.p50, 500), (stats.p99, 990)] {
-            assert!(seen <= exact && seen * 5 >= exact * 4, "{seen} for {exact}");
+            assert!(seen <= exact, "{seen} for {exact}");
+            assert!(seen * 5 >= exact * 4, "{seen} for {exact}");
         }
     }
 }

@@ -146,10 +146,8 @@ fn plugin_spec(
     operation: Option<&Operation>,
 ) -> Option<PluginSpec> {
     let record = state.nodes.get(node);
-    let (anew, joined) = (
-        record.and_then(|n| n.anew).unwrap_or_default(),
-        record.map(|n| n.joined_at),
-    );
+    let anew = record.and_then(|n| n.anew).unwrap_or_default();
+    let joined = record.map(|n| n.joined_at);
     let mut spec = PluginSpec {
         grant: plugin.grant.max(anew),
         // Take over what the former installation of this node's agent had listed.

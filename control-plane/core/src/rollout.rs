@@ -196,7 +196,8 @@ impl<'a> PlanningRound<'a> {
     }
 
     fn advance(&self, summary: String, scanned: Option<Grant>) -> Command {
-        let (operation, from) = (self.operation.id.clone(), self.operation.cursor);
+        let operation = self.operation.id.clone();
+        let from = self.operation.cursor;
         Command::AdvanceCursor {
             operation,
             from,
@@ -206,7 +207,8 @@ impl<'a> PlanningRound<'a> {
     }
 
     fn reroute(&self, phase: Phase, error: Option<Failure>, steps: Vec<Step>) -> Command {
-        let (operation, from) = (self.operation.id.clone(), self.operation.cursor);
+        let operation = self.operation.id.clone();
+        let from = self.operation.cursor;
         Command::Reroute {
             operation,
             from,
@@ -337,7 +339,8 @@ impl<'a> PlanningRound<'a> {
         }
 
         // Leave out held nodes before the limits apply, so that they use up no slot.
-        let (mut nodes, mut held) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut held = Vec::new();
         let again = barrier::dispatch_again(self, step);
         let new = step
             .open_nodes()

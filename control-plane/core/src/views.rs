@@ -130,7 +130,8 @@ impl ViewSources<'_> {
                 })
                 .count() as u32
         };
-        let (enabled, total) = (running(digest), targets().count() as u32);
+        let enabled = running(digest);
+        let total = targets().count() as u32;
 
         let upgrade =
             operation.filter(|o| o.kind == OperationKind::Upgrade && o.previous != Some(o.release));

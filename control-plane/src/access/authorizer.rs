@@ -179,7 +179,8 @@ impl Authorizer {
 
     async fn person(&self, row: &AccessRule, token: &str) -> Result<Caller, Fault> {
         let token: Token = token.parse()?;
-        let (id, hash) = (token.id(), token.hash());
+        let id = token.id();
+        let hash = token.hash();
         // A health check must not wait for a leader.
         if !row.open {
             learn_token(&self.consensus, &token).await?;

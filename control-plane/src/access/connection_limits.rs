@@ -126,7 +126,8 @@ impl ConnectionLimiter {
         if book.open >= CONNECTIONS || book.open_from.get(&address) >= Some(&FROM_ONE_ADDRESS) {
             return None;
         }
-        let (number, eviction) = (book.next, Arc::<Eviction>::default());
+        let number = book.next;
+        let eviction = Arc::<Eviction>::default();
         book.next += 1;
         book.open += 1;
         book.anonymous += 1;
@@ -200,12 +201,14 @@ mod tests {
     async fn a_flood_displaces_only_its_own_anonymous_connections() {
         let limiter = ConnectionLimiter::default();
         let enter = |host: u8| limiter.enter([10, 0, 0, host].into()).unwrap();
-        let (elsewhere, known) = (enter(1), enter(2));
+        let elsewhere = enter(1);
+        let known = enter(2);
         known.recognise();
         let flood: Vec<ConnectionPermit> = (1..ANONYMOUS).map(|_| enter(2)).collect();
         assert!(!limiter.make_room(), "all are too young");
         tokio::time::advance(GRACE).await;
-        assert!(limiter.make_room() && limiter.make_room());
+        assert!(limiter.make_room());
+        assert!(limiter.make_room());
         let evicted = [&elsewhere, &known, &flood[0], &flood[1]]
             .map(|connection| connection.is_evicted(Waker::noop()));
         assert_eq!(evicted, [false, false, true, false]);

@@ -62,7 +62,8 @@ pub fn describe(
         );
     }
     for (id, token) in next_tokens(access, now) {
-        let (what, validity) = (format!("the token {id} ({})", token.name), validity(token));
+        let what = format!("the token {id} ({})", token.name);
+        let validity = validity(token);
         add(
             "token",
             id.clone(),

@@ -69,10 +69,8 @@ where
             let unlisted = Fault::new(Code::NOT_ALLOWED, "the control plane offers no such method");
             return Ok(unlisted.to_status(None).into_http());
         };
-        let (peer, headers) = (
-            request.extensions().get::<ConnectionPeer>(),
-            request.headers(),
-        );
+        let peer = request.extensions().get::<ConnectionPeer>();
+        let headers = request.headers();
         let (caller, permit) = match self.authorizer.admit(row, peer, headers, None).await {
             Ok(admitted) => admitted,
             Err(fault) => return Ok(fault.to_status(None).into_http()),

@@ -9,7 +9,8 @@ use super::request;
 use crate::state::{ClusterState, Command};
 
 pub(crate) fn pin(state: &ClusterState, r: &v1::PinRequest) -> Result<Command, Fault> {
-    let (plugin, group) = (request::plugin(&r.name)?, request::group(&r.group)?);
+    let plugin = request::plugin(&r.name)?;
+    let group = request::group(&r.group)?;
     let installed = || {
         let release = state.plugin(&group, &plugin).and_then(|p| p.release);
         release

@@ -58,7 +58,8 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
         return Ok(known);
     }
 
-    let (plugin, group) = (request::plugin(&r.plugin)?, request::group(&r.group)?);
+    let plugin = request::plugin(&r.plugin)?;
+    let group = request::group(&r.group)?;
     let record = state.groups.get(&group).cloned().unwrap_or_default();
     let history = record
         .history

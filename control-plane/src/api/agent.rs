@@ -219,7 +219,8 @@ impl AgentStream {
             ..
         } = &*self.api;
         let node = peer.handle.node.clone();
-        let (epoch, term) = (consensus.with_state(|s| s.epoch), consensus.term());
+        let epoch = consensus.with_state(|s| s.epoch);
+        let term = consensus.term();
         let mut welcome = pb::Welcome {
             epoch,
             term,

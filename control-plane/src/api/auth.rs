@@ -317,7 +317,8 @@ impl AuthService for Api {
         let token: Token = r.token.parse()?;
         let subject: Subject = r.subject.parse()?;
         // Callers without a token must not cause signatures or log entries.
-        let (id, hash) = (token.id(), token.hash());
+        let id = token.id();
+        let hash = token.hash();
         self.consensus
             .with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop))?;
         let holder = match subject {

@@ -36,7 +36,9 @@ fn each<R>(
     plugin: impl Fn(&R) -> &str,
     decide: impl Fn(&R) -> Result<Decision, Fault>,
 ) -> Result<Vec<Decision>, Fault> {
-    let (mut decided, mut refused, mut seen) = (Vec::new(), Vec::new(), Vec::new());
+    let mut decided = Vec::new();
+    let mut refused = Vec::new();
+    let mut seen = Vec::new();
     for part in parts {
         let name = request::plugin(plugin(part))?;
         if seen.contains(&name) {
@@ -106,7 +108,9 @@ impl Api {
         decided: Vec<Decision>,
         dry_run: bool,
     ) -> Result<v1::BatchAccepted, Fault> {
-        let (mut parts, mut operations, mut known) = (Vec::new(), Vec::new(), false);
+        let mut parts = Vec::new();
+        let mut operations = Vec::new();
+        let mut known = false;
         for decision in decided {
             parts.push(match decision {
                 Decision::Satisfied => (None, String::new()),

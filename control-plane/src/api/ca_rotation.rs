@@ -37,7 +37,8 @@ impl Api {
         let next = Authority::given(&r.certificate, r.key.clone())?;
 
         // A member that cannot get a certificate, or misses the change, would be locked out for good.
-        let (members, answering) = (self.consensus.members(), self.artifacts.holdings().await);
+        let members = self.consensus.members();
+        let answering = self.artifacts.holdings().await;
         for (id, member) in &members {
             CertificateNames::at(&member.address)?.certify(*id, &next)?;
             if r.force && !answering.contains_key(id) {

@@ -62,7 +62,8 @@ impl ClusterService for Api {
         if !self.publisher.leads() {
             return Err(self.not_leader().into());
         }
-        let (consensus, shutdown) = (self.consensus.clone(), self.shutdown.clone());
+        let consensus = self.consensus.clone();
+        let shutdown = self.shutdown.clone();
         // Ends with the leadership, so that followers and clients look for the new leader.
         let over = async move {
             tokio::select! {
@@ -91,11 +92,9 @@ impl ClusterService for Api {
             feature_level: Level::SUPPORTED.0,
             ..v1::MemberView::default()
         };
-        let (waiting, epoch, sealing_keys) = (
-            consensus.is_waiting(),
-            consensus.epoch(),
-            self.vault.own_ids(),
-        );
+        let waiting = consensus.is_waiting();
+        let epoch = consensus.epoch();
+        let sealing_keys = self.vault.own_ids();
         Ok(Response::new(v1::IdentifyResponse {
             member: Some(member),
             waiting,

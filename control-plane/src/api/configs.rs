@@ -377,7 +377,8 @@ impl ConfigService for Api {
         r: Request<v1::ConfigsRequest>,
     ) -> Result<Response<v1::ConfigComparison>, Status> {
         let r = self.on_leader(r).await?;
-        let (request, group) = (read(&r)?, own_group(&r.group)?);
+        let request = read(&r)?;
+        let group = own_group(&r.group)?;
         let considered = self.consider(group, request, None).await?;
         Ok(Response::new(considered.view()))
     }
@@ -491,7 +492,8 @@ impl Api {
             id: request::request_id(&r.request_id)?,
             body: request::body_hash(r),
         };
-        let (group, reason) = (own_group(&r.group)?, request::reason(&r.reason)?);
+        let group = own_group(&r.group)?;
+        let reason = request::reason(&r.reason)?;
 
         let found = self.consensus.with_state(|s| {
             let revisions = s
@@ -568,9 +570,11 @@ impl Api {
             parents,
             ..exchange::Request::default()
         };
-        let (undo_to, dry_run) = (Some(number), r.dry_run);
+        let undo_to = Some(number);
+        let dry_run = r.dry_run;
         // An undo is never taken back: that would restore what a person wants to get rid of.
-        let (fingerprint, check) = (String::new(), TrafficCheck::Report);
+        let fingerprint = String::new();
+        let check = TrafficCheck::Report;
         Ok(ConfigUpdate {
             group,
             request,

@@ -37,11 +37,10 @@ pub(super) fn rejection(node: &NodeId, why: RejectReason) -> Fault {
 impl Api {
     /// Why an agent is not accepted as the registered agent of its node, if so.
     pub(super) fn stranger(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
-        let (connected, heard) = (
-            self.inventory.is_connected(node),
-            self.inventory.followed(node),
-        );
-        let (nonce, boot) = (&hello.install_nonce, hello.boot_counter);
+        let connected = self.inventory.is_connected(node);
+        let heard = self.inventory.followed(node);
+        let nonce = &hello.install_nonce;
+        let boot = hello.boot_counter;
         self.consensus
             .with_state(|s| stranger(s, node, nonce, boot, hello.generation, heard, connected))
     }
@@ -194,7 +193,8 @@ impl GroupService for Api {
         r: Request<v1::SetGroupRequest>,
     ) -> Result<Response<v1::GroupView>, Status> {
         let r = self.on_leader(r).await?;
-        let (group, reason) = (request::group(&r.group)?, request::reason(&r.reason)?);
+        let group = request::group(&r.group)?;
+        let reason = request::reason(&r.reason)?;
         let changes = Self::group_changes(&r)?;
         let view = |s: ViewSources<'_>| s.group(&group).ok_or_else(|| unknown_group(&group));
         self.publisher.view(view)?;

@@ -58,7 +58,8 @@ impl Api {
     /// Has the agent upload a plugin that was found on the node, unless the catalogue has it, and waits for the
     /// release.
     async fn collected(&self, node: &str, plugin: &str) -> Result<v1::CollectResponse, Fault> {
-        let (node, plugin) = (request::node(node)?, request::plugin(plugin)?);
+        let node = request::node(node)?;
+        let plugin = request::plugin(plugin)?;
         let group = self
             .consensus
             .with_state(|s| s.nodes.get(&node).map(|n| n.group.clone()));

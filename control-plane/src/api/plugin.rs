@@ -139,7 +139,8 @@ impl PluginService for Api {
         r: Request<v1::HistoryRequest>,
     ) -> Result<Response<v1::HistoryResponse>, Status> {
         let r = self.on_leader(r).await?;
-        let (plugin, group) = (request::plugin(&r.name)?, request::group(&r.group)?);
+        let plugin = request::plugin(&r.name)?;
+        let group = request::group(&r.group)?;
         let revisions = self.publisher.view(|s| s.history(&group, &plugin));
         if revisions.is_empty() {
             let message = format!("group {group} has no history of {plugin}");
@@ -242,7 +243,8 @@ pub(super) fn accepted(
 }
 
 fn plugin_view(s: ViewSources<'_>, group: &str, name: &str) -> Result<v1::PluginView, Fault> {
-    let (group, name) = (request::group(group)?, request::plugin(name)?);
+    let group = request::group(group)?;
+    let name = request::plugin(name)?;
     let plugin = s
         .state
         .plugin(&group, &name)

@@ -211,7 +211,8 @@ impl ArtifactService for Api {
             warnings,
         } = pack(r.into_inner()).await?;
 
-        let (plugin, version) = (release.plugin.to_string(), release.version.clone());
+        let plugin = release.plugin.to_string();
+        let version = release.version.clone();
         let v1::UploadResponse {
             digest,
             copies,

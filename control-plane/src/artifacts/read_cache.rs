@@ -88,7 +88,8 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_transfers_share_one_read() {
-        let (lent, reads) = (ReadCache::default(), AtomicUsize::new(0));
+        let lent = ReadCache::default();
+        let reads = AtomicUsize::new(0);
         let digest = Digest::of(b"a");
         let read = || async {
             reads.fetch_add(1, Ordering::Relaxed);
@@ -118,7 +119,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_read_is_retried() {
-        let (lent, digest) = (ReadCache::default(), Digest::of(b"a"));
+        let lent = ReadCache::default();
+        let digest = Digest::of(b"a");
         let failed = lent
             .lend(&digest, async {
                 Err(Fault::new(Code::ARTIFACT_STORE, "no"))

@@ -90,7 +90,8 @@ mod tests {
     fn sealed_data_opens_only_unchanged_with_the_same_key_and_subject() {
         let key = SealingKey([7; 32]);
         let sealed = seal(&key, "default/golden", b"secret words").unwrap();
-        assert!(is_sealed(&sealed) && !sealed.windows(6).any(|w| w == b"secret"));
+        assert!(is_sealed(&sealed));
+        assert!(!sealed.windows(6).any(|w| w == b"secret"));
         assert_eq!(
             open(&key, "default/golden", &sealed).unwrap(),
             b"secret words"

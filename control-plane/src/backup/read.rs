@@ -62,8 +62,11 @@ pub fn read(
     let mut archive = tar::Archive::new(BufReader::new(file));
     let mut entries = archive.entries().map_err(|e| foreign(path, e))?;
 
-    let (mut seen, mut present) = (Vec::new(), BTreeSet::new());
-    let (mut state, mut manifest, mut sealed) = (None, None, false);
+    let mut seen = Vec::new();
+    let mut present = BTreeSet::new();
+    let mut state = None;
+    let mut manifest = None;
+    let mut sealed = false;
     let mut marked = false;
     let bad = |why: &str| damaged(path, why);
 
@@ -141,7 +144,8 @@ pub fn read(
                 );
             }
             other => {
-                let (file, blob) = (other.strip_prefix(ARTIFACTS), Blob::from(bytes));
+                let file = other.strip_prefix(ARTIFACTS);
+                let blob = Blob::from(bytes);
                 let digest: Option<Digest> = file
                     .and_then(|f| f.split_once('.'))
                     .and_then(|(digest, _)| digest.parse().ok());

@@ -133,7 +133,9 @@ fn a_restore_needs_an_empty_directory_and_a_new_epoch() {
     .unwrap_err();
     assert_eq!(used.code, Code::EPOCH_USED);
     let done = restore(&path, &options(dir.path())).unwrap();
-    assert!(done.epoch > 3 && done.former_epoch == 3 && done.index > 40);
+    assert!(done.epoch > 3);
+    assert!(done.former_epoch == 3);
+    assert!(done.index > 40);
     assert!(
         dir.path()
             .join("data/artifacts")

@@ -46,7 +46,8 @@ impl Writer {
         blob: Blob,
     ) -> impl Stream<Item = Result<Bytes, Fault>> {
         async_stream::try_stream! {
-            let (name, size) = (format!("{ARTIFACTS}{}", file_name(&digest, &blob)), blob.size());
+            let name = format!("{ARTIFACTS}{}", file_name(&digest, &blob));
+            let size = blob.size();
             yield Bytes::from(header(&name, size)?);
 
             let mut hasher = Sha256::new();

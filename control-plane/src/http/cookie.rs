@@ -75,10 +75,8 @@ impl Sessions {
         let Some((id, session)) = self.open(cookie) else {
             return;
         };
-        let (mut ended, now) = (
-            self.ended.lock().unwrap_or_else(PoisonError::into_inner),
-            Timestamp::now(),
-        );
+        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Timestamp::now();
         ended.retain(|_, until| now < *until);
         if ended.len() < MAX_ENDED {
             ended.insert(id, session.until);

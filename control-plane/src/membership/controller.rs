@@ -92,11 +92,9 @@ pub fn with_members<R>(
     read: impl FnOnce(MembershipView<'_>) -> R,
 ) -> R {
     let (wanted, level) = &consensus.with_state(|s| (s.members.clone(), s.level()));
-    let (me, applied_index, actual) = (
-        consensus.id(),
-        consensus.applied_index(),
-        &consensus.members(),
-    );
+    let me = consensus.id();
+    let applied_index = consensus.applied_index();
+    let actual = &consensus.members();
     read(MembershipView {
         me,
         applied_index,

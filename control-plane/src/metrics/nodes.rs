@@ -272,10 +272,8 @@ mod tests {
         }
 
         tally.count(&StatusView::default());
-        assert!(
-            tally.nodes.is_empty()
-                && tally.counters.reloads.is_empty()
-                && tally.counters.errors.is_empty()
-        );
+        assert!(tally.nodes.is_empty());
+        assert!(tally.counters.reloads.is_empty());
+        assert!(tally.counters.errors.is_empty());
     }
 }

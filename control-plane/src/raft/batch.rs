@@ -51,7 +51,8 @@ impl CommandBatch {
             .map(Command::level)
             .max()
             .unwrap_or_default();
-        let (count, decoded) = (commands.commands.len(), Mutex::new(Some(commands)));
+        let count = commands.commands.len();
+        let decoded = Mutex::new(Some(commands));
         Self(Arc::new(Batch {
             encoded,
             count,

@@ -124,7 +124,8 @@ impl SledDisk {
             .flush_every_ms(None);
         // sled panics on a truncated file.
         let open = || catch_unwind(AssertUnwindSafe(|| config.open()));
-        let (mut opened, begun) = (open(), Instant::now());
+        let mut opened = open();
+        let begun = Instant::now();
         // Our own lock proves that no other process has the store open. But sled's threads release a closed store with
         // a delay.
         while matches!(&opened, Ok(Err(sled::Error::Io(e))) if e.to_string().contains("could not acquire lock"))

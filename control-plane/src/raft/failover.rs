@@ -62,7 +62,8 @@ impl Failover {
     fn followed(&self) -> Option<CurrentLeader> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let (me, members) = (metrics.id, metrics.membership_config.membership());
+        let me = metrics.id;
+        let members = metrics.membership_config.membership();
         let leader = metrics.current_leader.filter(|leader| *leader != me)?;
         members.voter_ids().find(|id| *id == me)?;
         let before = members

@@ -87,7 +87,8 @@ impl Introduction {
     /// Exchanges rosters until all founders answer, or after `wait_for_all` a majority that includes this one.
     async fn ask_majority(&self, founders: &Members, wait_for_all: Duration) -> Result<(), Fault> {
         let roster = &self.network.roster;
-        let (me, begun) = (roster.member, Instant::now());
+        let me = roster.member;
+        let begun = Instant::now();
         let mut has_warned = false;
         loop {
             let others = founders.iter().filter(|(id, _)| **id != me);

@@ -336,7 +336,8 @@ fn read_both(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<DiskWrite>>> {
 /// The changes of each record of `pass`, starting with `number`. Leaves the number of the record after them in
 /// `number`.
 fn read(bytes: &[u8], pass: u64, number: &mut u32) -> io::Result<Vec<Vec<DiskWrite>>> {
-    let (mut at, mut all) = (0, Vec::new());
+    let mut at = 0;
+    let mut all = Vec::new();
     while let Some((stands, body)) = open(&bytes[at.min(bytes.len())..], pass)
         && stands == *number
     {
@@ -472,10 +473,12 @@ mod tests {
     #[test]
     fn two_passes_missing_in_sled_are_read_and_damage_between_them_is_an_error() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, before) = (temp.path().join("a"), temp.path().join("before"));
+        let dir = temp.path().join("a");
+        let before = temp.path().join("before");
         drop(small(&dir));
         copy(&dir, &before);
-        let (journal, mut last) = (small(&dir), 0);
+        let journal = small(&dir);
+        let mut last = 0;
         // Opening starts a new pass, so sled's files are copied after it.
         std::fs::remove_dir_all(&before).unwrap();
         copy(&dir, &before);

@@ -153,7 +153,8 @@ impl StateMachine {
         }
         let index = machine.applied.map_or(0, |id| id.index);
         let decided = AgentUpdates::new(index, &machine.state, &machine.membership);
-        let (applied, decided) = (watch::Sender::new(index), watch::Sender::new(decided));
+        let applied = watch::Sender::new(index);
+        let decided = watch::Sender::new(decided);
         Ok(Self {
             machine: Arc::new(RwLock::new(machine)),
             disk,

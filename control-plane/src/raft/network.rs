@@ -208,10 +208,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             if self.calls_only {
                 return stream_append_sequential(self, input, option).await;
             }
-            let (client, blank) = (
-                self.client()?,
-                self.envelope(MessageKind::Append, Vec::new()),
-            );
+            let client = self.client()?;
+            let blank = self.envelope(MessageKind::Append, Vec::new());
             match append::stream(client, blank, input, option.hard_ttl()).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     self.calls_only = true;

@@ -29,7 +29,8 @@ impl ReadBarrier {
     pub(super) fn of_leader(raft: Raft<TypeConfig, StateMachine>, machine: &StateMachine) -> Self {
         let applied = machine.watch_applied();
         Self::start(Duration::ZERO, move || {
-            let (raft, applied) = (raft.clone(), applied.clone());
+            let raft = raft.clone();
+            let applied = applied.clone();
             async move {
                 raft.ensure_linearizable(ReadPolicy::ReadIndex)
                     .await

@@ -49,7 +49,8 @@ pub fn seed(
         last_log_id: Some(log_id),
         last_membership,
     };
-    let (log_dir, state_dir) = (data_dir.join("raft-log"), data_dir.join("state"));
+    let log_dir = data_dir.join("raft-log");
+    let state_dir = data_dir.join("state");
     let state_disk: Arc<dyn Disk> = Arc::new(SledDisk::open(&state_dir)?);
     super::claim(&*state_disk, &state_dir, id)?;
     let body = state.encoded().map_err(|e| internal(&e))?;

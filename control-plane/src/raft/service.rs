@@ -75,7 +75,8 @@ impl RaftRpc {
     /// Rejects messages from another cluster. A cluster that was restored from a backup may have the same addresses as
     /// the original one.
     fn same_cluster(&self, envelope: &pb::Envelope) -> Result<(), Status> {
-        let (theirs, ours) = (envelope.epoch, self.epoch.now());
+        let theirs = envelope.epoch;
+        let ours = self.epoch.now();
         if theirs == 0 || ours == 0 || theirs == ours {
             return Ok(());
         }

@@ -72,7 +72,8 @@ pub fn is_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> boo
 
 /// Members that lack the cluster's key, and a change of the key that is not complete.
 pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condition> {
-    let (in_use, needed) = (in_use(state), needed(state));
+    let in_use = in_use(state);
+    let needed = needed(state);
     let reporting = || {
         members
             .iter()

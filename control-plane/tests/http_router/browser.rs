@@ -49,8 +49,11 @@ async fn every_response_has_security_headers() {
 #[tokio::test]
 async fn the_page_works_under_its_content_security_policy() {
     let page = Server::start(view()).await.text("/").await;
-    assert!(!page.contains(" style=") && !page.contains("<style") && !page.contains(" onclick="));
-    assert!(!page.contains("src=\"http") && !page.contains("src=\"//"));
+    assert!(!page.contains(" style="));
+    assert!(!page.contains("<style"));
+    assert!(!page.contains(" onclick="));
+    assert!(!page.contains("src=\"http"));
+    assert!(!page.contains("src=\"//"));
 }
 
 #[tokio::test]

@@ -150,14 +150,15 @@ async fn a_page_streams_its_own_part_with_its_filters() {
     let server = Server::start(view()).await;
     let mut reader = Reader::at(&server, "/nodes?state=Lost&live").await;
     let first = reader.next().await.unwrap();
+    assert!(first.event == "fragment");
     assert!(
-        first.event == "fragment"
-            && server
-                .text("/nodes?state=Lost")
-                .await
-                .contains(first.data.trim_end())
+        server
+            .text("/nodes?state=Lost")
+            .await
+            .contains(first.data.trim_end())
     );
-    assert!(first.data.contains("kong-c3") && !first.data.contains("kong-b2"));
+    assert!(first.data.contains("kong-c3"));
+    assert!(!first.data.contains("kong-b2"));
 
     let mut changed = view();
     changed.nodes[1] = node("kong-b2", "Lost", "unreachable");

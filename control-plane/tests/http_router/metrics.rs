@@ -8,7 +8,9 @@ use crate::fixture::{Server, view};
 
 /// Maps each sample (name and labels as written) to its value. Panics on anything the text format forbids.
 fn parse(text: &str) -> BTreeMap<String, f64> {
-    let (mut helped, mut typed, mut samples) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+    let mut helped = BTreeSet::new();
+    let mut typed = BTreeSet::new();
+    let mut samples = BTreeMap::new();
     let mut family = "";
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
@@ -56,7 +58,8 @@ fn check_labels(text: &str) {
         .strip_prefix('{')
         .and_then(|t| t.strip_suffix('}'))
         .unwrap();
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     for c in inner.chars() {
         match (escaped, c) {
             (true, '\\' | '"' | 'n') => escaped = false,
@@ -71,7 +74,8 @@ fn check_labels(text: &str) {
             }
         }
     }
-    assert!(!quoted && !escaped, "{text}");
+    assert!(!quoted, "{text}");
+    assert!(!escaped, "{text}");
 }
 
 #[tokio::test]

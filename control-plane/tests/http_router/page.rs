@@ -63,20 +63,23 @@ async fn the_bar_of_an_operation_has_no_gap() {
     let page = Server::start(view).await.text("/").await;
 
     let at = |tone| page.find(&format!("<rect class=\"{tone}\"")).unwrap();
-    assert!(at("good") < at("busy") && at("busy") < at("idle"));
+    assert!(at("good") < at("busy"));
+    assert!(at("busy") < at("idle"));
 }
 
 #[tokio::test]
 async fn shows_recently_ended_operations() {
     let page = Server::start(StatusView::default()).await.text("/").await;
-    assert!(page.contains("install broken 0.0.1") && page.contains("MISSING_DEPENDENCY"));
+    assert!(page.contains("install broken 0.0.1"));
+    assert!(page.contains("MISSING_DEPENDENCY"));
     assert!(page.contains("module &#39;resty.foo&#39; not found"));
 }
 
 #[tokio::test]
 async fn the_page_works_for_an_empty_cluster() {
     let page = Server::start(StatusView::default()).await.text("/").await;
-    assert!(page.contains("No node has registered yet") && page.contains("no leader"));
+    assert!(page.contains("No node has registered yet"));
+    assert!(page.contains("no leader"));
 }
 
 #[tokio::test]
@@ -127,19 +130,15 @@ async fn markup_in_names_is_escaped() {
         .chain(named.iter().chain(&filtered).map(String::as_str))
     {
         let page = server.text(path).await;
-        assert!(
-            !page.contains("<img src=x") && !page.contains("href=\"javascript:"),
-            "{path}"
-        );
+        assert!(!page.contains("<img src=x"), "{path}");
+        assert!(!page.contains("href=\"javascript:"), "{path}");
         assert_eq!(
             page.matches("<script").count(),
             1,
             "{path}: only the page's own module"
         );
-        assert!(
-            page.contains("&#60;script&#62;") && !page.contains(" style="),
-            "{path}"
-        );
+        assert!(page.contains("&#60;script&#62;"), "{path}");
+        assert!(!page.contains(" style="), "{path}");
     }
 }
 
@@ -170,10 +169,8 @@ async fn a_held_node_is_not_counted_as_live() {
     .await
     .text("/")
     .await;
-    assert!(
-        page.contains("▲</span> 1 held") && !page.contains("all live"),
-        "{page}"
-    );
+    assert!(page.contains("▲</span> 1 held"), "{page}");
+    assert!(!page.contains("all live"), "{page}");
 }
 
 #[tokio::test]
@@ -310,9 +307,10 @@ async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
     let page = server.text("/").await;
     let first_problems: String = page.split("<li class=").skip(1).take(2).collect();
     assert!(
-        first_problems.contains("IN_USE_NOT_ENABLED") && first_problems.contains("DISK_FULL"),
+        first_problems.contains("IN_USE_NOT_ENABLED"),
         "{first_problems}"
     );
+    assert!(first_problems.contains("DISK_FULL"), "{first_problems}");
     assert!(
         page.split("<tr data-key=\"node-")
             .nth(1)
@@ -320,7 +318,8 @@ async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
             .contains("✖</span> DISK_FULL")
     );
     assert_eq!(listed(&page)[..3], ["kong-8001", "kong-7001", "kong-9001"]);
-    assert!(page.contains("Held</span> 10<") && page.contains("Live</span> 9990<"));
+    assert!(page.contains("Held</span> 10<"));
+    assert!(page.contains("Live</span> 9990<"));
 }
 
 #[tokio::test]
@@ -346,9 +345,9 @@ async fn nodes_are_filtered_and_paged_in_natural_order() {
 
     let first = server.text("/nodes?state=Live&name=kong-2").await;
     assert_eq!(listed(&first)[..3], ["kong-2", "kong-20", "kong-21"]);
+    assert!(first.contains("1–50 of 1110"), "{first}");
     assert!(
-        first.contains("1–50 of 1110")
-            && first.contains("/nodes?state=Live&#38;name=kong-2&#38;page=2"),
+        first.contains("/nodes?state=Live&#38;name=kong-2&#38;page=2"),
         "{first}"
     );
     let last = server.text("/nodes?state=Live&name=kong-2&page=99").await;
@@ -370,10 +369,8 @@ async fn no_plugin_gets_a_tick_where_kong_is_down_or_nothing_is_known() {
     down.nodes[1].kong_state = "down".into();
     let server = Server::start(down).await;
     let page = server.text("/plugins/rate-guard").await;
-    assert!(
-        page.contains("2/3 enabled, 1 down") && !page.contains("✔</span> Enabled"),
-        "{page}"
-    );
+    assert!(page.contains("2/3 enabled, 1 down"), "{page}");
+    assert!(!page.contains("✔</span> Enabled"), "{page}");
     assert!(!server.text("/nodes/b").await.contains("✔</span> healthy"));
     assert!(
         server
@@ -393,10 +390,7 @@ async fn no_plugin_gets_a_tick_where_kong_is_down_or_nothing_is_known() {
         };
     }
     let page = Server::start(view).await.text("/").await;
-    assert!(
-        page.contains("unknown on all 3")
-            && !page.contains("not loaded")
-            && !page.contains("</span> absent"),
-        "{page}"
-    );
+    assert!(page.contains("unknown on all 3"), "{page}");
+    assert!(!page.contains("not loaded"), "{page}");
+    assert!(!page.contains("</span> absent"), "{page}");
 }

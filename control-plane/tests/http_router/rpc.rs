@@ -46,10 +46,8 @@ async fn the_document_has_the_comments_the_roles_and_the_fields_of_answers() {
     let pin = document["paths"]["/api/v1/PluginService/Pin"]["post"]["description"]
         .as_str()
         .unwrap();
-    assert!(
-        pin.starts_with("Pins a plugin") && pin.ends_with("Needs the role `operator`."),
-        "{pin}"
-    );
+    assert!(pin.starts_with("Pins a plugin"), "{pin}");
+    assert!(pin.ends_with("Needs the role `operator`."), "{pin}");
     let schemas = &document["components"]["schemas"];
     assert_eq!(
         schemas["PinRequest"]["properties"]["unpin"]["description"],
@@ -81,11 +79,9 @@ async fn bad_requests_get_a_fault_and_reach_no_service() {
             .body(body)
     };
     let json = |path, body| post(path, "application/json", body);
-    let (pin, import, invalid) = (
-        "PluginService/Pin",
-        "ArtifactService/Import",
-        "INVALID_REQUEST",
-    );
+    let pin = "PluginService/Pin";
+    let import = "ArtifactService/Import";
+    let invalid = "INVALID_REQUEST";
 
     for (request, status, code) in [
         // This member has no services, so a request that passes gets this answer.

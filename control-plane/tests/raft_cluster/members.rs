@@ -352,7 +352,8 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     .await;
     let outcome = alone.propose(vec![register(77)]).await.unwrap();
     assert!(outcome[0].is_ok());
-    assert!(alone.applied_index() > at.index && alone.epoch() == 9);
+    assert!(alone.applied_index() > at.index);
+    assert!(alone.epoch() == 9);
     // The others still have a majority, and neither cluster accepts anything from the other.
     for id in [2, 3] {
         cluster.running[&id]

@@ -163,7 +163,8 @@ fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), Fault> {
     fs::create_dir(to).map_err(failed)?;
     for entry in fs::read_dir(from).map_err(failed)? {
         let entry = entry.map_err(failed)?;
-        let (path, there) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let there = to.join(entry.file_name());
         let found = entry.metadata().map_err(failed)?;
         (spent.files, spent.bytes) = (spent.files + 1, spent.bytes + found.len());
         if spent.files > MAX_FILES || spent.bytes > MAX_BYTES {

@@ -184,7 +184,8 @@ impl Fetched {
         let needs_build = matches!(&loaded, Some(Err(e)) if e.code == Code::ROCKSPEC_BUILD_TYPE);
         let loaded = loaded.and_then(Result::ok);
 
-        let (mut label, mut dependencies) = (plugin.path.display().to_string(), Vec::new());
+        let mut label = plugin.path.display().to_string();
+        let mut dependencies = Vec::new();
         wanted.has_modules |= needs_build || !plugin.dependencies.is_empty();
         if let Some(loaded) = loaded {
             let package = loaded.package;

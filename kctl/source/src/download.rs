@@ -68,7 +68,8 @@ impl Downloader {
     /// Like [`Self::file`], but every status is an answer.
     pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Failure> {
         let mut response = self.follow(url, headers).await?;
-        let (status, headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let headers = response.headers().clone();
         let mut answer = Answer {
             url: response.url().clone(),
             status,
@@ -298,6 +299,7 @@ mod tests {
                 (name, seen)
             );
         }
-        assert!(url("./http/x.rock").is_none() && url("ftp://a/b.rock").is_none());
+        assert!(url("./http/x.rock").is_none());
+        assert!(url("ftp://a/b.rock").is_none());
     }
 }

@@ -243,7 +243,8 @@ impl Fetched {
 
     /// Whether none of the files that a rockspec lists is beside it. If only some are missing, that is an error of packing.
     fn lacks_sources(&self, source: &Source) -> bool {
-        let (rockspec, lua) = (&source.path, self.catalog.lua());
+        let rockspec = &source.path;
+        let lua = self.catalog.lua();
         let (Ok(info), Ok(home)) = (rocks::describe(rockspec, lua), sources_of(rockspec, lua))
         else {
             return false;
@@ -302,7 +303,8 @@ impl Fetched {
                     format!("{:?} is not the name of a rock", info.name),
                 )
             })?;
-        let (name, version) = (file.name.clone(), file.version.clone());
+        let name = file.name.clone();
+        let version = file.version.clone();
         self.catalog.add(
             &name,
             Offer { server, file },
@@ -424,10 +426,8 @@ impl Fetched {
 
     async fn choose(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
         // A typing mistake in a path must not fetch a stranger's rock from the default server.
-        let (name, is_unasked) = (
-            wanted.full_name(),
-            wanted.is_any() && !self.catalog.servers.is_named(),
-        );
+        let name = wanted.full_name();
+        let is_unasked = wanted.is_any() && !self.catalog.servers.is_named();
         if is_unasked
             && wanted
                 .namespace
@@ -469,7 +469,8 @@ impl Fetched {
         {
             return Ok(false);
         }
-        let (name, version) = (wanted.full_name(), self.choose(wanted).await?);
+        let name = wanted.full_name();
+        let version = self.choose(wanted).await?;
         if self
             .catalog
             .fetch(&name, &version)

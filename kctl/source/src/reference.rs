@@ -39,7 +39,8 @@ impl Reference {
     /// # Errors
     /// `VERSION_INVALID`.
     pub fn parse(word: &Path, directory: &Path) -> Result<Self, Fault> {
-        let (text, path) = (word.to_str().unwrap_or_default(), directory.join(word));
+        let text = word.to_str().unwrap_or_default();
+        let path = directory.join(word);
         if let Some(url) = download::url(text) {
             return Ok(Self::Url(url));
         }

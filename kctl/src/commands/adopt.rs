@@ -43,10 +43,8 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
 async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
     let (collected, accepted) = start(&ctx.client, &args.node, &plugin, &args.flow).await?;
 
-    let (count, version) = (
-        plural::count(collected.nodes.len(), "node"),
-        collected.version,
-    );
+    let count = plural::count(collected.nodes.len(), "node");
+    let version = collected.version;
     finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view| match view {
         Some(view) => format!(
             "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
@@ -71,10 +69,8 @@ pub async fn start(
     };
     let collected = client.unary(NodeApi::collect, request).await?;
 
-    let (count, version) = (
-        plural::count(collected.nodes.len(), "node"),
-        &collected.version,
-    );
+    let count = plural::count(collected.nodes.len(), "node");
+    let version = &collected.version;
     eprintln!(
         "✔ found      {plugin} {version} on {count}   {}",
         collected.digest

@@ -83,10 +83,8 @@ fn prove(printer: &Printer, records: Vec<AuditRecord>, newest: Option<(u64, Stri
             .hint("compare with an archive or another member: kctl audit verify --file FILE")
     };
     let head = verify(&records).map_err(|e| broken(e.to_string()))?;
-    let (first, last) = (
-        records.first().map_or(0, |r| r.seq),
-        records.last().map_or(0, |r| r.seq),
-    );
+    let first = records.first().map_or(0, |r| r.seq);
+    let last = records.last().map_or(0, |r| r.seq);
     let head = head.map(|h| h.to_string()).unwrap_or_default();
     if let Some((count, newest)) = newest
         && (count != last || (count > 0 && newest != head))

@@ -263,7 +263,8 @@ pub async fn ca(ctx: &CommandContext, command: CaCommand) -> Outcome {
             .transpose()
             .map(Option::unwrap_or_default)
     };
-    let (certificate, key) = (text(ca_file.clone())?, text(ca_key_file)?);
+    let certificate = text(ca_file.clone())?;
+    let key = text(ca_key_file)?;
     if ca_file.is_some() {
         Authority::given(&certificate, key.clone())?;
         ctx.client.require_level(Level::THREE, "--ca-file").await?;

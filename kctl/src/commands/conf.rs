@@ -85,7 +85,8 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
 }
 
 fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
-    let (args, dry_run) = (&edit.file, edit.dry_run);
+    let args = &edit.file;
+    let dry_run = edit.dry_run;
     let grammar = grammar(args)?;
     let failed = |e: Failure| fault(e, &args.conf);
     let verb = if change.remove.is_empty() {
@@ -208,7 +209,8 @@ fn fault(error: Failure, conf: &Path) -> CliError {
 /// `12 - old`, `12 + new`: the lines that differ, with their numbers.
 fn diff(old: &str, new: &str) -> Vec<String> {
     let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     let mut lines = Vec::new();
     while i < old.len() || j < new.len() {
         if i < old.len() && old.get(i) == new.get(j) {

@@ -256,7 +256,8 @@ async fn use_it(plan: &Plan, once: bool) -> Outcome {
 }
 
 fn say_up(plan: &Plan) {
-    let (members, nodes) = (plan.members.len(), plan.nodes.len());
+    let members = plan.members.len();
+    let nodes = plan.nodes.len();
     eprintln!(
         "✔ up: {}, {}",
         plural::count(members, "member"),

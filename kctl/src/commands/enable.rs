@@ -119,10 +119,8 @@ async fn extend(
     };
 
     let accepted = ctx.client.unary(PluginApi::install, request).await?;
-    let (shown, note) = (
-        format!("{} {}", plugin.name, plugin.version),
-        accepted.note.clone(),
-    );
+    let shown = format!("{} {}", plugin.name, plugin.version);
+    let note = accepted.note.clone();
     finish(
         ctx,
         accepted,
@@ -135,7 +133,8 @@ async fn extend(
 
 /// Returns `view` if it is a removal that stopped at a step from which `enable` can undo it.
 fn disabled(view: OperationView) -> Outcome<OperationView> {
-    let (id, plugins) = (&view.id, view.plugins.join(" "));
+    let id = &view.id;
+    let plugins = view.plugins.join(" ");
     if view.kind != OperationKind::Remove || !progress::has_stopped(&view) {
         let message = format!(
             "{} {id} is changing {plugins}, which is not disabled",

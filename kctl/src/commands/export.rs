@@ -90,7 +90,8 @@ pub async fn sources(printer: &Printer, args: &ExportArgs) -> Outcome {
             .unwrap_or(KnownKong::of_line(KnownKong::NEWEST)),
     ]);
 
-    let (mut releases, mut new_lock) = (Vec::new(), None);
+    let mut releases = Vec::new();
+    let mut new_lock = None;
     let resolved =
         install::resolve(args.source.request()?, &image, args.source.for_one_plugin()).await?;
     for ResolvedPlugin {
@@ -125,11 +126,10 @@ pub async fn sources(printer: &Printer, args: &ExportArgs) -> Outcome {
 }
 
 pub async fn installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
-    let (target, group) = (Target::of(args)?, group_name(&args.group));
-    let (plugins, nodes) = (
-        group_plugins(ctx, group).await?,
-        group_nodes(ctx, group).await?,
-    );
+    let target = Target::of(args)?;
+    let group = group_name(&args.group);
+    let plugins = group_plugins(ctx, group).await?;
+    let nodes = group_nodes(ctx, group).await?;
     if plugins.is_empty() && nodes.is_empty() && !args.group.is_empty() {
         let message = format!("there is no group {group} with nodes or plugins");
         return Err(Fault::new(Code::GROUP_NOT_FOUND, message)
@@ -234,10 +234,8 @@ async fn write(
         tested_with,
     };
     printer.one(&output, &args.to.display().to_string(), || {
-        let (count, file) = (
-            plural::count(releases.len(), "plugin"),
-            args.to.join(tree::ENVIRONMENT),
-        );
+        let count = plural::count(releases.len(), "plugin");
+        let file = args.to.join(tree::ENVIRONMENT);
         let variables = lines("  ", tree::assignments(&environment));
         format!(
             "✔ exported   {count}. Start Kong with the variables of {}:\n{variables}",

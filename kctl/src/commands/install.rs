@@ -190,7 +190,8 @@ async fn follow(
     match accepted {
         Accepted::Batch(accepted) => batch::finish(ctx, accepted, flow, &names, is_loaded).await,
         Accepted::One(accepted) => {
-            let (name, note) = (&names[0], accepted.note.clone());
+            let name = &names[0];
+            let note = accepted.note.clone();
             let release = format!("{name} {}", plugins[0].package.version);
             finish(ctx, *accepted, flow, &format!("plugin/{name}"), |view| {
                 is_loaded(&release, view, &note)

@@ -40,7 +40,9 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
     file::write(&file, &bytes, "--file")?;
     let signatures = write_signatures(&file, &found.signatures, &package)?;
 
-    let (plugin, version, digest) = (found.plugin, found.version, found.digest);
+    let plugin = found.plugin;
+    let version = found.version;
+    let digest = found.digest;
     let pulled = PullOutput {
         plugin,
         version,

@@ -76,7 +76,8 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         warn(&accepted.warnings);
         return show(ctx, preview, accepted.operation.as_ref());
     }
-    let (name, note) = (&request.plugin, accepted.note.clone());
+    let name = &request.plugin;
+    let note = accepted.note.clone();
     finish(
         ctx,
         accepted,

@@ -39,10 +39,8 @@ pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
         .collect();
 
     if found.is_empty() && printer.is_table() {
-        let (word, near) = (
-            part.full_name(),
-            Manifest::near(servers.names(&part).into_iter(), &part.name),
-        );
+        let word = part.full_name();
+        let near = Manifest::near(servers.names(&part).into_iter(), &part.name);
         let near = if near.is_empty() {
             String::new()
         } else {
@@ -55,10 +53,8 @@ pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
 }
 
 pub async fn versions(printer: &Printer, args: &VersionsArgs) -> Outcome {
-    let (mut servers, wanted) = (
-        Servers::open(&args.servers.rocks_servers, &Terminal)?,
-        Requirement::any(&args.name),
-    );
+    let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
+    let wanted = Requirement::any(&args.name);
     let found = listed(servers.find_all(&wanted).await?);
     if found.is_empty() {
         return Err(servers.not_found(&wanted).into());

@@ -56,10 +56,8 @@ pub fn keygen(printer: &Printer, args: &KeygenArgs) -> Outcome {
         ))
     };
     let (secret, public) = made().map_err(|e| failed("cannot make a key", e))?;
-    let (secret_key, public_key_file) = (
-        with_suffix(&args.file, ".key"),
-        with_suffix(&args.file, ".pub"),
-    );
+    let secret_key = with_suffix(&args.file, ".key");
+    let public_key_file = with_suffix(&args.file, ".pub");
     for (path, mode, text) in [
         (&secret_key, 0o600, &secret),
         (&public_key_file, 0o644, &public),

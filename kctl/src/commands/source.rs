@@ -193,7 +193,8 @@ pub fn check(
             (file, line) => format!("{file}:{line}: "),
         };
         let message = error.message.strip_prefix(&place).unwrap_or(&error.message);
-        let (others, version) = (report.errors - 1, &report.kong);
+        let others = report.errors - 1;
+        let version = &report.kong;
         let more = if others > 0 {
             format!(" (and {others} more)")
         } else {

@@ -188,7 +188,9 @@ fn derived<'v, 'a: 'v>(values: impl IntoIterator<Item = &'v Value<'a>>) -> Value
 
 /// `string.format`, up to the first directive other than `%s`.
 fn formatted<'a>(pattern: &'a str, place: Option<Place>, values: &[Value<'a>]) -> Value<'a> {
-    let (mut result, mut offset, mut values) = (Vec::new(), 0, values.iter());
+    let mut result = Vec::new();
+    let mut offset = 0;
+    let mut values = values.iter();
     loop {
         let rest = &pattern[offset..];
         let text = rest.split('%').next().unwrap_or(rest);

@@ -25,7 +25,8 @@ impl<'a> Chunk<'a> {
         } else {
             Default::default()
         };
-        let (mut open, mut ends) = (Vec::new(), BTreeMap::new());
+        let mut open = Vec::new();
+        let mut ends = BTreeMap::new();
         for (at, token) in tokens.iter().enumerate() {
             match token {
                 Token::Sign(b'(' | b'[' | b'{') => open.push(at),

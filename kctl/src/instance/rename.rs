@@ -30,7 +30,8 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
         .map(|(path, bytes)| (path, bytes.to_vec()))
         .collect();
     let chunks: Vec<Chunk<'_>> = files.iter().map(Chunk::new).collect();
-    let (old, own) = (package.plugin.as_str(), package.files.len());
+    let old = package.plugin.as_str();
+    let own = package.files.len();
     let plan = Plan {
         old,
         new: new.as_str(),
@@ -377,7 +378,8 @@ impl<'a> Plan<'a> {
 }
 
 fn edited(source: &[u8], file: usize, edits: &Edits) -> Vec<u8> {
-    let (mut result, mut done) = (Vec::new(), 0);
+    let mut result = Vec::new();
+    let mut done = 0;
     for (place, (length, text)) in edits.range(
         Place { file, byte: 0 }..Place {
             file: file + 1,

@@ -8,16 +8,15 @@ use serde_json::Value;
 /// `None` for a plugin in Lua.
 pub(super) fn as_lua(loaded: &LoadedPackage) -> Option<LoadedPackage> {
     let dump = Dump::of(&loaded.package)?;
-    let (plugin, described) = (&loaded.package.plugin, dump.plugin());
+    let plugin = &loaded.package.plugin;
+    let described = dump.plugin();
     let phases = described["Phases"].as_array().into_iter().flatten();
     let phases: String = phases
         .map(|phase| format!("[{}] = function() end, ", literal(phase)))
         .collect();
 
-    let (priority, version) = (
-        literal(&described["Priority"]),
-        literal(&described["Version"]),
-    );
+    let priority = literal(&described["Priority"]);
+    let version = literal(&described["Version"]);
     let handler = format!("return {{ PRIORITY = {priority}, VERSION = {version}, {phases}}}");
     let files = [
         ("handler.lua", handler),

@@ -43,9 +43,12 @@ mod tests {
     #[test]
     fn dictionaries_depend_on_the_version() {
         let has = |name, version| provides(name, KongTarget::parse(version).unwrap());
-        assert!(has("kong_db_cache", "3.9") && has("kong_db_cache", "2.8"));
-        assert!(has("kong_cassandra", "2.8") && !has("kong_cassandra", "3.9"));
-        assert!(has("kong_secrets", "3.9") && !has("kong_secrets", "2.8"));
+        assert!(has("kong_db_cache", "3.9"));
+        assert!(has("kong_db_cache", "2.8"));
+        assert!(has("kong_cassandra", "2.8"));
+        assert!(!has("kong_cassandra", "3.9"));
+        assert!(has("kong_secrets", "3.9"));
+        assert!(!has("kong_secrets", "2.8"));
         assert!(!has("my_cache", "3.9"));
     }
 }

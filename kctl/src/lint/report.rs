@@ -106,7 +106,8 @@ impl LintReport {
     pub(super) fn with_findings(self, mut findings: Vec<Finding>) -> Self {
         findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
         let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
-        let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
+        let errors = count(Severity::Error);
+        let warnings = count(Severity::Warning);
         let doubt = findings
             .iter()
             .any(|f| matches!(f.rule, Code::LOAD_UNCERTAIN | Code::LOAD_NEEDS_NODE));
@@ -148,7 +149,8 @@ impl LintReport {
             .into_iter()
             .chain(judged.findings)
             .collect();
-        let (verdict, errors) = (refused.verdict, judged.errors + 1);
+        let verdict = refused.verdict;
+        let errors = judged.errors + 1;
         Self {
             findings,
             verdict,
@@ -253,7 +255,9 @@ pub fn judge(
     let mut raws: Vec<_> = odd
         .map(|(rule, message)| RawFinding::new(rule, "", message))
         .collect();
-    let (mut priority, mut loading, mut needs) = (None, String::new(), Vec::new());
+    let mut priority = None;
+    let mut loading = String::new();
+    let mut needs = Vec::new();
     for line in told.lines {
         match line {
             ChildMessage::Found(raw) => raws.push(raw),

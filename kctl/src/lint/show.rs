@@ -21,10 +21,8 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
             (name, "") => format!(" {name}"),
             (name, version) => format!(" {name} {version}"),
         };
-        let (errors, warnings) = (
-            plural::count(report.errors, "error"),
-            plural::count(report.warnings, "warning"),
-        );
+        let errors = plural::count(report.errors, "error");
+        let warnings = plural::count(report.warnings, "warning");
         out.push_str(&format!(
             "{mark} lint {name}   {errors}, {warnings}   (Kong {})\n",
             report.kong

@@ -104,7 +104,8 @@ impl UpgradeCheck<'_> {
                     finding.message, before.kong
                 );
                 let help = TRY_IT.to_owned();
-                let (rule, severity) = (Code::LOAD_UNCERTAIN, Severity::Warning);
+                let rule = Code::LOAD_UNCERTAIN;
+                let severity = Severity::Warning;
                 *finding = Finding {
                     rule,
                     severity,
@@ -140,7 +141,8 @@ impl UpgradeCheck<'_> {
     }
 
     fn unknown_version(self) -> Option<Finding> {
-        let (target, newest) = (self.target, KongTarget::default());
+        let target = self.target;
+        let newest = KongTarget::default();
         let message = format!("kctl knows Kong only up to {newest}, not what {target} changed");
         (target.number() > newest.number()).then(|| {
             Finding::of_plugin(

@@ -90,10 +90,8 @@ impl Daemons {
     ) -> Result<Self, Fault> {
         kctl_control_plane::DAEMON.log_to_file(directory.log()?);
         let member = member_config(directory);
-        let (url, network) = (
-            member.address()?.grpc,
-            Arc::new(InProcess::new(member.listen.grpc)),
-        );
+        let url = member.address()?.grpc;
+        let network = Arc::new(InProcess::new(member.listen.grpc));
         let client = Client::local(url.clone(), network.clone())?;
         let (failed, failure) = watch::channel(None);
 
@@ -118,9 +116,11 @@ impl Daemons {
         let prefix = located.prefix.clone();
         let gateway = Arc::new(Kong::new(located));
         let (observed, kong) = watch::channel(None);
-        let (stop, own_client, own_gateway) =
-            (CancellationToken::new(), client.clone(), gateway.clone());
-        let (stopped, node) = (stop.clone(), config.node.clone());
+        let stop = CancellationToken::new();
+        let own_client = client.clone();
+        let own_gateway = gateway.clone();
+        let stopped = stop.clone();
+        let node = config.node.clone();
         let agent = spawn(failed, async move || {
             let (rejection, rejected) = watch::channel(None);
             let agent = async {

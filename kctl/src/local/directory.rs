@@ -286,7 +286,8 @@ impl Directory {
             return Ok(());
         }
 
-        let (path, what) = (self.unfinished(), format!("{what} {:?}\n", flow.reason));
+        let path = self.unfinished();
+        let what = format!("{what} {:?}\n", flow.reason);
         let earlier = fs::read_to_string(&path)
             .ok()
             .and_then(|text| Some(text.strip_prefix(&what)?.to_owned()));

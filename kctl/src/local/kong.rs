@@ -64,7 +64,8 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
 
 async fn discover(known: &KongSection, request: &Request) -> Outcome<Installation> {
     let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
-    let (conf, prefix) = (absolute(&request.conf)?, absolute(&request.prefix)?);
+    let conf = absolute(&request.conf)?;
+    let prefix = absolute(&request.prefix)?;
     let is_known = conf
         .as_ref()
         .zip(known.conf.as_ref())

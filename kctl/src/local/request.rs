@@ -76,7 +76,8 @@ impl Request {
             Err(CliError::usage(Code::TARGET_REQUIRED, message, hint))
         };
 
-        let (conf, prefix) = (cli.global.conf.clone(), cli.global.prefix.clone());
+        let conf = cli.global.conf.clone();
+        let prefix = cli.global.prefix.clone();
         let has_own_options = matches!((noun, verb), ("doctor" | "conf", _) | ("node", "init"));
         let effect = match (cli.global.local, Effect::of(noun, verb)) {
             (false, _) if has_own_options || (conf.is_none() && prefix.is_none()) => {
@@ -142,10 +143,8 @@ pub fn advice(text: &str) -> String {
 /// `command` is the text after `kctl `, up to the next one.
 fn with_local(command: &str) -> String {
     let mut words = command.splitn(3, |c: char| !c.is_ascii_lowercase());
-    let (noun, verb) = (
-        words.next().unwrap_or_default(),
-        words.next().unwrap_or_default(),
-    );
+    let noun = words.next().unwrap_or_default();
+    let verb = words.next().unwrap_or_default();
     let has_verb = matches!(noun, "plugin" | "config" | "operation" | "node" | "group");
     let needs_no_kong =
         matches!(verb, "lint" | "export") && noun == "plugin" && !command.contains("--installed");

@@ -131,10 +131,8 @@ mod tests {
 
     #[test]
     fn an_obstacle_is_explained_at_once_and_once() {
-        let (mut lines, waits) = (
-            Lines::new(None),
-            [(Code::NODE_HELD, "a"), (Code::NODE_HELD, "b")],
-        );
+        let mut lines = Lines::new(None);
+        let waits = [(Code::NODE_HELD, "a"), (Code::NODE_HELD, "b")];
 
         assert_eq!(
             lines.next(&enabling("held", &waits)),
@@ -145,7 +143,8 @@ mod tests {
 
     #[test]
     fn ordinary_work_that_lasts_is_explained_once() {
-        let (mut lines, waits) = (Lines::new(Some(Duration::ZERO)), [(Code::IN_PROGRESS, "a")]);
+        let mut lines = Lines::new(Some(Duration::ZERO));
+        let waits = [(Code::IN_PROGRESS, "a")];
 
         assert_eq!(
             lines.next(&enabling("reloading", &waits)),

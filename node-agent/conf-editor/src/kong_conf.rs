@@ -137,7 +137,8 @@ impl KongConf {
             return format!("{key} = {value}");
         };
         let joined = entry.line.joined(&self.text);
-        let (before, behind) = (&joined[..entry.raw.start], &joined[entry.raw.end..]);
+        let before = &joined[..entry.raw.start];
+        let behind = &joined[entry.raw.end..];
         let blank: &[u8] = if before.ends_with(b"=") { b" " } else { b"" };
         let line = [before, blank, &grammar::escape(value.as_bytes()), behind].concat();
         String::from_utf8_lossy(&line).trim_end().to_owned()

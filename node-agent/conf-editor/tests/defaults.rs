@@ -28,7 +28,8 @@ fn lines(text: &[u8]) -> Vec<&[u8]> {
 
 /// Lines that one text has and the other has not, when all the rest is the same in the same order.
 fn changed<'a>(old: &'a [u8], new: &'a [u8]) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
-    let (old, new) = (lines(old), lines(new));
+    let old = lines(old);
+    let new = lines(new);
     let before = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
     let rest = old.len().min(new.len()) - before;
     let after = old
@@ -77,10 +78,8 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
     let alone =
         matches!(grammar, Grammar::Conf(style) if style.comments != Comments::FirstButNotInLists);
     let list = if alone { 1 } else { 2 };
-    assert!(
-        gone.is_empty() && (1..=list).contains(&come.len()),
-        "{shown}: {come:?}"
-    );
+    assert!(gone.is_empty(), "{shown}: {come:?}");
+    assert!((1..=list).contains(&come.len()), "{shown}: {come:?}");
     let mut expected = names(text);
     expected.insert("hello-world".into());
     assert_eq!(names(&one), expected, "{shown}");
@@ -89,10 +88,8 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
 
     let two = edit(&one, &["Other_1"], &[], None);
     let (gone, come) = changed(&one, &two);
-    assert!(
-        gone.len() <= 1 && come.len() == 1,
-        "{shown}: {gone:?} {come:?}"
-    );
+    assert!(gone.len() <= 1, "{shown}: {gone:?} {come:?}");
+    assert!(come.len() == 1, "{shown}: {gone:?} {come:?}");
     let back = edit(&two, &[], &["hello-world"], None);
     assert_eq!(edit(&back, &[], &["Other_1"], None), text, "{shown}");
 

@@ -240,7 +240,8 @@ impl Conf {
     pub fn with_text(self, conf: &NodeConf, lines: Vec<Line>) -> Self {
         let names = conf.plugins();
         let unmanaged = names.as_ref().err().cloned();
-        let (values, text) = (conf.to_map(), conf.as_conf().cloned());
+        let values = conf.to_map();
+        let text = conf.as_conf().cloned();
         Self {
             lines,
             names: names.unwrap_or_default(),
@@ -339,10 +340,8 @@ impl Facts {
 
     /// Where one setting is, for messages.
     pub fn setting(&self, key: &str) -> String {
-        let (line, variable) = (
-            format!("`{key}` in {}", self.conf_path.display()),
-            effective::variable(key),
-        );
+        let line = format!("`{key}` in {}", self.conf_path.display());
+        let variable = effective::variable(key);
         match self.conf_source {
             ConfSource::File => line,
             ConfSource::Both => format!("{variable} if that is set, else {line}"),

@@ -37,7 +37,9 @@ impl Line {
 /// All lines that are neither blank nor comments.
 pub fn scan(text: &[u8]) -> Vec<Line> {
     let text = String::from_utf8_lossy(text);
-    let (mut lines, mut section, mut continued) = (Vec::new(), None, false);
+    let mut lines = Vec::new();
+    let mut section = None;
+    let mut continued = false;
 
     for (index, raw) in text.lines().enumerate() {
         let line = raw.trim();
@@ -117,10 +119,8 @@ fn quoted(value: &str) -> Option<(&str, &str)> {
 
 /// Whether a person reads the `#` between `before` and `after` as the start of a comment.
 fn starts_comment(key: &str, before: &str, after: &str) -> bool {
-    let (space_before, space_after) = (
-        before.ends_with(char::is_whitespace),
-        after.starts_with(char::is_whitespace),
-    );
+    let space_before = before.ends_with(char::is_whitespace);
+    let space_after = after.starts_with(char::is_whitespace);
     if !is_secret(key) {
         return before.is_empty() || space_before || space_after;
     }

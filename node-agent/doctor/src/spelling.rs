@@ -37,7 +37,8 @@ pub fn alike<'a>(
 
 /// Whether a folder called `folder` may hold the plugin `name`.
 pub fn is_folder_of(folder: &str, name: &str) -> bool {
-    let (folder, name) = (plain(folder), plain(name));
+    let folder = plain(folder);
+    let name = plain(name);
     folder == name || is_rock_of(&folder, &name) || is_rock_of(&name, &folder)
 }
 
@@ -109,11 +110,11 @@ mod tests {
 
     #[test]
     fn folder_may_have_the_name_of_the_rock_or_the_plugin() {
-        assert!(is_folder_of("stamp", "stamp") && is_folder_of("kong-plugin-stamp", "stamp"));
-        assert!(
-            is_folder_of("stamp", "kong-plugin-stamp")
-                && is_folder_of("kong-plugin-stamp-1.0.0", "stamp")
-        );
-        assert!(!is_folder_of("stamps", "stamp") && !is_folder_of("plugins", "stamp"));
+        assert!(is_folder_of("stamp", "stamp"));
+        assert!(is_folder_of("kong-plugin-stamp", "stamp"));
+        assert!(is_folder_of("stamp", "kong-plugin-stamp"));
+        assert!(is_folder_of("kong-plugin-stamp-1.0.0", "stamp"));
+        assert!(!is_folder_of("stamps", "stamp"));
+        assert!(!is_folder_of("plugins", "stamp"));
     }
 }

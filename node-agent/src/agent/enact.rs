@@ -86,9 +86,11 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) -> Result<(), EnactError> {
-        let (record, entities) = (self.ledger.record(), self.entities.borrow().clone());
+        let record = self.ledger.record();
+        let entities = self.entities.borrow().clone();
         let names: Vec<PluginName> = plugins.keys().cloned().collect();
-        let (rolls_back, proving) = (AtomicBool::new(false), watch::Sender::new(None));
+        let rolls_back = AtomicBool::new(false);
+        let proving = watch::Sender::new(None);
         let progress = |word: StepWord| {
             match word {
                 StepWord::RollingBack => rolls_back.store(true, Ordering::Relaxed),

@@ -100,7 +100,8 @@ fn artifact(
 }
 
 fn pack(dir: &Path, plugin: &PluginName, exported: &ExportedRelease) -> Result<Package, String> {
-    let (mut own, mut others) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut others = Vec::new();
     for path in &exported.files {
         let bytes = fs::read(dir.join(path)).map_err(|error| format!("{path}: {error}"))?;
         match path.strip_prefix(&format!("kong/plugins/{plugin}/")) {

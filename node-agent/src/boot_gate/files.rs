@@ -65,7 +65,8 @@ impl Files<'_> {
         release: &ReleaseRef,
         deadline: Option<Instant>,
     ) -> Result<(), Fault> {
-        let (placement, version) = (release.placement(), &release.version);
+        let placement = release.placement();
+        let version = &release.version;
         if self.packages.verify(plugin, &placement) {
             return Ok(());
         }

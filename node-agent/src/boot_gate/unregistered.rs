@@ -140,7 +140,8 @@ pub(crate) async fn report(config: &Config, report: &pb::FailedStartRequest) -> 
 async fn newest(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fault> {
     let ask = |(member, source): (usize, _)| async move { (member, BootSource::ask(source).await) };
     let mut answers: FuturesUnordered<_> = sources.iter().enumerate().map(ask).collect();
-    let (mut specs, mut faults) = (Vec::new(), Vec::new());
+    let mut specs = Vec::new();
+    let mut faults = Vec::new();
     while let Some((member, answer)) = answers.next().await {
         match answer {
             Ok((spec, true)) => return Ok((member, spec)),

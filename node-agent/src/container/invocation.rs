@@ -53,7 +53,9 @@ impl Invocation {
             return Self::default();
         };
 
-        let (before, kong, args) = (&words[..at], &words[at], &words[at + 1..]);
+        let before = &words[..at];
+        let kong = &words[at];
+        let args = &words[at + 1..];
         Self {
             verb: match args.first().and_then(|verb| verb.to_str()) {
                 Some("docker-start") => Verb::DockerStart,
@@ -132,10 +134,8 @@ mod tests {
 
     #[test]
     fn only_a_kong_in_the_foreground_is_a_node() {
-        let (off, on) = (
-            &[("KONG_NGINX_DAEMON", "off")][..],
-            &[("KONG_NGINX_DAEMON", "on")][..],
-        );
+        let off = &[("KONG_NGINX_DAEMON", "off")][..];
+        let on = &[("KONG_NGINX_DAEMON", "on")][..];
         for (line, conf, variables, is_node) in [
             ("/docker-entrypoint.sh kong docker-start", "", &[][..], true),
             ("/bin/bash /entrypoint.sh kong start", "", &[], true),

@@ -210,7 +210,8 @@ impl Supervisor {
         let Some(agent) = self.agent.take() else {
             return;
         };
-        let (killed, config) = (agent.kill(), self.config.clone());
+        let killed = agent.kill();
+        let config = self.config.clone();
         self.goodbye = Some(tokio::spawn(async move {
             killed.await;
             goodbye::say(&config, ending).await;

@@ -342,7 +342,8 @@ impl AdapterStateFile {
         self.change("kong.restarting", |memory| {
             let boot = process::boot_id();
             if memory.boot != boot {
-                let (pending, migrating) = (memory.pending.take(), memory.migrating);
+                let pending = memory.pending.take();
+                let migrating = memory.migrating;
                 *memory = AdapterState {
                     boot,
                     pending,
@@ -480,10 +481,8 @@ mod tests {
     fn a_proof_covers_only_the_workers_in_it() {
         let dir = tempfile::tempdir().unwrap();
         let record = AdapterStateFile::open(dir.path());
-        let (first, wanted) = (
-            tree(&[(2, 50, false), (3, 50, false)]),
-            WantedPlugins::default(),
-        );
+        let first = tree(&[(2, 50, false), (3, 50, false)]);
+        let wanted = WantedPlugins::default();
         let pending = PendingEdit {
             added: BTreeSet::from(["a".into()]),
             ..PendingEdit::default()
@@ -512,7 +511,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let record = AdapterStateFile::open(dir.path());
         let tree = tree(&[(2, 50, false)]);
-        let (plugin, digest) = (PluginName::parse("hello").unwrap(), Digest::of(b"1"));
+        let plugin = PluginName::parse("hello").unwrap();
+        let digest = Digest::of(b"1");
         let listed = [(plugin.clone(), ReleaseRef::new("1.0.0", digest))].into();
         let wanted = WantedPlugins {
             listed,

@@ -460,7 +460,8 @@ async fn read(
     most: usize,
     mut take: impl FnMut(&[u8]) + Send,
 ) -> Result<(), Failure> {
-    let (mut length, mut stream) = (0, response.bytes_stream());
+    let mut length = 0;
+    let mut stream = response.bytes_stream();
     while let Some(chunk) = stream.next().await {
         let chunk = chunk.map_err(|error| {
             bad(&format!(

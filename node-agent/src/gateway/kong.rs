@@ -199,7 +199,8 @@ impl Kong {
     }
 
     fn conf(&self) -> Result<ConfFile, Failure> {
-        let (path, grammar) = (&self.config.conf, self.dialect().grammar);
+        let path = &self.config.conf;
+        let grammar = self.dialect().grammar;
         // Only a file at a default path may be missing. Any other path was configured and would be wrong.
         let read = if locate::is_usual(path) {
             ConfFile::read_or_begin
@@ -255,7 +256,8 @@ impl Kong {
         }
         cli.check_reads(&self.config.conf)?;
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
-        let (template, node) = (self.template(tree), Some(self.prefix().to_owned()));
+        let template = self.template(tree);
+        let node = Some(self.prefix().to_owned());
         Ok(Cli {
             open_files,
             template,

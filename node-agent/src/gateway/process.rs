@@ -368,7 +368,8 @@ pub fn start_variables(pid: i32) -> Option<Vec<(String, String)>> {
     const LONGEST: u64 = 128 << 10;
 
     let process = Process::new(pid).ok()?;
-    let (memory, stack) = (process.mem().ok()?, process.stat().ok()?.startstack);
+    let memory = process.mem().ok()?;
+    let stack = process.stat().ok()?.startstack;
     let word = |index: u64| {
         let mut bytes = [0; size_of::<usize>()];
         memory

@@ -159,8 +159,10 @@ impl Scratch {
         let mut environment = environment.clone();
         environment.extend(store.as_ref().map(|_| (variable, own_store.clone())));
 
-        let (file, prefix) = (self.write("kong.conf", conf)?, self.prefix());
-        let (file, prefix) = (file.to_string_lossy(), prefix.to_string_lossy());
+        let file = self.write("kong.conf", conf)?;
+        let prefix = self.prefix();
+        let file = file.to_string_lossy();
+        let prefix = prefix.to_string_lossy();
         let ended = cli
             .run(
                 &[command, &["-c", &file, "-p", &prefix]].concat(),

@@ -42,7 +42,8 @@ fn a_place_stays_in_its_directory_after_a_swap() {
 
     place.remove().unwrap();
     symlink("../other/file", at("aside/file")).unwrap();
-    assert!(place.open().is_err() && place.make_readable().is_err());
+    assert!(place.open().is_err());
+    assert!(place.make_readable().is_err());
     assert_eq!(read(at("other/file")).unwrap(), b"other");
 }
 

@@ -191,10 +191,8 @@ impl Packages {
         let mut brought: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
             let placement = release.placement();
-            let (kept, placed) = (
-                self.kept_root(plugin, &placement),
-                self.placed_root(plugin, &placement),
-            );
+            let kept = self.kept_root(plugin, &placement);
+            let placed = self.placed_root(plugin, &placement);
             for extra in self.extras(plugin, &placement) {
                 let content = self.content(plugin, &placement, &extra);
                 let below = wanted

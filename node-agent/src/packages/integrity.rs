@@ -41,10 +41,8 @@ impl Packages {
     }
 
     pub(super) fn is_intact(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        let (key, stamp) = (
-            (plugin.clone(), placement.clone()),
-            self.stamp(plugin, placement),
-        );
+        let key = (plugin.clone(), placement.clone());
+        let stamp = self.stamp(plugin, placement);
         let known = self
             .seen
             .lock()

@@ -169,7 +169,8 @@ impl Luarocks {
             )
         };
 
-        let (main, copy) = (source.join(&file), package.clone());
+        let main = source.join(&file);
+        let copy = package.clone();
         let root = source.clone();
         let rights = work.rights.clone();
         super::blocking(move || {

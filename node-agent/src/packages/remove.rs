@@ -55,10 +55,8 @@ impl Packages {
             Method::Luarocks {
                 tree: Some(tree), ..
             } => {
-                let (dir, root) = (
-                    self.kept_dir(plugin, placement),
-                    self.kept_root(plugin, placement),
-                );
+                let dir = self.kept_dir(plugin, placement);
+                let root = self.kept_root(plugin, placement);
                 let kept = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
                 let (_, files, extras) =
                     kept.unwrap_or_else(|_| (placement.digest, Vec::new(), Vec::new()));

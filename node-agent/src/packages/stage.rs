@@ -89,7 +89,9 @@ impl Packages {
         lua_path: Option<&str>,
     ) -> Result<(), Failure> {
         let artifact: Blob = artifact.into();
-        let (name, wanted, read) = (plugin.clone(), release.clone(), artifact.clone());
+        let name = plugin.clone();
+        let wanted = release.clone();
+        let read = artifact.clone();
         let package = blocking(move || checked(&name, &wanted, &read)).await?;
         self.note(plugin, None);
 
@@ -158,7 +160,9 @@ impl Packages {
             Method::Store | Method::Luarocks { tree: Some(_), .. }
         );
         let to = target.clone();
-        let (packages, name, slot) = (self.clone(), plugin.clone(), placement.clone());
+        let packages = self.clone();
+        let name = plugin.clone();
+        let slot = placement.clone();
         let is_verified = blocking(move || {
             let is_in_go = package.runtime() == Runtime::Go;
             if is_in_go {
@@ -253,10 +257,8 @@ impl Packages {
         release: &ReleaseRef,
     ) -> Result<Package, Failure> {
         let placement = release.placement();
-        let (dir, root) = (
-            self.kept_dir(plugin, &placement),
-            self.kept_root(plugin, &placement),
-        );
+        let dir = self.kept_dir(plugin, &placement);
+        let root = self.kept_root(plugin, &placement);
         let changed =
             |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", dir.display()));
         let found = hash_release(&dir, plugin, &root, &self.extras(plugin, &placement));

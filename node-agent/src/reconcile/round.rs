@@ -66,7 +66,8 @@ impl PluginRound<'_> {
 
     /// Fetches missing files and runs the preflight that the spec asks for.
     fn work(&self) -> Option<Next> {
-        let (plugin, grant) = (self.plugin, self.spec.grant);
+        let plugin = self.plugin;
+        let grant = self.spec.grant;
         if let Some(release) = self
             .spec
             .staged
@@ -91,7 +92,8 @@ impl PluginRound<'_> {
 
     /// Changes the release for the next start of a Kong that is down.
     fn arrange(&self) -> Option<Next> {
-        let (seen, enabled) = (self.observed, self.spec.enabled.as_ref());
+        let seen = self.observed;
+        let enabled = self.spec.enabled.as_ref();
         if seen.kong.facts.state != KongState::Down || self.is_foreign() {
             return None;
         }
@@ -104,7 +106,8 @@ impl PluginRound<'_> {
             // Only a name that Kong has never read. Any other removal needs a running Kong as its proof.
             None => awaits && !self.is_named_in(&seen.kong.armed_plugins),
         };
-        let (plugin, grant) = (self.plugin.clone(), self.spec.grant);
+        let plugin = self.plugin.clone();
+        let grant = self.spec.grant;
         is_due.then(|| {
             Next::now(Action::Arrange {
                 plugin,

@@ -103,10 +103,8 @@ impl Server {
 
         while self.connect().is_err() {
             let exits = self.exits();
-            let (new_exits, is_late) = (
-                exits.count.saturating_sub(before),
-                Instant::now() > deadline,
-            );
+            let new_exits = exits.count.saturating_sub(before);
+            let is_late = Instant::now() > deadline;
             if new_exits > allowed_exits || (is_late && new_exits > 0) {
                 return Err(self.down(&format!("does not start: it {}", exits.last)));
             } else if is_late {
@@ -128,7 +126,8 @@ impl Server {
         let Some(user) = self.user().filter(|_| !self.is_running()) else {
             return Ok(());
         };
-        let (plugin, own) = (&self.plugin, Architecture::own_name());
+        let plugin = &self.plugin;
+        let own = Architecture::own_name();
 
         let described = fs::read(self.files().join(DUMP))
             .ok()
@@ -186,7 +185,8 @@ impl Server {
             self.down(&format!("does not accept on {}: {error}", socket.display()))
         })?;
 
-        let (pid, expected) = (peer.pid.as_raw_pid(), self.executable());
+        let pid = peer.pid.as_raw_pid();
+        let expected = self.executable();
         let is_expected = match is_same_file(Path::new(&format!("/proc/{pid}/exe")), &expected) {
             // In a container, even root may not look at the program of another user.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -314,13 +314,16 @@ pub(super) fn patiently<T>(mut run: impl FnMut() -> io::Result<T>) -> io::Result
 
 /// A repair replaces the file while the server runs the former one, so equal content counts too.
 pub(super) fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
-    let (one, mut other) = (File::open(one)?, File::open(other)?);
-    let (a, b) = (one.metadata()?, other.metadata()?);
+    let one = File::open(one)?;
+    let mut other = File::open(other)?;
+    let a = one.metadata()?;
+    let b = other.metadata()?;
     if (a.dev(), a.ino()) == (b.dev(), b.ino()) || a.len() != b.len() {
         return Ok(a.len() == b.len());
     }
 
-    let (mut one, mut expected) = (BufReader::new(one), Vec::new());
+    let mut one = BufReader::new(one);
+    let mut expected = Vec::new();
     loop {
         let piece = one.fill_buf()?;
         expected.resize(piece.len(), 0);

@@ -153,7 +153,8 @@ fn keep(server: &Server) -> io::Result<()> {
         .find(|_| server.connect().is_ok());
 
     loop {
-        let (started, mut output) = (Instant::now(), Output::open(server));
+        let started = Instant::now();
+        let mut output = Output::open(server);
         let life = match orphan.take() {
             Some(pid) => Ok(Life::Adopted(pid)),
             None => spawn(server, &program, &output).map(Life::Child),
@@ -197,7 +198,8 @@ fn spawn(server: &Server, program: &Path, output: &Output) -> io::Result<Child> 
 
 /// Waits until the server ends, and returns how. Ends it if its socket or, with `None`, its home is deleted.
 fn watch(server: &Server, program: &Path, mut life: Life, output: &mut Output) -> Option<String> {
-    let (socket, mut has_listened) = (server.socket(), false);
+    let socket = server.socket();
+    let mut has_listened = false;
     let how = loop {
         sleep(TICK);
         output.bound();

@@ -224,10 +224,8 @@ impl Recorder {
 
     fn begin(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
         // The release has served requests while the agent proved it.
-        let (mut errors, release) = (
-            self.errors.clone(),
-            self.workers.running.get(plugin.as_str()),
-        );
+        let mut errors = self.errors.clone();
+        let release = self.workers.running.get(plugin.as_str());
         errors.retain(|error| {
             self.introduced.contains(plugin)
                 && release.is_some()
@@ -324,7 +322,8 @@ impl Recorder {
 
     /// Begins the timeline with what the logs tell, so that a change right after the start has a baseline.
     fn recall(&mut self, past: &Past, now: Timestamp) {
-        let (timeline, mut reload) = (&mut self.next.timeline, past.reloaded_at);
+        let timeline = &mut self.next.timeline;
+        let mut reload = past.reloaded_at;
         let mut is_reload = false;
         for (second, counts) in past.answers.iter().filter(|(second, _)| *second <= now) {
             let end = second.plus_ms(1_000).min(now).max(timeline.until);
@@ -368,10 +367,8 @@ impl Recorder {
         let Some(releases) = self.workers.releases_of(error.pid) else {
             return false;
         };
-        let (release, serves) = (
-            releases.get(&error.plugin).copied(),
-            self.workers.serves(error.pid),
-        );
+        let release = releases.get(&error.plugin).copied();
+        let serves = self.workers.serves(error.pid);
         self.errors.record(error, release, serves.then_some(at));
 
         let is_concerned = |plugin: &PluginName| {
@@ -391,7 +388,9 @@ impl Recorder {
     fn without_probes(&mut self, counts: Counts) -> Counts {
         let probes = self.uncounted_probes.min(counts.requests);
         self.uncounted_probes -= probes;
-        let (successes, client_errors, server_errors) = (probes, probes, probes);
+        let successes = probes;
+        let client_errors = probes;
+        let server_errors = probes;
         let own = Counts {
             requests: probes,
             successes,

@@ -49,11 +49,9 @@ impl Tally {
     }
 
     pub fn record_exit(&mut self, exit: &ServerExit, now: Option<Timestamp>) {
-        let (plugin, release, words) = (
-            exit.plugin.to_string(),
-            Some(exit.release),
-            exit.words.clone(),
-        );
+        let plugin = exit.plugin.to_string();
+        let release = Some(exit.release);
+        let words = exit.words.clone();
         self.add(
             LuaError {
                 plugin,
@@ -67,7 +65,8 @@ impl Tally {
     }
 
     fn add(&mut self, seen: LuaError, now: Option<Timestamp>) {
-        let (ongoing, plugin) = (now.map(|now| (now, now)), seen.plugin.clone());
+        let ongoing = now.map(|now| (now, now));
+        let plugin = seen.plugin.clone();
         let mut error = LuaError {
             pattern: pattern(&seen.words),
             count: 1,

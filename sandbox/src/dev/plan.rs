@@ -153,7 +153,8 @@ impl Plan {
                 http = format!("https://127.0.0.1:{port}");
             }
             let config = home.join("member.toml");
-            let (grpc, raft) = (member_url(url()), member_url(url()));
+            let grpc = member_url(url());
+            let raft = member_url(url());
             members.push(Member {
                 id,
                 grpc,
@@ -189,7 +190,8 @@ impl Plan {
             nodes.push(node);
         }
         let database = request.kong.as_ref().map(|(_, database)| database.clone());
-        let (dir, restart) = (dir.clone(), request.restart);
+        let dir = dir.clone();
+        let restart = request.restart;
         let plan = Self {
             dir,
             restart,

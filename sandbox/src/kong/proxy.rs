@@ -21,7 +21,8 @@ pub use router::Router;
 
 /// Answers a request to the proxy.
 pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
-    let (client, head) = (incoming.peer.ip(), &incoming.parts);
+    let client = incoming.peer.ip();
+    let head = &incoming.parts;
     let request = format!("{} {} {:?}", head.method, head.uri, head.version);
     let reply = answer(node, incoming).await;
     log::access(

@@ -167,7 +167,10 @@ impl Title {
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         // Fields are numbered from 1 in proc(5) and the first one after the name is field 3.
         let field = |number: usize| fields.get(number - 3)?.parse::<usize>().ok();
-        let (start, arg_end, env_start, env_end) = (field(48)?, field(49)?, field(50)?, field(51)?);
+        let start = field(48)?;
+        let arg_end = field(49)?;
+        let env_start = field(50)?;
+        let env_end = field(51)?;
         let contiguous = env_start == arg_end && env_end >= env_start && arg_end > start;
         let variables: Vec<_> = std::env::vars_os().collect();
         for (key, value) in variables {

@@ -21,7 +21,8 @@ impl Version {
             return Some(NEWEST);
         }
         let mut parts = rest.strip_prefix('-')?.split('.').map(str::parse);
-        let (major, minor) = (parts.next()?.ok()?, parts.next()?.ok()?);
+        let major = parts.next()?.ok()?;
+        let minor = parts.next()?.ok()?;
         let version = Self(
             major,
             minor,

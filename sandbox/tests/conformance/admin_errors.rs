@@ -264,10 +264,8 @@ fn schemas_are_shown_with_defaults_and_without_functions() {
         })
     );
     let key_auth = node.get("/schemas/plugins/key-auth").json();
-    assert!(
-        key_auth["fields"][0]["consumer"]["eq"].is_null()
-            && key_auth["fields"][0]["consumer"]["reference"] == "consumers"
-    );
+    assert!(key_auth["fields"][0]["consumer"]["eq"].is_null());
+    assert!(key_auth["fields"][0]["consumer"]["reference"] == "consumers");
     let valid = node.post(
         "/schemas/plugins/validate",
         "{\"name\":\"golden\",\"config\":{\"limit\":2}}",

@@ -216,10 +216,8 @@ fn refused_everywhere(node: &Node, strategy: &str) {
 
         let log = node.reload_refused();
         assert!(log.contains("signal 1 (SIGHUP) received from "), "{log}");
-        assert!(
-            log.contains("[notice] ") && log.contains(": reconfiguring\n"),
-            "{log}"
-        );
+        assert!(log.contains("[notice] "), "{log}");
+        assert!(log.contains(": reconfiguring\n"), "{log}");
         broken.assert_in(&log, "init_by_lua error: ", strategy);
         assert_eq!(
             node.proxy("/a").status,
@@ -229,11 +227,8 @@ fn refused_everywhere(node: &Node, strategy: &str) {
         );
         assert_eq!(node.ready().0, 503, "{}", broken.name);
         let root = node.get("/").json();
-        assert!(
-            root["pids"].get("workers").is_none()
-                && root["pids"]["master"] == node.master().unwrap(),
-            "{root}"
-        );
+        assert!(root["pids"].get("workers").is_none(), "{root}");
+        assert!(root["pids"]["master"] == node.master().unwrap(), "{root}");
         assert!(
             root["plugins"]["available_on_server"]
                 .get("broken")
@@ -379,11 +374,8 @@ fn names_in_the_list_are_used_verbatim() {
         node.set("plugins", value);
         assert_eq!(node.kong("check <CONF>").code, 0);
         let ran = node.kong("start -c <CONF>");
-        assert!(
-            ran.code == 1 && ran.err.contains(complaint),
-            "{value}: {}",
-            ran.err
-        );
+        assert!(ran.code == 1, "{value}: {}", ran.err);
+        assert!(ran.err.contains(complaint), "{value}: {}", ran.err);
     }
     for (value, loaded) in [
         (" golden , key-auth ", vec!["golden", "key-auth"]),

@@ -30,7 +30,8 @@ fn a_plugin_in_use_cannot_be_dropped_on_a_database() {
     assert_eq!((ran.code, ran.out.as_str()), (1, "Kong stopped\n"));
     assert!(ran.err.contains(words), "{}", ran.err);
     let ran = node.kong("start -c <CONF>");
-    assert!(ran.code == 1 && ran.err.contains(words));
+    assert!(ran.code == 1);
+    assert!(ran.err.contains(words));
     assert_eq!(node.master(), None);
 }
 
@@ -49,7 +50,8 @@ fn a_plugin_in_a_declarative_file_cannot_be_dropped() {
     assert!(log.contains(words), "{log}");
     assert_eq!(node.golden().as_deref(), Some("golden 1.0.0 one"));
     let ran = node.kong("restart -c <CONF>");
-    assert!(ran.code == 1 && ran.err.contains(words), "{ran:?}");
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains(words), "{ran:?}");
 }
 
 #[test]

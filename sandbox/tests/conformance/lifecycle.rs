@@ -143,10 +143,8 @@ fn bad_settings_are_refused_and_unknown_ones_are_not() {
     let ran = node.kong("start -c <CONF>");
     assert_eq!((ran.code, ran.err), (1, error(words)));
     let ran = node.kong("check <CONF>");
-    assert!(
-        ran.code == 1 && ran.err.ends_with(&format!(" [error] {words}\n")),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.ends_with(&format!(" [error] {words}\n")), "{ran:?}");
     let ran = node.kong("start -c /nowhere/kong.conf");
     assert_eq!(
         (ran.code, ran.err),
@@ -187,10 +185,8 @@ fn at_level_debug_the_log_names_every_plugin_as_it_is_loaded() {
         ))
     };
     let log = node.log();
-    assert!(
-        loading(&log, "key-auth") && loading(&log, "golden"),
-        "{log}"
-    );
+    assert!(loading(&log, "key-auth"), "{log}");
+    assert!(loading(&log, "golden"), "{log}");
     node.until("the Admin API's routes were looked for", || {
         node.log()
             .contains(" [lua] init.lua:120: No API endpoints loaded for plugin: golden\n")
@@ -198,14 +194,10 @@ fn at_level_debug_the_log_names_every_plugin_as_it_is_loaded() {
     let from = node.log().len();
     node.reload_through();
     let log = node.log();
-    assert!(
-        loading(&log[from..], "key-auth") && loading(&log[from..], "golden"),
-        "{log}"
-    );
+    assert!(loading(&log[from..], "key-auth"), "{log}");
+    assert!(loading(&log[from..], "golden"), "{log}");
     // The operator sees nothing of it, even with `--vv`.
     let ran = node.kong("reload -c <CONF> -p <PREFIX> --vv");
-    assert!(
-        ran.code == 0 && !ran.out.contains("Loading plugin"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(!ran.out.contains("Loading plugin"), "{ran:?}");
 }

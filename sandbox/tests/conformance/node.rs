@@ -215,7 +215,8 @@ impl Node {
     }
 
     pub fn kong_env(&self, line: &str, env: &[(&str, &str)]) -> Ran {
-        let (conf, prefix) = (self.conf_file(), self.prefix());
+        let conf = self.conf_file();
+        let prefix = self.prefix();
         let mut command = Command::new(env!("CARGO_BIN_EXE_kong"));
         for word in line.split_whitespace() {
             command.arg(
@@ -287,7 +288,8 @@ impl Node {
 
     /// Reloads and waits for the refusal in the log; returns the log's new text.
     pub fn reload_refused(&self) -> String {
-        let (old, from) = (self.workers(), self.log().len());
+        let old = self.workers();
+        let from = self.log().len();
         self.reload();
         self.until("the refusal is logged", || {
             let log = self.log();

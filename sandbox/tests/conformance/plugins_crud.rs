@@ -31,9 +31,9 @@ fn an_entity_shows_every_field() {
         "application/json; charset=utf-8"
     );
     let mut entity = created.json();
-    assert!(
-        entity["created_at"].is_u64() && entity["updated_at"].is_u64() && entity["id"].is_string()
-    );
+    assert!(entity["created_at"].is_u64());
+    assert!(entity["updated_at"].is_u64());
+    assert!(entity["id"].is_string());
     for key in ["id", "created_at", "updated_at"] {
         entity.as_object_mut().unwrap().remove(key);
     }

@@ -322,7 +322,11 @@ fn every_recording_is_a_scenario() {
     let unknown: Vec<_> = recorded.difference(&known).collect();
     let gone: Vec<_> = known.difference(&recorded).collect();
     assert!(
-        unknown.is_empty() && gone.is_empty(),
+        unknown.is_empty(),
+        "not listed: {unknown:?}; not recorded: {gone:?}"
+    );
+    assert!(
+        gone.is_empty(),
         "not listed: {unknown:?}; not recorded: {gone:?}"
     );
 }

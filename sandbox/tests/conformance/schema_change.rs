@@ -9,10 +9,8 @@ const LIMIT: &str = "          { limit = { type = \"integer\", between = { 1, 10
 /// Upgrades the golden plugin to a version with other `fields` of its configuration.
 fn upgrade(node: &Node, fields: &str) {
     assert!(GOLDEN_SCHEMA.contains(LIMIT));
-    let (handler, schema) = (
-        GOLDEN_HANDLER.replace("1.0.0", "3.0.0"),
-        GOLDEN_SCHEMA.replace(LIMIT, fields),
-    );
+    let handler = GOLDEN_HANDLER.replace("1.0.0", "3.0.0");
+    let schema = GOLDEN_SCHEMA.replace(LIMIT, fields);
     node.plugin("golden", &[("handler", &handler), ("schema", &schema)]);
 }
 
@@ -66,10 +64,8 @@ fn a_database_shows_stored_entities_in_their_new_shape_and_judges_them_when_they
         });
         assert_eq!((answer.status, answer.json()), (400, expected));
     };
-    let (two, one) = (
-        json!({"config": {"value": "two"}}),
-        json!({"config": {"value": "one", "limit": 5}}),
-    );
+    let two = json!({"config": {"value": "two"}});
+    let one = json!({"config": {"value": "one", "limit": 5}});
 
     upgrade(&node, REMOVED);
     node.reload_through();

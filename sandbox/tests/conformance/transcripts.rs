@@ -181,7 +181,8 @@ fn the_debug_output_has_the_recorded_configuration() {
         .collect();
     let mut compared = 0;
     for found in entry.captures_iter(&recorded) {
-        let (key, value) = (&found[1], &found[2]);
+        let key = &found[1];
+        let value = &found[2];
         let shown = ours.get(key).unwrap_or_else(|| panic!("{key} is not told"));
         assert_eq!(shape(shown), shape(value), "{key}: {shown} for {value}");
         compared += 1;

@@ -124,7 +124,8 @@ pub fn read(
         .zip(files)
         .filter_map(|(file, source)| root(file, source.bytes, env, &mut budget, &mut problems))
         .collect();
-    let (mut header, mut entities) = (Header::default(), Entities::default());
+    let mut header = Header::default();
+    let mut entities = Entities::default();
     for (key, node) in roots.iter().flat_map(Node::entries) {
         if TOP.contains(&key.text.as_str()) {
             header.read(&key.text, node, &mut problems);

@@ -203,7 +203,8 @@ pub fn compare_usable(
     kong: &KongSnapshot,
     adopt: bool,
 ) -> (Comparison, BTreeMap<usize, EntryProblem>) {
-    let (mut owned, mut set_aside) = (owned.clone(), BTreeMap::new());
+    let mut owned = owned.clone();
+    let mut set_aside = BTreeMap::new();
     loop {
         let comparison = compare(&Input {
             wanted: wanted.clone(),

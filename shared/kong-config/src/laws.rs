@@ -166,7 +166,8 @@ proptest! {
         let changes = world.compare(second.iter().enumerate()).changes;
         let mut done = world.clone();
         done.apply(&second)?;
-        let (old, new) = (by_scope(&world.kong), by_scope(&done.kong));
+        let old = by_scope(&world.kong);
+        let new = by_scope(&done.kong);
         let recreated: BTreeSet<String> = changes
             .iter()
             .filter(|change| change.action == Action::Delete)

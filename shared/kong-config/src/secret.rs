@@ -202,7 +202,8 @@ fn without(text: &str, secret: &str) -> String {
         ];
         secret.len() < SHORT && around.into_iter().flatten().any(char::is_alphanumeric)
     };
-    let (mut out, mut done) = (String::new(), 0);
+    let mut out = String::new();
+    let mut done = 0;
     for (at, _) in text.match_indices(secret).filter(|(at, _)| !is_inside(*at)) {
         out.extend([&text[done..at], MASK]);
         done = at + secret.len();

@@ -162,11 +162,9 @@ impl Spool {
     }
 
     async fn flush(&mut self) -> Result<Arc<File>, Fault> {
-        let (dir, file, bytes) = (
-            self.dir.clone(),
-            self.file.clone(),
-            std::mem::take(&mut self.buffer),
-        );
+        let dir = self.dir.clone();
+        let file = self.file.clone();
+        let bytes = std::mem::take(&mut self.buffer);
         let at = self.size - bytes.len() as u64;
         let written = on_disk(move || {
             let file = file.map_or_else(|| tempfile::tempfile_in(dir).map(Arc::new), Ok)?;
@@ -217,10 +215,9 @@ mod tests {
             let mut read = Vec::new();
             blob.reader().read_to_end(&mut read).unwrap();
             let sent: Vec<Bytes> = blob.pieces().try_collect().await.unwrap();
-            assert!(
-                read == bytes && sent.concat() == bytes && blob.to_bytes().unwrap() == bytes,
-                "{size}"
-            );
+            assert!(read == bytes, "{size}");
+            assert!(sent.concat() == bytes, "{size}");
+            assert!(blob.to_bytes().unwrap() == bytes, "{size}");
             assert_eq!(matches!(blob, Blob::File { .. }), size > IN_MEMORY);
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         }

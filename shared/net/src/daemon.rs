@@ -132,10 +132,8 @@ impl Daemon {
             let shutdown = CancellationToken::new();
             let listen =
                 |kind| signal(kind).map_err(|e| internal("cannot install a signal handler", e));
-            let (mut term, mut int) = (
-                listen(SignalKind::terminate())?,
-                listen(SignalKind::interrupt())?,
-            );
+            let mut term = listen(SignalKind::terminate())?;
+            let mut int = listen(SignalKind::interrupt())?;
             let token = shutdown.clone();
             tokio::spawn(async move {
                 // The first signal ends the daemon; the other one is not needed.

@@ -55,11 +55,13 @@ impl FileChange {
 }
 
 pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
-    let (old, new) = (files(old), files(new));
+    let old = files(old);
+    let new = files(new);
     let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
 
     let change = |path: &String| {
-        let (old, new) = (old.get(path).copied(), new.get(path).copied());
+        let old = old.get(path).copied();
+        let new = new.get(path).copied();
         Some(FileChange {
             path: path.clone(),
             change: Change::between(
@@ -84,7 +86,8 @@ fn unified(path: &str, old: Option<&PackagedFile>, new: Option<&PackagedFile>) -
     let name = |side: &str, file: Option<_>| {
         file.map_or("/dev/null".to_owned(), |_| format!("{side}/{path}"))
     };
-    let (from, to) = (name("a", old), name("b", new));
+    let from = name("a", old);
+    let to = name("b", new);
     let (Some(old), Some(new)) = (text(old), text(new)) else {
         return format!("Binary files {from} and {to} differ\n");
     };

@@ -48,7 +48,8 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
             }
 
             let failed = |e| archive::unreadable(&e, &text);
-            let (mut real, mut found) = (entry.path(), entry.metadata().map_err(failed)?);
+            let mut real = entry.path();
+            let mut found = entry.metadata().map_err(failed)?;
             if found.is_symlink() {
                 real = match way.follow(&real).map_err(failed)? {
                     Target::Inside(real) => real,

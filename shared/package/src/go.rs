@@ -143,10 +143,8 @@ fn next_header(plugin: &PluginName, input: &mut dyn Read) -> Result<Option<(Stri
     }
 
     let header = Header::from_byte_slice(&block);
-    let (full, size) = (
-        String::from_utf8_lossy(&header.path_bytes()).into_owned(),
-        header.entry_size(),
-    );
+    let full = String::from_utf8_lossy(&header.path_bytes()).into_owned();
+    let size = header.entry_size();
     let size = size
         .ok()
         .filter(|size| artifact::header(&full, *size).is_some_and(|h| *h.as_bytes() == block));

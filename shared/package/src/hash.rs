@@ -141,7 +141,8 @@ fn walk(
             format!("{prefix}/{name}")
         };
         // This type is that of the link itself.
-        let (mut kind, mut real) = (entry.file_type()?, path.clone());
+        let mut kind = entry.file_type()?;
+        let mut real = path.clone();
         if kind.is_symlink() {
             real = match way.follow(&path)? {
                 Target::Inside(real) => real,
@@ -216,11 +217,10 @@ mod tests {
 
     #[test]
     fn the_digest_ignores_only_the_order_of_files() {
-        let (a, b) = (
-            PluginName::parse("a").unwrap(),
-            PluginName::parse("b").unwrap(),
-        );
-        let (x, y) = (entry("x", b"1"), entry("y", b"2"));
+        let a = PluginName::parse("a").unwrap();
+        let b = PluginName::parse("b").unwrap();
+        let x = entry("x", b"1");
+        let y = entry("y", b"2");
         let digest = digest_of(&a, [&x, &y]);
         assert_eq!(digest, digest_of(&a, [&y, &x]));
         for other in [
@@ -260,7 +260,8 @@ mod tests {
     #[test]
     fn a_mounted_config_map_hashes_like_its_files() {
         let plugin = PluginName::parse("a").unwrap();
-        let (plain, mounted) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let plain = tempfile::tempdir().unwrap();
+        let mounted = tempfile::tempdir().unwrap();
         let data = mounted.path().join("..2026_01_02_03_04_05.678");
         for root in [plain.path(), &data] {
             fs::create_dir_all(root.join("sub")).unwrap();

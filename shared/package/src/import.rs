@@ -48,7 +48,8 @@ pub fn import(
     options.check()?;
     source::check_size(bytes.len() as u64)?;
 
-    let (mut tree, mut unpacked) = (Tree::new(), MAX_UNPACKED);
+    let mut tree = Tree::new();
+    let mut unpacked = MAX_UNPACKED;
     archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
     let is_built = tree.is_built_rock();
     let lua = ConstantEvaluator::default();

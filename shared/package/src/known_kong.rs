@@ -159,7 +159,10 @@ mod tests {
             .into(),
         )
         .unwrap();
-        assert!(kong.bundles("paid") && kong.has("resty.kafka") && kong.has("ffi"));
-        assert!(!kong.bundles("key-auth") && !kong.has("resty.http"));
+        assert!(kong.bundles("paid"));
+        assert!(kong.has("resty.kafka"));
+        assert!(kong.has("ffi"));
+        assert!(!kong.bundles("key-auth"));
+        assert!(!kong.has("resty.http"));
     }
 }

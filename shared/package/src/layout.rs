@@ -82,7 +82,8 @@ pub(super) fn find(
     mut query: Query<'_>,
     lua: &dyn Evaluator,
 ) -> Result<Outcome, Fault> {
-    let (options, wanted) = (query.options, query.options.name.as_ref());
+    let options = query.options;
+    let wanted = query.options.name.as_ref();
     let search = Search::new(&tree, query.archive);
     if !options.allow_native
         && let Some(file) = tree
@@ -227,7 +228,8 @@ pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Faul
     };
 
     let own = format!("kong/plugins/{plugin}/");
-    let (mut files, mut extras) = (Files::new(), Files::new());
+    let mut files = Files::new();
+    let mut extras = Files::new();
     for (file, node) in tree.nodes {
         match (node, file.strip_prefix(&own)) {
             (Node::Directory, _) => {}

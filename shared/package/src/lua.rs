@@ -134,7 +134,8 @@ impl Scan {
                     if let (true, false, Some(value)) = (tables.is_empty(), member, &value) {
                         constants.insert(key.clone(), value.clone());
                     }
-                    let (depth, table) = (tables.len(), tables.last().copied().unwrap_or(0));
+                    let depth = tables.len();
+                    let table = tables.last().copied().unwrap_or(0);
                     scan.assignments.push(Assignment {
                         key,
                         value,
@@ -187,10 +188,8 @@ fn required(
         Some(Token::Name(name)) => *name,
         _ => "",
     };
-    let (conditional, deferred) = (
-        blocks.is_in_if() || name(1) == "and",
-        blocks.function().is_some(),
-    );
+    let conditional = blocks.is_in_if() || name(1) == "and";
+    let deferred = blocks.function().is_some();
     if matches!(before(1), Some(Token::Sign(b'.' | b':'))) {
         return None;
     }

@@ -42,7 +42,8 @@ impl RockContents {
             None => marks(&tree),
         };
 
-        let (mut modules, mut left_out) = (Vec::new(), Vec::new());
+        let mut modules = Vec::new();
+        let mut left_out = Vec::new();
         for (module, path) in listing {
             match tree.nodes.get(&path) {
                 _ if !module.ends_with(".lua") => left_out.push(module),
@@ -150,7 +151,8 @@ pub(super) fn open(
 /// The tree, and the bytes that an archive in it may still unpack to.
 fn read(source: &Path) -> Result<(Tree, u64), Fault> {
     let unreadable = |e: std::io::Error| archive::unreadable(&e, &source.to_string_lossy());
-    let (mut tree, mut unpacked) = (Tree::new(), MAX_UNPACKED);
+    let mut tree = Tree::new();
+    let mut unpacked = MAX_UNPACKED;
     if fs::metadata(source).map_err(unreadable)?.is_dir() {
         directory::read(source, &mut tree)?;
     } else {

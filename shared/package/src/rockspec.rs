@@ -130,7 +130,8 @@ impl Rockspec {
 
     /// Checks that the file is named after its package and version, as LuaRocks requires.
     fn name_fits(&mut self) -> Result<(), Fault> {
-        let (package, version) = (self.package.to_lowercase(), &self.version);
+        let package = self.package.to_lowercase();
+        let version = &self.version;
         if self.stem == "rockspec" || self.stem == format!("{package}-{version}") {
             return Ok(());
         }
@@ -145,7 +146,8 @@ impl Rockspec {
                 .or_else(|| name.strip_prefix("kong-"));
             short.unwrap_or(name).to_owned()
         };
-        let (said, called) = (bare(&package), bare(&stem));
+        let said = bare(&package);
+        let called = bare(&stem);
         if called == said || called.starts_with(&format!("{said}-")) {
             self.oddities
                 .push((Code::ROCKSPEC_VERSION_MISMATCH, message));

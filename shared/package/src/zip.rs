@@ -106,11 +106,9 @@ fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>),
     };
 
     let end = &tail[at..];
-    let (count, size, start) = (
-        usize::from(u16_at(end, 10)),
-        u32_at(end, 12),
-        u32_at(end, 16),
-    );
+    let count = usize::from(u16_at(end, 10));
+    let size = u32_at(end, 12);
+    let start = u32_at(end, 16);
     if u16_at(end, 4) != 0 || u16_at(end, 6) != 0 || usize::from(u16_at(end, 8)) != count {
         return Err(corrupt("the archive is one part of a split archive"));
     }
@@ -148,11 +146,9 @@ fn central(b: &[u8]) -> Result<(Entry, usize), Fault> {
     if b.len() < CENTRAL || !b.starts_with(b"PK\x01\x02") {
         return Err(bad());
     }
-    let (name, extra, comment) = (
-        usize::from(u16_at(b, 28)),
-        usize::from(u16_at(b, 30)),
-        usize::from(u16_at(b, 32)),
-    );
+    let name = usize::from(u16_at(b, 28));
+    let extra = usize::from(u16_at(b, 30));
+    let comment = usize::from(u16_at(b, 32));
     let used = CENTRAL + name + extra + comment;
     if b.len() < used {
         return Err(bad());
@@ -200,7 +196,8 @@ fn local(input: &mut dyn Read, entry: &Entry, shown: &str) -> Result<u64, Fault>
             return Err(differs());
         }
     }
-    let (name, extra) = (usize::from(u16_at(&b, 26)), u16_at(&b, 28));
+    let name = usize::from(u16_at(&b, 26));
+    let extra = u16_at(&b, 28);
     let mut bytes = vec![0; name + usize::from(extra)];
     exactly(input, &mut bytes, "a header")?;
     if bytes[..name] != entry.name {

@@ -38,7 +38,8 @@ impl RockVersion {
             revised.map_or((text, None), |(main, revision)| (main, Some(revision)));
 
         // A word does not end its part: the next number is added to it, and the next word replaces it.
-        let (mut parts, mut word) = (Vec::new(), None);
+        let mut parts = Vec::new();
+        let mut word = None;
         while let Some(first) = rest.chars().next() {
             let is_same_kind =
                 |c: char| c.is_ascii_alphanumeric() && c.is_ascii_digit() == first.is_ascii_digit();

@@ -240,8 +240,10 @@ fn kctl_skew(view: &StatusView) -> Vec<AttentionItem> {
     };
 
     let members = known().filter(|member| member.version != leader.version).map(|member| {
-        let (id, level) = (member.id, cluster.feature_level);
-        let (own, leaders) = (&member.version, &leader.version);
+        let id = member.id;
+        let level = cluster.feature_level;
+        let own = &member.version;
+        let leaders = &leader.version;
         skew(format!(
             "member {id} runs kctl {own}, the leader {leaders}; the cluster stays at feature level {level}"
         ))
@@ -279,10 +281,8 @@ fn silence(view: &NodeView) -> Option<AttentionItem> {
         ),
         _ => return None,
     };
-    let (grave, remedy) = (
-        code == Code::NODE_LOST && !view.ephemeral,
-        remedy::silent(view, &code),
-    );
+    let grave = code == Code::NODE_LOST && !view.ephemeral;
+    let remedy = remedy::silent(view, &code);
     Some(AttentionItem::new(grave, code, message, remedy).on(&view.id))
 }
 
@@ -336,10 +336,8 @@ fn node(view: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
         found.push(trouble.detail(format!("state on the node: {}", plugin.state)));
     }
     if view.old_workers > 0 {
-        let (workers, serve) = (
-            plural::count(view.old_workers, "worker"),
-            plural::verb(view.old_workers, "serve"),
-        );
+        let workers = plural::count(view.old_workers, "worker");
+        let serve = plural::verb(view.old_workers, "serve");
         let message = format!("{workers} of an earlier configuration still {serve} requests");
         found.push(AttentionItem::new(
             false,

@@ -42,7 +42,8 @@ pub fn silent(node: &NodeView, code: &Code) -> &'static str {
 
 /// The fix for a container of `group` whose Kong did not start for `reason`.
 pub fn failed_start(start: &FailedStartView, reason: &Code, group: &str) -> String {
-    let (plugin, group) = (&start.plugin, group_flag(group));
+    let plugin = &start.plugin;
+    let group = group_flag(group);
     let kong = if start.kong_version.is_empty() {
         "VERSION"
     } else {

@@ -17,7 +17,8 @@ pub enum Fact {
 
 /// Performs one step towards the spec. Returns `None` if there is nothing to do or the agent has to wait.
 pub fn act(setup: &Setup, machine: &mut Machine, admin: bool, in_use: bool) -> Option<Fact> {
-    let (spec, kong) = (machine.disk.spec, machine.kong);
+    let spec = machine.disk.spec;
+    let kong = machine.kong;
     let refused = |listed: bool| admin && in_use && !listed;
     let mut fact = Fact::Nothing;
     machine.doing = match machine.doing {
@@ -62,7 +63,9 @@ pub fn act(setup: &Setup, machine: &mut Machine, admin: bool, in_use: bool) -> O
 }
 
 fn begin(setup: &Setup, machine: &mut Machine, refused: bool) -> Option<Fact> {
-    let (spec, kong, proven) = (machine.disk.spec, machine.kong, machine.disk.proven);
+    let spec = machine.disk.spec;
+    let kong = machine.kong;
+    let proven = machine.disk.proven;
     let given_up = machine.disk.failed == spec.grant;
     if spec.grant == 0 {
         return None;
@@ -146,7 +149,9 @@ pub fn begin_scan(setup: &Setup, machine: &mut Machine, entities: Mask) -> bool 
         false if setup.is(Mutant::DeleteByName) => entities,
         false => entities & task.entities,
     };
-    let (grant, back, wanted) = (task.grant, task.back, task.entities);
+    let grant = task.grant;
+    let back = task.back;
+    let wanted = task.entities;
     machine.scan = Some(Scan {
         grant,
         found: entities,

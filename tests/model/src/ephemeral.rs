@@ -184,7 +184,8 @@ impl World {
         actions.extend(self.late.map(|_| Action::Land));
 
         for node in nodes(setup.names) {
-            let (pod, budget) = (&self.pods[node], self.budget);
+            let pod = &self.pods[node];
+            let budget = self.budget;
             actions.extend(self.goodbyes[node].map(|_| Action::Goodbye(node)));
             actions.extend((pod.link == Link::Cut).then_some(Action::Return(node)));
             actions.extend(

@@ -163,7 +163,8 @@ fn keeps(before: &Cluster, after: &Cluster) -> bool {
 fn passed(seen: &mut Seen, world: &World, cluster: &Cluster, operation: &Operation, from: usize) {
     let step = &operation.steps[from];
     let is_so = |n: usize| {
-        let (kong, files) = (&world.machines[n].kong, world.machines[n].files);
+        let kong = &world.machines[n].kong;
+        let files = world.machines[n].files;
         match step.kind {
             StepKind::Stage => files,
             StepKind::Enable => kong.loaded,

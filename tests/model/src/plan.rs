@@ -103,7 +103,8 @@ impl Round<'_> {
     }
 
     fn settle(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
-        let (mut verified, mut failed) = (0, 0);
+        let mut verified = 0;
+        let mut failed = 0;
         for node in nodes(step.open() & step.granted()) {
             let Some(answer) = self.answer(node, step.grants[node]) else {
                 continue;

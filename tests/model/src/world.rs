@@ -99,7 +99,8 @@ impl World {
 
     /// The leader's next proposal.
     pub fn plan(&self, setup: &Setup) -> Option<Command> {
-        let (cluster, inventory) = (&*self.cluster, &*self.inventory);
+        let cluster = &*self.cluster;
+        let inventory = &*self.inventory;
         Round {
             setup,
             cluster,

@@ -114,7 +114,10 @@ impl Driven {
         let certificate = certificates::issue(&authority, &format!("node/{NODE}"));
         let [cert, key, ca] = certificates::write(&certificate, &node.path("tls"));
         let [config, state, lua] = ["agent.toml", "state", "kctl"].map(|name| node.path(name));
-        let (url, bin, conf, prefix) = (&leader.url, node.kong.bin(), node.conf(), node.prefix());
+        let url = &leader.url;
+        let bin = node.kong.bin();
+        let conf = node.conf();
+        let prefix = node.prefix();
         let text = format!(
             "node = {NODE:?}\ngroup = \"default\"\ncontrol_plane = [{url:?}]\nstate_dir = {state:?}\nlua_dir = {lua:?}\n\
              [kong]\nbin = {bin:?}\nconf = {conf:?}\nprefix = {prefix:?}\nreload_interval_ms = 0\n\

@@ -63,11 +63,9 @@ impl BaselineLoop {
 
     /// Makes the change with as few commands as possible, and waits until the new workers run.
     pub async fn go(&self, change: Change, scratch: &std::path::Path) {
-        let (text, ready, old) = (
-            self.text(change),
-            self.node.ready().await,
-            self.node.workers().serving,
-        );
+        let text = self.text(change);
+        let ready = self.node.ready().await;
+        let old = self.node.workers().serving;
         let [trial, empty, there] = ["kong.conf", "empty.yml", "p"].map(|name| scratch.join(name));
         fs::write(&trial, &text).unwrap();
         let [trial, empty, there] = [&trial, &empty, &there].map(|path| path.to_string_lossy());
@@ -76,8 +74,10 @@ impl BaselineLoop {
             &ISOLATED,
         );
         fs::write(self.node.conf(), &text).unwrap();
-        let (conf, prefix) = (self.node.conf(), self.node.prefix());
-        let (conf, prefix) = (conf.to_string_lossy(), prefix.to_string_lossy());
+        let conf = self.node.conf();
+        let prefix = self.node.prefix();
+        let conf = conf.to_string_lossy();
+        let prefix = prefix.to_string_lossy();
         self.node.run(&["prepare", "-c", &conf, "-p", &prefix], &[]);
         let master = master_pid(&self.node.prefix())
             .and_then(Pid::from_raw)

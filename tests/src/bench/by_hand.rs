@@ -32,7 +32,8 @@ impl ByHand {
     /// Copies the files of `source`, edits kong.conf, runs `kong prepare` and `kong reload`, and waits for the new version.
     pub fn install(&self, source: &Path, name: &str, version: &str) {
         for node in &self.nodes {
-            let (conf, prefix) = (text(node, "conf"), text(node, "prefix"));
+            let conf = text(node, "conf");
+            let prefix = text(node, "prefix");
             let place = self.cluster.temp().join(text(node, "id"));
             assert!(
                 Command::new("cp")

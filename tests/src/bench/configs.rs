@@ -67,7 +67,8 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
         let file = file.to_str().unwrap();
         let ran = cluster.kctl(&["apply", "-f", file, "-y"]);
         assert_eq!(ran.code, 0, "{ran:?}");
-        let (mut diffs, mut reads) = (Vec::new(), Vec::new());
+        let mut diffs = Vec::new();
+        let mut reads = Vec::new();
         for _ in 0..rounds {
             let begun = Instant::now();
             let ran = cluster.kctl(&["diff", "-f", file, "--exit-code"]);

@@ -49,7 +49,8 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
         agents.are_connected().await;
         install(Client(members.connect(&leader).await.unwrap()), temp.path()).await;
 
-        let (missing, changed) = (count - 1, [count / 3, count / 2]);
+        let missing = count - 1;
+        let changed = [count / 3, count / 2];
         for number in changed {
             let message = "the files of first 1.0.0 differ from its release";
             agents.fail(number, Failure::new(REASONS[0].clone(), message));
@@ -126,7 +127,8 @@ async fn first_page(
     member: &str,
     rounds: usize,
 ) {
-    let (mut page, mut times) = (String::new(), Vec::new());
+    let mut page = String::new();
+    let mut times = Vec::new();
     for _ in 0..rounds {
         page.clear();
         let start = Instant::now();
@@ -183,7 +185,8 @@ impl OpenPage {
         let (newest, fragment) = watch::channel(String::new());
         let mut reader = JoinSet::new();
         reader.spawn(async move {
-            let (mut is_fragment, mut data) = (false, String::new());
+            let mut is_fragment = false;
+            let mut data = String::new();
             while let Ok(Some(line)) = lines.next_line().await {
                 match line.split_once(':') {
                     Some(("event", name)) => is_fragment = name.trim() == FRAGMENT,

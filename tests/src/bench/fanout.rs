@@ -53,7 +53,8 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
 
     let mut client = Client(members.connect(&leader).await.unwrap());
     for fetching in [false, true] {
-        let (mut acknowledged, mut passed) = (Vec::new(), Vec::new());
+        let mut acknowledged = Vec::new();
+        let mut passed = Vec::new();
         for round in 0..rounds {
             let version = format!("{}.{round}.0", 1 + u32::from(fetching));
             let package = package(temp.path(), &version);

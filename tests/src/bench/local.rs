@@ -17,10 +17,8 @@ type Pair = (f64, f64);
 
 /// Measures `rounds` of a first install and an upgrade, on a real Kong with its Postgres server or on the stand-in.
 pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
-    let (cluster, lone) = (
-        super::cluster(1, 1, real),
-        LoneKong::of(super::cluster(1, 1, real)),
-    );
+    let cluster = super::cluster(1, 1, real);
+    let lone = LoneKong::of(super::cluster(1, 1, real));
     let change = |version: &str| {
         let source = plugins::good(cluster.temp(), "lone", version);
         (

@@ -85,10 +85,8 @@ impl Node {
             .timeout(Duration::from_secs(5))
             .build()
             .unwrap();
-        let (admin, status) = (
-            format!("http://{admin}/"),
-            format!("http://{status}/status/ready"),
-        );
+        let admin = format!("http://{admin}/");
+        let status = format!("http://{status}/status/ready");
         let node = Self {
             temp,
             kong,

@@ -23,7 +23,8 @@ pub fn run(report: &mut Report, rounds: usize) {
     let server = WebServer::start(directory.path(), None);
     let has_luarocks = Command::new("luarocks").arg("--version").output().is_ok();
 
-    let (mut kctl, mut luarocks) = (Vec::new(), Vec::new());
+    let mut kctl = Vec::new();
+    let mut luarocks = Vec::new();
     for _ in 0..=rounds {
         let pack = [
             "plugin",

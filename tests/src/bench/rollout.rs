@@ -30,10 +30,8 @@ struct Round {
 
 /// Measures `rounds` of all changes, on a real Kong with its Postgres server or on the stand-in.
 pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
-    let (cluster, by_hand) = (
-        super::cluster(3, 3, real),
-        ByHand::new(super::cluster(1, 3, real)),
-    );
+    let cluster = super::cluster(3, 3, real);
+    let by_hand = ByHand::new(super::cluster(1, 3, real));
     // The first round does not count.
     let rounds: Vec<Round> = (0..=rounds)
         .map(|round| measure(&cluster, &by_hand, round))

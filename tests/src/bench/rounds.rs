@@ -50,7 +50,10 @@ pub struct Measurement {
 
 impl Measurement {
     pub fn new(from: Duration, to: Duration, ran: &[TimedCommand]) -> Self {
-        let (mut since, mut commands, mut gaps, mut more) = (from, [None; 2], [0.0; 3], Vec::new());
+        let mut since = from;
+        let mut commands = [None; 2];
+        let mut gaps = [0.0; 3];
+        let mut more = Vec::new();
         for command in ran {
             // Additional commands are work of the agent: their time counts as part of the gap in which they ran.
             let Some(at) = NEEDED

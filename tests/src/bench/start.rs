@@ -24,7 +24,8 @@ pub fn run(report: &mut Report, real: Option<&Path>, rounds: usize) {
         .iter()
         .for_each(|source| drop(cluster.install(source).ok()));
 
-    let (mut alone, mut supervised) = (Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut supervised = Vec::new();
     // The first round does not count.
     for round in 0..=rounds {
         let direct = without_run(&cluster, round, real, &sources);

@@ -40,7 +40,8 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>) {
     // The agent's share of a core, in percent, while the log grows.
     let batch = LINE.repeat(BATCH as usize);
     let mut load = |time: Duration| {
-        let (began, before) = (Instant::now(), computed(agent));
+        let began = Instant::now();
+        let before = computed(agent);
         for due in (1..)
             .map(|number| Duration::from_secs(number) * BATCH / RATE)
             .take_while(|due| *due <= time)

@@ -60,7 +60,8 @@ pub fn run(report: &mut Report, rounds: usize) {
 
 /// The median milliseconds of kctl and of LuaRocks.
 async fn compare(file: &Path, package: &Package, within: &Path, rounds: usize) -> (f64, f64) {
-    let (mut native, mut luarocks) = (Vec::new(), Vec::new());
+    let mut native = Vec::new();
+    let mut luarocks = Vec::new();
     for _ in 0..=rounds {
         let temp = tempfile::Builder::new()
             .prefix("kctl-bench-")

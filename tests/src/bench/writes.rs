@@ -51,7 +51,8 @@ pub fn run(report: &mut Report, rounds: usize, seconds: f64, only: &[usize]) {
                 clients,
                 duration: Duration::from_secs_f64(seconds),
             };
-            let (mut own, mut theirs) = (Vec::new(), Vec::new());
+            let mut own = Vec::new();
+            let mut theirs = Vec::new();
             for round in 0..=rounds {
                 // Each goes first in every other round, so that other work of the machine affects both equally.
                 for first in [round % 2 == 0, round % 2 != 0] {
@@ -94,7 +95,8 @@ fn record(
         ),
     };
 
-    let (own, compared) = (values(own), format!("{what}: kctl ÷ etcd"));
+    let own = values(own);
+    let compared = format!("{what}: kctl ÷ etcd");
     report.figure(&format!("{what}: kctl"), median(&own), unit);
     let Some(theirs) = theirs.map(values) else {
         return report.skip(&compared, "there is no etcd on the PATH");

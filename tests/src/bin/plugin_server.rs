@@ -55,7 +55,8 @@ fn main() -> io::Result<()> {
 
 /// The plugin's name, version and mode.
 fn identity() -> io::Result<(String, String, String)> {
-    let (file, mut tail) = (File::open("/proc/self/exe")?, [0; 64]);
+    let file = File::open("/proc/self/exe")?;
+    let mut tail = [0; 64];
     file.read_exact_at(&mut tail, file.metadata()?.len() - 64)?;
     let tail = String::from_utf8_lossy(&tail);
 

@@ -110,7 +110,9 @@ struct SearchFrame {
 impl Search<'_> {
     fn run(&mut self) -> Option<Vec<usize>> {
         let wanted = self.spans.iter().filter(|s| s.end.is_some()).count();
-        let (mut order, mut done, mut told) = (Vec::new(), HashSet::new(), 0);
+        let mut order = Vec::new();
+        let mut done = HashSet::new();
+        let mut told = 0;
         let state = ClusterState::default();
         let mut places = vec![SearchFrame {
             hash: hash(&state),

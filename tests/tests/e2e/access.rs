@@ -257,7 +257,8 @@ fn an_agent_reads_only_its_own_node() {
 #[test]
 fn every_certificate_and_token_that_does_not_count_is_refused_with_its_reason() {
     let cluster = Cluster::start(1, 1);
-    let (own, foreign) = (authority(&cluster), Authority::new(None).unwrap());
+    let own = authority(&cluster);
+    let foreign = Authority::new(None).unwrap();
     let url = cluster.members()[0]["grpc"].as_str().unwrap().to_owned();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -304,10 +305,9 @@ fn every_certificate_and_token_that_does_not_count_is_refused_with_its_reason() 
             .output()
             .unwrap();
         let told = String::from_utf8_lossy(&ran.stderr).into_owned();
-        assert!(
-            ran.status.code() == Some(4) && told.contains(code) && told.lines().count() == 2,
-            "{told}"
-        );
+        assert!(ran.status.code() == Some(4), "{told}");
+        assert!(told.contains(code), "{told}");
+        assert!(told.lines().count() == 2, "{told}");
     };
     let created = cluster.json(&["auth", "token", "create", "--role", "viewer"]);
     let secret = created["token"].as_str().unwrap();
@@ -332,10 +332,8 @@ fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
     let cluster = Cluster::start(1, 1);
     let created = cluster.json(&["auth", "token", "create", "--role", "viewer"]);
     let events = format!("{}/events", cluster.members()[0]["http"].as_str().unwrap());
-    let (dir, secret) = (
-        cluster.dir.clone(),
-        created["token"].as_str().unwrap().to_owned(),
-    );
+    let dir = cluster.dir.clone();
+    let secret = created["token"].as_str().unwrap().to_owned();
     let (began, begun) = std::sync::mpsc::channel();
     let stream = std::thread::spawn(move || {
         follow(&dir, Some(&secret), &events, |_| {
@@ -512,8 +510,9 @@ fn a_running_cluster_turns_on_encryption_without_losing_an_operation() {
     net.succeeds(&id);
     assert_eq!(NODES.map(|n| net.hups(n)), [1; 3]);
     let members = net.kctl(&["cluster", "members"]);
+    assert!(members.code == 0, "{members:?}");
     assert!(
-        members.code == 0 && members.out.matches("https://").count() == MEMBERS.len(),
+        members.out.matches("https://").count() == MEMBERS.len(),
         "{members:?}"
     );
     let mut stranger = net.hosts.command(7, &kctl_tests::cluster::kctl_binary());

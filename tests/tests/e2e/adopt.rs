@@ -30,10 +30,8 @@ fn by_hand(cluster: &Cluster, node: &Value, sources: &Path, name: &str) -> PathB
         lua.display()
     );
     fs::write(conf, format!("{text}\nplugins = bundled,{name}\n{path}\n")).unwrap();
-    let (kong, prefix) = (
-        node["kong"].as_str().unwrap(),
-        node["prefix"].as_str().unwrap(),
-    );
+    let kong = node["kong"].as_str().unwrap();
+    let prefix = node["prefix"].as_str().unwrap();
     for args in [
         vec!["prepare", "-c", conf, "-p", prefix],
         vec!["reload", "-p", prefix],
@@ -105,10 +103,8 @@ fn a_plugin_installed_by_hand_is_adopted_without_a_change() {
             .then_some(())
     });
     let nothing = cluster.kctl(&["node", "adopt", &id(0)]);
-    assert!(
-        nothing.code != 0 && nothing.err.contains("NOTHING_TO_ADOPT"),
-        "{nothing:?}"
-    );
+    assert!(nothing.code != 0, "{nothing:?}");
+    assert!(nothing.err.contains("NOTHING_TO_ADOPT"), "{nothing:?}");
 
     // From now on it is managed like any other plugin, but files that were installed by hand are never deleted.
     let next = plugins::good(cluster.temp(), "handmade", "2.0.0");
@@ -139,7 +135,8 @@ fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
     let id = cluster.nodes()[0]["id"].as_str().unwrap().to_owned();
     let other = cluster.nodes()[1]["id"].as_str().unwrap().to_owned();
     until("both nodes to report it", || {
-        let (one, two) = (found(&cluster, &id), found(&cluster, &other));
+        let one = found(&cluster, &id);
+        let two = found(&cluster, &other);
         // A report from between the edit of kong.conf and `kong prepare` has the name, but no digest.
         let has_files = |found: &Value| {
             found["name"] == "handmade"
@@ -151,18 +148,14 @@ fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
             .then_some(())
     });
     let refused = cluster.kctl(&["node", "adopt", &id, "--yes"]);
-    assert!(
-        refused.code != 0 && refused.err.contains("ADOPT_DIFFERS"),
-        "{refused:?}"
-    );
+    assert!(refused.code != 0, "{refused:?}");
+    assert!(refused.err.contains("ADOPT_DIFFERS"), "{refused:?}");
 
     let next = plugins::good(cluster.temp(), "handmade", "2.0.0");
     let next = next.to_str().unwrap();
     let refused = cluster.kctl(&["plugin", "install", next, "--all-nodes"]);
-    assert!(
-        refused.code != 0 && refused.err.contains("--replace"),
-        "{refused:?}"
-    );
+    assert!(refused.code != 0, "{refused:?}");
+    assert!(refused.err.contains("--replace"), "{refused:?}");
     let replaced = cluster.kctl(&["plugin", "install", next, "--all-nodes", "--replace"]);
     assert_eq!(replaced.code, 0, "{replaced:?}");
     assert_eq!(

@@ -49,7 +49,8 @@ impl World {
             index: self.spec.generation,
             offset: 0,
         };
-        let (enabled, staged) = (Some(release.clone()), [release.clone()].into());
+        let enabled = Some(release.clone());
+        let staged = [release.clone()].into();
         let plugin = PluginSpec {
             grant,
             enabled,
@@ -134,7 +135,8 @@ async fn drift_is_repaired_without_needless_reloads() {
     let release = world.release(&plugins::good(&world.job.path("sources"), "alpha", "1.0.0"));
     world.want("alpha", &release);
     assert_eq!(world.settle(AgentPolicy::default()).await, 0);
-    let (conf, hups) = (world.node.read_conf(), world.hups());
+    let conf = world.node.read_conf();
+    let hups = world.hups();
 
     // `plugins` was edited, but Kong still runs the right plugins: no reload.
     world.node.write_conf(&conf.replace(",alpha", ""));
@@ -179,8 +181,6 @@ async fn drift_is_only_reported_if_healing_is_off() {
     assert_eq!(world.hups(), hups);
     let said: Vec<String> =
         serde_json::from_slice(&fs::read(world.job.path("conditions.json")).unwrap()).unwrap();
-    assert!(
-        said.contains(&"DRIFT_CONF".to_owned()) && said.contains(&"DRIFT_FILES".to_owned()),
-        "{said:?}"
-    );
+    assert!(said.contains(&"DRIFT_CONF".to_owned()), "{said:?}");
+    assert!(said.contains(&"DRIFT_FILES".to_owned()), "{said:?}");
 }

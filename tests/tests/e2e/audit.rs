@@ -88,10 +88,8 @@ fn every_change_has_one_record_and_tampering_is_detected() {
     };
     let before = until("all members to agree", same);
     let ran = cluster.kctl(&["audit", "verify"]);
-    assert!(
-        ran.code == 0 && ran.out.contains(before.1.as_str().unwrap()),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains(before.1.as_str().unwrap()), "{ran:?}");
     for member in &members {
         kill(&member["pid"]);
     }
@@ -107,10 +105,8 @@ fn every_change_has_one_record_and_tampering_is_detected() {
     assert_eq!(verify(&ran.out).code, 0);
     let tampered = verify(&ran.out.replace("CHG-1042", "CHG-1043"));
     let named = format!("record {}", install["seq"]);
-    assert!(
-        tampered.code == 1 && tampered.err.contains("AUDIT_BROKEN"),
-        "{tampered:?}"
-    );
+    assert!(tampered.code == 1, "{tampered:?}");
+    assert!(tampered.err.contains("AUDIT_BROKEN"), "{tampered:?}");
     assert!(tampered.err.contains(&named), "{tampered:?}");
     let without: Vec<_> = ran
         .out
@@ -118,9 +114,7 @@ fn every_change_has_one_record_and_tampering_is_detected() {
         .filter(|l| !l.contains("CHG-1042"))
         .collect();
     let missing = verify(&without.join("\n"));
-    assert!(
-        missing.code == 1 && missing.err.contains("AUDIT_BROKEN"),
-        "{missing:?}"
-    );
+    assert!(missing.code == 1, "{missing:?}");
+    assert!(missing.err.contains("AUDIT_BROKEN"), "{missing:?}");
     assert_eq!(verify("no records").code, 1);
 }

@@ -62,10 +62,8 @@ fn a_batch_reloads_each_node_once() {
     assert_eq!(begun[0]["batch"], begun[1]["batch"]);
     assert_eq!(begun[0]["created_at"], begun[1]["created_at"]);
     let ran = install(&cluster, &["alpha", "beta"], &[]);
-    assert!(
-        ran.code == 0 && ran.out.contains("alpha is already installed"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains("alpha is already installed"), "{ran:?}");
 
     let before = hups(&cluster);
     let ran = cluster.kctl(&["plugin", "remove", "alpha", "beta", "--all-nodes", "--yes"]);
@@ -108,8 +106,9 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
     let first = ran.out.trim().to_owned();
     let ran = install(&cluster, &["beta", "alpha"], &["--detach"]);
     assert_eq!(ran.code, 6, "{ran:?}");
+    assert!(ran.err.contains("PLUGIN_BUSY"), "{ran:?}");
     assert!(
-        ran.err.contains("PLUGIN_BUSY") && ran.err.contains(&format!("alpha: operation {first}")),
+        ran.err.contains(&format!("alpha: operation {first}")),
         "{ran:?}"
     );
     assert!(!ran.err.contains("beta: "), "{ran:?}");
@@ -119,10 +118,8 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
         "beta must not be installed without alpha"
     );
     let ran = install(&cluster, &["beta", "gamma"], &["--name", "beta"]);
-    assert!(
-        ran.code == 64 && ran.err.contains("SEVERAL_PLUGINS"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 64, "{ran:?}");
+    assert!(ran.err.contains("SEVERAL_PLUGINS"), "{ran:?}");
     agents.iter().for_each(|agent| signal(agent, "CONT"));
     assert_eq!(cluster.wait_ended(&first)["phase"], "Succeeded");
 
@@ -133,10 +130,8 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
     assert_eq!(install(&cluster, &["beta", "gamma"], &id).code, 0);
     assert_eq!(operations(&cluster).len(), begun);
     let ran = install(&cluster, &["beta", "delta"], &id);
-    assert!(
-        ran.code == 6 && ran.err.contains("REQUEST_ID_REUSED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("REQUEST_ID_REUSED"), "{ran:?}");
     let ran = cluster.kctl(&[
         "plugin",
         "remove",
@@ -145,7 +140,8 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
         "--all-nodes",
         "--yes",
     ]);
-    assert!(ran.code == 5 && ran.err.contains("nowhere: "), "{ran:?}");
+    assert!(ran.code == 5, "{ran:?}");
+    assert!(ran.err.contains("nowhere: "), "{ran:?}");
     assert_eq!(cluster.loaded_on("beta"), vec![Some("1.0.0".to_owned()); 2]);
 }
 
@@ -175,36 +171,29 @@ fn interventions_apply_to_the_whole_batch() {
     });
 
     let ran = cluster.kctl(&["operation", "promote", batch, "--dry-run"]);
-    assert!(
-        ran.code == 0 && all().iter().all(|o| o["phase"] == "Paused"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(all().iter().all(|o| o["phase"] == "Paused"), "{ran:?}");
     let id = ["--request-id", "0192f000-0000-7000-8000-000000000002"];
     for _again in 0..2 {
         let ran = cluster.kctl(&[&["operation", "promote", batch][..], &id].concat());
-        assert!(
-            ran.code == 0 && ran.out.matches("Succeeded").count() >= 2,
-            "{ran:?}"
-        );
+        assert!(ran.code == 0, "{ran:?}");
+        assert!(ran.out.matches("Succeeded").count() >= 2, "{ran:?}");
     }
     for name in ["alpha", "beta"] {
         assert_eq!(cluster.loaded_on(name), vec![Some("1.0.0".to_owned()); 2]);
         let ran = cluster.kctl(&["operation", "logs", batch]);
+        assert!(ran.code == 0, "{ran:?}");
         assert!(
-            ran.code == 0 && ran.out.contains(&format!("{name} enable wave 2")),
+            ran.out.contains(&format!("{name} enable wave 2")),
             "{ran:?}"
         );
     }
     let ran = cluster.kctl(&["operation", "abort", batch]);
-    assert!(
-        ran.code == 6 && ran.err.contains("OPERATION_ENDED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("OPERATION_ENDED"), "{ran:?}");
     let ran = cluster.kctl(&["operation", "status", "nowhere"]);
-    assert!(
-        ran.code == 5 && ran.err.contains("OPERATION_NOT_FOUND"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 5, "{ran:?}");
+    assert!(ran.err.contains("OPERATION_NOT_FOUND"), "{ran:?}");
 }
 
 #[test]
@@ -230,10 +219,8 @@ fn a_failed_install_rolls_the_whole_batch_back() {
     let rollout = ["--all-nodes", "--waves", "1,2,100%", "--bake", "0s"];
     let ran = cluster.kctl(&[&["plugin", "install"], &sources[..], &rollout[..]].concat());
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(
-        ran.err.contains("this node is poisoned") && ran.err.contains("BATCH_WENT_BACK"),
-        "{ran:?}"
-    );
+    assert!(ran.err.contains("this node is poisoned"), "{ran:?}");
+    assert!(ran.err.contains("BATCH_WENT_BACK"), "{ran:?}");
     assert_eq!(
         cluster.loaded_on("alpha"),
         vec![Some("1.0.0".to_owned()); 4]
@@ -388,7 +375,8 @@ fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
         assert_eq!(log.matches("trying a scratch Kong").count(), 1, "{log}");
     }
 
-    let (root, before) = (cluster.temp(), hups(&cluster));
+    let root = cluster.temp();
+    let before = hups(&cluster);
     let sources = [
         plugins::good(root, "alpha", "2.0.0"),
         plugins::broken_init_worker(root, "beta", "2.0.0"),

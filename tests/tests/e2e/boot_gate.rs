@@ -83,24 +83,18 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     let (home, config) = new_node(&cluster, "kong-9");
     let ran = sync(&config, &[]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(
-        ran.out.contains("probe 1.0.0") && ran.out.contains("kong.conf was updated"),
-        "{ran:?}"
-    );
+    assert!(ran.out.contains("probe 1.0.0"), "{ran:?}");
+    assert!(ran.out.contains("kong.conf was updated"), "{ran:?}");
     let again = sync(&config, &[]);
-    assert!(
-        again.code == 0 && again.out.contains("was up to date"),
-        "{again:?}"
-    );
+    assert!(again.code == 0, "{again:?}");
+    assert!(again.out.contains("was up to date"), "{again:?}");
     assert!(
         !home.join("prefix").join("pids/nginx.pid").exists(),
         "sync must not start Kong"
     );
-    let (conf, prefix, kong) = (
-        home.join("kong.conf"),
-        home.join("prefix"),
-        bin(&cluster, &config),
-    );
+    let conf = home.join("kong.conf");
+    let prefix = home.join("prefix");
+    let kong = bin(&cluster, &config);
     let node = serde_json::json!({ "conf": conf, "prefix": prefix, "kong": kong, "id": "kong-9" });
     start(&cluster, &node);
     let agent = Daemon::agent(&config);
@@ -115,10 +109,8 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     drop(agent);
     let before = fs::read_to_string(home.join("kong.conf")).unwrap();
     let ran = sync(&config, &[]);
-    assert!(
-        ran.code == 0 && ran.out.contains("is already running"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains("is already running"), "{ran:?}");
     assert_eq!(fs::read_to_string(home.join("kong.conf")).unwrap(), before);
     stop_kong(&node);
 }
@@ -136,8 +128,9 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
     hold(&node["agent_pid"]);
     let before = fs::read_to_string(text(&node, "conf")).unwrap();
     let ran = sync(&config, &[]);
+    assert!(ran.code == 0, "{ran:?}");
     assert!(
-        ran.code == 0 && ran.out.contains("a running agent manages this node"),
+        ran.out.contains("a running agent manages this node"),
         "{ran:?}"
     );
     let release = newest(&node, "first");
@@ -145,10 +138,9 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
     let sound = fs::read(&handler).unwrap();
     fs::write(&handler, "return {}").unwrap();
     let ran = sync(&config, &[]);
-    assert!(
-        ran.code == 1 && ran.err.contains("AGENT_RUNNING") && ran.err.contains("first"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("AGENT_RUNNING"), "{ran:?}");
+    assert!(ran.err.contains("first"), "{ran:?}");
     assert_eq!(sync(&config, &["--best-effort"]).code, 0);
     fs::write(&handler, &sound).unwrap();
     assert_eq!(fs::read_to_string(text(&node, "conf")).unwrap(), before);
@@ -168,22 +160,19 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
     let member = cluster.members()[0].clone();
     hold(&member["pid"]);
     let ran = sync(&config, &["--wait", "500ms"]);
-    assert!(
-        ran.code == 0 && ran.out.contains("from the last known spec"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains("from the last known spec"), "{ran:?}");
     fs::write(&handler, "return {}").unwrap();
     kill(&member["pid"]);
     let ran = sync(&config, &["--wait", "500ms"]);
-    assert!(
-        ran.code == 1 && ran.err.contains("FILES_CHANGED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("FILES_CHANGED"), "{ran:?}");
     assert_eq!(sync(&config, &["--wait", "500ms", "--best-effort"]).code, 0);
     fs::write(&handler, &sound).unwrap();
     let (_, config) = new_node(&cluster, "kong-9");
     let ran = sync(&config, &["--wait", "500ms"]);
-    assert!(ran.code == 1 && ran.err.contains("NO_SPEC"), "{ran:?}");
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("NO_SPEC"), "{ran:?}");
 }
 
 #[test]
@@ -206,11 +195,10 @@ fn a_rejected_agent_names_the_rejection() {
     });
 
     let ran = sync(&config, &["--wait", "3s"]);
+    assert!(ran.code == 0, "{ran:?}");
     assert!(
-        ran.code == 0
-            && ran
-                .out
-                .contains("because the control plane rejects this agent"),
+        ran.out
+            .contains("because the control plane rejects this agent"),
         "{ran:?}"
     );
     assert!(!ran.err.contains("member answered"), "{ran:?}");
@@ -218,10 +206,9 @@ fn a_rejected_agent_names_the_rejection() {
     let with_token = fs::read_to_string(&stranger).unwrap();
     fs::write(&stranger, with_token.split_once('\n').unwrap().1).unwrap();
     let ran = sync(&stranger, &["--wait", "500ms"]);
-    assert!(
-        ran.code == 1 && ran.err.contains("NO_SPEC") && ran.err.contains("cannot ask"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("NO_SPEC"), "{ran:?}");
+    assert!(ran.err.contains("cannot ask"), "{ran:?}");
 }
 
 #[test]
@@ -294,16 +281,13 @@ fn sync_fails_and_changes_nothing_if_the_plugin_list_does_not_load() {
         .replace("plugins = bundled", "plugins = bundled,ghost");
     fs::write(&conf, &text).unwrap();
     let ran = sync(&config, &[]);
-    assert!(
-        ran.code == 1 && ran.err.contains("NODE_ALREADY_BROKEN") && ran.err.contains("ghost"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("NODE_ALREADY_BROKEN"), "{ran:?}");
+    assert!(ran.err.contains("ghost"), "{ran:?}");
     assert_eq!(fs::read_to_string(&conf).unwrap(), text);
     let ran = sync(&config, &["--best-effort"]);
-    assert!(
-        ran.code == 0 && ran.err.contains("--best-effort"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.err.contains("--best-effort"), "{ran:?}");
     assert_eq!(fs::read_to_string(&conf).unwrap(), text);
     let usage = Command::new(kctl_binary())
         .args(["node-agent", "sync", "--config", "/x"])

@@ -177,16 +177,13 @@ fn a_rollout_is_followed_promoted_and_undone() {
     browser.sees("h1", "Audit");
     browser.sees(".log", "back again");
     let me = cluster.json(&["auth", "whoami"]);
-    assert!(
-        browser.text(".log").contains(text(&me, "name")) && browser.text(".log").contains(MARKUP)
-    );
+    assert!(browser.text(".log").contains(text(&me, "name")));
+    assert!(browser.text(".log").contains(MARKUP));
     browser.look("audit");
     assert!(!browser.text(".log").contains("control-plane"));
     browser.go("/audit?by=all&plugin=shown");
-    assert!(
-        browser.text(".log").contains("back again")
-            && browser.text(".log").contains("control-plane")
-    );
+    assert!(browser.text(".log").contains("back again"));
+    assert!(browser.text(".log").contains("control-plane"));
     assert_eq!(browser.errors(), [] as [serde_json::Value; 0]);
 }
 
@@ -349,7 +346,8 @@ fn roles_decide_and_everything_works_without_scripts() {
         } else {
             "GROUP_NOT_ALLOWED"
         };
-        assert!(browser.text(".error").contains(code) && browser.text("form.confirm").is_empty());
+        assert!(browser.text(".error").contains(code));
+        assert!(browser.text("form.confirm").is_empty());
         browser.go("/");
         browser.click("Log out");
         browser.sees("h1", "Log in");

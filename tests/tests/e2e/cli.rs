@@ -219,10 +219,8 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
             &name,
             "--all-nodes",
         ]);
-        assert!(
-            [1, 64].contains(&ran.code) && ran.err.contains("NAME_"),
-            "{name}: {ran:?}"
-        );
+        assert!([1, 64].contains(&ran.code), "{name}: {ran:?}");
+        assert!(ran.err.contains("NAME_"), "{name}: {ran:?}");
     }
 }
 
@@ -231,12 +229,9 @@ fn completions_and_versions_need_no_control_plane() {
     for shell in ["bash", "zsh", "fish"] {
         let ran = alone(&["completion", shell]);
         assert_eq!(ran.code, 0);
-        assert!(
-            ran.out.contains("kctl")
-                && ran.out.contains("KCTL_COMPLETE=")
-                && ran.out.contains(shell),
-            "{ran:?}"
-        );
+        assert!(ran.out.contains("kctl"), "{ran:?}");
+        assert!(ran.out.contains("KCTL_COMPLETE="), "{ran:?}");
+        assert!(ran.out.contains(shell), "{ran:?}");
     }
     assert_eq!(alone(&["--version"]).code, 0);
 }
@@ -340,7 +335,8 @@ fn json_output_and_exit_codes_are_stable() {
         &status["cluster"]["members"][0],
         &["id", "address", "role", "state", "applied_index"],
     );
-    assert!(status["cluster"]["leader"].is_number() && status["cluster"]["term"].is_number());
+    assert!(status["cluster"]["leader"].is_number());
+    assert!(status["cluster"]["term"].is_number());
     has(
         &status["nodes"][0],
         &["id", "group", "state", "kong_version", "plugins"],
@@ -371,10 +367,8 @@ fn json_output_and_exit_codes_are_stable() {
         ] {
             let ran = cluster.kctl(&[read, &["-o", format]].concat());
             assert_eq!(ran.code, 0, "{ran:?}");
-            assert!(
-                !ran.out.is_empty() && !ran.out.contains('\u{1b}'),
-                "{ran:?}"
-            );
+            assert!(!ran.out.is_empty(), "{ran:?}");
+            assert!(!ran.out.contains('\u{1b}'), "{ran:?}");
         }
     }
     let unknown = uuid::Uuid::new_v4().to_string();

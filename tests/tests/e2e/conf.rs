@@ -115,7 +115,8 @@ fn add_and_remove_change_only_the_plugin_list() {
 #[test]
 fn editing_a_symbolic_link_changes_its_target() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, link) = (dir.path().join("real"), dir.path().join("kong.conf"));
+    let file = dir.path().join("real");
+    let link = dir.path().join("kong.conf");
     fs::write(&file, "plugins = bundled\n").unwrap();
     symlink(&file, &link).unwrap();
     assert_eq!(kctl(&["add", "x"], &link).code, 0);
@@ -276,14 +277,16 @@ fn malformed_lists_are_rejected_with_the_corrected_line() {
             ["remove", "bundled"],
         ] {
             let (ran, same) = on("kong.conf", text.as_bytes(), &args);
-            assert!(ran.code == 1 && same, "{list} {args:?}: {ran:?}");
+            assert!(ran.code == 1, "{list} {args:?}: {ran:?}");
+            assert!(same, "{list} {args:?}: {ran:?}");
             for part in [code, "line 2", "plugins = bundled,my-auth"] {
                 assert!(ran.err.contains(part), "{list} {args:?}: {ran:?}");
             }
         }
         let (got, _) = on("kong.conf", text.as_bytes(), &["get"]);
+        assert!(got.code == 0, "{list}: {got:?}");
         assert!(
-            got.code == 0 && got.err.contains("plugins = bundled,my-auth"),
+            got.err.contains("plugins = bundled,my-auth"),
             "{list}: {got:?}"
         );
     }
@@ -331,14 +334,11 @@ fn files_that_are_no_kong_conf_are_rejected() {
     ] {
         for args in [&["get"][..], &["add", "audit"], &["remove", "audit"]] {
             let (ran, same) = on(name, &text, args);
-            assert!(
-                ran.code == 1 && same && ran.out.is_empty(),
-                "{name} {args:?}: {ran:?}"
-            );
-            assert!(
-                ran.err.contains(code) && ran.err.contains(next),
-                "{name} {args:?}: {ran:?}"
-            );
+            assert!(ran.code == 1, "{name} {args:?}: {ran:?}");
+            assert!(same, "{name} {args:?}: {ran:?}");
+            assert!(ran.out.is_empty(), "{name} {args:?}: {ran:?}");
+            assert!(ran.err.contains(code), "{name} {args:?}: {ran:?}");
+            assert!(ran.err.contains(next), "{name} {args:?}: {ran:?}");
         }
     }
 }
@@ -351,28 +351,27 @@ fn lines_that_kong_ignores_are_named() {
         "KONG_PLUGINS=bundled,audit\n",
     ] {
         let (ran, same) = on("kong.conf", text.as_bytes(), &["add", "x"]);
-        assert!(ran.code == 1 && same, "{text}: {ran:?}");
+        assert!(ran.code == 1, "{text}: {ran:?}");
+        assert!(same, "{text}: {ran:?}");
+        assert!(ran.err.contains("line 1"), "{text}: {ran:?}");
         assert!(
-            ran.err.contains("line 1") && ran.err.contains("plugins = bundled,audit"),
+            ran.err.contains("plugins = bundled,audit"),
             "{text}: {ran:?}"
         );
         let (got, _) = on("kong.conf", text.as_bytes(), &["get"]);
-        assert!(
-            got.out == "bundled\n" && got.err.contains("line 1"),
-            "{text}: {got:?}"
-        );
+        assert!(got.out == "bundled\n", "{text}: {got:?}");
+        assert!(got.err.contains("line 1"), "{text}: {got:?}");
     }
     // Ignored lines for other settings only cause warnings.
     let text = b"plugins = bundled\nlog_level: debug\npg_host = a\npg_host = b\n";
     let (ran, same) = on("kong.conf", text, &["add", "x", "-o", "json"]);
-    assert!(ran.code == 0 && !same, "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(!same, "{ran:?}");
     let edited: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
     let warnings = edited["warnings"].as_array().unwrap();
     assert_eq!(warnings.len(), 2, "{edited}");
-    assert!(
-        ran.err.contains("line 2") && ran.err.contains("lines 3, 4"),
-        "{ran:?}"
-    );
+    assert!(ran.err.contains("line 2"), "{ran:?}");
+    assert!(ran.err.contains("lines 3, 4"), "{ran:?}");
 }
 
 #[test]
@@ -380,28 +379,27 @@ fn an_old_plugin_list_needs_the_kong_version() {
     let old = b"custom_plugins = stamp\n";
     for args in [["add", "audit"], ["remove", "stamp"]] {
         let (ran, same) = on("kong.conf", old, &args);
-        assert!(ran.code == 64 && same, "{ran:?}");
+        assert!(ran.code == 64, "{ran:?}");
+        assert!(same, "{ran:?}");
         for part in ["KONG_VERSION_NEEDED", "--kong", "plugins = bundled,stamp"] {
             assert!(ran.err.contains(part), "{ran:?}");
         }
     }
     let (ran, _) = on("kong.conf", old, &["add", "audit", "--kong", "0.13.1"]);
-    assert!(
-        ran.code == 0 && ran.err.is_empty() && ran.out.contains("custom_plugins = stamp,audit"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.err.is_empty(), "{ran:?}");
+    assert!(ran.out.contains("custom_plugins = stamp,audit"), "{ran:?}");
     let (ran, _) = on("kong.conf", old, &["add", "audit", "--kong", "3.4"]);
-    assert!(
-        ran.code == 0 && ran.err.contains("plugins = bundled,audit,stamp"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.err.contains("plugins = bundled,audit,stamp"), "{ran:?}");
     // An old key beside the new one does no harm.
     let (ran, _) = on(
         "kong.conf",
         b"plugins = bundled,stamp\ncustom_plugins = stamp\n",
         &["add", "audit"],
     );
-    assert!(ran.code == 0 && ran.err.is_empty(), "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.err.is_empty(), "{ran:?}");
 }
 
 #[test]
@@ -467,10 +465,8 @@ fn names_of_kongs_own_plugins_are_edited_too() {
         b"plugins = bundled,stamp\n",
         &["remove", "acl"],
     );
-    assert!(
-        ran.err.contains("PLUGIN_IN_BUNDLED") && ran.err.contains("plugins = acme,"),
-        "{ran:?}"
-    );
+    assert!(ran.err.contains("PLUGIN_IN_BUNDLED"), "{ran:?}");
+    assert!(ran.err.contains("plugins = acme,"), "{ran:?}");
     let (ran, _) = on("kong.conf", b"plugins = bundled\n", &["add", "a,b"]);
     assert!(ran.err.contains("kctl conf add a b --conf "), "{ran:?}");
 }

@@ -85,16 +85,16 @@ fn files_are_applied_once_and_restored_when_others_change_kong() {
     );
     assert_eq!(run(&cluster, "diff", &wanted, &["--exit-code"]).code, 2);
     let ran = run(&cluster, "apply", &wanted, &["-y"]);
-    assert!(ran.code == 0 && ran.out.contains("2 created"), "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains("2 created"), "{ran:?}");
     let applied = entities(&cluster);
-    assert!(
-        applied.len() == 3 && applied.contains(&before[0]),
-        "{applied:#?}"
-    );
+    assert!(applied.len() == 3, "{applied:#?}");
+    assert!(applied.contains(&before[0]), "{applied:#?}");
 
     let ran = run(&cluster, "diff", &wanted, &["--exit-code", "-o", "json"]);
     let report: Value = serde_json::from_str(&ran.out).unwrap();
-    assert!(ran.code == 0 && report["unchanged"] == 2, "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(report["unchanged"] == 2, "{ran:?}");
     assert_eq!(run(&cluster, "apply", &wanted, &["-y"]).code, 0);
     assert_eq!(entities(&cluster), applied, "nothing is written twice");
 
@@ -155,10 +155,8 @@ fn files_are_applied_once_and_restored_when_others_change_kong() {
         0
     );
     let listed = cluster.kctl(&["config", "list", "-o", "json"]).out;
-    assert!(
-        !listed.contains("x-zero") && listed.contains("****"),
-        "{listed}"
-    );
+    assert!(!listed.contains("x-zero"), "{listed}");
+    assert!(listed.contains("****"), "{listed}");
 }
 
 #[test]
@@ -175,7 +173,8 @@ fn while_a_group_is_held_kong_keeps_its_configurations() {
         "-y",
     ];
     let ran = cluster.kctl(&[&set[..], &["--timeout", "3s"]].concat());
-    assert!(ran.code != 0 && ran.err.contains("is held"), "{ran:?}");
+    assert!(ran.code != 0, "{ran:?}");
+    assert!(ran.err.contains("is held"), "{ran:?}");
     assert_eq!(entities(&cluster), Vec::<Value>::new());
     assert_eq!(cluster.kctl(&["group", "unhold"]).code, 0);
     until("Kong to have it", || {
@@ -210,7 +209,8 @@ fn an_apply_continues_after_the_agent_that_writes_was_killed() {
 fn changes_that_follow_each_other_at_once_all_reach_kong() {
     let cluster = cluster();
     for n in 0..5 {
-        let (header, route) = (format!("header=x-{n}"), format!("r{n}"));
+        let header = format!("header=x-{n}");
+        let route = format!("r{n}");
         let ran = cluster.kctl(&[
             "config", "set", "golden", &header, "--route", &route, "-y", "--detach",
         ]);
@@ -257,10 +257,8 @@ fn a_plan_is_rejected_once_kong_changed_and_an_undo_restores_the_revision_before
     let body = json!({"name": "golden", "config": {"header": "x-others"}});
     assert!(request(Method::PUT, &others, Some(body)).unwrap().0 < 300);
     let ran = cluster.kctl(&["apply", "--plan", outdated.to_str().unwrap(), "-y"]);
-    assert!(
-        ran.code == 6 && ran.err.contains("CONFIG_PLAN_OUTDATED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("CONFIG_PLAN_OUTDATED"), "{ran:?}");
     assert_eq!(request(Method::DELETE, &others, None).unwrap().0, 204);
     assert_eq!(
         run(&cluster, "diff", &second, &["--plan-out", plan]).code,
@@ -268,10 +266,8 @@ fn a_plan_is_rejected_once_kong_changed_and_an_undo_restores_the_revision_before
     );
     assert_eq!(cluster.kctl(&["apply", "--plan", plan, "-y"]).code, 0);
     let ran = cluster.kctl(&["apply", "--plan", plan, "-y", "-o", "json"]);
-    assert!(
-        ran.code == 6 && ran.err.contains("CONFIG_PLAN_OUTDATED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("CONFIG_PLAN_OUTDATED"), "{ran:?}");
     assert_eq!(
         serde_json::from_str::<Value>(&ran.out).unwrap()["problems"][0]["code"],
         "CONFIG_PLAN_OUTDATED"
@@ -292,10 +288,8 @@ fn a_removed_plugin_takes_its_configurations_along_and_brings_them_back() {
     let before = entities(&cluster);
     assert_eq!(cluster.remove("golden").code, 0);
     let ran = run(&cluster, "apply", &wanted, &["-y"]);
-    assert!(
-        ran.code == 1 && ran.out.contains("CONFIG_PLUGIN_NOT_ENABLED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.out.contains("CONFIG_PLUGIN_NOT_ENABLED"), "{ran:?}");
     assert_eq!(cluster.json(&["config", "list"])[0]["state"], "suspended");
     assert_eq!(
         cluster
@@ -330,9 +324,11 @@ fn a_plugin_that_is_installed_again_begins_without_its_old_configurations() {
         "-y",
     ];
     let ran = cluster.kctl(&set);
-    assert!(ran.code == 0 && entities(&cluster).len() == 1, "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(entities(&cluster).len() == 1, "{ran:?}");
     let ran = cluster.kctl(&["config", "undo"]);
-    assert!(ran.code == 0 && entities(&cluster).is_empty(), "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(entities(&cluster).is_empty(), "{ran:?}");
 }
 
 #[test]
@@ -347,7 +343,8 @@ fn an_undo_gives_adopted_configurations_their_former_values() {
     assert_eq!(entities(&cluster)[0]["config"]["header"], "x-zero");
     let ran = cluster.kctl(&["config", "undo"]);
     let after = entities(&cluster);
-    assert!(ran.code == 0 && after.len() == 1, "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(after.len() == 1, "{ran:?}");
     assert_eq!(
         (&after[0]["id"], &after[0]["config"]),
         (&before[0]["id"], &before[0]["config"])
@@ -379,16 +376,16 @@ fn an_upgrade_that_rejects_a_configuration_names_it_and_reloads_nothing() {
     let is_refused = |preflight| {
         let ran = cluster.kctl(&[&install[..], &["--preflight", preflight]].concat());
         let told = ran.out + &ran.err;
-        assert!(
-            ran.code == 3 && told.contains("CONFIG_BREAKS") && told.contains("route r0 ("),
-            "{told}"
-        );
+        assert!(ran.code == 3, "{told}");
+        assert!(told.contains("CONFIG_BREAKS"), "{told}");
+        assert!(told.contains("route r0 ("), "{told}");
     };
     is_refused("canary");
     let loaded = |version| cluster.json(&["plugin", "list"])[0]["version"] == version;
     assert!(loaded("1.0.0"));
     let ran = cluster.kctl(&[&install[..], &["--force-config"]].concat());
-    assert!(ran.code == 0 && loaded("2.0.0"), "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(loaded("2.0.0"), "{ran:?}");
 
     // The preflight that passed with `--force-config` does not count again.
     cluster
@@ -410,9 +407,7 @@ fn a_plugin_that_a_node_lacks_cannot_be_configured() {
     ]);
     assert_eq!(ran.code, 0, "{ran:?}");
     let ran = cluster.kctl(&["config", "set", "golden", "-y"]);
-    assert!(
-        ran.code == 6 && ran.err.contains("CONFIG_PLUGIN_NOT_EVERYWHERE"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("CONFIG_PLUGIN_NOT_EVERYWHERE"), "{ran:?}");
     assert!(ran.err.contains("kong-2"), "{ran:?}");
 }

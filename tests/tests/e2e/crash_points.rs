@@ -89,7 +89,11 @@ fn all_are_known<'a>(met: impl Iterator<Item = &'a String>) {
         .collect();
     let unmet: Vec<_> = known.iter().filter(|p| !met.contains(p.as_str())).collect();
     assert!(
-        unknown.is_empty() && unmet.is_empty(),
+        unknown.is_empty(),
+        "not in STEPS: {unknown:?}; never met: {unmet:?}"
+    );
+    assert!(
+        unmet.is_empty(),
         "not in STEPS: {unknown:?}; never met: {unmet:?}"
     );
 }

@@ -15,7 +15,8 @@ use serde_json::Value;
 
 /// The `status` events of a member, each with the time when it arrived.
 fn statuses(cluster: &Cluster, http: &str) -> mpsc::Receiver<(Instant, Value)> {
-    let (dir, url) = (cluster.dir.clone(), format!("{http}/events"));
+    let dir = cluster.dir.clone();
+    let url = format!("{http}/events");
     let (events, received) = mpsc::channel();
     std::thread::spawn(move || {
         let mut kind = String::new();

@@ -122,8 +122,10 @@ fn forward(server: Url, up: Arc<AtomicBool>) -> u16 {
             if !up.load(Ordering::SeqCst) {
                 continue;
             }
-            let (a, b) = (client.try_clone().unwrap(), upstream.try_clone().unwrap());
-            let (there, back) = (up.clone(), up.clone());
+            let a = client.try_clone().unwrap();
+            let b = upstream.try_clone().unwrap();
+            let there = up.clone();
+            let back = up.clone();
             std::thread::spawn(move || pump(client, upstream, &there));
             std::thread::spawn(move || pump(b, a, &back));
         }

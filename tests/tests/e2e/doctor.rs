@@ -31,9 +31,10 @@ fn a_healthy_node_has_no_findings_and_is_not_changed() {
     assert_eq!(node.footprint(), footprint);
     let shown = ran(&node, &[]);
     assert!(
-        shown.out.lines().all(|line| line.starts_with('✔')) && !shown.err.is_empty(),
+        shown.out.lines().all(|line| line.starts_with('✔')),
         "{shown:?}"
     );
+    assert!(!shown.err.is_empty(), "{shown:?}");
 }
 
 #[test]
@@ -256,10 +257,8 @@ fn a_second_lua_package_path_that_hides_plugins_is_repaired() {
     healed(&node, &["--yes"]);
     assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"));
     let after = node.read_conf();
-    assert!(
-        after.contains("plugins = bundled,foo") && after.ends_with("   # for the next one\n"),
-        "{after}"
-    );
+    assert!(after.contains("plugins = bundled,foo"), "{after}");
+    assert!(after.ends_with("   # for the next one\n"), "{after}");
 }
 
 #[test]
@@ -293,7 +292,8 @@ fn changes_that_kong_has_not_loaded_are_found_and_loaded() {
     node.start();
     replace(&node, "plugins = bundled", "plugins = bundled,foo");
     first(&node, "CONF_NOT_PREPARED");
-    let (conf, prefix) = (node.conf(), node.prefix());
+    let conf = node.conf();
+    let prefix = node.prefix();
     let prepared = node.kong(&[
         "prepare",
         "-c",
@@ -559,7 +559,8 @@ fn a_deleted_setting_that_is_still_prepared_is_repaired() {
     node.start();
     let sound = node.read_conf();
     node.write_conf(&format!("{sound}nginx_proxy_no_such_directive = 1\n"));
-    let (conf, prefix) = (node.conf(), node.prefix());
+    let conf = node.conf();
+    let prefix = node.prefix();
     let reloaded = node.kong(&[
         "reload",
         "-c",

@@ -85,10 +85,8 @@ fn a_plugin_can_be_given_as_a_url() {
     };
     for path in ["/probe-2.1.0-1.all.rock", "/latest"] {
         let ran = lint(path, &["--sha256", &digest]);
-        assert!(
-            ran.code == 0 && ran.out.contains("probe 2.1.0"),
-            "{path}: {ran:?}"
-        );
+        assert!(ran.code == 0, "{path}: {ran:?}");
+        assert!(ran.out.contains("probe 2.1.0"), "{path}: {ran:?}");
     }
     for (path, more, code) in [
         (
@@ -101,10 +99,9 @@ fn a_plugin_can_be_given_as_a_url() {
         ("/endless.rock", &[], "ARCHIVE_TOO_LARGE"),
     ] {
         let ran = lint(path, more);
-        assert!(
-            ran.code != 0 && ran.err.contains(code) && ran.out.is_empty(),
-            "{path}: {ran:?}"
-        );
+        assert!(ran.code != 0, "{path}: {ran:?}");
+        assert!(ran.err.contains(code), "{path}: {ran:?}");
+        assert!(ran.out.is_empty(), "{path}: {ran:?}");
     }
     // `--sha256` applies to files too.
     let ran = kctl(
@@ -125,8 +122,10 @@ fn proxy_variables_follow_the_rules_of_curl() {
     const DIRECT: &str = "answers 404";
     const PROXIED: &str = "answers 502";
     let temp = tempfile::tempdir().unwrap();
-    let (server, proxy) = (serve(Vec::new()), serve(Vec::new()));
-    let (proxy, named) = (proxy.as_str(), server.replace("127.0.0.1", "localhost"));
+    let server = serve(Vec::new());
+    let proxy = serve(Vec::new());
+    let proxy = proxy.as_str();
+    let named = server.replace("127.0.0.1", "localhost");
 
     for (url, variables, expected) in [
         (&server, &[("http_proxy", proxy)][..], PROXIED),
@@ -183,10 +182,8 @@ fn proxy_variables_follow_the_rules_of_curl() {
             .output()
             .unwrap()
             .into();
-        assert!(
-            ran.err.contains(expected) && !ran.err.contains("secret"),
-            "{variables:?}: {ran:?}"
-        );
+        assert!(ran.err.contains(expected), "{variables:?}: {ran:?}");
+        assert!(!ran.err.contains("secret"), "{variables:?}: {ran:?}");
     }
 }
 
@@ -244,7 +241,8 @@ fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
     .ok();
     let url = serve(std::fs::read(dir.join("served.rock")).unwrap()) + "/latest";
     let apply = |version: &str| {
-        let (local, file) = (plugins::good(dir, "local", version), dir.join("kong.yaml"));
+        let local = plugins::good(dir, "local", version);
+        let file = dir.join("kong.yaml");
         let wanted = format!(
             "[{{name: probe, source: {url:?}}}, {{name: local, version: {version}, source: {local:?}}}]"
         );

@@ -214,10 +214,8 @@ fn a_silent_machine_is_named_then_forgotten_and_catches_up_when_it_is_back() {
 
     hold(&agent.pid());
     let ran = install(&cluster, "probe");
-    assert!(
-        ran.out.contains("loaded on 1/2 nodes") && !ran.out.contains("Safe to attach"),
-        "{ran:?}"
-    );
+    assert!(ran.out.contains("loaded on 1/2 nodes"), "{ran:?}");
+    assert!(!ran.out.contains("Safe to attach"), "{ran:?}");
     ran.fails_with("excused auto-1: silent since");
     is_forgotten(&cluster, "auto-1");
 

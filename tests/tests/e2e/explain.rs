@@ -19,10 +19,8 @@ fn kctl(args: &[&str]) -> KctlOutput {
 fn explain_works_offline_and_suggests_similar_codes() {
     let one = kctl(&["explain", "in_use_not_enabled"]);
     assert_eq!(one.code, 0, "{one:?}");
-    assert!(
-        one.out.starts_with("IN_USE_NOT_ENABLED\n") && one.out.contains("to do"),
-        "{one:?}"
-    );
+    assert!(one.out.starts_with("IN_USE_NOT_ENABLED\n"), "{one:?}");
+    assert!(one.out.contains("to do"), "{one:?}");
     let json: Value =
         serde_json::from_str(&kctl(&["explain", "KONG_DOWN", "-o", "json"]).out).unwrap();
     for key in ["code", "family", "means", "why", "todo"] {
@@ -36,9 +34,9 @@ fn explain_works_offline_and_suggests_similar_codes() {
     );
     let unknown = kctl(&["explain", "IN_USE_NOT_ENABLD"]);
     assert_eq!((unknown.code, unknown.out.as_str()), (5, ""));
+    assert!(unknown.err.contains("CODE_UNKNOWN"), "{unknown:?}");
     assert!(
-        unknown.err.contains("CODE_UNKNOWN")
-            && unknown.err.contains("did you mean IN_USE_NOT_ENABLED"),
+        unknown.err.contains("did you mean IN_USE_NOT_ENABLED"),
         "{unknown:?}"
     );
     assert_eq!(kctl(&["explain", "qqqqqqqq"]).code, 5);

@@ -33,7 +33,8 @@ fn export(dir: &Path, path: &str, line: &str) -> KctlOutput {
 
 /// All files with their content. Checks that everybody can read them.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let (mut found, mut open) = (BTreeMap::new(), vec![dir.to_owned()]);
+    let mut found = BTreeMap::new();
+    let mut open = vec![dir.to_owned()];
     while let Some(path) = open.pop() {
         let mode = fs::symlink_metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(
@@ -67,7 +68,8 @@ fn library(root: &Path, name: &str, text: &str) {
 #[test]
 fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
     let cluster = Cluster::start(1, 1);
-    let (root, path) = (cluster.temp(), path_with_kong(&cluster.nodes()[0]));
+    let root = cluster.temp();
+    let path = path_with_kong(&cluster.nodes()[0]);
     let uses = "local acme = require 'acme'\nfunction Handler:access() kong.response.set_header('x-NAME', acme) end";
     for name in ["one", "two"] {
         cluster.install(&plugins::good(root, name, "0.1.0")).ok();
@@ -106,7 +108,8 @@ fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
 #[test]
 fn what_kong_could_not_load_leaves_the_former_export_alone() {
     let cluster = Cluster::start(1, 1);
-    let (root, path) = (cluster.temp(), path_with_kong(&cluster.nodes()[0]));
+    let root = cluster.temp();
+    let path = path_with_kong(&cluster.nodes()[0]);
     plugins::good(root, "good", "1.0.0");
     plugins::good(root, "good", "2.0.0");
     plugins::with_code(
@@ -153,7 +156,8 @@ fn what_kong_could_not_load_leaves_the_former_export_alone() {
 #[test]
 fn a_lock_gives_the_same_bytes_after_a_newer_library_appears() {
     let temp = tempfile::tempdir().unwrap();
-    let (root, server) = (temp.path(), temp.path().join("server"));
+    let root = temp.path();
+    let server = temp.path().join("server");
     TestRock::plugin("rocky", "1.0-1", &["acme"], Some("acme")).publish(&server);
     TestRock::library("acme", "1.0-1", &[]).publish(&server);
     let line = format!(
@@ -181,7 +185,8 @@ fn a_lock_gives_the_same_bytes_after_a_newer_library_appears() {
 #[test]
 fn installed_releases_are_exported_like_their_sources() {
     let cluster = Cluster::start(1, 1);
-    let (root, path) = (cluster.temp(), path_with_kong(&cluster.nodes()[0]));
+    let root = cluster.temp();
+    let path = path_with_kong(&cluster.nodes()[0]);
     let dict = Some("[nginx]\nnginx_http_lua_shared_dict = \"cache 1m\"\n");
     let source = plugins::needs_dict(root, "cached", "1.0.0", "cache", dict);
     cluster

@@ -66,7 +66,8 @@ async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
     let leader = members.leader().await;
     let agents = Agents::start(count, &members, &temp.path().join("lua"));
     agents.are_with(|url| *url == leader).await;
-    let (root, servers) = (temp.path().to_owned(), members.urls());
+    let root = temp.path().to_owned();
+    let servers = members.urls();
     // The command waits for its operations, so the agents must run at the same time.
     tokio::task::spawn_blocking(move || install(&root, &servers))
         .await
@@ -87,10 +88,8 @@ async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
             .args(["--server", &servers[0], "status"])
             .output();
         let status = KctlOutput::from(status.unwrap()).out;
-        assert!(
-            status.contains(&format!("{count} nodes: ")) && status.lines().count() < 100,
-            "{status}"
-        );
+        assert!(status.contains(&format!("{count} nodes: ")), "{status}");
+        assert!(status.lines().count() < 100, "{status}");
         for http in members.pages() {
             until(&format!("{http} to know all nodes"), || {
                 get(&format!("{http}/api/v1/nodes"))

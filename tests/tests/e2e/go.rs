@@ -89,10 +89,8 @@ fn assert_nothing_runs(dir: &Path) {
 #[track_caller]
 fn assert_no_trace(node: &Value, original_conf: &str) {
     let prepared = fs::read_to_string(Path::new(text(node, "prefix")).join(".kong_env")).unwrap();
-    assert!(
-        !prepared.contains("my_auth") && !prepared.contains(NAME),
-        "{prepared}"
-    );
+    assert!(!prepared.contains("my_auth"), "{prepared}");
+    assert!(!prepared.contains(NAME), "{prepared}");
     assert_eq!(conf(node), original_conf);
     assert_nothing_runs(lua_dir(node));
     let mut left = files(lua_dir(node));
@@ -110,8 +108,9 @@ fn a_life_cycle_gives_no_wrong_answer(version: &str) {
     let is_old = cluster.json(&["node", "get", text(&nodes[0], "id")])["kong_version"] == "3.4.2";
 
     let first = install(&cluster, "1.0.0", Mode::Good);
+    assert!(first.code == 0, "{first:?}");
     assert!(
-        first.code == 0 && first.err.contains("lets requests through") == is_old,
+        first.err.contains("lets requests through") == is_old,
         "{first:?}"
     );
     guard_route(&nodes[0], NAME);
@@ -132,7 +131,8 @@ fn a_life_cycle_gives_no_wrong_answer(version: &str) {
             .ok();
         cluster.remove("hello").ok();
 
-        let (conf, kong) = (text(&nodes[0], "conf"), text(&nodes[0], "kong"));
+        let conf = text(&nodes[0], "conf");
+        let kong = text(&nodes[0], "kong");
         cluster
             .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
             .ok();

@@ -159,14 +159,13 @@ fn a_change_waits_for_a_data_plane_that_is_cut_off() {
         let named = waits
             .err
             .contains(&format!("data plane {}", text(&nodes[1], "id")));
-        assert!(waits.code == 8 && named, "{waits:?}");
+        assert!(waits.code == 8, "{waits:?}");
+        assert!(named, "{waits:?}");
         until_served(&nodes[1..], Some("1.0.0"));
         relay.mend();
         until("the change to end", || {
-            let (configs, operations) = (
-                cluster.json(&["config", "history"]),
-                cluster.json(&["operation", "list"]),
-            );
+            let configs = cluster.json(&["config", "history"]);
+            let operations = cluster.json(&["operation", "list"]);
             let applied = configs["revisions"]
                 .as_array()?
                 .iter()
@@ -217,25 +216,21 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
             .then_some(())
     });
     let first = install("default", &[]);
-    assert!(
-        first.code == 0 && first.out.contains("--group edge"),
-        "{first:?}"
-    );
+    assert!(first.code == 0, "{first:?}");
+    assert!(first.out.contains("--group edge"), "{first:?}");
     let second = install("edge", &[]);
-    assert!(
-        second.code == 0 && !second.out.contains("--group"),
-        "{second:?}"
-    );
+    assert!(second.code == 0, "{second:?}");
+    assert!(!second.out.contains("--group"), "{second:?}");
     use_on_route(&cluster, "golden");
     until_served(&edge, Some("1.0.0"));
 
     let remove = |group| cluster.kctl(&["plugin", "remove", "golden", "--group", group, "--yes"]);
     let early = remove("edge");
+    assert!(early.code != 0, "{early:?}");
     assert!(
-        early.code != 0
-            && early
-                .err
-                .contains("kctl plugin remove golden --group default"),
+        early
+            .err
+            .contains("kctl plugin remove golden --group default"),
         "{early:?}"
     );
     until_served(&edge, Some("1.0.0"));
@@ -281,9 +276,8 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
             .ok()
             .contains("kctl did not check")
     );
-    assert!(
-        cluster.files(&node, "golden").is_empty() && !cluster.directive(&node).contains("golden")
-    );
+    assert!(cluster.files(&node, "golden").is_empty());
+    assert!(!cluster.directive(&node).contains("golden"));
     assert!(
         cluster
             .json(&["audit"])
@@ -352,10 +346,8 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
         ]);
         [0, 8].contains(&ran.code).then_some(ran)
     });
-    assert!(
-        waits.code == 8 && waits.err.contains("data plane kong-2"),
-        "{waits:?}"
-    );
+    assert!(waits.code == 8, "{waits:?}");
+    assert!(waits.err.contains("data plane kong-2"), "{waits:?}");
     let ran = cluster.kctl(&["config", "undo", "--to", "1", "--timeout", "20s"]);
     assert_eq!(ran.code, 0, "{ran:?}");
 }

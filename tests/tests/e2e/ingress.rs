@@ -109,7 +109,8 @@ fn during_reload(pod: &Value, meanwhile: impl FnOnce()) {
 #[test]
 fn a_removal_names_the_objects_of_every_pod() {
     let cluster = pods(2, &[]);
-    let (first, second) = (cluster.node("kong-1"), cluster.node("kong-2"));
+    let first = cluster.node("kong-1");
+    let second = cluster.node("kong-2");
     install(&cluster);
     post(&first, &[limits()]);
     post(&second, &[limits(), cluster_plugin("golden", "everywhere")]);
@@ -176,7 +177,8 @@ fn a_pod_waits_if_the_plugin_comes_back_after_the_barrier() {
         waits(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE)["node"],
         pod["id"]
     );
-    assert!(cluster.hups(&pod) == reloads && cluster.directive(&pod).contains("golden"));
+    assert!(cluster.hups(&pod) == reloads);
+    assert!(cluster.directive(&pod).contains("golden"));
 
     post(&pod, &[]);
     ends(&cluster, &id, "Succeeded");
@@ -206,7 +208,8 @@ fn a_pod_waits_while_its_configuration_cannot_be_read() {
         "NO_ADMIN_API",
         "cannot read the configuration that was posted",
     );
-    assert!(cluster.hups(&pod) == reloads && cluster.directive(&pod).contains("golden"));
+    assert!(cluster.hups(&pod) == reloads);
+    assert!(cluster.directive(&pod).contains("golden"));
 
     reshape(&pod, &[("admin_listen", &admin_listen(&pod))]);
     ends(&cluster, &id, "Succeeded");
@@ -315,7 +318,8 @@ fn the_rollback_of_a_failed_reload_waits_for_the_objects() {
     signal(&pod["agent_pid"], "CONT");
 
     waits(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE);
-    assert!(cluster.hups(&pod) == reloads && cluster.directive(&pod).contains("golden"));
+    assert!(cluster.hups(&pod) == reloads);
+    assert!(cluster.directive(&pod).contains("golden"));
 
     post(&pod, &[]);
     ends(&cluster, &id, "Failed");
@@ -383,12 +387,9 @@ fn posted_configurations_are_only_shown() {
     ];
     for command in [&set[..], &["group", "set", "--own-config"]] {
         let ran = cluster.kctl(command);
-        assert!(
-            ran.code == 6
-                && ran.err.contains("CONFIG_UNSUPPORTED")
-                && ran.err.contains("KongPlugin"),
-            "{ran:?}"
-        );
+        assert!(ran.code == 6, "{ran:?}");
+        assert!(ran.err.contains("CONFIG_UNSUPPORTED"), "{ran:?}");
+        assert!(ran.err.contains("KongPlugin"), "{ran:?}");
     }
     assert!(cluster.kctl(&["config", "list"]).ok().contains("golden"));
 }

@@ -68,10 +68,8 @@ fn the_printed_lines_lead_from_empty_machines_to_a_proven_plugin() {
 
     // Two members join at the same time. Machine 3 is a member and a node.
     let printed = machines.sh(1, FIRST).ok();
-    let (member, node) = (
-        line(&printed, "kctl cluster init"),
-        line(&printed, "kctl node init"),
-    );
+    let member = line(&printed, "kctl cluster init");
+    let node = line(&printed, "kctl node init");
     assert!(
         printed.contains("nothing restarts kctl-control-plane"),
         "{printed}"
@@ -210,10 +208,8 @@ fn a_member_that_cannot_be_set_up_leaves_the_machine_unchanged() {
     assert_eq!(machines.footprint(1), empty);
     let done = json(machines, 1, FIRST);
     assert_eq!(planned["steps"], done["steps"]);
-    let (member, node) = (
-        done["member_command"].as_str().unwrap(),
-        done["node_command"].as_str().unwrap(),
-    );
+    let member = done["member_command"].as_str().unwrap();
+    let node = done["node_command"].as_str().unwrap();
 
     let expired = machines.sh(1, "kctl cluster token create --ttl 1ms").ok();
     rejected(machines, 2, &expired, "TOKEN_EXPIRED");
@@ -330,10 +326,8 @@ fn a_node_that_the_cluster_rejects_can_join_once_that_is_corrected() {
         "TOKEN_WRONG_PURPOSE",
     );
 
-    let (empty, named) = (
-        machines.footprint(2),
-        format!("{node} --conf /opt/edge.conf"),
-    );
+    let empty = machines.footprint(2);
+    let named = format!("{node} --conf /opt/edge.conf");
     assert_eq!(
         json(machines, 2, &format!("{named} --dry-run"))["kong"]["prefix"],
         "/usr/local/kong"
@@ -385,12 +379,9 @@ fn a_clone_of_an_ephemeral_machine_joins_under_its_own_host_name() {
             "cat /etc/kctl/agent.toml; stat -c 'mode %a' /etc/kctl/agent.toml",
         )
         .ok();
-    assert!(
-        config.contains("ephemeral = true")
-            && !config.contains("node =")
-            && config.contains("mode 600"),
-        "{config}"
-    );
+    assert!(config.contains("ephemeral = true"), "{config}");
+    assert!(!config.contains("node ="), "{config}");
+    assert!(config.contains("mode 600"), "{config}");
 
     let image = "tar -C / -f $SHARED/image";
     machines

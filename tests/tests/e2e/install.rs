@@ -276,9 +276,9 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     let ran = cluster.kctl(&[&install[..], &["--node-deadline", "3s"]].concat());
     assert_ne!(ran.code, 0, "{ran:?}");
     let told = format!("{}{}", ran.out, ran.err);
+    assert!(told.contains("kong-2"), "{told}");
     assert!(
-        told.contains("kong-2")
-            && told.contains("bytes free, so nothing was changed; free some space"),
+        told.contains("bytes free, so nothing was changed; free some space"),
         "{told}"
     );
     untouched();

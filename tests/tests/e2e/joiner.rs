@@ -137,8 +137,7 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
             .then_some(())
     });
     for node in cluster.nodes() {
-        assert!(
-            cluster.files(&node, "golden").is_empty() && cluster.loaded(&node, "golden").is_none()
-        );
+        assert!(cluster.files(&node, "golden").is_empty());
+        assert!(cluster.loaded(&node, "golden").is_none());
     }
 }

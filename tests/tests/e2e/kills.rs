@@ -27,17 +27,16 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
     println!("{again}");
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp().to_owned();
-    let (one, two) = (
-        plugins::good(&root, NAME, "1.0.0"),
-        plugins::good(&root, NAME, "2.0.0"),
-    );
+    let one = plugins::good(&root, NAME, "1.0.0");
+    let two = plugins::good(&root, NAME, "2.0.0");
     let releases = [plugins::files(&one, NAME), plugins::files(&two, NAME)];
     let watched: Vec<NodeInvariants> = cluster
         .nodes()
         .iter()
         .map(|n| NodeInvariants::new(n, NAME, &releases))
         .collect();
-    let (done, looks) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let done = AtomicBool::new(false);
+    let looks = AtomicUsize::new(0);
     std::thread::scope(|threads| {
         let watcher = threads.spawn(|| {
             while !done.load(Ordering::Relaxed) {
@@ -55,10 +54,8 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
         });
         done.store(true, Ordering::Relaxed);
         let told = watcher.join();
-        assert!(
-            told.is_ok() && looks.load(Ordering::Relaxed) > 100,
-            "{again}"
-        );
+        assert!(told.is_ok(), "{again}");
+        assert!(looks.load(Ordering::Relaxed) > 100, "{again}");
         println!(
             "{killed} kills during operations, {} checks",
             looks.load(Ordering::Relaxed)

@@ -84,7 +84,8 @@ async fn ask(door: &Consensus, call: &Call) -> Kind {
 
 async fn client(doors: Doors, record: Arc<Record>, mut dice: Dice, name: u64) {
     let mut process = record.processes.fetch_add(1, Ordering::Relaxed);
-    let (mut tries, mut answers) = (0, 0);
+    let mut tries = 0;
+    let mut answers = 0;
     while tries < TRIES || answers < ANSWERS {
         let call = some_call(&mut dice, &format!("o-{name}-{tries}"));
         tries += 1;
@@ -122,7 +123,8 @@ async fn client(doors: Doors, record: Arc<Record>, mut dice: Dice, name: u64) {
 }
 
 async fn history(seed: u64) -> Vec<Event> {
-    let (dir, mut dice) = (TempDir::new().unwrap(), Dice(seed));
+    let dir = TempDir::new().unwrap();
+    let mut dice = Dice(seed);
     let mut members = Members::at(dir.path(), &Members::free_addresses(3), 50);
     members.start_all().await.unwrap();
     members.leader().await;
@@ -133,10 +135,8 @@ async fn history(seed: u64) -> Vec<Event> {
             .filter_map(|id| members.get(*id).cloned())
             .collect()
     };
-    let (doors, record) = (
-        Doors::new(RwLock::new(open(&members))),
-        Arc::new(Record::default()),
-    );
+    let doors = Doors::new(RwLock::new(open(&members)));
+    let record = Arc::new(Record::default());
     let clients: Vec<_> = (0..CLIENTS)
         .map(|n| {
             tokio::spawn(client(
@@ -202,7 +202,9 @@ async fn client_histories_are_linearizable() {
     let again = format!(
         "KCTL_TEST_ROUNDS={rounds} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^linearizability::/)'"
     );
-    let (mut ok, mut fail, mut info) = (0, 0, 0);
+    let mut ok = 0;
+    let mut fail = 0;
+    let mut info = 0;
     for _ in 0..rounds {
         let history = history(dice.below(u64::MAX)).await;
         for event in &history {
@@ -224,8 +226,9 @@ async fn client_histories_are_linearizable() {
         }
     }
     println!("{ok} calls with a result, {fail} without effect, {info} unknown; {again}");
+    assert!(ok > 100, "too few results, or no call failed; {again}");
     assert!(
-        ok > 100 && fail + info > 0,
+        fail + info > 0,
         "too few results, or no call failed; {again}"
     );
 }

@@ -64,13 +64,10 @@ fn a_good_plugin_passes_and_every_broken_one_fails() {
         );
         assert!(!finding["help"].as_str().unwrap().is_empty());
         let told = lint(&broken, &[]);
-        assert!(
-            told.code == 1
-                && told.out.starts_with('✖')
-                && told.out.contains(code)
-                && told.err.is_empty(),
-            "{told:?}"
-        );
+        assert!(told.code == 1, "{told:?}");
+        assert!(told.out.starts_with('✖'), "{told:?}");
+        assert!(told.out.contains(code), "{told:?}");
+        assert!(told.err.is_empty(), "{told:?}");
     }
 }
 
@@ -134,16 +131,13 @@ fn the_kong_version_and_the_policy_change_the_findings() {
         "return { PRIORITY = 7001, VERSION = '1.0.0', access = function() os.execute('id') end }\n";
     let path = with(temp.path(), "shell", shell);
     let warned = lint(&path, &[]);
-    assert!(
-        warned.code == 0 && warned.out.contains("warning") && warned.out.contains("RUNS_COMMANDS"),
-        "{warned:?}"
-    );
+    assert!(warned.code == 0, "{warned:?}");
+    assert!(warned.out.contains("warning"), "{warned:?}");
+    assert!(warned.out.contains("RUNS_COMMANDS"), "{warned:?}");
     assert_eq!(lint(&path, &["--policy", "RUNS_COMMANDS=error"]).code, 1);
     let off = lint(&path, &["--policy", "RUNS_COMMANDS=off"]);
-    assert!(
-        off.code == 0 && !off.out.contains("RUNS_COMMANDS"),
-        "{off:?}"
-    );
+    assert!(off.code == 0, "{off:?}");
+    assert!(!off.out.contains("RUNS_COMMANDS"), "{off:?}");
 }
 
 #[test]
@@ -171,12 +165,9 @@ fn all_plugins_of_a_repository_are_checked() {
     );
     assert_eq!(lint(&repo, &["--name", "one"]).code, 0);
     let packed = kctl(&["plugin", "pack", repo.to_str().unwrap()]);
-    assert!(
-        packed.code == 1
-            && packed.err.contains("MULTIPLE_PLUGINS")
-            && packed.err.contains("\"one\", \"two\""),
-        "{packed:?}"
-    );
+    assert!(packed.code == 1, "{packed:?}");
+    assert!(packed.err.contains("MULTIPLE_PLUGINS"), "{packed:?}");
+    assert!(packed.err.contains("\"one\", \"two\""), "{packed:?}");
     assert_eq!(
         kctl(&["plugin", "pack", repo.to_str().unwrap(), "--name", "two"]).code,
         1
@@ -238,10 +229,8 @@ fn a_bundled_name_is_rejected_only_for_versions_that_have_the_plugin() {
         "--directory",
         temp.path().join("new").to_str().unwrap(),
     ]);
-    assert!(
-        made.code == 1 && made.err.contains("PLUGIN_BUNDLED"),
-        "{made:?}"
-    );
+    assert!(made.code == 1, "{made:?}");
+    assert!(made.err.contains("PLUGIN_BUNDLED"), "{made:?}");
 }
 
 #[test]
@@ -334,10 +323,8 @@ fn modules_beside_a_plugin_cause_no_errors() {
         .iter()
         .map(|f| f["rule"].as_str().unwrap())
         .collect();
-    assert!(
-        rules.contains(&"MODULE_KONGS_OWN") && rules.contains(&"DEPENDENCY"),
-        "{rules:?}"
-    );
+    assert!(rules.contains(&"MODULE_KONGS_OWN"), "{rules:?}");
+    assert!(rules.contains(&"DEPENDENCY"), "{rules:?}");
     // With `--allow-shadow` the plugin's copy is loaded instead of Kong's module.
     let meant = lint(root, &["--allow-shadow", "-o", "json"]);
     assert_eq!(
@@ -456,10 +443,8 @@ fn rockspecs_run_without_side_effects() {
                     "{case}: {report:#}"
                 );
                 let packed = kctl(&["plugin", "pack", root.to_str().unwrap()]);
-                assert!(
-                    packed.code == 1 && packed.err.contains(code),
-                    "{case}: {packed:?}"
-                );
+                assert!(packed.code == 1, "{case}: {packed:?}");
+                assert!(packed.err.contains(code), "{case}: {packed:?}");
             }
         }
     }
@@ -477,12 +462,9 @@ fn an_install_with_lint_errors_changes_nothing() {
     let started = Instant::now();
     let ran = cluster.install(&broken);
     assert_eq!(ran.code, 1, "{ran:?}");
-    assert!(
-        ran.err.contains("SYNTAX_ERROR")
-            && ran.err.contains("handler.lua:")
-            && ran.err.contains("--no-lint"),
-        "{ran:?}"
-    );
+    assert!(ran.err.contains("SYNTAX_ERROR"), "{ran:?}");
+    assert!(ran.err.contains("handler.lua:"), "{ran:?}");
+    assert!(ran.err.contains("--no-lint"), "{ran:?}");
     eprintln!("rejected after {:?}", started.elapsed());
     assert_eq!(
         cluster

@@ -113,8 +113,9 @@ fn a_plugin_comes_fails_goes_and_returns_with_one_command_each() {
         ("3.0.0", FAILS, "ERRORS_ROSE"),
     ] {
         let upgraded = lone.install(&plugins::with_code(lone.temp(), "moody", version, code));
+        assert!(upgraded.code == 3, "{upgraded:?}");
         assert!(
-            upgraded.code == 3 && upgraded.err.contains("kctl operation status --local "),
+            upgraded.err.contains("kctl operation status --local "),
             "{upgraded:?}"
         );
         upgraded.fails_with(why);
@@ -133,10 +134,8 @@ fn a_plugin_comes_fails_goes_and_returns_with_one_command_each() {
     lone.kctl(&["plugin", "undo", "moody"]).ok();
     serves(&lone, Some("1.0.0"));
     let status = lone.kctl(&["status"]).ok();
-    assert!(
-        status.contains("✔ moody 1.0.0") && !status.contains("MEMBER"),
-        "{status}"
-    );
+    assert!(status.contains("✔ moody 1.0.0"), "{status}");
+    assert!(!status.contains("MEMBER"), "{status}");
 }
 
 #[test]
@@ -207,7 +206,8 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     kill_at(&lone, &remove, "trying a scratch Kong without");
     assert!(lone.kctl(&remove).ok().contains("✔ removed moody"));
 
-    let (undo, before) = (["plugin", "undo", "moody"], revisions(&lone).len());
+    let undo = ["plugin", "undo", "moody"];
+    let before = revisions(&lone).len();
     kill_at(&lone, &undo, "trying a scratch Kong with");
     assert!(lone.kctl(&undo).ok().contains("✔ moody is 1.0.0 again"));
     assert_eq!(revisions(&lone).len(), before + 1);
@@ -235,7 +235,8 @@ fn ctrl_c_lets_a_harmful_release_roll_back() {
 fn only_a_change_repairs_what_others_did() {
     let lone = LoneKong::start();
     let source = plugins::good(lone.temp(), "moody", "1.0.0");
-    let (conf, prefix) = (text(&lone.node, "conf"), text(&lone.node, "prefix"));
+    let conf = text(&lone.node, "conf");
+    let prefix = text(&lone.node, "prefix");
     let original = fs::read(conf).unwrap();
     lone.install(&source).ok();
     fs::write(conf, &original).unwrap();
@@ -245,10 +246,8 @@ fn only_a_change_repairs_what_others_did() {
     });
 
     let status = lone.kctl(&["status"]).ok();
-    assert!(
-        status.contains("DRIFT_CONF") && status.contains("the next change repairs this"),
-        "{status}"
-    );
+    assert!(status.contains("DRIFT_CONF"), "{status}");
+    assert!(status.contains("the next change repairs this"), "{status}");
     lone.kctl(&["plugin", "install", source.to_str().unwrap(), "--dry-run"])
         .ok();
     assert_eq!(
@@ -276,8 +275,9 @@ fn status_shows_errors_from_before_the_command() {
 
     header(&lone.node, "/r", "x-tried");
     let status = lone.kctl(&["status"]).ok();
+    assert!(status.contains("PLUGIN_THROWS"), "{status}");
     assert!(
-        status.contains("PLUGIN_THROWS") && status.contains("kctl plugin undo moody --local"),
+        status.contains("kctl plugin undo moody --local"),
         "{status}"
     );
 }
@@ -285,7 +285,8 @@ fn status_shows_errors_from_before_the_command() {
 #[test]
 fn a_kong_with_an_agent_or_another_directory_is_rejected() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
-    let (managed, directory) = (cluster.node("kong-2"), cluster.temp().join("second"));
+    let managed = cluster.node("kong-2");
+    let directory = cluster.temp().join("second");
     let source = plugins::good(cluster.temp(), "moody", "1.0.0");
     cluster
         .kctl(&[
@@ -349,10 +350,8 @@ fn migrations_are_finished_before_the_command_ends() {
     .ok();
 
     let listed = kong(&lone.node, &["migrations", "list", "-c", conf]);
-    assert!(
-        listed.contains("001_more") && !listed.contains("Pending"),
-        "{listed}"
-    );
+    assert!(listed.contains("001_more"), "{listed}");
+    assert!(!listed.contains("Pending"), "{listed}");
     assert_eq!(lone.json(&["status"])["attention"], serde_json::json!([]));
 }
 

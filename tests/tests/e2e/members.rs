@@ -23,10 +23,8 @@ fn member(cluster: &Cluster, id: u64) -> Option<Value> {
 fn a_member_is_replaced_while_a_plugin_is_installed() {
     let cluster = Cluster::start_with(3, 2, &["--no-restart"]);
     let root = cluster.temp().to_owned();
-    let (first, second) = (
-        plugins::good(&root, "first", "1.0.0"),
-        plugins::good(&root, "second", "1.0.0"),
-    );
+    let first = plugins::good(&root, "first", "1.0.0");
+    let second = plugins::good(&root, "second", "1.0.0");
     assert_eq!(cluster.install(&first).code, 0);
     let path = second.to_str().unwrap();
     let paused = [
@@ -98,10 +96,8 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
         (pid == 0).then_some(())
     });
     let log = std::fs::read_to_string(cluster.dir.join(format!("log/member-{id}.log"))).unwrap();
-    assert!(
-        log.contains("MEMBER_REMOVED") && log.contains("a new id"),
-        "{log}"
-    );
+    assert!(log.contains("MEMBER_REMOVED"), "{log}");
+    assert!(log.contains("a new id"), "{log}");
     let old = cluster.dir.join(format!("members/{id}/member.toml"));
     let mut again = Daemon::member(&old);
     assert_eq!(until("the member to end", || again.ended()), Some(1));
@@ -118,10 +114,8 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
         let ran = cluster.kctl(&["cluster", "join", &url]);
         (!ran.err.contains("MEMBER_UNREACHABLE")).then_some(ran)
     });
-    assert!(
-        ran.code == 6 && ran.err.contains("MEMBER_ID_REUSED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("MEMBER_ID_REUSED"), "{ran:?}");
 
     // Agents learn the new member's address, and work with any leader.
     for node in cluster.nodes() {
@@ -147,10 +141,8 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
             .iter()
             .any(|r| r["verb"] == verb && r["member"] == id)
     };
-    assert!(
-        has("member.admit", "4") && has("member.dismiss", &id),
-        "{records:#}"
-    );
+    assert!(has("member.admit", "4"), "{records:#}");
+    assert!(has("member.dismiss", &id), "{records:#}");
 
     // With one of three members down, removing another would lose the quorum.
     let other = member_beside(&cluster, &[4]);
@@ -166,10 +158,8 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
         (member(&cluster, other)?["state"] == "unreachable").then_some(())
     });
     let ran = cluster.kctl(&["cluster", "remove", &third.to_string(), "--yes"]);
-    assert!(
-        ran.code == 6 && ran.err.contains("MEMBER_QUORUM"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("MEMBER_QUORUM"), "{ran:?}");
     let MemberFile { path: config, .. } =
         cluster.waiting_member(5, &format!("{:?}", fourth["address"].as_str().unwrap()));
     let _fifth = Daemon::member(&config);
@@ -192,8 +182,9 @@ fn a_founder_that_lost_its_data_ends_and_is_replaced() {
     let mut again = Daemon::member(&cluster.member_config(id));
     assert_eq!(until("the member to end", || again.ended()), Some(1));
     let said = again.said();
+    assert!(said.contains("MEMBER_ID_REUSED"), "{said}");
     assert!(
-        said.contains("MEMBER_ID_REUSED") && said.contains(&format!("kctl cluster remove {id}")),
+        said.contains(&format!("kctl cluster remove {id}")),
         "{said}"
     );
 
@@ -284,20 +275,17 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
         restore[3],
         restore[4],
     ]);
-    assert!(
-        ran.code == 1 && ran.err.contains("BACKUP_DAMAGED") && !data.exists(),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("BACKUP_DAMAGED"), "{ran:?}");
+    assert!(!data.exists(), "{ran:?}");
     let done = cluster.json(&restore);
     assert!(
         done["epoch"].as_u64() > done["former_epoch"].as_u64(),
         "{done}"
     );
     let ran = cluster.kctl(&restore);
-    assert!(
-        ran.code == 6 && ran.err.contains("RESTORE_NOT_EMPTY"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("RESTORE_NOT_EMPTY"), "{ran:?}");
 
     let _restored = Daemon::member(&config);
     let state = |id: &str| {
@@ -365,10 +353,8 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
         .iter()
         .map(|r| r["verb"].as_str().unwrap())
         .collect();
-    assert!(
-        verbs.contains(&"cluster.restore") && verbs.contains(&"node.approve"),
-        "{verbs:?}"
-    );
+    assert!(verbs.contains(&"cluster.restore"), "{verbs:?}");
+    assert!(verbs.contains(&"node.approve"), "{verbs:?}");
     assert_eq!(
         cluster.kctl(&["audit", "verify"]).code,
         0,

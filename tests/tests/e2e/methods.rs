@@ -131,10 +131,8 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
         let own = canonical(Path::new(node["lua_dir"].as_str().unwrap()));
         assert!(loaded_from(&cluster, &node, "native").starts_with(own.join("store")));
         let rocky = loaded_from(&cluster, &node, "rocky");
-        assert!(
-            rocky.starts_with(own.join("luarocks"))
-                && rocky.ends_with("share/lua/5.1/kong/plugins/rocky")
-        );
+        assert!(rocky.starts_with(own.join("luarocks")));
+        assert!(rocky.ends_with("share/lua/5.1/kong/plugins/rocky"));
         assert!(loaded_from(&cluster, &node, "shared").starts_with(canonical(&tree)));
         assert!(loaded_from(&cluster, &node, "manual").starts_with(canonical(&by_hand)));
     }
@@ -152,10 +150,8 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
         assert_eq!(cluster.json(&["plugin", "get", name])["method"], "luarocks");
     }
     let listed = luarocks(&tree, &["list", "--porcelain"]);
-    assert!(
-        listed.contains("\t1.1.0-1") && !listed.contains("\t1.0.0-1"),
-        "{listed}"
-    );
+    assert!(listed.contains("\t1.1.0-1"), "{listed}");
+    assert!(!listed.contains("\t1.0.0-1"), "{listed}");
 
     // A release can change its method; nothing is left of the former placement.
     let ran = install(
@@ -311,10 +307,8 @@ fn a_failed_upgrade_restores_the_former_release_in_a_shared_tree() {
     assert_eq!(fs::read_to_string(&handler).unwrap(), before);
     assert_eq!(cluster.loaded_on("late"), vec![Some("1.0.0".to_owned())]);
     let listed = luarocks(&tree, &["list", "--porcelain"]);
-    assert!(
-        listed.contains("\t1.0.0-1") && !listed.contains("\t2.0.0-1"),
-        "{listed}"
-    );
+    assert!(listed.contains("\t1.0.0-1"), "{listed}");
+    assert!(!listed.contains("\t2.0.0-1"), "{listed}");
     assert_eq!(cluster.remove("late").code, 0);
     assert!(!handler.exists());
 }
@@ -353,7 +347,8 @@ fn a_restarted_agent_finishes_an_interrupted_luarocks_run() {
     go(&["plugin", "remove", "tough"], &|| {
         !cluster.directive(&cluster.nodes()[0]).contains("tough")
     });
-    assert!(!dir.exists() && !claim.exists());
+    assert!(!dir.exists());
+    assert!(!claim.exists());
     assert_eq!(luarocks(&tree, &["list", "--porcelain"]), "");
 }
 
@@ -454,10 +449,8 @@ fn dependencies_are_installed_and_removed_with_their_plugin() {
     let root = cluster.temp().to_owned();
     let tree = root.join("tree");
     let node = cluster.nodes()[0].clone();
-    let (one, two) = (
-        dependency(&root, "one", "return 1"),
-        dependency(&root, "two", "return 2"),
-    );
+    let one = dependency(&root, "one", "return 1");
+    let two = dependency(&root, "two", "return 2");
     // Without the module Kong cannot load the plugin.
     let ran = cluster.install(&dependent(&root, "alpha", "1.0.0"));
     assert_eq!(ran.code, 3, "{ran:?}");
@@ -504,9 +497,8 @@ fn dependencies_are_installed_and_removed_with_their_plugin() {
         "return 2"
     );
     assert_eq!(cluster.remove("gamma").code, 0);
-    assert!(
-        !tree.join("share/lua/5.1/resty").exists() && !tree.join("share/lua/5.1/kong").exists()
-    );
+    assert!(!tree.join("share/lua/5.1/resty").exists());
+    assert!(!tree.join("share/lua/5.1/kong").exists());
     let left = fs::read_dir(Path::new(node["lua_dir"].as_str().unwrap()).join("store"))
         .unwrap()
         .count();

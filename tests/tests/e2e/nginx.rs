@@ -57,10 +57,8 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     // Without the flag kctl only names the setting. The install fails with Kong's error and leaves nothing behind.
     let ran = install(&cluster, &needy, &[]);
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(
-        ran.err.contains(NEED) && ran.err.contains("--set-nginx"),
-        "{ran:?}"
-    );
+    assert!(ran.err.contains(NEED), "{ran:?}");
+    assert!(ran.err.contains("--set-nginx"), "{ran:?}");
     assert!(
         format!("{}{}", ran.out, ran.err).contains("my_cache"),
         "{ran:?}"
@@ -86,10 +84,8 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
         (&json!([NEED]), &json!(true))
     );
     let shown = cluster.kctl(&["plugin", "get", "needy"]).out;
-    assert!(
-        shown.contains(NEED) && shown.contains("set by kctl"),
-        "{shown}"
-    );
+    assert!(shown.contains(NEED), "{shown}");
+    assert!(shown.contains("set by kctl"), "{shown}");
 
     // Another plugin with the same need shares the line. A plugin with a conflicting need changes nothing.
     let also = plugins::needs_dict(&root, "also", "1.0.0", "my_cache", Some(DECLARED));
@@ -196,13 +192,11 @@ fn conflicting_modules_are_found_before_the_upload() {
     };
     assert!(!lint(&[]).out.contains("MODULE_CLASH"));
     let ran = lint(&["--against-cluster"]);
-    assert!(
-        ran.code == 0 && ran.out.contains("MODULE_CLASH") && ran.out.contains("first 1.0.0"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains("MODULE_CLASH"), "{ran:?}");
+    assert!(ran.out.contains("first 1.0.0"), "{ran:?}");
     let ran = install(&cluster, &second, &[]);
-    assert!(
-        ran.code == 6 && ran.err.contains("MODULE_CONFLICT") && !ran.err.contains("uploaded"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("MODULE_CONFLICT"), "{ran:?}");
+    assert!(!ran.err.contains("uploaded"), "{ran:?}");
 }

@@ -301,7 +301,8 @@ impl Node {
     }
 
     fn ask_to_stop(&self) -> Output {
-        let (conf, prefix) = (self.conf(), self.prefix());
+        let conf = self.conf();
+        let prefix = self.prefix();
         if self.since(0, 9) {
             self.kong(&["stop", "-p", prefix.to_str().unwrap()])
         } else {
@@ -529,7 +530,8 @@ pub fn get(url: &str) -> Result<(u16, Value), String> {
 
 /// Runs on a thread of its own, so that it also works inside an async runtime.
 fn request(method: &str, url: &str, body: Option<Value>) -> Result<(u16, Value), String> {
-    let (method, url) = (method.parse::<reqwest::Method>().unwrap(), url.to_owned());
+    let method = method.parse::<reqwest::Method>().unwrap();
+    let url = url.to_owned();
     std::thread::spawn(move || {
         kctl_tests::cluster::request(method, &url, body).map_err(|e| e.to_string())
     })

@@ -80,10 +80,8 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     let days = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
     let day = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"][((days + 3) % 7) as usize];
     let refused = cluster.kctl(&["group", "set", "--window", "whenever"]);
-    assert!(
-        refused.code == 1 && refused.err.contains("WINDOW_INVALID"),
-        "{refused:?}"
-    );
+    assert!(refused.code == 1, "{refused:?}");
+    assert!(refused.err.contains("WINDOW_INVALID"), "{refused:?}");
     assert_eq!(
         cluster
             .kctl(&["group", "set", "--window", &format!("{day} 10:00-10:30")])
@@ -112,10 +110,8 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
         0
     );
     let refused = cluster.kctl(&["plugin", "remove", "silver", "--all-nodes", "--yes"]);
-    assert!(
-        refused.code == 6 && refused.err.contains("UNEXPECTED_NODES"),
-        "{refused:?}"
-    );
+    assert!(refused.code == 6, "{refused:?}");
+    assert!(refused.err.contains("UNEXPECTED_NODES"), "{refused:?}");
     assert!(
         refused
             .err
@@ -149,7 +145,8 @@ fn balance(cluster: &Cluster, node: &Value) -> std::path::PathBuf {
     let config = agent_config(node);
     let dir = config.parent().unwrap().to_owned();
     let script = dir.join("lb");
-    let (log, full) = (dir.join("lb.log"), dir.join("lb.full"));
+    let log = dir.join("lb.log");
+    let full = dir.join("lb.full");
     let text = format!(
         "#!/bin/sh\n[ $1 = out ] && [ -e {full} ] && echo no room elsewhere && exit 1\n\
          echo \"$1 $KCTL_NODE $(grep -c '^plugins.*golden' {conf})\" >> {log}\n",
@@ -166,7 +163,8 @@ fn balance(cluster: &Cluster, node: &Value) -> std::path::PathBuf {
     fs::write(&config, fs::read_to_string(&config).unwrap() + &hooks).unwrap();
     // The agent's supervisor restarts it with the new configuration.
     kill(&node["agent_pid"]);
-    let (name, old) = (id(node), node["agent_pid"].clone());
+    let name = id(node);
+    let old = node["agent_pid"].clone();
     until("the agent to be started again", || {
         (cluster.node(&name)["agent_pid"] != old).then_some(())
     });
@@ -178,7 +176,8 @@ fn a_node_is_drained_while_its_kong_reloads() {
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp().to_owned();
     let node = cluster.nodes()[1].clone();
-    let (name, dir) = (id(&node), balance(&cluster, &node));
+    let name = id(&node);
+    let dir = balance(&cluster, &node);
     let log = || fs::read_to_string(dir.join("lb.log")).unwrap_or_default();
     assert_eq!(
         cluster
@@ -241,15 +240,12 @@ fn a_decommissioned_node_returns_only_after_approval() {
     let node = cluster.nodes()[2].clone();
     let name = id(&node);
     let live = cluster.kctl(&["node", "decommission", &name, "--attest", "--yes"]);
-    assert!(
-        live.code == 6 && live.err.contains("NODE_IS_LIVE"),
-        "{live:?}"
-    );
+    assert!(live.code == 6, "{live:?}");
+    assert!(live.err.contains("NODE_IS_LIVE"), "{live:?}");
     let ran = cluster.kctl(&["node", "decommission", &name, "--yes", "-m", "rack is sold"]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(
-        cluster.files(&node, "golden").is_empty() && !cluster.directive(&node).contains("golden")
-    );
+    assert!(cluster.files(&node, "golden").is_empty());
+    assert!(!cluster.directive(&node).contains("golden"));
     // Its agent keeps connecting, and is rejected.
     until("the node to be rejected", || {
         says(&shown(&cluster, &name), "NODE_DECOMMISSIONED").then_some(())
@@ -375,8 +371,9 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
         "--node",
         &id(first),
     ]);
+    assert!(ran.code == 0, "{ran:?}");
     assert!(
-        ran.code == 0 && ran.out.contains("Do not configure the plugin yet"),
+        ran.out.contains("Do not configure the plugin yet"),
         "{ran:?}"
     );
     let admin = first["admin"].as_str().unwrap();
@@ -408,12 +405,12 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
             .contains("IN_USE_NOT_ENABLED on 2 nodes")
             .then(|| page.clone())
     });
-    assert!(
-        seen.contains(cure) && page.contains(cure) && !page.contains("tile good"),
-        "{page}"
-    );
+    assert!(seen.contains(cure), "{page}");
+    assert!(page.contains(cure), "{page}");
+    assert!(!page.contains("tile good"), "{page}");
     let doctor = cluster.kctl(&["doctor"]);
-    assert!(doctor.code == 1 && doctor.out.contains(cure), "{doctor:?}");
+    assert!(doctor.code == 1, "{doctor:?}");
+    assert!(doctor.out.contains(cure), "{doctor:?}");
 
     assert_eq!(
         cluster

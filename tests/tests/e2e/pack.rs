@@ -215,7 +215,8 @@ fn dependencies_are_packed_with_the_plugin() {
     let temp = tempfile::tempdir().unwrap();
     let root = sources(temp.path());
     let rock = dependency(temp.path());
-    let (source, rock) = (root.to_str().unwrap(), rock.to_str().unwrap());
+    let source = root.to_str().unwrap();
+    let rock = rock.to_str().unwrap();
     let modules = ["resty/bar.lua", "resty/foo/init.lua"];
     let json = |args: &[&str]| -> serde_json::Value {
         let ran = kctl(
@@ -275,10 +276,8 @@ fn dependencies_are_packed_with_the_plugin() {
         .unwrap();
     assert!(installed.status.success(), "{installed:?}");
     let lua = temp.path().join("tree/share/lua/5.1");
-    assert!(
-        modules.iter().all(|m| lua.join(m).exists())
-            && lua.join("kong/plugins/packed_Up/handler.lua").exists()
-    );
+    assert!(modules.iter().all(|m| lua.join(m).exists()));
+    assert!(lua.join("kong/plugins/packed_Up/handler.lua").exists());
 
     let refused = |args: &[&str], code: &str| {
         let ran = kctl(
@@ -337,15 +336,11 @@ fn a_generated_plugin_can_be_installed() {
     assert_eq!(ran.code, 0, "{ran:?}");
     assert_eq!(cluster.loaded_on("fresh-start"), [Some("0.1.0".to_owned())]);
     let again = kctl(cluster.temp(), &["plugin", "new", "fresh-start"]);
-    assert!(
-        again.code == 1 && again.err.contains("DIRECTORY_NOT_EMPTY"),
-        "{again:?}"
-    );
+    assert!(again.code == 1, "{again:?}");
+    assert!(again.err.contains("DIRECTORY_NOT_EMPTY"), "{again:?}");
     let bundled = kctl(cluster.temp(), &["plugin", "new", "key-auth"]);
-    assert!(
-        bundled.code == 1 && bundled.err.contains("PLUGIN_BUNDLED"),
-        "{bundled:?}"
-    );
+    assert!(bundled.code == 1, "{bundled:?}");
+    assert!(bundled.err.contains("PLUGIN_BUNDLED"), "{bundled:?}");
 }
 
 /// A repository with a rockspec of the build type `kind`. The plugin's handler only exists after the build.
@@ -387,13 +382,13 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
     let mut digests = Vec::new();
     for kind in ["make", "command"] {
         let root = to_be_built(temp.path(), kind);
-        let (before, text, out) = (files(&root), root.to_str().unwrap(), format!("{kind}.rock"));
+        let before = files(&root);
+        let text = root.to_str().unwrap();
+        let out = format!("{kind}.rock");
         let refused = kctl(temp.path(), &["plugin", "pack", text]);
         assert_eq!(refused.code, 1, "{refused:?}");
-        assert!(
-            refused.err.contains("ROCKSPEC_BUILD_TYPE") && refused.err.contains("--allow-build"),
-            "{refused:?}"
-        );
+        assert!(refused.err.contains("ROCKSPEC_BUILD_TYPE"), "{refused:?}");
+        assert!(refused.err.contains("--allow-build"), "{refused:?}");
         let ran = kctl(
             temp.path(),
             &[
@@ -444,7 +439,8 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
 
     // A rockspec in a folder `rockspecs` describes the repository around that folder.
     let root = to_be_built(temp.path(), "make");
-    let (name, folder) = ("kong-plugin-built-2.1.0-1.rockspec", root.join("rockspecs"));
+    let name = "kong-plugin-built-2.1.0-1.rockspec";
+    let folder = root.join("rockspecs");
     std::fs::create_dir(&folder).unwrap();
     std::fs::rename(root.join(name), folder.join(name)).unwrap();
     let built = kctl(
@@ -461,30 +457,28 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
     let root = to_be_built(temp.path(), "command");
     let spec = root.join("kong-plugin-built-2.1.0-1.rockspec");
     let good = std::fs::read_to_string(&spec).unwrap();
-    let (text, spec_text) = (
-        root.to_str().unwrap(),
-        good.replace("sed s/", "exit 3; sed s/"),
-    );
+    let text = root.to_str().unwrap();
+    let spec_text = good.replace("sed s/", "exit 3; sed s/");
     std::fs::write(&spec, spec_text).unwrap();
     let ran = kctl(temp.path(), &["plugin", "pack", text, "--allow-build"]);
-    assert!(ran.code == 1 && ran.err.contains("BUILD_FAILED"), "{ran:?}");
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("BUILD_FAILED"), "{ran:?}");
     std::fs::write(
         &spec,
         format!("{good}hooks = {{ post_install = \"true\" }}\n"),
     )
     .unwrap();
     let ran = kctl(temp.path(), &["plugin", "pack", text, "--allow-build"]);
-    assert!(ran.code == 1 && ran.err.contains("blocked by"), "{ran:?}");
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("blocked by"), "{ran:?}");
     std::fs::write(&spec, good).unwrap();
     let mut bare = Command::new(kctl_binary());
     bare.args(["plugin", "pack", text, "--allow-build"])
         .current_dir(temp.path())
         .env("PATH", "/nonexistent");
     let ran = KctlOutput::from(bare.output().unwrap());
-    assert!(
-        ran.code == 1 && ran.err.contains("LUAROCKS_NOT_FOUND"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("LUAROCKS_NOT_FOUND"), "{ran:?}");
 }
 
 #[test]
@@ -526,10 +520,8 @@ fn nginx_settings_are_declared_in_a_file_or_on_the_command_line() {
     assert!(!lint(&[]).out.contains("SHARED_DICT_UNDECLARED"));
     std::fs::remove_file(root.join("kong/plugins/needy/kctl.toml")).unwrap();
     let ran = lint(&[]);
-    assert!(
-        ran.code == 0 && ran.out.contains("SHARED_DICT_UNDECLARED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains("SHARED_DICT_UNDECLARED"), "{ran:?}");
     assert!(
         !lint(&["--nginx", "nginx_http_lua_shared_dict=my_cache 10m"])
             .out
@@ -542,18 +534,14 @@ fn nginx_settings_are_declared_in_a_file_or_on_the_command_line() {
     ]);
     assert_eq!(given["nginx"], serde_json::json!([need]));
     let ran = lint(&["--nginx", "nginx_http_lua_shared_dict=a 1m; user root"]);
-    assert!(
-        ran.code == 64 && ran.err.contains("NGINX_INVALID"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 64, "{ran:?}");
+    assert!(ran.err.contains("NGINX_INVALID"), "{ran:?}");
     std::fs::write(
         root.join("kong/plugins/needy/kctl.toml"),
         "[nginx]\nplugins = \"x\"\n",
     )
     .unwrap();
     let ran = lint(&[]);
-    assert!(
-        ran.code == 1 && ran.out.contains("DECLARATION_INVALID"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.out.contains("DECLARATION_INVALID"), "{ran:?}");
 }

@@ -144,10 +144,8 @@ impl Writer {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let (stdout, lines) = (
-            process.stdout.take().unwrap(),
-            Arc::new(Mutex::new(Vec::new())),
-        );
+        let stdout = process.stdout.take().unwrap();
+        let lines = Arc::new(Mutex::new(Vec::new()));
         let kept = lines.clone();
         let reader = Some(std::thread::spawn(move || read(stdout, kept)));
         Self {
@@ -285,10 +283,8 @@ fn say(line: &str) {
 }
 
 fn register(node: u64, boot: u64) -> Change {
-    let (node, group) = (
-        NodeId::parse(&format!("n{node}")).unwrap(),
-        GroupName::parse("default").unwrap(),
-    );
+    let node = NodeId::parse(&format!("n{node}")).unwrap();
+    let group = GroupName::parse("default").unwrap();
     Change::RegisterNode {
         node,
         group,

@@ -116,7 +116,8 @@ struct InMemory {
 
 impl InMemory {
     fn new() -> Self {
-        let (authority, (key, request)) = (Authority::new(None).unwrap(), new_key().unwrap());
+        let authority = Authority::new(None).unwrap();
+        let (key, request) = new_key().unwrap();
         let chain = authority
             .issue(&Subject::Member(1).into(), &request, &[], LIFETIME)
             .unwrap();
@@ -144,10 +145,8 @@ impl InMemory {
 
 impl Network for InMemory {
     fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
-        let (listener, keys) = (
-            self.listeners.lock().unwrap().get(&uri.port_u16()).cloned(),
-            self.keys.clone(),
-        );
+        let listener = self.listeners.lock().unwrap().get(&uri.port_u16()).cloned();
+        let keys = self.keys.clone();
         Box::pin(async move {
             let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
             let (near, far) = tokio::io::duplex(1 << 16);

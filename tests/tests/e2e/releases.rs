@@ -163,10 +163,10 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     cluster.wait_ended(id.trim());
     let old = run(PROMOTE);
     assert!(
-        old.err.contains("x 2.0.0 in default ended as Aborted")
-            && old.out.contains("nothing to do"),
+        old.err.contains("x 2.0.0 in default ended as Aborted"),
         "{old:?}"
     );
+    assert!(old.out.contains("nothing to do"), "{old:?}");
     run("plugin promote x@2.0.0 --from default --group prod").fails_with("runs x 1.0.0, not 2.0.0");
 
     run("plugin install x-2.0.0 --all-nodes").ok();

@@ -62,7 +62,8 @@ fn kill_some(cluster: &Cluster, dice: &mut Dice) -> u64 {
         all.filter(|pid| pid.as_u64().is_some_and(|pid| pid > 0))
             .collect()
     };
-    let (members, agents) = (pids("members", "pid"), pids("nodes", "agent_pid"));
+    let members = pids("members", "pid");
+    let agents = pids("nodes", "agent_pid");
     let victims = match dice.below(12) {
         0 => members,
         1..=4 if !members.is_empty() => vec![dice.pick(&members).clone()],
@@ -84,7 +85,8 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
     let cluster = Cluster::start(3, NODES);
     let source = plugins::good(cluster.temp(), NAME, "1.0.0");
     let releases: [Files; 1] = [plugins::files(&source, NAME)];
-    let (done, looks) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let done = AtomicBool::new(false);
+    let looks = AtomicUsize::new(0);
     let mut killed = 0;
     while killed < kills {
         assert_eq!(cluster.install(&source).code, 0, "{again}");
@@ -125,7 +127,8 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
             let ran = cluster.kctl(&[&args[..], &SLOWLY].concat());
             assert_eq!(ran.code, 0, "{ran:?}\n{again}");
             let id = ran.out.trim().to_owned();
-            let (before, mut died) = (killed, 0);
+            let before = killed;
+            let mut died = 0;
             while killed < kills && !watcher.is_finished() {
                 // A random moment, so there is no condition to wait for.
                 std::thread::sleep(Duration::from_millis(dice.below(MOMENTS_MS)));
@@ -147,10 +150,8 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
             id
         });
         for node in cluster.nodes() {
-            assert!(
-                cluster.files(&node, NAME).is_empty() && !cluster.directive(&node).contains(NAME),
-                "{id} {again}"
-            );
+            assert!(cluster.files(&node, NAME).is_empty(), "{id} {again}");
+            assert!(!cluster.directive(&node).contains(NAME), "{id} {again}");
             assert_eq!(cluster.loaded(&node, NAME), None, "{id} {again}");
             assert_eq!(references(&cluster, &node), Some(0), "{id} {again}");
         }

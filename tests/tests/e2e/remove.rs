@@ -275,10 +275,8 @@ fn stopped_after(cluster: &Cluster, step: &str) -> String {
         (&view["phase"], &view["waiting_on"][0]["reason"]),
         (&json!("Paused"), &json!("STEP_DONE"))
     );
-    let (id, message) = (
-        view["id"].as_str().unwrap(),
-        view["waiting_on"][0]["message"].to_string(),
-    );
+    let id = view["id"].as_str().unwrap();
+    let message = view["waiting_on"][0]["message"].to_string();
     assert!(
         message.contains(&format!("kctl operation resume {id}")),
         "{message}"
@@ -422,20 +420,23 @@ fn comes_and_goes_on(version: &str) {
     };
 
     done(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
+    assert!(!is_there(), "{version}: disabled");
     assert!(
-        !is_there() && cluster.loaded_on("golden") == [None, None],
+        cluster.loaded_on("golden") == [None, None],
         "{version}: disabled"
     );
     done(&["plugin", "enable", "golden"]);
     assert!(is_there(), "{version}: enabled");
     done(&["plugin", "remove", "golden", "--all-nodes", "--yes"]);
+    assert!(!is_there(), "{version}: removed");
     assert!(
-        !is_there() && cluster.loaded_on("golden") == [None, None],
+        cluster.loaded_on("golden") == [None, None],
         "{version}: removed"
     );
     done(&["plugin", "undo", "golden", "--all-nodes"]);
+    assert!(is_there(), "{version}: undone");
     assert!(
-        is_there() && cluster.loaded_on("golden").iter().all(Option::is_some),
+        cluster.loaded_on("golden").iter().all(Option::is_some),
         "{version}: undone"
     );
 }

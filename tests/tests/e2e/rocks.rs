@@ -121,8 +121,9 @@ const CHAIN: &str = "1.0.0, bottom 0.3-1, middle 2.1-1";
 /// Checks that a command failed, and that its error has all of these words.
 #[track_caller]
 fn refused(ran: &KctlOutput, words: &[&str]) {
+    assert!(ran.code != 0, "{words:?}: {ran:?}");
     assert!(
-        ran.code != 0 && words.iter().all(|word| ran.err.contains(word)),
+        words.iter().all(|word| ran.err.contains(word)),
         "{words:?}: {ran:?}"
     );
 }

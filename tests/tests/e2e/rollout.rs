@@ -80,14 +80,10 @@ fn a_failed_node_rolls_the_rollout_back_or_pauses_it() {
         &rollout,
     );
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(
-        ran.err.contains("this node is poisoned") && ran.err.contains("kong-5"),
-        "{ran:?}"
-    );
-    assert!(
-        ran.err.contains("BAKING") && ran.err.contains("kctl operation promote"),
-        "{ran:?}"
-    );
+    assert!(ran.err.contains("this node is poisoned"), "{ran:?}");
+    assert!(ran.err.contains("kong-5"), "{ran:?}");
+    assert!(ran.err.contains("BAKING"), "{ran:?}");
+    assert!(ran.err.contains("kctl operation promote"), "{ran:?}");
     assert_eq!(loaded(&cluster, "moody"), 0);
     assert_eq!(
         hups()[5..],
@@ -100,9 +96,8 @@ fn a_failed_node_rolls_the_rollout_back_or_pauses_it() {
         hups()
     );
     for (node, before) in cluster.nodes().iter().zip(&before) {
-        assert!(
-            cluster.files(node, "moody").is_empty() && !cluster.directive(node).contains("moody")
-        );
+        assert!(cluster.files(node, "moody").is_empty());
+        assert!(!cluster.directive(node).contains("moody"));
         if cluster.hups(node) == 0 {
             assert_eq!(&cluster.footprint(node), before);
         }
@@ -228,10 +223,8 @@ fn a_rollout_can_be_paused_promoted_aborted_and_nodes_excused() {
     cluster.waits_for(&id, "BAKING");
     assert_eq!(step_in(&cluster, &["pause", &id, "-m", "lunch"]).code, 0);
     let view = cluster.waits_for(&id, "PAUSED");
-    assert!(
-        view.to_string().contains("lunch") && view["phase"] == "Paused",
-        "{view:#}"
-    );
+    assert!(view.to_string().contains("lunch"), "{view:#}");
+    assert!(view["phase"] == "Paused", "{view:#}");
     assert_eq!(step_in(&cluster, &["resume", &id, "--detach"]).code, 0);
     refused(&step_in(&cluster, &["resume", &id]), "OPERATION_NOT_PAUSED");
     cluster.waits_for(&id, "BAKING");
@@ -256,10 +249,8 @@ fn a_rollout_can_be_paused_promoted_aborted_and_nodes_excused() {
     let id = begin(&cluster, &plugins::good(&root, "calm", "1.3.0"), &[]);
     cluster.waits_for(&id, "AGENT_UNREACHABLE");
     let ran = step_in(&cluster, &["excuse", &id, "--node", "kong-2"]);
-    assert!(
-        ran.code == 1 && ran.err.contains("INVALID_REASON"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.err.contains("INVALID_REASON"), "{ran:?}");
     let ran = step_in(
         &cluster,
         &["excuse", &id, "--node", "kong-2", "-m", "in repair"],
@@ -267,10 +258,8 @@ fn a_rollout_can_be_paused_promoted_aborted_and_nodes_excused() {
     assert_eq!(ran.code, 0, "{ran:?}");
     let ran = step_in(&cluster, &["status", &id, "-w"]);
     assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(
-        ran.err.contains("excused kong-2: in repair") && ran.err.contains("partial"),
-        "{ran:?}"
-    );
+    assert!(ran.err.contains("excused kong-2: in repair"), "{ran:?}");
+    assert!(ran.err.contains("partial"), "{ran:?}");
     let view = cluster.operation(&id);
     assert_eq!(
         (&view["phase"], &view["partial"]),

@@ -61,7 +61,8 @@ fn script(pod: &Pod, name: &str, text: &str) -> String {
 
 /// Does what the entrypoint of Kong's image does, and keeps its environment in the file `environment`.
 fn entrypoint(pod: &Pod) -> String {
-    let (kong, nginx) = (pod.kong(), pod.path("nginx"));
+    let kong = pod.kong();
+    let nginx = pod.path("nginx");
     let start = if std::env::var_os("KCTL_TEST_KONG").is_some() {
         format!("{kong} start")
     } else {
@@ -171,10 +172,8 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
         environment.contains(&format!("KONG_LUA_PACKAGE_PATH={volume}/lua/")),
         "{environment}"
     );
-    assert!(
-        !environment.contains("KCTL_JOIN_TOKEN") && !environment.contains("BASH_ENV"),
-        "{environment}"
-    );
+    assert!(!environment.contains("KCTL_JOIN_TOKEN"), "{environment}");
+    assert!(!environment.contains("BASH_ENV"), "{environment}");
     until("both plugins to be proven", || {
         let plugins = pod.view(&cluster)?["plugins"].as_array()?.clone();
         (plugins

@@ -221,16 +221,15 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
         "-y",
     ];
     let ran = cluster.kctl(&set);
-    assert!(ran.code == 6 && ran.err.contains("--own-config"), "{ran:?}");
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("--own-config"), "{ran:?}");
     assert_eq!(cluster.kctl(&["group", "set", "--own-config"]).code, 0);
     let ran = cluster.kctl(&set);
     assert_eq!(ran.code, 0, "{ran:?}");
     for node in &nodes {
         let declared = fs::read_to_string(file(node)).unwrap();
-        assert!(
-            declared.contains("x-mine") && declared.contains("key-auth"),
-            "{declared}"
-        );
+        assert!(declared.contains("x-mine"), "{declared}");
+        assert!(declared.contains("key-auth"), "{declared}");
         let entities = cluster.entities(node, "golden").unwrap();
         assert_eq!(entities[0]["config"]["header"], "x-mine", "{entities:#?}");
     }

@@ -23,13 +23,15 @@ fn sign(cluster: &Cluster, plugin: &Path, key: &str) {
 }
 
 fn refused(ran: &KctlOutput, code: &str) {
-    assert!(ran.code != 0 && ran.err.contains(code), "{code}: {ran:?}");
+    assert!(ran.code != 0, "{code}: {ran:?}");
+    assert!(ran.err.contains(code), "{code}: {ran:?}");
 }
 
 #[test]
 fn a_group_accepts_only_plugins_that_its_keys_signed() {
     let cluster = Cluster::start(1, 1);
-    let ([secret, public], [stranger, _]) = (keys(&cluster, "ours"), keys(&cluster, "theirs"));
+    let [secret, public] = keys(&cluster, "ours");
+    let [stranger, _] = keys(&cluster, "theirs");
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
     assert_eq!(cluster.install(&plugin).code, 0);
     let ask = || cluster.kctl(&["group", "set", "--signed-by", &public]);
@@ -82,7 +84,8 @@ fn a_group_accepts_only_plugins_that_its_keys_signed() {
 #[test]
 fn an_agent_checks_signatures_whatever_the_control_plane_says() {
     let cluster = Cluster::start(1, 1);
-    let ([secret, public], [stranger, _]) = (keys(&cluster, "ours"), keys(&cluster, "theirs"));
+    let [secret, public] = keys(&cluster, "ours");
+    let [stranger, _] = keys(&cluster, "theirs");
     let node = cluster.nodes().remove(0);
     let config = agent_config(&node);
     let key = fs::read_to_string(&public).unwrap();

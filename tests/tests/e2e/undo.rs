@@ -88,7 +88,8 @@ fn kept(cluster: &Cluster, secret: &str) -> (Vec<usize>, bool) {
             .map(|e| e.path())
             .collect::<Vec<_>>()
     };
-    let (mut counts, mut shown) = (Vec::new(), false);
+    let mut counts = Vec::new();
+    let mut shown = false;
     for files in cluster.members().iter().map(artifacts) {
         counts.push(
             files
@@ -144,10 +145,8 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     assert_eq!(entities(&cluster, "golden"), before);
     assert!(loaded_everywhere(&cluster, "golden", "1.0.0"));
     let again = abort(&cluster, &id);
-    assert!(
-        again.code == 6 && again.err.contains("OPERATION_ENDED"),
-        "{again:?}"
-    );
+    assert!(again.code == 6, "{again:?}");
+    assert!(again.err.contains("OPERATION_ENDED"), "{again:?}");
 
     // An entity whose route was deleted cannot be restored. kctl reports Kong's reason and restores the others.
     let id = remove(&cluster, "golden", &["--pause-after", "canary"]);
@@ -201,10 +200,8 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
             .then_some(())
     });
     let ran = abort(&cluster, &id);
-    assert!(
-        ran.code == 6 && ran.err.contains("PAST_POINT_OF_NO_RETURN"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("PAST_POINT_OF_NO_RETURN"), "{ran:?}");
     std::fs::rename(&aside, &trash).unwrap();
     assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
@@ -222,10 +219,8 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
     );
     let before = configure(&cluster, "golden");
     let ran = cluster.remove("golden");
-    assert!(
-        ran.code == 0 && ran.out.contains("undo: kctl plugin undo golden"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains("undo: kctl plugin undo golden"), "{ran:?}");
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
 
     let history = cluster.json(&["plugin", "history", "golden"]);
@@ -237,7 +232,8 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
         .collect();
     assert_eq!(json!(shown), json!([[1, "install", 0], [2, "remove", 3]]));
     let ran = cluster.kctl(&["plugin", "undo", "golden", "--node", "kong-1"]);
-    assert!(ran.code == 6 && ran.err.contains("PARTIAL_UNDO"), "{ran:?}");
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("PARTIAL_UNDO"), "{ran:?}");
     assert_eq!(cluster.kctl(&["plugin", "undo", "golden"]).code, 64);
     let tried = cluster.json(&["plugin", "undo", "golden", "--all-nodes", "--dry-run"]);
     assert_eq!(
@@ -305,10 +301,8 @@ fn versions_can_be_undone_pinned_and_unpinned() {
     let undo = |more: &[&str]| {
         cluster.kctl(&[&["plugin", "undo", "golden", "--all-nodes"], more].concat())
     };
-    let (first, second) = (
-        plugins::good(&root, "golden", "1.0.0"),
-        plugins::good(&root, "golden", "2.0.0"),
-    );
+    let first = plugins::good(&root, "golden", "1.0.0");
+    let second = plugins::good(&root, "golden", "2.0.0");
     assert_eq!(cluster.install(&first).code, 0);
     refused(&undo(&[]), "NOTHING_TO_UNDO");
     assert_eq!(cluster.install(&second).code, 0);
@@ -342,13 +336,9 @@ fn versions_can_be_undone_pinned_and_unpinned() {
     assert_eq!(undo(&["--to", "1"]).code, 0);
     assert!(loaded_everywhere(&cluster, "golden", "1.0.0"));
     let ran = undo(&["--to", "9"]);
-    assert!(
-        ran.code == 5 && ran.err.contains("REVISION_NOT_FOUND"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 5, "{ran:?}");
+    assert!(ran.err.contains("REVISION_NOT_FOUND"), "{ran:?}");
     let ran = cluster.kctl(&["plugin", "history", "absent"]);
-    assert!(
-        ran.code == 5 && ran.err.contains("PLUGIN_NOT_INSTALLED"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 5, "{ran:?}");
+    assert!(ran.err.contains("PLUGIN_NOT_INSTALLED"), "{ran:?}");
 }

@@ -133,11 +133,10 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
         let ran = up
             .cluster
             .kctl(&["plugin", "install", &mixed, "--all-nodes"]);
+        assert!(ran.code == 0, "{ran:?}");
         assert!(
-            ran.code == 0
-                && ran
-                    .out
-                    .contains("not checked (a member runs an older kctl)"),
+            ran.out
+                .contains("not checked (a member runs an older kctl)"),
             "{ran:?}"
         );
     }

@@ -64,7 +64,8 @@ fn a_computed_or_unchanged_handler_version_does_not_fail_an_install() {
 fn files_that_are_replaced_in_place_are_loaded() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp().to_owned();
-    let (tree, node) = (root.join("tree"), cluster.nodes()[0].clone());
+    let tree = root.join("tree");
+    let node = cluster.nodes()[0].clone();
     let install = |version| {
         let sources = repository(&root, "forgotten", version, "'0.0.1'");
         let place = ["--all-nodes", "--tree", tree.to_str().unwrap()];

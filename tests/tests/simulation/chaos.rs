@@ -284,10 +284,8 @@ impl World {
                     .filter(|n| !n.machine.up)
                     .for_each(|n| n.machine.start(&used));
                 if self.rng.random_bool(0.3) {
-                    let (name, version) = (
-                        plugin(self.rng.random_range(0..PLUGINS.len())),
-                        self.rng.random_range(1..=3),
-                    );
+                    let name = plugin(self.rng.random_range(0..PLUGINS.len()));
+                    let version = self.rng.random_range(1..=3);
                     let digest = digest(&name, version);
                     let Some(node) = self.nodes.get_mut(&id) else {
                         return Ok(());
@@ -381,7 +379,8 @@ impl World {
         } else {
             self.members[former].step_down();
         }
-        let (upto, now) = (self.log.len(), self.now);
+        let upto = self.log.len();
+        let now = self.now;
         let leader = self.leader;
         self.members[leader].catch_up(&self.log, upto);
         if self.members[leader].state != self.truth {

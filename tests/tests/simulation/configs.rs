@@ -299,11 +299,9 @@ impl Process {
         let known = |id: &String| Some((id.clone(), before(id)?));
         let refused: BTreeMap<_, _> = open.iter().filter_map(|(id, _)| known(id)).collect();
         open.retain(|(id, _)| !refused.contains_key(id));
-        let (pid, until, due) = (
-            machine.pid,
-            self.lease_until,
-            u32::try_from(open.len()).unwrap(),
-        );
+        let pid = machine.pid;
+        let until = self.lease_until;
+        let due = u32::try_from(open.len()).unwrap();
         self.configs.round = Some(Round {
             task,
             pid,
@@ -422,10 +420,8 @@ impl World {
         if there.is_empty() {
             return;
         }
-        let (id, serial) = (
-            there[self.dice.random_range(0..there.len())].clone(),
-            self.serial(),
-        );
+        let id = there[self.dice.random_range(0..there.len())].clone();
+        let serial = self.serial();
         self.count("configuration changed by others");
         self.say(|| format!("{id} changed by others"));
         self.shop
@@ -449,7 +445,8 @@ impl World {
                 newest.number
             ));
         }
-        let (except, set) = (suspended(&self.truth, record), &self.shop.sets[&newest.set]);
+        let except = suspended(&self.truth, record);
+        let set = &self.shop.sets[&newest.set];
         let differing = self.shop.differences(&self.entities, set, &except);
         let refused = newest.applied.as_ref()?;
         let differing = differing

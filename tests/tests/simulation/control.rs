@@ -185,11 +185,10 @@ impl Member {
         generation: u64,
         now: Timestamp,
     ) -> Option<Arrival> {
-        let (node, agent) = (&who.node, who.ephemeral.clone()?);
-        let (stranger, connected) = (
-            self.stranger(who, generation),
-            self.inventory.is_connected(node),
-        );
+        let node = &who.node;
+        let agent = who.ephemeral.clone()?;
+        let stranger = self.stranger(who, generation);
+        let connected = self.inventory.is_connected(node);
         let newcomer = Newcomer {
             node,
             agent,
@@ -206,7 +205,9 @@ impl Member {
     /// Why the agent is rejected, if it is. It then waits for approval.
     pub fn refuses(&self, who: &Who, generation: u64, now: Timestamp) -> Option<RejectReason> {
         let why = self.stranger(who, generation)?;
-        let (nonce, boot, since) = (who.nonce.clone(), who.boot, self.clock(now));
+        let nonce = who.nonce.clone();
+        let boot = who.boot;
+        let since = self.clock(now);
         let asks = RejectedAgent {
             why,
             epoch: self.state.epoch,

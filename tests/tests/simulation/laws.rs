@@ -184,10 +184,8 @@ impl Ghost {
                 operation, from, ..
             } => {
                 let operation = &seen.truth.operations[operation];
-                let (dropped, scan) = (
-                    self.dropped.get(&operation.plugin),
-                    self.found_none.get(&operation.plugin),
-                );
+                let dropped = self.dropped.get(&operation.plugin);
+                let scan = self.found_none.get(&operation.plugin);
                 passed(operation, *from, dropped <= scan, seen)?
             }
             Command::Intervene { operation, .. } => {
@@ -415,7 +413,8 @@ fn dropped(
 /// Nodes that the operation dispatched to disable or enable the plugin, and whose Kong runs without it.
 fn lacking<'a>(operation: &Operation, seen: &'a Seen<'_>) -> impl Iterator<Item = &'a NodeId> {
     let kinds = [StepKind::Disable, StepKind::Enable];
-    let (touched, plugin) = (operation.touched(&kinds), operation.plugin.clone());
+    let touched = operation.touched(&kinds);
+    let plugin = operation.plugin.clone();
     let lacks = move |m: &Machine| m.up && !m.loaded.contains_key(&plugin);
     // A node that is accepted after all steps that would wait for it gets the plugin while entities are restored.
     let late = move |n: &NodeId| {

@@ -183,7 +183,8 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
         .filter(|_| sample)
         .chain(from..from + count)
         .collect();
-    let (begun, schedules) = (Instant::now(), seeds.len() as u64);
+    let begun = Instant::now();
+    let schedules = seeds.len() as u64;
     let next = AtomicUsize::new(0);
     let failed = Mutex::new(BTreeMap::new());
     let totals = Mutex::new((0, u64::MAX, BTreeMap::<&str, u64>::new()));

@@ -196,7 +196,8 @@ impl World {
     /// Reinstalls the machine under the same name.
     pub fn set_up_anew(&mut self, id: &NodeId) {
         self.cut_off(id);
-        let (serial, used) = (self.serial(), in_use(&self.entities));
+        let serial = self.serial();
+        let used = in_use(&self.entities);
         let Some(node) = self.nodes.get_mut(id) else {
             return;
         };

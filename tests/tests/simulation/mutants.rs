@@ -35,7 +35,8 @@ fn every_planted_bug_is_caught() {
     assert!(!planted.is_empty(), "{only:?} is none of {:?}", Mutant::ALL);
 
     let from = number("KCTL_SIM_FROM").unwrap_or_default();
-    let (next, caught) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+    let next = AtomicUsize::new(0);
+    let caught = Mutex::new(BTreeMap::new());
     // A bug is planted in one thread only, so each processor tests another one.
     on_all_processors(|| {
         while let Some(&mutant) = planted.get(next.fetch_add(1, Ordering::Relaxed)) {

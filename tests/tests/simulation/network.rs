@@ -135,7 +135,8 @@ impl World {
         let Some((sent, message)) = stream.queue.pop_front() else {
             return;
         };
-        let (to, who) = (stream.to, stream.who.clone());
+        let to = stream.to;
+        let who = stream.who.clone();
         let node = self.nodes.get(&who.node);
         let present = node.is_some_and(|n| n.session.is_some_and(|(s, _)| s == session));
         // Only the current leader can judge an agent without a spec, because such an agent follows no generation to

@@ -227,7 +227,8 @@ impl World {
 
     fn start_pod(&mut self, id: NodeId, admin: bool) {
         let nonce = nonce::ephemeral(&group(), self.serial());
-        let (mut record, mut machine) = (LedgerState::default(), Machine::new(admin));
+        let mut record = LedgerState::default();
+        let mut machine = Machine::new(admin);
 
         let others = self
             .nodes
@@ -306,7 +307,8 @@ impl World {
             self.count("pod started from a lagging member");
         }
 
-        let (state, nonce) = (&self.members[member].state, node.start().nonce);
+        let state = &self.members[member].state;
+        let nonce = node.start().nonce;
         let offered = boot_spec(state, &id, node.introduction());
         check_boot_spec(state, &id, node.introduction(), &offered);
         let is_revoked = state.gone.get(&id).is_some_and(|gone| gone.nonce == nonce);

@@ -147,7 +147,8 @@ pub fn remove(state: &ClusterState, plugin: &PluginName, ask: &Ask) -> Option<Ve
 
 /// Combines requests for several plugins into one batch.
 pub fn together(requests: impl IntoIterator<Item = Vec<Command>>, id: &str) -> Vec<Command> {
-    let (mut commands, mut operations) = (Vec::new(), Vec::new());
+    let mut commands = Vec::new();
+    let mut operations = Vec::new();
     for command in requests.into_iter().flatten() {
         match command {
             Command::StartOperation { operation } => {
@@ -168,7 +169,8 @@ pub fn abort(state: &ClusterState, serial: u64) -> Option<Command> {
     let operation = state
         .live_operations()
         .find(|o| o.kind == OperationKind::Remove || o.batch.is_some())?;
-    let (from, steps) = (operation.cursor, runbook::abort(state, operation));
+    let from = operation.cursor;
+    let steps = runbook::abort(state, operation);
     Some(Command::Intervene {
         operation: operation.id.clone(),
         request: RequestKey {

@@ -86,10 +86,8 @@ impl Clients {
         let history = self.timeline.ending_at(now);
         let reloaded = history.reloads().next().unwrap_or(now);
         let watch = |(plugin, grant): (&PluginName, _)| {
-            let (watched_ms, requests) = (
-                now.since(reloaded).min(WATCH_MS),
-                history.since(reloaded).requests,
-            );
+            let watched_ms = now.since(reloaded).min(WATCH_MS);
+            let requests = history.since(reloaded).requests;
             (
                 plugin.clone(),
                 Watch {

@@ -233,7 +233,8 @@ impl World {
             writes: Vec::new(),
         };
         let busy = node.agent.step(&mut node.machine, &mut around);
-        let (facts, writes) = (around.facts, around.writes);
+        let facts = around.facts;
+        let writes = around.writes;
         for write in writes {
             self.say(|| format!("{id} writes {write:?}"));
             self.shop.wrote(id, &write)?;
@@ -284,7 +285,8 @@ impl World {
         commands: Vec<Command>,
         then: Option<(Who, bool, NodeStatus)>,
     ) -> u64 {
-        let (id, at) = (self.serial(), self.members[from].clock(self.now));
+        let id = self.serial();
+        let at = self.members[from].clock(self.now);
         self.proposals.push(Proposal {
             id,
             from,
@@ -361,7 +363,8 @@ impl World {
         self.members[self.leader].catch_up(&self.log, upto);
         if let Some((who, hello, status)) = proposal.then {
             let session = who.session;
-            let (now, member) = (self.now, &mut self.members[proposal.from]);
+            let now = self.now;
+            let member = &mut self.members[proposal.from];
             let taken = accepted && member.leads && member.take(&who, hello, status, now);
             let strange = is_pod(&who.node)
                 || self
@@ -410,14 +413,14 @@ impl World {
     /// Sends a random request to this member. Returns the operation's id, if the request was possible.
     pub fn request(&mut self, member: usize) -> Option<OperationId> {
         let ask = self.ask(member);
-        let (plugin, version) = (
-            plugin(self.rng.random_range(0..PLUGINS.len())),
-            self.rng.random_range(1..=3),
-        );
-        let (removes, undoes) = (self.rng.random_bool(0.45), self.rng.random_bool(0.15));
+        let plugin = plugin(self.rng.random_range(0..PLUGINS.len()));
+        let version = self.rng.random_range(1..=3);
+        let removes = self.rng.random_bool(0.45);
+        let undoes = self.rng.random_bool(0.15);
         let together = self.rng.random_bool(0.25);
         let state = &self.members[member].state;
-        let (mut commands, mut ids) = (None, vec![ask.id.clone()]);
+        let mut commands = None;
+        let mut ids = vec![ask.id.clone()];
         if together {
             let parts = self.parts(member, version, removes, &ask);
             if parts.len() == PLUGINS.len() {
@@ -504,7 +507,8 @@ impl World {
 
     /// How a node differs from its spec, if it does.
     pub fn differs(&self, id: &NodeId) -> Option<String> {
-        let (spec, machine) = (node_spec(&self.truth, id), &self.nodes[id].machine);
+        let spec = node_spec(&self.truth, id);
+        let machine = &self.nodes[id].machine;
         for name in (0..PLUGINS.len()).map(plugin) {
             let wanted = spec.plugins.get(&name);
             // Outside of operations a failure is final for its grant. The node reports it, and the next operation tries

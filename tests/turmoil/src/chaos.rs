@@ -115,7 +115,8 @@ impl Chaos {
 
     fn fault(&mut self, sim: &mut Sim<'_>, now: u64) {
         let all: Vec<_> = hosts().collect();
-        let (a, b) = (self.pick(&all), self.pick(&all));
+        let a = self.pick(&all);
+        let b = self.pick(&all);
         let pair = format!("{a} {b}");
         match self.rng.random_range(0..100) {
             0..22 if a != b => {

@@ -98,7 +98,8 @@ impl Kong {
             return;
         }
         world.judge_load(&self.node);
-        let (in_use, until) = (world.in_use(), now_ms() + world.rng.random_range(LINGER_MS));
+        let in_use = world.in_use();
+        let until = now_ms() + world.rng.random_range(LINGER_MS);
         let node = world.node(&self.node);
         let taken = node.hup(&in_use, until);
         let loaded: Vec<String> = node.loaded.keys().map(ToString::to_string).collect();

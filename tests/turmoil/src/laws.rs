@@ -80,7 +80,8 @@ impl World {
         let Some(node) = self.nodes.get(name) else {
             return;
         };
-        let (armed, loaded) = (node.armed.clone(), node.loaded.clone());
+        let armed = node.armed.clone();
+        let loaded = node.loaded.clone();
         if let Some(lacking) = self
             .in_use()
             .iter()

@@ -142,7 +142,8 @@ fn run_seed(seed: u64) -> Outcome {
         .into_iter()
         .for_each(|name| agent(&mut sim, name, root.path(), &world));
     for ((name, rng), plugin) in people.into_iter().zip(["rate-guard", "audit-trail"]) {
-        let (person, world) = (Person::new(plugin, world.clone(), rng), world.clone());
+        let person = Person::new(plugin, world.clone(), rng);
+        let world = world.clone();
         sim.client(name, async move {
             if let Err(broken) = person.live().await {
                 lock(&world).broken("", broken);
@@ -256,7 +257,9 @@ fn member_config(id: u64, data_dir: PathBuf) -> MemberConfig {
 }
 
 fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
-    let (node, world, root) = (name.to_owned(), world.clone(), root.join(name));
+    let node = name.to_owned();
+    let world = world.clone();
+    let root = root.join(name);
     sim.host(name, move || {
         let config = AgentConfig {
             former_lua_dir: None,

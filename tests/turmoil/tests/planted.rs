@@ -35,7 +35,8 @@ fn run(mutant: &str, seed: u64) -> Outcome {
 
 /// The lowest seed that revealed the bug, and the violated invariant.
 fn caught(mutant: &str, within: u64) -> Option<(u64, String)> {
-    let (next, found) = (AtomicU64::new(0), Mutex::new(None::<(u64, String)>));
+    let next = AtomicU64::new(0);
+    let found = Mutex::new(None::<(u64, String)>);
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);

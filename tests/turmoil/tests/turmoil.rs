@@ -62,7 +62,8 @@ fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
     } else {
         number("KCTL_TURMOIL_SEEDS").unwrap_or(SEEDS)
     };
-    let (begun, seeds) = (Instant::now(), from..from + count);
+    let begun = Instant::now();
+    let seeds = from..from + count;
     let next = AtomicU64::new(seeds.start);
     let counts = Mutex::new(BTreeMap::<String, u64>::new());
     let failed = Mutex::new(Vec::<(u64, Outcome)>::new());
@@ -98,7 +99,8 @@ fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
     };
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|threads| (0..workers).for_each(|_| drop(threads.spawn(work))));
-    let (counts, mut failed) = (counts.into_inner().unwrap(), failed.into_inner().unwrap());
+    let counts = counts.into_inner().unwrap();
+    let mut failed = failed.into_inner().unwrap();
     println!("{count} seeds in {:.1} s", begun.elapsed().as_secs_f64());
     counts
         .iter()
@@ -127,7 +129,8 @@ fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in [1_000_001, 1_000_002] {
-        let (first, second) = (run(seed, false), run(seed, false));
+        let first = run(seed, false);
+        let second = run(seed, false);
         let differs = first
             .trace
             .iter()

@@ -73,12 +73,11 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         return round.wait_for(&former, Code::IN_PROGRESS, message);
     }
 
-    let (all, lost) = (operation.entities.len(), task.refused.len());
+    let all = operation.entities.len();
+    let lost = task.refused.len();
     let back = all - lost.min(all);
-    let (all, are) = (
-        plural::count(all, "configuration"),
-        plural::verb(back, "are"),
-    );
+    let all = plural::count(all, "configuration");
+    let are = plural::verb(back, "are");
     let mut summary = format!("{back} of {all} {are} there again (checked twice)");
     if lost > 0 {
         summary.push_str(&format!("; {lost} refused by Kong"));

@@ -115,7 +115,8 @@ pub(crate) struct RequiredProof<'a> {
 
 impl<'a> RequiredProof<'a> {
     pub fn of(round: &PlanningRound<'a>, step: &Step) -> Self {
-        let (state, operation) = (round.state, round.operation);
+        let state = round.state;
+        let operation = round.operation;
         let release = state.release_ref(operation.subject());
         let before = state
             .plugin(&operation.group, &operation.plugin)
@@ -310,7 +311,8 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
             Some(0) => None,
             Some(_) if Mutant::OldWorkersIgnored.is_planted() => None,
             Some(n) => {
-                let (workers, run) = (plural::count(n, "old worker"), plural::verb(n, "run"));
+                let workers = plural::count(n, "old worker");
+                let run = plural::verb(n, "run");
                 Some(format!("{workers} of Kong still {run} on {node}"))
             }
             None => Some(format!("{node} has not reported its old workers yet")),
@@ -342,7 +344,8 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
 }
 
 pub(crate) fn summary(operation: &Operation, step: &Step) -> String {
-    let (all, verified) = (step.nodes.len(), step.verified_nodes().count());
+    let all = step.nodes.len();
+    let verified = step.verified_nodes().count();
     let [have, run, are] = ["have", "run", "are"].map(|verb| plural::verb(all, verb));
     let what = match step.kind {
         StepKind::Stage => format!("{have} the files"),

@@ -112,10 +112,8 @@ fn next(
         }
         Choice::AwaitLease(_) => None,
         Choice::Among(able) => {
-            let (node, replaces) = (
-                *able.first()?,
-                configs.applier.as_ref().map(|(_, grant)| *grant),
-            );
+            let node = *able.first()?;
+            let replaces = configs.applier.as_ref().map(|(_, grant)| *grant);
             Some(Command::AssignConfigApplier {
                 group: group.clone(),
                 node: node.clone(),

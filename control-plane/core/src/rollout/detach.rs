@@ -414,7 +414,8 @@ pub(super) fn wait_for_plane(
     round: &mut PlanningRound<'_>,
     late: LaggingPlane<'_>,
 ) -> Option<Command> {
-    let (node, since) = (late.node.cloned(), round.step_began());
+    let node = late.node.cloned();
+    let since = round.step_began();
     round.wait(WaitingOn {
         node,
         reason: data_planes::BEHIND,

@@ -146,7 +146,8 @@ pub(super) fn expire(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec
 
 /// Why the nodes that have gone stop the operation, if they do.
 pub(super) fn failure(round: &PlanningRound<'_>) -> Option<Failure> {
-    let (state, operation) = (round.state, round.operation);
+    let state = round.state;
+    let operation = round.operation;
     let vanished = operation.vanished();
     if vanished.len()
         > operation
@@ -154,7 +155,8 @@ pub(super) fn failure(round: &PlanningRound<'_>) -> Option<Failure> {
             .max_failures
             .saturating_add(VANISHED_BY_CHANCE)
     {
-        let (plugin, version) = (&operation.plugin, &operation.version);
+        let plugin = &operation.plugin;
+        let version = &operation.version;
         let message = format!(
             "{} vanished after they were told to load {plugin} {version}",
             names(&vanished)

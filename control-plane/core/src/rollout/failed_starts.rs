@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_crash_loop_is_shown_without_a_gap_and_not_for_long_after_its_end() {
-        let (mut starts, mut second) = (FailedStarts::default(), 0);
+        let mut starts = FailedStarts::default();
+        let mut second = 0;
         for pause in [10, 20, 40, 80, 160, 300, 300] {
             record(&mut starts, "pod", second);
             second += pause + 20;
@@ -125,6 +126,7 @@ mod tests {
             .current(Timestamp(1000))
             .map(|(node, _)| node.as_str())
             .collect();
-        assert!(nodes.len() == MOST && !nodes.contains(&"pod-0"));
+        assert!(nodes.len() == MOST);
+        assert!(!nodes.contains(&"pod-0"));
     }
 }

@@ -74,7 +74,8 @@ pub(crate) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
 
 /// Checks that the verified nodes of the wave are still in the proven state. Returns the failures and the reasons to wait.
 fn health(round: &PlanningRound<'_>, step: &Step) -> (BTreeMap<NodeId, Failure>, Vec<WaitingOn>) {
-    let (mut failed, mut waiting) = (BTreeMap::new(), Vec::new());
+    let mut failed = BTreeMap::new();
+    let mut waiting = Vec::new();
     let proof = barrier::RequiredProof::of(round, step);
     for (node, entry) in step
         .verified_nodes()
@@ -102,7 +103,8 @@ fn trouble(
     node: &NodeId,
     entry: &NodeStep,
 ) -> Option<(bool, Code, String, Timestamp)> {
-    let (now, fleet) = (round.now, round.fleet);
+    let now = round.now;
+    let fleet = round.fleet;
     let deadline = round.operation.policy.node_deadline_ms;
     let bakes = round.operation.policy.bake_ms > 0;
     let informed = now.since(fleet.leader_since) > GRACE_MS;

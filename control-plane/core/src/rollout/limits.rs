@@ -86,7 +86,8 @@ pub(crate) fn forget_left(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     let done = |(node, record): (&NodeId, &Node)| {
         let leaving = record.leaving.as_ref()?;
         let report = present(Some(record), fleet.reports.get(node))?;
-        let (grant, status) = (record.leaves_under()?, &report.status);
+        let grant = record.leaves_under()?;
+        let status = &report.status;
         // The report must answer the current spec, which may name more plugins than an earlier one.
         let proof = if leaving.keeps_plugins {
             proof_of_release(grant, status)

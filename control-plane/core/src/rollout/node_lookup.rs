@@ -55,7 +55,8 @@ pub(crate) fn walk<'a, I: Iterator<Item = (&'a NodeId, &'a NodeStep)>>(
     of: usize,
     entries: I,
 ) -> impl Iterator<Item = JoinedNode<'a>> + use<'a, I> {
-    let (state, fleet) = (round.state, round.fleet);
+    let state = round.state;
+    let fleet = round.fleet;
     let sparse = of < state.nodes.len().max(fleet.reports.len()) / SPARSE;
     let mut records = state.nodes.iter().peekable();
     let mut reports = fleet.reports.iter().peekable();

@@ -317,10 +317,8 @@ fn unwatched(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     let is_brief = operation.policy.traffic == TrafficCheck::Report
         || earlier.any(|watch| watch.requests != Some(0));
     let limit = if is_brief { LATER_WAVE_MS } else { WATCH_MS };
-    let (rollout, is_used) = (
-        Rollout::of(round.state, round.fleet, operation, round.now),
-        is_in_use(round),
-    );
+    let rollout = Rollout::of(round.state, round.fleet, operation, round.now);
+    let is_used = is_in_use(round);
     let is_open = |(node, entry): &(&NodeId, &NodeStep)| {
         // A watch begins anew when the database is back.
         let resumed = round

@@ -44,7 +44,8 @@ pub(super) fn start(
 
     // Work on a copy, so that one rejected operation leaves no trace of the others.
     let mut next = state.clone();
-    let (mut events, mut refused) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut refused = Vec::new();
     let in_step: Vec<_> = operations
         .iter()
         .map(|o| in_step(state, o, &operations))

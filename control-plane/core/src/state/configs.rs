@@ -393,7 +393,8 @@ pub(super) fn conclude(
         .last_mut()
         .filter(|r| r.applied.is_none())
         .ok_or_else(superseded)?;
-    let (revision, count) = (newest.number, refused.len());
+    let revision = newest.number;
+    let count = refused.len();
     newest.applied = Some(refused);
     newest
         .watch

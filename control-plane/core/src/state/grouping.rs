@@ -48,10 +48,8 @@ pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
     let present = state.staying_in(group).count();
     match record.and_then(|g| g.expected_nodes) {
         Some(expected) if present != expected as usize => {
-            let (nodes, are) = (
-                plural::count(present, "node"),
-                plural::verb(expected, "are"),
-            );
+            let nodes = plural::count(present, "node");
+            let are = plural::verb(expected, "are");
             let message = format!("group {group} has {nodes}, but {expected} {are} expected");
             Err(Fault::new(Code::UNEXPECTED_NODES, message).hint(format!(
                 "find the difference: kctl node list; or change the number: kctl group set {group} --expect-nodes {present}"

@@ -217,10 +217,8 @@ pub(super) fn record_founding(state: &mut ClusterState, at: LogStamp) {
                 .filter(move |(_, m)| m.standing == wanted)
                 .map(|(id, _)| id)
         };
-        let (voters, learners) = (
-            list(standing(MemberState::Voter)),
-            list(standing(MemberState::Joining)),
-        );
+        let voters = list(standing(MemberState::Voter));
+        let learners = list(standing(MemberState::Joining));
         record(state, at, voters, learners);
     }
 }

@@ -169,7 +169,8 @@ pub fn settled(
     verdicts: BTreeMap<NodeId, Verdict>,
 ) -> Option<Command> {
     let starts = Some(starts(state, verdicts.keys()));
-    let (id, step) = (operation.id.clone(), operation.cursor);
+    let id = operation.id.clone();
+    let step = operation.cursor;
     (!verdicts.is_empty()).then_some(Command::Settle {
         operation: id,
         step,

@@ -282,7 +282,8 @@ pub(super) fn admins_first(steps: &mut Vec<Step>, nodes: &BTreeMap<NodeId, Node>
 
 /// Adds the node after the step `at`: to the next step if that is of the same kind, else to a new one.
 fn stand_behind(operation: &mut Operation, at: usize, node: &NodeId) {
-    let (kind, wave) = (operation.steps[at].kind, operation.steps[at].wave);
+    let kind = operation.steps[at].kind;
+    let wave = operation.steps[at].wave;
     match operation
         .steps
         .get_mut(at + 1)

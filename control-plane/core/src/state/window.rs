@@ -37,11 +37,9 @@ pub struct Window {
 impl Window {
     /// Minutes of the week in UTC at which the window opens. The offset may move them below 0 or beyond a week.
     fn opens(&self) -> impl Iterator<Item = i64> {
-        let (days, from, offset) = (
-            self.days,
-            i64::from(self.from),
-            i64::from(self.offset_minutes),
-        );
+        let days = self.days;
+        let from = i64::from(self.from);
+        let offset = i64::from(self.offset_minutes);
         (0..7)
             .filter(move |day| days & (1 << day) != 0)
             .map(move |day| day * DAY + from - offset)
@@ -94,10 +92,12 @@ impl FromStr for Window {
     fn from_str(text: &str) -> Result<Self, Fault> {
         let parse = || {
             let mut words = text.split_whitespace();
-            let (days, span) = (words.next()?, words.next()?);
+            let days = words.next()?;
+            let span = words.next()?;
             let offset_minutes = words.next().map_or(Some(0), offset)?;
             let (from, to) = span.split_once('-')?;
-            let (from, to) = (clock(from)?, clock(to)?);
+            let from = clock(from)?;
+            let to = clock(to)?;
             if words.next().is_some() || from == DAY {
                 return None;
             }
@@ -126,7 +126,8 @@ fn clock(text: &str) -> Option<i64> {
             .flatten()
             .map(i64::from)
     };
-    let (hours, minutes) = (number(hours)?, number(minutes)?);
+    let hours = number(hours)?;
+    let minutes = number(minutes)?;
     (minutes < 60 && hours * 60 + minutes <= DAY).then_some(hours * 60 + minutes)
 }
 
@@ -147,7 +148,8 @@ fn parse_days(text: &str) -> Option<u8> {
     let mut days = 0;
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (day(first)?, day(last)?);
+        let first = day(first)?;
+        let last = day(last)?;
         // A range like Fri-Mon goes over the end of the week.
         (0..=(last + 7 - first) % 7).for_each(|n| days |= 1 << ((first + n) % 7));
     }
@@ -207,17 +209,19 @@ mod tests {
     #[test]
     fn windows_open_and_close() {
         let open = |text: &str, hours, minutes| is_open(&[window(text)], at(hours, minutes));
-        assert!(open("Sat 00:00-24:00", 0, 0) && open("Sat 00:00-24:00", 23, 59));
-        assert!(!open("Sat 00:00-24:00", 24, 0) && !open("Sat 00:00-24:00", -1, 0));
+        assert!(open("Sat 00:00-24:00", 0, 0));
+        assert!(open("Sat 00:00-24:00", 23, 59));
+        assert!(!open("Sat 00:00-24:00", 24, 0));
+        assert!(!open("Sat 00:00-24:00", -1, 0));
         // Begins on Friday and reaches into Saturday.
-        assert!(open("Mon-Fri 22:00-04:00", 3, 59) && !open("Mon-Fri 22:00-04:00", 4, 0));
+        assert!(open("Mon-Fri 22:00-04:00", 3, 59));
+        assert!(!open("Mon-Fri 22:00-04:00", 4, 0));
         assert!(
             !open("Mon-Fri 22:00-04:00", 22, 0),
             "Saturday evening is not in it"
         );
-        assert!(
-            open("daily 02:00-03:00 +02:00", 0, 30) && !open("daily 02:00-03:00 +02:00", 2, 30)
-        );
+        assert!(open("daily 02:00-03:00 +02:00", 0, 30));
+        assert!(!open("daily 02:00-03:00 +02:00", 2, 30));
         assert!(open("Sun 23:00-01:00 -03:00", 24 + 26, 30));
         assert!(is_open(&[], at(5, 0)), "without a window it is always open");
         let two = [window("Sun 10:00-11:00"), window("Sat 09:00-10:00")];
@@ -283,7 +287,8 @@ mod tests {
             let now = Timestamp(SATURDAY + roll(1_000_000_000));
             if let Some(opens) = opens_at(&[window], now) {
                 let before = Timestamp(opens.0 - 1);
-                assert!(is_open(&[window], opens) && opens > now, "{window} {now}");
+                assert!(is_open(&[window], opens), "{window} {now}");
+                assert!(opens > now, "{window} {now}");
                 assert!(!is_open(&[window], before), "{window} {now}");
             }
         }

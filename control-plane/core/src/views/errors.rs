@@ -232,10 +232,8 @@ fn mark(view: &mut v1::NodeView, error: &LuaError) {
     } else {
         "uncaught error"
     };
-    let (code, message) = (
-        code_of(error),
-        format!("{}: {}", plural::count(error.count, what), error.message()),
-    );
+    let code = code_of(error);
+    let message = format!("{}: {}", plural::count(error.count, what), error.message());
     view.conditions.push(v1::Condition {
         code: code.clone().into(),
         message: format!("{} had {message}", error.plugin),

@@ -93,7 +93,8 @@ pub(super) fn of(
             waits.unwrap_or_default()
         );
         say(NodeState::Leaving, Code::LEAVING, message);
-        let (reason, since) = (leaving.reason.clone(), Some(leaving.since.to_proto()));
+        let reason = leaving.reason.clone();
+        let since = Some(leaving.since.to_proto());
         view.leaving = Some(v1::HoldView {
             reason,
             since,

@@ -74,10 +74,8 @@ fn one_rejected_operation_rejects_the_batch_and_is_named() {
     )
     .unwrap_err();
     assert_eq!(refused.code, Code::PLUGIN_BUSY);
-    assert!(
-        refused.message.contains("golden: operation ") && !refused.message.contains("a: "),
-        "{refused}"
-    );
+    assert!(refused.message.contains("golden: operation "), "{refused}");
+    assert!(!refused.message.contains("a: "), "{refused}");
     assert_eq!(state, world.state);
     for wrong in [
         Vec::new(),
@@ -176,7 +174,8 @@ impl Together {
 
     /// Dispatches and verifies all nodes of the plugin's current step.
     fn verify(&mut self, plugin: &str) {
-        let (operation, step) = (self.of(plugin).id.clone(), self.of(plugin).cursor);
+        let operation = self.of(plugin).id.clone();
+        let step = self.of(plugin).cursor;
         let nodes: Vec<_> = self.of(plugin).steps[step].nodes.keys().cloned().collect();
         let verdicts = nodes
             .iter()
@@ -200,7 +199,8 @@ impl Together {
     }
 
     fn advance(&mut self, plugin: &str) -> Result<(), String> {
-        let (operation, from) = (self.of(plugin).id.clone(), self.of(plugin).cursor);
+        let operation = self.of(plugin).id.clone();
+        let from = self.of(plugin).cursor;
         self.propose(Command::AdvanceCursor {
             operation,
             from,
@@ -220,12 +220,14 @@ impl Together {
 
     fn abort(&mut self, plugin: &str) -> Result<(), String> {
         let operation = self.of(plugin);
-        let (from, steps) = (operation.cursor, runbook::abort(&self.state, operation));
+        let from = operation.cursor;
+        let steps = runbook::abort(&self.state, operation);
         let request = RequestKey {
             id: format!("abort-{}", self.index),
             body: String::new(),
         };
-        let (operation, what) = (operation.id.clone(), Intervention::Abort { from, steps });
+        let operation = operation.id.clone();
+        let what = Intervention::Abort { from, steps };
         self.propose(Command::Intervene {
             operation,
             request,
@@ -279,7 +281,8 @@ fn if_one_operation_rolls_back_the_whole_batch_does() {
                 id: "pause".into(),
                 body: String::new(),
             };
-            let (operation, reason) = (both.of("a").id.clone(), String::new());
+            let operation = both.of("a").id.clone();
+            let reason = String::new();
             let what = Intervention::Pause;
             both.propose(Command::Intervene {
                 operation,

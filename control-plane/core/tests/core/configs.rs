@@ -69,7 +69,8 @@ impl Group {
                 datastore: "db".into(),
                 propagation_ms: 0,
             };
-            let (nonce, group_name) = (n.to_string(), crate::world::group());
+            let nonce = n.to_string();
+            let group_name = crate::world::group();
             let register = Command::RegisterNode {
                 node: node(n),
                 group: group_name,
@@ -218,10 +219,8 @@ fn harm_is_found_although_the_workers_get_a_revision_at_the_last_moment() {
         ..3 | 30.. => [0, 15, 0],
         _ => [15, 0, 0],
     });
-    assert!(
-        denied.is_worse && denied.checked.contains("were 4xx"),
-        "{denied:?}"
-    );
+    assert!(denied.is_worse, "{denied:?}");
+    assert!(denied.checked.contains("were 4xx"), "{denied:?}");
 
     let failing = watched(
         0,
@@ -253,7 +252,8 @@ fn one_node_writes_until_kong_has_the_revision_and_then_only_watches() {
     group.set(revision(1)).unwrap();
     assert_eq!(group.decide(), 1);
     let task = group.task(0).unwrap();
-    assert!(task.write && task.set == revision(1).set);
+    assert!(task.write);
+    assert!(task.set == revision(1).set);
     assert_eq!(group.task(1), None);
     let refused = BTreeMap::from([("id".to_owned(), Failure::new(Code::ENTITY_REFUSED, "no"))]);
     group.finish(0, refused.clone());
@@ -383,7 +383,8 @@ fn another_node_takes_over_only_after_the_lease() {
     group.now = group.now.plus_ms(LEASE_MS);
     group.hear(1, None);
     assert_eq!(group.decide(), 1);
-    assert!(group.task(1).is_some() && group.task(0).is_none());
+    assert!(group.task(1).is_some());
+    assert!(group.task(0).is_none());
 }
 
 #[test]
@@ -400,7 +401,8 @@ fn another_node_takes_over_from_one_whose_kong_is_down() {
         .kong
         .state = KongState::Down;
     assert_eq!(group.decide(), 1);
-    assert!(group.task(1).is_some() && group.task(0).is_none());
+    assert!(group.task(1).is_some());
+    assert!(group.task(0).is_none());
 }
 
 #[test]
@@ -418,7 +420,8 @@ fn after_a_restore_nodes_only_compare() {
     group.hear(0, None);
     group.decide();
     let task = group.task(0).unwrap();
-    assert!(!task.write && !task.heal);
+    assert!(!task.write);
+    assert!(!task.heal);
 }
 
 #[test]

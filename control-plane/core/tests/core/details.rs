@@ -13,7 +13,8 @@ const NODES: usize = 4;
 
 /// A world after more upgrades than keep their details, some of them failed; and each operation as it ended.
 fn lived() -> (World, BTreeMap<OperationId, Operation>) {
-    let (mut world, mut whole) = (World::new(13, NODES), BTreeMap::new());
+    let mut world = World::new(13, NODES);
+    let mut whole = BTreeMap::new();
     for n in 1..=DETAILED_OPERATIONS + 8 {
         if n % 4 == 3 {
             world.break_node(2);
@@ -38,7 +39,8 @@ fn the_latest_operations_keep_all_details_and_older_ones_only_failures() {
     let old = state.ended.len() - DETAILED_OPERATIONS;
     let mut failed = 0;
     for (n, id) in state.ended.iter().enumerate() {
-        let (now, then) = (&state.operations[id], &whole[id]);
+        let now = &state.operations[id];
+        let then = &whole[id];
         if n >= old {
             assert_eq!(now, then);
             continue;

@@ -119,7 +119,8 @@ fn the_approval_of_a_canary_that_has_gone_does_not_count_for_the_next_one() {
     let step = pods.operation().cursor;
     pods.intervene(Intervention::Promote { step });
     pods.run_until(is_paused);
-    assert!(pods.enables("b") && !pods.enables("c"));
+    assert!(pods.enables("b"));
+    assert!(!pods.enables("c"));
 
     pods.intervene(Intervention::Promote { step });
     assert_eq!(pods.finish().phase, Phase::Succeeded);
@@ -164,7 +165,8 @@ fn a_node_that_arrives_after_the_last_wave_keeps_the_plugin() {
             ..pods.agent()
         },
     );
-    assert!(pods.enables("b") && !pods.operation().phase.has_ended());
+    assert!(pods.enables("b"));
+    assert!(!pods.operation().phase.has_ended());
 }
 
 #[test]
@@ -215,7 +217,8 @@ fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
             .plugins
             .remove(&pods.plugin())
             .unwrap();
-        assert!(spec.enabled.is_none() && spec.staged.is_empty());
+        assert!(spec.enabled.is_none());
+        assert!(spec.staged.is_empty());
         pods.round();
         assert_eq!(leftovers(&pods), 0);
     }
@@ -320,12 +323,11 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
 /// Lets the pods with these numbers replace each other. Two run at a time, and every fourth one goes without a word.
 fn churn(pods: &mut Pods, numbers: std::ops::Range<usize>) {
     for n in numbers {
-        let (name, former) = (format!("pod-{n:05}"), format!("pod-{:05}", n - 2));
-        let (id, hash, key) = (
-            "pods".into(),
-            Digest::of(b"token"),
-            Digest::of(name.as_bytes()),
-        );
+        let name = format!("pod-{n:05}");
+        let former = format!("pod-{:05}", n - 2);
+        let id = "pods".into();
+        let hash = Digest::of(b"token");
+        let key = Digest::of(name.as_bytes());
         let change = AccessChange::RedeemEphemeral {
             id,
             hash,
@@ -411,7 +413,8 @@ fn after_churn(count: usize) -> Pods {
 
 #[test]
 fn pods_that_came_and_went_leave_nothing_behind() {
-    let (few, mut many) = (after_churn(200), after_churn(20_000));
+    let few = after_churn(200);
+    let mut many = after_churn(20_000);
     let [small, large] = [&few, &many].map(|pods| pods.state.encoded().unwrap().len());
     println!("the state has {small} bytes after 200 pods, and {large} bytes after 20,000");
     assert!(large <= 2 * small);
@@ -441,10 +444,8 @@ fn pods_that_came_and_went_leave_nothing_behind() {
     assert_eq!(many.finish().phase, Phase::Succeeded);
     many.wait(FORGET_AFTER_MS + LOST_MS);
     many.fleet.prune(&many.state, many.now);
-    assert!(
-        many.state.nodes.keys().eq(many.running.keys())
-            && many.fleet.reports.keys().eq(many.running.keys())
-    );
+    assert!(many.state.nodes.keys().eq(many.running.keys()));
+    assert!(many.fleet.reports.keys().eq(many.running.keys()));
 }
 
 #[test]

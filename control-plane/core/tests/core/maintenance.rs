@@ -33,11 +33,8 @@ fn an_operation_waits_for_a_held_node_and_does_not_change_it() {
         .unwrap();
     world.install("1.0.0");
     world.run(400);
-    assert!(
-        world.waits_for("NODE_HELD") && !world.has(1),
-        "{:?}",
-        world.waiting()
-    );
+    assert!(world.waits_for("NODE_HELD"), "{:?}", world.waiting());
+    assert!(!world.has(1), "{:?}", world.waiting());
     world.change_node(&node(1), NodeChange::Unhold).unwrap();
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
@@ -78,8 +75,8 @@ fn an_operation_begins_nothing_while_its_group_is_held() {
             .steps
             .iter()
             .all(|s| s.started_at.is_none())
-            && world.operation().applier.is_none()
     );
+    assert!(world.operation().applier.is_none());
     world.change_group(GroupChange::Unhold).unwrap();
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
@@ -149,7 +146,8 @@ fn a_rollback_does_not_wait_for_a_window() {
     world.abort().unwrap();
     world.heal_but_broken();
     assert_eq!(world.phase(), Phase::Aborted);
-    assert!(world.now < Timestamp(3_600_000) && !world.has(0));
+    assert!(world.now < Timestamp(3_600_000));
+    assert!(!world.has(0));
 }
 
 #[test]
@@ -161,10 +159,8 @@ fn a_decommissioned_node_is_emptied_and_cannot_return_without_approval() {
     world.run(100);
     assert_eq!(world.nodes(), [node(0), node(1), node(2)]);
     assert!(world.state.gone.contains_key(&node(3)));
-    let (back, facts) = (
-        world.state.gone[&node(3)].nonce.clone(),
-        world.state.nodes[&node(0)].facts.clone(),
-    );
+    let back = world.state.gone[&node(3)].nonce.clone();
+    let facts = world.state.nodes[&node(0)].facts.clone();
     let register = |boot| Command::RegisterNode {
         node: node(3),
         group: group(),
@@ -211,7 +207,9 @@ fn an_outdated_proof_does_not_forget_a_leaving_node() {
     };
     let first = answer(&world);
     let record = world.state.nodes[&node(3)].clone();
-    let (nonce, facts, boot) = (record.nonce, record.facts, record.boot + 1);
+    let nonce = record.nonce;
+    let facts = record.facts;
+    let boot = record.boot + 1;
     let register = Command::RegisterNode {
         node: node(3),
         group: group(),
@@ -378,7 +376,8 @@ fn a_new_node_with_the_name_of_a_former_one_starts_over() {
     let record = world.state.nodes[&id].clone();
     world.burn(&id).unwrap();
     world.now = Timestamp(world.now.0 + 1);
-    let (group, facts) = (record.group, record.facts);
+    let group = record.group;
+    let facts = record.facts;
     let register = Command::RegisterNode {
         node: id.clone(),
         group,
@@ -518,7 +517,8 @@ fn a_barrier_that_needs_a_scan_only_since_the_decision_is_not_passed() {
         })
     };
     world.run_until("the first are to drop it", disabling);
-    let (operation, from) = (world.current.clone(), world.operation().cursor);
+    let operation = world.current.clone();
+    let from = world.operation().cursor;
     let next: Vec<_> = world.operation().steps[from + 1]
         .nodes
         .keys()
@@ -903,7 +903,8 @@ fn a_node_leaves_with_its_plugins_or_stays_only_between_operations() {
         .change_node(&node(1), NodeChange::LeaveWithPlugins)
         .unwrap();
     let spec = node_spec(&world.state, &node(1));
-    assert!(spec.released && spec.plugins.is_empty());
+    assert!(spec.released);
+    assert!(spec.plugins.is_empty());
     world.run(50);
     assert!(world.state.gone.contains_key(&node(1)));
 }

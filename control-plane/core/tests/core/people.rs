@@ -53,10 +53,8 @@ impl World {
     }
 
     pub fn retry(&mut self, failed_only: bool) -> Result<(), String> {
-        let (from, steps) = (
-            self.operation().cursor,
-            runbook::retry(self.operation(), failed_only),
-        );
+        let from = self.operation().cursor;
+        let steps = runbook::retry(self.operation(), failed_only);
         self.intervene(Intervention::Retry { from, steps })
     }
 
@@ -67,10 +65,8 @@ impl World {
     }
 
     pub fn abort(&mut self) -> Result<(), String> {
-        let (from, steps) = (
-            self.operation().cursor,
-            runbook::abort(&self.state, self.operation()),
-        );
+        let from = self.operation().cursor;
+        let steps = runbook::abort(&self.state, self.operation());
         self.intervene(Intervention::Abort { from, steps })
     }
 

@@ -116,7 +116,8 @@ impl Pods {
 
     /// Registers a permanent node without an Admin API.
     pub fn add_machine(&mut self, name: &str) {
-        let (nonce, facts) = (name.to_owned(), NodeFacts::reported(None, &kong(false)));
+        let nonce = name.to_owned();
+        let facts = NodeFacts::reported(None, &kong(false));
         self.running.insert(
             node(name),
             AgentStart {
@@ -150,7 +151,8 @@ impl Pods {
 
     /// What the leader decides when the agent connects. `connected`: the name has a stream.
     pub fn decide(&self, name: &str, agent: EphemeralAgent, connected: bool) -> Arrival {
-        let (node, AgentStart { nonce, boot }) = (&node(name), &agent.start);
+        let node = &node(name);
+        let AgentStart { nonce, boot } = &agent.start;
         let stranger = stranger(
             &self.state,
             node,
@@ -249,11 +251,9 @@ impl Pods {
 
     fn request(&mut self, kind: OperationKind, steps: Vec<Step>) {
         let request_id = format!("op-{}", self.changes);
-        let (id, policy, target) = (
-            OperationId::new(&request_id),
-            self.policy.clone(),
-            self.target.clone(),
-        );
+        let id = OperationId::new(&request_id);
+        let policy = self.policy.clone();
+        let target = self.target.clone();
         self.requested = Operation {
             id,
             request_id,
@@ -304,12 +304,10 @@ impl Pods {
                     (None, false) => Stage::Installed,
                     (None, true) => Stage::Absent,
                 };
-                let (grant, loaded, staged, preflighted) = (
-                    wanted.grant,
-                    wanted.enabled,
-                    wanted.staged,
-                    wanted.preflight,
-                );
+                let grant = wanted.grant;
+                let loaded = wanted.enabled;
+                let staged = wanted.staged;
+                let preflighted = wanted.preflight;
                 (
                     name,
                     PluginStatus {
@@ -334,8 +332,10 @@ impl Pods {
                 ..NodeStatus::default()
             };
 
-            let (last_seen, lease_until) = (self.now, self.now.plus_ms(LEASE_MS));
-            let (boot, empty_since) = (start.boot, Some(self.now));
+            let last_seen = self.now;
+            let lease_until = self.now.plus_ms(LEASE_MS);
+            let boot = start.boot;
+            let empty_since = Some(self.now);
             let report = AgentReport {
                 status,
                 boot,

@@ -75,10 +75,8 @@ fn operations_end_after_chaos_with_random_interventions() {
             taken.iter().all(|n| *n > 20),
             "some verbs were used too rarely: {taken:?}"
         );
-        assert!(
-            phases.len() == 4 && phases.values().all(|n| *n > 10),
-            "{phases:?}"
-        );
+        assert!(phases.len() == 4, "{phases:?}");
+        assert!(phases.values().all(|n| *n > 10), "{phases:?}");
     }
 }
 
@@ -90,11 +88,8 @@ fn a_paused_operation_dispatches_no_node_and_can_resume() {
     assert_eq!(world.pause().unwrap_err(), "OPERATION_PAUSED");
     world.run(200);
     let before = enabled(&world, 6);
-    assert!(
-        before < 6 && world.waits_for("PAUSED"),
-        "{before} {:?}",
-        world.waiting()
-    );
+    assert!(before < 6, "{before} {:?}", world.waiting());
+    assert!(world.waits_for("PAUSED"), "{before} {:?}", world.waiting());
     assert!(
         rollout::plan(&world.state, &world.fleet, world.now)
             .commands
@@ -283,14 +278,13 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
     world.excuse(2).unwrap();
     world.run(600);
     assert_eq!(world.phase(), Phase::Succeeded, "{:?}", world.waiting());
-    assert!(world.operation().is_partial() && world.has(2));
+    assert!(world.operation().is_partial());
+    assert!(world.has(2));
     // While the plugin is left over on a node, it can be configured through it. Conditions report such configurations.
     let said = |node: &str, code: &str| (node.to_owned(), code.to_owned());
     assert!(world.conditions().contains(&said("n2", "LEFT_OVER")));
-    let (first, second) = (
-        said("n0", "REFERENCED_AFTER_REMOVAL"),
-        said("n1", "REFERENCED_AFTER_REMOVAL"),
-    );
+    let first = said("n0", "REFERENCED_AFTER_REMOVAL");
+    let second = said("n1", "REFERENCED_AFTER_REMOVAL");
     assert!(!world.conditions().contains(&first));
     world.configure();
     world.run_until("told", |w| {
@@ -484,8 +478,9 @@ fn without_a_datastore_an_abort_restores_directives_but_attaches_nothing() {
         .filter(|s| !s.is_over())
         .map(|s| s.kind)
         .collect();
+    assert!(!open.is_empty(), "{open:?}");
     assert!(
-        !open.is_empty() && open.iter().all(|kind| *kind == StepKind::Restore),
+        open.iter().all(|kind| *kind == StepKind::Restore),
         "{open:?}"
     );
     world.heal();

@@ -128,7 +128,8 @@ fn a_hold_after_a_step_that_the_policy_does_not_name_is_rejected() {
     world.install("1.0.0");
     world.heal();
     world.remove();
-    let (operation, from) = (world.operation().id.clone(), world.operation().cursor);
+    let operation = world.operation().id.clone();
+    let from = world.operation().cursor;
     let hold = Command::Hold {
         operation,
         from,

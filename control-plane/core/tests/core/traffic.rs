@@ -171,10 +171,10 @@ fn an_error_on_any_one_node_rolls_all_back() {
         let error = world.operation().error.clone().unwrap();
         assert_eq!(error.code, Code::PLUGIN_THROWS);
         assert!(
-            error.message.starts_with(&format!("n{n}: golden"))
-                && error.message.ends_with("throws errors: boom"),
+            error.message.starts_with(&format!("n{n}: golden")),
             "{error}"
         );
+        assert!(error.message.ends_with("throws errors: boom"), "{error}");
         world.assert_gone();
     }
 }
@@ -254,10 +254,8 @@ fn harm_stops_at_the_first_node_unless_it_is_accepted() {
             (&code, 1),
             "{error}"
         );
-        assert!(
-            error.message.contains(" before") && error.message.contains(" on other nodes"),
-            "{error}"
-        );
+        assert!(error.message.contains(" before"), "{error}");
+        assert!(error.message.contains(" on other nodes"), "{error}");
         world.assert_gone();
 
         let Some(accepted) = accepted else { continue };

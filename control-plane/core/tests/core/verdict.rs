@@ -74,16 +74,16 @@ impl Scenario {
                 ..Service::default()
             },
         };
-        let (websockets, cold_ms, start_ms) = (
-            pick(&[0.0, 50.0]),
-            pick(&[0.0, 1_000.0, 3_000.0]),
-            pick(&[0.0, 500.0]),
-        );
+        let websockets = pick(&[0.0, 50.0]);
+        let cold_ms = pick(&[0.0, 1_000.0, 3_000.0]);
+        let start_ms = pick(&[0.0, 500.0]);
 
         let earliest = pick(&[0.0, PAST_MS as f64 - 3_000.0]) as u64;
         let begins = rng.random_range(earliest..PAST_MS + 15_000);
         let trouble = (trouble, begins..begins + rng.random_range(1_000..30_000));
-        let (websockets, cold_ms, start_ms) = (websockets as u64, cold_ms as u64, start_ms as u64);
+        let websockets = websockets as u64;
+        let cold_ms = cold_ms as u64;
+        let start_ms = start_ms as u64;
         Self {
             rates,
             usual,
@@ -160,10 +160,8 @@ impl Rollout {
             let rate = rates[node] * self.rng.random_range(0.5..1.5) / 1000.0;
             let mut some = |share: f64| self.poisson(rate * SLICE_MS as f64 * share);
             let passed = 1.0 - usual.server_errors;
-            let (server_errors, client_errors) = (
-                some(usual.server_errors),
-                some(passed * usual.client_errors),
-            );
+            let server_errors = some(usual.server_errors);
+            let client_errors = some(passed * usual.client_errors);
             let successes = some(passed * (1.0 - usual.client_errors));
             let in_flight = self.poisson(rate * usual.ms) + websockets;
             let is_starting = age.is_some_and(|age| age <= start_ms);
@@ -182,8 +180,8 @@ impl Rollout {
                 ..Counts::default()
             };
 
-            let (is_reload, has_old_workers) =
-                (age == Some(SLICE_MS), age.is_some() && websockets > 0);
+            let is_reload = age == Some(SLICE_MS);
+            let has_old_workers = age.is_some() && websockets > 0;
             let slice = Slice {
                 counts,
                 least_in_flight: Some(in_flight),
@@ -435,7 +433,8 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
             );
         }
 
-        let (at, others) = (Timestamp(PAST_MS), [rollout.history(1), rollout.history(2)]);
+        let at = Timestamp(PAST_MS);
+        let others = [rollout.history(1), rollout.history(2)];
         let findings = judge(Change {
             node: hung.ending_at(hung.until),
             at,

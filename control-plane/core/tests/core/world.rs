@@ -166,10 +166,8 @@ impl World {
             datastore: "d".into(),
             propagation_ms: 0,
         };
-        let (node, group) = (
-            NodeId::parse("stranger").unwrap(),
-            GroupName::parse("other").unwrap(),
-        );
+        let node = NodeId::parse("stranger").unwrap();
+        let group = GroupName::parse("other").unwrap();
         assert!(self.propose(Command::RegisterNode {
             node,
             group,
@@ -186,7 +184,10 @@ impl World {
             has_admin_api,
             ..record.facts
         };
-        let (node, group, nonce, boot) = (node.clone(), record.group, record.nonce, record.boot);
+        let node = node.clone();
+        let group = record.group;
+        let nonce = record.nonce;
+        let boot = record.boot;
         assert!(self.propose(Command::RegisterNode {
             node,
             group,
@@ -203,7 +204,9 @@ impl World {
                 datastore: String::new(),
                 ..record.facts
             };
-            let (group, nonce, boot) = (record.group, record.nonce, record.boot);
+            let group = record.group;
+            let nonce = record.nonce;
+            let boot = record.boot;
             assert!(self.propose(Command::RegisterNode {
                 node,
                 group,
@@ -216,7 +219,8 @@ impl World {
 
     /// Returns a removal to its detach step, with steps that were expanded before another node joined.
     pub fn reroute_overtaken_by_a_join(&mut self) {
-        let (operation, from) = (self.current.clone(), self.operation().cursor);
+        let operation = self.current.clone();
+        let from = self.operation().cursor;
         let steps = runbook::detach_again(&self.state, self.operation());
         self.join();
         let phase = Phase::Progressing;
@@ -266,7 +270,8 @@ impl World {
                 )
             }
             Ok(_) => {
-                let (old, new) = (&before.audit, &self.state.audit);
+                let old = &before.audit;
+                let new = &self.state.audit;
                 let mut plain = self.state.clone();
                 (plain.clock, plain.audit) = (before.clock, old.clone());
                 let changed = u64::from(plain != before);
@@ -996,10 +1001,8 @@ impl World {
     fn report(&mut self, node: &NodeId, agent: &mut Agent) {
         let now = self.now;
         if let Some(serves) = agent.serves {
-            let (counts, is_reload) = (
-                serves[usize::from(agent.loaded.is_some())],
-                std::mem::take(&mut agent.has_reloaded),
-            );
+            let counts = serves[usize::from(agent.loaded.is_some())];
+            let is_reload = std::mem::take(&mut agent.has_reloaded);
             agent.timeline.push(
                 Slice {
                     counts,
@@ -1027,7 +1030,12 @@ impl World {
     pub fn assert_gone(&self) {
         for (node, agent) in &self.agents {
             assert!(
-                agent.loaded.is_none() && agent.staged.is_empty(),
+                agent.loaded.is_none(),
+                "seed {}: {node} still has it",
+                self.seed
+            );
+            assert!(
+                agent.staged.is_empty(),
                 "seed {}: {node} still has it",
                 self.seed
             );

@@ -274,10 +274,8 @@ impl Scrape {
                 .iter()
                 .map(move |e| ([&*n.id, &*e.plugin, &*e.version], e.count))
         });
-        let (name, help) = (
-            "kctl_node_plugin_errors",
-            "Uncaught Lua errors of a release on a node.",
-        );
+        let name = "kctl_node_plugin_errors";
+        let help = "Uncaught Lua errors of a release on a node.";
         out.metric(
             MetricType::Counter,
             name,

@@ -93,7 +93,8 @@ impl Preview {
     }
 
     fn content(&self, visit: &Visit, reason: &str, objection: &str) -> Content {
-        let (verb, form) = (visit.verb.as_str(), visit.viewer.form.as_str());
+        let verb = visit.verb.as_str();
+        let form = visit.viewer.form.as_str();
         let page = PreviewPage {
             preview: self,
             verb,

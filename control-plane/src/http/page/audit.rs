@@ -71,7 +71,8 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
         .map(|(key, _, value)| (*key, *value))
         .chain([("by", "all")])
         .collect();
-    let (hidden, all) = (hidden.len(), link::with("/audit", &all));
+    let hidden = hidden.len();
+    let all = link::with("/audit", &all);
     Ok(Content::new(
         "Audit",
         &AuditPage {

@@ -63,7 +63,8 @@ impl ConfigsSource {
             .filter(|code| code.is_about(Topic::Configs) || is_about_file(code))
             .count();
         let key = (of_group.cloned(), is_changing, problems);
-        let (mut lister, mut historian) = (visit.configs(), visit.configs());
+        let mut lister = visit.configs();
+        let mut historian = visit.configs();
         let (list, history) = tokio::join!(
             self.list.get(
                 key.clone(),

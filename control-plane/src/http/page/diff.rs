@@ -67,9 +67,11 @@ async fn render(visit: &Visit) -> Result<Content, Fault> {
                 .hint("open the differences from the page of the plugin")
             })
     };
-    let (from, to) = (release(&visit.query.from)?, release(&visit.query.to)?);
+    let from = release(&visit.query.from)?;
+    let to = release(&visit.query.to)?;
 
-    let (old, new) = (artifact(visit, from.1).await?, artifact(visit, to.1).await?);
+    let old = artifact(visit, from.1).await?;
+    let new = artifact(visit, to.1).await?;
     let changes = spawn_blocking(move || diff::changes(&old, &new)).await;
     let changes = changes
         .map_err(|e| Fault::new(Code::INTERNAL, format!("cannot compare the releases: {e}")))?;

@@ -33,7 +33,8 @@ pub(super) struct Fix {
 
 impl Fix {
     pub fn new(text: &str) -> Self {
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         while let Some(start) = next_command(rest) {
             let (words, tail) = rest.split_at(start);
             let end = ENDS
@@ -79,10 +80,8 @@ pub(super) fn before_commands(text: &str) -> &str {
 
 fn next_command(text: &str) -> Option<usize> {
     let is_whole = |&(at, command): &(usize, &str)| {
-        let (before, after) = (
-            text[..at].chars().next_back(),
-            text[at + command.len()..].chars().next(),
-        );
+        let before = text[..at].chars().next_back();
+        let after = text[at + command.len()..].chars().next();
         before.is_none_or(|c| " `".contains(c)) && after.is_none_or(|c| " `;,.".contains(c))
     };
     COMMANDS

@@ -35,7 +35,8 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
 
 impl<'a> Row<'a> {
     fn new(group: &'a GroupView, visit: &'a Visit) -> Self {
-        let (view, name) = (&*visit.view, group.name.as_str());
+        let view = &*visit.view;
+        let name = group.name.as_str();
         let verb = if group.hold.is_some() {
             "unhold"
         } else {

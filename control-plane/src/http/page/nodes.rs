@@ -58,7 +58,8 @@ impl<'a> Choice<'a> {
 }
 
 pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let (view, query) = (&*visit.view, &visit.query);
+    let view = &*visit.view;
+    let query = &visit.query;
     let in_any_state = filtered(view, query);
     let found = in_any_state
         .iter()

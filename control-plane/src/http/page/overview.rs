@@ -39,7 +39,8 @@ struct OverviewPage<'a> {
 
 pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
     let view = &*visit.view;
-    let (summary, ended) = (Summary::new(view), visit.ended(ENDED));
+    let summary = Summary::new(view);
+    let ended = visit.ended(ENDED);
     let mut nodes = exceptions_first(view, view.nodes.iter());
     nodes.truncate(NODES);
 

@@ -79,7 +79,8 @@ pub(super) struct Subject<'a> {
 impl<'a> Subject<'a> {
     /// Without `?group=`, the first group that has the plugin.
     pub fn of(visit: &'a Visit) -> Result<Self, Fault> {
-        let (name, asked) = (&visit.name, &visit.query.group);
+        let name = &visit.name;
+        let asked = &visit.query.group;
         let mut history = visit.shared.state.reads.history(None, name);
         let mut operations = visit.shared.state.reads.outlines(usize::MAX, None);
         operations.retain(|o| o.plugins.contains(name));
@@ -118,7 +119,8 @@ impl<'a> Subject<'a> {
 impl Page for Plugin {
     async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
         let subject = Subject::of(visit)?;
-        let (name, group) = (visit.name.as_str(), subject.group.as_str());
+        let name = visit.name.as_str();
+        let group = subject.group.as_str();
         let running = visit
             .running()
             .find(|o| o.group == group && o.plugins.contains(&visit.name));

@@ -25,7 +25,8 @@ pub(super) struct MessageJson<'a>(pub &'a DynamicMessage);
 
 impl Serialize for MessageJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (message, descriptor) = (self.0, self.0.descriptor());
+        let message = self.0;
+        let descriptor = self.0.descriptor();
         if descriptor.full_name() == TIMESTAMP {
             return rfc3339::serialize(&message.transcode_to().ok(), serializer);
         }

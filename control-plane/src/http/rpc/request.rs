@@ -96,10 +96,8 @@ fn media_type(headers: &HeaderMap) -> String {
 
 /// Reads one message, or the array of a client's stream. A large body takes long, so it uses another thread.
 async fn parse(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>, Fault> {
-    let (input, is_stream) = (
-        method.descriptor.input(),
-        method.descriptor.is_client_streaming(),
-    );
+    let input = method.descriptor.input();
+    let is_stream = method.descriptor.is_client_streaming();
     let parsed = spawn_blocking(move || {
         let mut json = serde_json::Deserializer::from_slice(&body);
         let messages = if is_stream {

@@ -60,7 +60,9 @@ pub fn write(url: &Url, answer: &Answer) -> Option<()> {
             .get(name)
             .map_or(&[][..], |value| value.as_bytes())
     };
-    let (etag, modified, path) = (header(ETAG), header(LAST_MODIFIED), path(url)?);
+    let etag = header(ETAG);
+    let modified = header(LAST_MODIFIED);
+    let path = path(url)?;
     // A file that changed in the second of the answer may change again in that second, under the same time and ETag.
     let is_unsettled = !modified.is_empty() && modified == header(DATE);
     if is_unsettled || (etag.is_empty() && modified.is_empty()) {

@@ -75,7 +75,8 @@ impl LockFile {
         found: &dyn ToString,
         locked: &dyn ToString,
     ) -> Result<(), Fault> {
-        let (found, locked) = (found.to_string(), locked.to_string());
+        let found = found.to_string();
+        let locked = locked.to_string();
         if found == locked {
             return Ok(());
         }
@@ -222,7 +223,8 @@ impl Catalog {
             .collect();
         servers.sort_by_key(|server| server.label != locked.server);
 
-        let (mut failures, mut mismatch) = (Vec::<Failure>::new(), None::<Fault>);
+        let mut failures = Vec::<Failure>::new();
+        let mut mismatch = None::<Fault>;
         let files: Vec<RockFile> = locked.files().map(|(file, _)| file).collect();
         for (file, server) in files
             .iter()
@@ -273,7 +275,8 @@ impl Catalog {
         Offer { server, file }: Offer,
         bytes: &[u8],
     ) -> Result<Rock, Fault> {
-        let (name, sha256) = (file.to_string(), Digest::of(bytes));
+        let name = file.to_string();
+        let sha256 = Digest::of(bytes);
         let mut origin = server.label.clone();
         if let Some(lock) = &self.lock {
             let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
@@ -433,7 +436,8 @@ pub fn is_rockspec(path: &Path) -> bool {
 
 /// `chain` is empty for a rock that the command names.
 fn needs_build(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
-    let (name, label) = (&rock.entry.name, rock.label());
+    let name = &rock.entry.name;
+    let label = rock.label();
     let hint = match (chain.is_empty(), &obstacle.code) {
         (true, _) => format!(
             "get its sources with `luarocks unpack {label}`, then: kctl plugin pack DIR --allow-build"

@@ -103,7 +103,8 @@ impl Repository {
             .next()
             .unwrap_or_default();
         let name = Some(name.trim_end_matches(".git")).filter(|name| kctl_rocks::is_name(name));
-        let (mut files, mut left) = (Files::new(), MAX_COMPRESSED);
+        let mut files = Files::new();
+        let mut left = MAX_COMPRESSED;
         let root = folder.path().canonicalize().map_err(|e| e.to_string())?;
         collect(
             &root,
@@ -198,7 +199,8 @@ fn collect(
         else {
             continue;
         };
-        let (path, metadata) = (format!("{prefix}/{name}"), real.metadata()?);
+        let path = format!("{prefix}/{name}");
+        let metadata = real.metadata()?;
         if entry.file_type()?.is_dir() {
             collect(root, &entry.path(), &path, files, left)?;
         } else if metadata.is_file() {

@@ -86,7 +86,8 @@ impl Rockspec<'_> {
 
     /// The URL as it may be shown, and the content.
     async fn archive(&self, http: &Downloader) -> Result<(String, Vec<u8>), Fault> {
-        let (text, limit) = (&self.source.url, MAX_INNER);
+        let text = &self.source.url;
+        let limit = MAX_INNER;
         if let Some(url) = download::url(text) {
             self.host.fetching(&download::shown(&url));
             let answer = http.file(&url, limit).await.map_err(|fault| {
@@ -98,7 +99,8 @@ impl Rockspec<'_> {
                 Fault::new(fault.code, format!("{}: {}", self.file, fault.message)).hint(hint)
             })?;
             if server::is_page(&answer) {
-                let (shown, why) = (download::shown(&url), server::page_text(&url, &answer));
+                let shown = download::shown(&url);
+                let why = server::page_text(&url, &answer);
                 let message = format!("{}: source.url {shown} is no archive: {why}", self.file);
                 return Err(Fault::new(Code::NOT_AN_ARCHIVE, message).hint(self.cure(&url)));
             }

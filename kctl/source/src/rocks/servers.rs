@@ -122,7 +122,8 @@ impl Servers {
             ([], configured) => (Choice::Recorded, parse_all(configured, &directory)?),
             (given, _) => (Choice::CommandLine, parse_all(given, Path::new(""))?),
         };
-        let (http, list) = (Downloader::new(credentials), distinct(list));
+        let http = Downloader::new(credentials);
+        let list = distinct(list);
         Ok(Self {
             host,
             http,
@@ -458,7 +459,8 @@ impl Servers {
     }
 
     pub fn not_found(&self, wanted: &Requirement) -> Fault {
-        let (name, reach) = (wanted.full_name(), self.reach(wanted));
+        let name = wanted.full_name();
+        let reach = self.reach(wanted);
         let rock = wanted
             .version()
             .map_or_else(|| name.clone(), |version| format!("{name} {version}"));

@@ -68,7 +68,9 @@ pub fn warnings(conf: &NodeConf, key: &str) -> Vec<String> {
         )
     }));
     warnings.extend(text.repeated().iter().map(|repeated| {
-        let (key, numbers, counts) = (&repeated.key, repeated.numbers(), repeated.counts());
+        let key = &repeated.key;
+        let numbers = repeated.numbers();
+        let counts = repeated.counts();
         format!(
             "`{key}` is set in lines {numbers}, and only line {counts} counts; {}",
             repeated.advice()

@@ -63,7 +63,8 @@ impl EnvValues {
             for field in &mut change.fields {
                 let [old, new] = [&field.old, &field.new]
                     .map(|json| serde_json::from_str(json).unwrap_or_default());
-                let (mut old, masked) = (self.masked(&old), self.masked(&new));
+                let mut old = self.masked(&old);
+                let masked = self.masked(&new);
                 // The former value came from the variable too.
                 if masked != new {
                     mask(&mut old);

@@ -97,8 +97,11 @@ impl Files {
             prune_tags: found.select_tags.into_iter().collect(),
             adopt: args.adopt,
         };
-        let (left_alone, plugins, entries) = (found.left_alone, found.plugins, found.entries);
-        let (env_values, show_env_values) = (EnvValues::new(used.take()), args.show_env_values);
+        let left_alone = found.left_alone;
+        let plugins = found.plugins;
+        let entries = found.entries;
+        let env_values = EnvValues::new(used.take());
+        let show_env_values = args.show_env_values;
         Ok(Self {
             request,
             left_alone,
@@ -140,11 +143,9 @@ fn files_of(given: &Path) -> io::Result<Vec<PathBuf>> {
         return Ok(vec![given.to_owned()]);
     }
 
-    let (mut open, mut seen, mut files) = (
-        BTreeSet::from([given.to_owned()]),
-        BTreeSet::new(),
-        Vec::new(),
-    );
+    let mut open = BTreeSet::from([given.to_owned()]);
+    let mut seen = BTreeSet::new();
+    let mut files = Vec::new();
     while let Some(path) = open.pop_first() {
         let extension = path.extension().unwrap_or_default();
         let is_config = ["yaml", "yml", "json"]

@@ -50,7 +50,8 @@ pub async fn until_applied(
     }
 
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
-    let (mut told, mut waits) = (String::new(), Waits::without_bars(flow.timeout));
+    let mut told = String::new();
+    let mut waits = Waits::without_bars(flow.timeout);
     let (applied, own) = loop {
         // A newer revision includes this one, so Kong may never get this one alone.
         let all = revisions(ctx, group).await?.revisions;
@@ -161,7 +162,8 @@ fn undone(
     newest: &ConfigRevisionView,
     group: &str,
 ) -> String {
-    let (number, flag) = (own.number, group_flag(group));
+    let number = own.number;
+    let flag = group_flag(group);
     let outcome = match &own.undo_error {
         Some(why) => format!(
             "✖ Revision {number} does harm, and kctl could not undo it: {}; try: kctl config undo{flag}",

@@ -51,7 +51,8 @@ pub async fn missing(
     files: &Files,
     servers: &ServerArgs,
 ) -> Outcome<(Vec<Install>, Vec<ResolvedPlugin>)> {
-    let (mut installs, mut resolved) = (Vec::new(), Vec::new());
+    let mut installs = Vec::new();
+    let mut resolved = Vec::new();
     if files.plugins.is_empty() {
         return Ok((installs, resolved));
     }
@@ -113,7 +114,9 @@ async fn requests<'a>(
         ..Options::default()
     };
     let empty = || (Vec::new(), Request::new(options.clone(), Vec::new()));
-    let (mut requests, mut shared, mut rocks) = (Vec::new(), None, BTreeMap::new());
+    let mut requests = Vec::new();
+    let mut shared = None;
+    let mut rocks = BTreeMap::new();
     for wanted in &files.plugins {
         let present = find_installed(installed, &wanted.name);
         if present

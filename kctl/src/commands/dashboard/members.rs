@@ -83,7 +83,8 @@ impl Members {
 
     async fn try_each(&self, head: &Parts, body: &Bytes) -> Result<Response, Fault> {
         let urls = self.urls().clone();
-        let (mut failures, mut unavailable) = (Vec::new(), None);
+        let mut failures = Vec::new();
+        let mut unavailable = None;
         for url in urls {
             let io = match self.client.open(&url).await {
                 Ok(io) => io,

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn the_cookie_counts_only_for_the_user_who_opened_the_link() {
-        let (session, owner) = (Session::new(4000), Peer { uid: Some(1000) });
+        let session = Session::new(4000);
+        let owner = Peer { uid: Some(1000) };
         let Login::Accepted(cookie) = session.log_in(&session.link_secret, owner) else {
             panic!("no login")
         };

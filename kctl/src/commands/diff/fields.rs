@@ -23,7 +23,8 @@ pub(super) struct FieldChange {
 pub(super) fn changes(old: &Fields, new: &Fields) -> Vec<FieldChange> {
     let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let change = |path: &String| {
-        let (old, new) = (old.get(path), new.get(path));
+        let old = old.get(path);
+        let new = new.get(path);
         let change = Change::between(old, new)?;
         Some(FieldChange {
             path: path.clone(),

@@ -150,11 +150,9 @@ fn together(findings: &[Finding]) -> Vec<Finding> {
 }
 
 fn sound(view: &NodeView) -> String {
-    let (id, plugins, kong) = (
-        &view.id,
-        plural::count(view.plugins.len(), "plugin"),
-        &view.kong_version,
-    );
+    let id = &view.id;
+    let plugins = plural::count(view.plugins.len(), "plugin");
+    let kong = &view.kong_version;
     match &view.hold {
         Some(hold) => {
             let why = if hold.reason.is_empty() {

@@ -62,7 +62,8 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
 
     let (mut facts, mut findings) = look(&place).await;
     let before: Vec<Code> = findings.iter().map(|f| f.code.clone()).collect();
-    let (mut not_fixed, mut on_the_way) = (None, Vec::new());
+    let mut not_fixed = None;
+    let mut on_the_way = Vec::new();
 
     if args.fix {
         for round in 0..ROUNDS {

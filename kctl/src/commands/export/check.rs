@@ -67,10 +67,8 @@ pub fn releases(
             else {
                 continue;
             };
-            let (plugin, place) = (
-                &release.loaded.package.plugin,
-                place(&finding.file, finding.line as usize),
-            );
+            let plugin = &release.loaded.package.plugin;
+            let place = place(&finding.file, finding.line as usize);
             let message = format!(
                 "{place}{plugin} requires {module}, which is neither in the export nor in Kong"
             );
@@ -104,7 +102,8 @@ pub struct LocalKong {
 impl LocalKong {
     /// `None` if there is no Kong that works, or if it is not the `wanted` version.
     pub async fn find(wanted: Option<KongTarget>) -> Option<Self> {
-        let (bin, work) = (locate::bin().ok()?, tempfile::tempdir().ok()?);
+        let bin = locate::bin().ok()?;
+        let work = tempfile::tempdir().ok()?;
         let [conf, prefix, state_dir, lua_dir] =
             ["kong.conf", "prefix", "state", "unused"].map(|name| work.path().join(name));
         // Kong's workers may run as another user.
@@ -155,7 +154,8 @@ impl LocalKong {
         if !self.can_test {
             return Ok(None);
         }
-        let (copy, version) = (self.work.path().join("lua"), &self.known.version);
+        let copy = self.work.path().join("lua");
+        let version = &self.known.version;
         tree.write_files(&copy)?;
         let settings = tree
             .settings(&copy)?

@@ -219,10 +219,8 @@ impl Target {
                 });
             Ok::<PathBuf, Fault>(resolved.unwrap_or(whole).components().collect())
         };
-        let (dir, lua_dir) = (
-            absolute(&args.to)?,
-            absolute(args.lua_dir.as_ref().unwrap_or(&args.to))?,
-        );
+        let dir = absolute(&args.to)?;
+        let lua_dir = absolute(args.lua_dir.as_ref().unwrap_or(&args.to))?;
         if !is_usable_lua_dir(&lua_dir) {
             let message = format!(
                 "{} cannot be used in Kong's `lua_package_path`",

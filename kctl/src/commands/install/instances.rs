@@ -24,7 +24,8 @@ pub(super) async fn as_upgrade(
     if source.options.choice.instance.is_none() {
         return Ok(loaded);
     }
-    let (name, group) = (loaded.package.plugin.as_str(), group_name(&request.group));
+    let name = loaded.package.plugin.as_str();
+    let group = group_name(&request.group);
     let installed = group_plugins(ctx, group)
         .await?
         .into_iter()

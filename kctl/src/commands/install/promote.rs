@@ -35,7 +35,8 @@ pub async fn promote(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let mut options = options(ctx, &args).await?;
     let group = group_name(&options.request.group).to_owned();
 
-    let (mut sources, mut signed) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut signed = Vec::new();
     for (name, version) in wanted {
         let source = get_plugin(ctx, name, &args.from).await?;
         is_settled(&source, version)?;

@@ -34,8 +34,10 @@ struct Release<'a> {
 }
 
 pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
-    let (group, name) = (args.cluster.group.as_deref(), args.source.name.as_deref());
-    let (mut plugins, mut nodes) = (all_plugins(&ctx.client).await?, all_nodes(ctx).await?);
+    let group = args.cluster.group.as_deref();
+    let name = args.source.name.as_deref();
+    let mut plugins = all_plugins(&ctx.client).await?;
+    let mut nodes = all_nodes(ctx).await?;
     plugins.retain(|plugin| group.is_none_or(|group| plugin.group == group));
     nodes.retain(|node| group.is_none_or(|group| node.group == group));
     let groups: BTreeSet<&str> = plugins

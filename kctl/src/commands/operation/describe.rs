@@ -68,7 +68,8 @@ pub(super) fn mark(view: &OperationView) -> &'static str {
 }
 
 fn head(view: &OperationView) -> String {
-    let (plugins, mark) = (view.plugins.join(","), mark(view));
+    let plugins = view.plugins.join(",");
+    let mark = mark(view);
     let mut out = format!(
         "{} {plugins} {}   {mark} {}\n",
         view.kind, view.version, view.phase

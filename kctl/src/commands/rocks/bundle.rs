@@ -39,7 +39,8 @@ pub async fn bundle(printer: &Printer, args: BundleArgs) -> Outcome {
     plugins.iter().try_for_each(check)?;
 
     // A rockspec and its sources have become one source rock.
-    let (mut lock, mut files) = (fetched.lock(), bundle::Files::new());
+    let mut lock = fetched.lock();
+    let mut files = bundle::Files::new();
     for locked in &mut lock.rocks {
         let Some(rock) = fetched
             .rocks

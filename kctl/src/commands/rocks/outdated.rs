@@ -38,7 +38,9 @@ pub async fn outdated(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     });
 
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
-    let (mut rows, mut current, mut failure) = (Vec::new(), 0, None);
+    let mut rows = Vec::new();
+    let mut current = 0;
+    let mut failure = None;
     for plugin in &plugins {
         match newest(plugin, &mut servers).await {
             Ok(offer) if order(&offer.file.version, plugin).is_gt() => {

@@ -48,7 +48,8 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         },
         Vec::new(),
     );
-    let (mut plugins, mut current) = (Vec::new(), Vec::new());
+    let mut plugins = Vec::new();
+    let mut current = Vec::new();
     for (reference, plugin) in words(&args.source, &installed)? {
         let (Reference::Rock(named), Some(plugin)) = (&reference, plugin) else {
             request.add(reference, None);
@@ -62,7 +63,8 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
             None => match servers.choose(&Requirement::any(&origin.rock)).await? {
                 Offer { file, .. } if order(&file.version, plugin).is_gt() => Some(file.version),
                 Offer { file, server } => {
-                    let (name, version) = (&plugin.name, &plugin.version);
+                    let name = &plugin.name;
+                    let version = &plugin.version;
                     current.push(format!(
                         "✔ {name} {version} is up to date: the newest on {} is {}\n",
                         server.label, file.version

@@ -156,10 +156,8 @@ mod tests {
             ("a\"\nid = 2", "neither"),
         ] {
             let fault = Host::parse(text).unwrap_err();
-            assert!(
-                fault.code == Code::ADDRESS_INVALID && fault.message.contains(why),
-                "{text}: {fault}"
-            );
+            assert!(fault.code == Code::ADDRESS_INVALID, "{text}: {fault}");
+            assert!(fault.message.contains(why), "{text}: {fault}");
         }
     }
 }

@@ -32,7 +32,8 @@ impl JoinToken {
 
     /// Checks that a member answers, and that the token is neither unknown, revoked nor expired.
     pub async fn check(&self) -> Result<(), Fault> {
-        let (endpoints, token) = (self.token.members.clone(), Some(self.token.to_string()));
+        let endpoints = self.token.members.clone();
+        let token = Some(self.token.to_string());
         match who_am_i(&Client::new(Context {
             endpoints,
             token,
@@ -58,7 +59,8 @@ impl JoinToken {
 
         // The authority may have been replaced between the token and the certificate. Then the members still prove the
         // one that the machine trusts.
-        let (endpoints, ca) = (self.token.members.clone(), Some(own.trusted.clone()));
+        let endpoints = self.token.members.clone();
+        let ca = Some(own.trusted.clone());
         let client = Client::new(Context {
             endpoints,
             ca,

@@ -82,7 +82,8 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
     let facts = member.facts(new_config).await?;
     let plan = plan::member(&machine::survey(None)?, &facts);
 
-    let (id, name) = (member.config.id, format!("member/{}", member.config.id));
+    let id = member.config.id;
+    let name = format!("member/{}", member.config.id);
     let mut report = MemberReport {
         id,
         address: address.grpc,
@@ -118,7 +119,8 @@ fn conflict(message: String, hint: &str) -> Fault {
 }
 
 fn start_over(config: &Config) -> String {
-    let (id, data) = (config.id, config.data_dir.display());
+    let id = config.id;
+    let data = config.data_dir.display();
     format!(
         "to start over: kctl cluster remove {id}, stop the member, delete {MEMBER_CONFIG} and {data}"
     )
@@ -127,7 +129,8 @@ fn start_over(config: &Config) -> String {
 /// The configuration that the machine has, if it agrees with the command line.
 fn existing_config(host: Option<&Host>, port: Option<u16>, joins: bool) -> Result<Config, Fault> {
     let config = Config::load(Path::new(MEMBER_CONFIG))?;
-    let (id, url) = (config.id, config.address()?.grpc);
+    let id = config.id;
+    let url = config.address()?.grpc;
     let own = Host::parse(host_of(&url)?)?;
 
     let differs = if host.is_some_and(|host| *host != own)
@@ -200,7 +203,8 @@ impl Member<'_> {
     }
 
     async fn facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
-        let (config, own) = (&self.config, self.certificates()?);
+        let config = &self.config;
+        let own = self.certificates()?;
         let has_store = identity::has_store(config);
         let is_certified =
             !own.chain.is_empty() && (has_store || CertificateNames::of(config)?.fit(&own));
@@ -296,10 +300,8 @@ impl Role for Member<'_> {
         let Some(token) = &self.token else {
             return Ok(());
         };
-        let (names, subject) = (
-            CertificateNames::of(&self.config)?,
-            Subject::Member(self.config.id),
-        );
+        let names = CertificateNames::of(&self.config)?;
+        let subject = Subject::Member(self.config.id);
 
         let issued = tls::certify(
             Arc::new(Tcp),

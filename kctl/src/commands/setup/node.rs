@@ -182,7 +182,8 @@ impl Wanted {
 
     async fn new_config(&self, token: &str) -> Outcome<(Config, AgentConfig, Installation)> {
         let parse = |text: &str| Config::parse(text, Path::new(AGENT_CONFIG));
-        let (defaults, kong) = (parse("")?, discovery::kong(&self.kong).await?);
+        let defaults = parse("")?;
+        let kong = discovery::kong(&self.kong).await?;
 
         // The cluster has accepted the machine under this name: a run failed half-way, or the file was deleted.
         let accepted = Ledger::peek(&defaults.state_dir)
@@ -291,7 +292,8 @@ impl Node {
     }
 
     async fn facts(&self, file: AgentConfig, kong: &Installation) -> Outcome<NodeFacts> {
-        let (config, own) = (&self.config, self.certificates()?);
+        let config = &self.config;
+        let own = self.certificates()?;
         let is_running = Ledger::is_locked(&config.state_dir);
         if is_running && self.is_new {
             let message = format!(

@@ -84,7 +84,8 @@ impl Daemon {
             () = tokio::time::sleep(timeout) => false,
         };
 
-        let (program, log) = (self.service.program(), self.log_command());
+        let program = self.service.program();
+        let log = self.log_command();
         // The journal may not have the last lines yet.
         tokio::time::sleep(POLL).await;
         let lines = self.last_lines();

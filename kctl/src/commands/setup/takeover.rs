@@ -62,7 +62,8 @@ impl LocalPlugins {
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
         let mut ledger = Ledger::lock(agent)?;
-        let (from, state) = (self.directory.agent(), self.directory.state());
+        let from = self.directory.agent();
+        let state = self.directory.state();
         AdapterStateFile::copy(&from, &agent.state_dir)
             .map_err(|e| not_written(&agent.state_dir, &e))?;
         ledger.update("ledger.managed", |record| {

@@ -98,7 +98,8 @@ fn problem(item: &AttentionView, limit: usize) -> String {
 }
 
 fn nodes(printer: &Printer, view: &StatusView) -> String {
-    let (all, limit) = (natural(&view.nodes, |node| &node.id), printer.limit());
+    let all = natural(&view.nodes, |node| &node.id);
+    let limit = printer.limit();
     if all.len() <= limit {
         return printer.table(&read::node_table(all));
     }
@@ -260,14 +261,14 @@ mod tests {
     #[test]
     fn a_plugin_gets_no_check_mark_where_kong_is_down() {
         let mut view = fleet(2);
-        let (name, version, stage) = ("guard".to_owned(), "1.0.0".to_owned(), "Enabled".to_owned());
+        let name = "guard".to_owned();
+        let version = "1.0.0".to_owned();
+        let stage = "Enabled".to_owned();
         for node in &mut view.nodes {
-            let (name, version, stage, state) = (
-                name.clone(),
-                version.clone(),
-                stage.clone(),
-                "healthy".into(),
-            );
+            let name = name.clone();
+            let version = version.clone();
+            let stage = stage.clone();
+            let state = "healthy".into();
             node.plugins.push(NodePluginView {
                 name,
                 version,
@@ -285,10 +286,8 @@ mod tests {
             ..PluginView::default()
         });
         let healthy = text(view.clone(), Format::Table);
-        assert!(
-            healthy.contains("✔ Enabled  2/2") && !healthy.contains('✖'),
-            "{healthy}"
-        );
+        assert!(healthy.contains("✔ Enabled  2/2"), "{healthy}");
+        assert!(!healthy.contains('✖'), "{healthy}");
 
         view.nodes[1].kong_state = "down".into();
         let shown = text(view, Format::Table);
@@ -313,10 +312,8 @@ mod tests {
             summary.contains("10000 nodes: ✖ 2 Lost, ✔ 9998 Live\n"),
             "{summary}"
         );
-        assert!(
-            summary.contains("kong-9, kong-10: ") && summary.contains("kctl node list"),
-            "{summary}"
-        );
+        assert!(summary.contains("kong-9, kong-10: "), "{summary}");
+        assert!(summary.contains("kctl node list"), "{summary}");
         assert_eq!(rows(&summary), ["kong-9", "kong-10"]);
         assert_eq!(rows(&text(view, Format::Wide)).len(), 10_000);
     }
@@ -324,7 +321,8 @@ mod tests {
     #[test]
     fn thousands_of_problems_fit_a_page_and_hide_no_rare_one() {
         let mut view = fleet(10_000);
-        let (mut step, mut waiting_on) = (StepView::default(), Vec::new());
+        let mut step = StepView::default();
+        let mut waiting_on = Vec::new();
         for node in &mut view.nodes {
             let code = if node.id == "kong-9999" {
                 "KONG_DOWN"
@@ -335,7 +333,8 @@ mod tests {
                 code: code.into(),
                 message: format!("see {}.log", node.id),
             });
-            let (node, status) = (node.id.clone(), "pending".into());
+            let node = node.id.clone();
+            let status = "pending".into();
             waiting_on.push(WaitingOn {
                 node: node.clone(),
                 reason: "NODE_HELD".into(),
@@ -354,10 +353,8 @@ mod tests {
         });
 
         let summary = text(view, Format::Table);
-        assert!(
-            summary.lines().count() < 80 && summary.lines().all(|line| line.len() < 250),
-            "{summary}"
-        );
+        assert!(summary.lines().count() < 80, "{summary}");
+        assert!(summary.lines().all(|line| line.len() < 250), "{summary}");
         for part in [
             "KONG_DOWN",
             "kctl node unhold NODE…",

@@ -39,7 +39,8 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
 
     let missing = Rc::new(RefCell::new(BTreeSet::new()));
     let noted: LineSink = Rc::new({
-        let (missing, say) = (Rc::clone(&missing), Rc::clone(&say));
+        let missing = Rc::clone(&missing);
+        let say = Rc::clone(&say);
         move |mut line| {
             if let ChildMessage::Found(raw) = &mut line {
                 if raw.rule == Code::SYNTAX_ERROR_UNUSED && needed.contains(&raw.file) {

@@ -93,10 +93,8 @@ fn certain_faults_stay_errors_beside_imitations() {
 #[test]
 fn doubt_passes_to_every_user_of_a_module() {
     let uses = |text: &str| format!("local shared = require 'kong.plugins.p.shared' {text}");
-    let (first, second) = (
-        uses(HANDLER),
-        uses("return { name = shared.name, fields = {} }"),
-    );
+    let first = uses(HANDLER);
+    let second = uses("return { name = shared.name, fields = {} }");
     for shared in [
         "return { name = os.getenv('NAME') }",
         "assert(ngx.re.find('a', 'a'))",

@@ -69,7 +69,8 @@ impl Line {
         let mut found: Vec<Range<usize>> = Vec::new();
         let mut before = 0;
         for piece in &self.pieces {
-            let (from, to) = (range.start.max(before), range.end.min(before + piece.len()));
+            let from = range.start.max(before);
+            let to = range.end.min(before + piece.len());
             if from < to {
                 let here = piece.start + (from - before)..piece.start + (to - before);
                 match found.last_mut() {
@@ -193,7 +194,8 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
 /// that explain it. `None` inside a continued line, and where keys no longer count.
 pub(super) fn after_comment(text: &[u8], key: &str) -> Option<usize> {
     let (lines, dangling) = lines(text);
-    let (mut at, mut found) = (0, None);
+    let mut at = 0;
+    let mut found = None;
     while at < text.len() {
         let end = text[at..]
             .iter()

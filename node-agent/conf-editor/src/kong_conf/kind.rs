@@ -53,7 +53,8 @@ fn utf16(text: &[u8]) -> Option<&'static str> {
             .filter(|b| **b == 0)
             .count()
     };
-    let (even, odd) = (zeros(0), zeros(1));
+    let even = zeros(0);
+    let odd = zeros(1);
     let many = 1 + text.len() / 8;
     if odd > many && odd > 8 * even {
         Some("UTF-16LE")
@@ -66,7 +67,9 @@ fn utf16(text: &[u8]) -> Option<&'static str> {
 
 /// Whether directives outnumber settings outside of blocks. A kong.conf with a stray directive is still a kong.conf.
 fn is_nginx(text: &[u8]) -> bool {
-    let (mut directives, mut settings, mut depth) = (0, 0, 0_usize);
+    let mut directives = 0;
+    let mut settings = 0;
+    let mut depth = 0_usize;
     for line in String::from_utf8_lossy(text).lines() {
         let line = line.trim();
         if line.is_empty() || line.starts_with(['#', ';']) {

@@ -68,7 +68,8 @@ impl KongConf {
             || open(['[', ']'])
             || open(['{', '}'])
             || open(['(', ')']);
-        let (mut more, mut numbers) = (String::new(), Vec::new());
+        let mut more = String::new();
+        let mut numbers = Vec::new();
         if !unfinished {
             return (more, numbers);
         }
@@ -111,7 +112,8 @@ impl MisreadList {
 
     /// How Kong misreads the list, as a sentence.
     pub fn why(&self) -> String {
-        let (key, line) = (self.key, self.lines.first().copied().unwrap_or_default());
+        let key = self.key;
+        let line = self.lines.first().copied().unwrap_or_default();
         match &self.taken {
             Some(name) if self.code() == Code::PLUGINS_QUOTED => {
                 format!(

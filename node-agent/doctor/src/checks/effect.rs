@@ -137,7 +137,8 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
         } else {
             "KONG_LUA_PACKAGE_PATH"
         };
-        let (conf, armed) = (facts.conf()?, facts.armed()?);
+        let conf = facts.conf()?;
+        let armed = facts.armed()?;
         let mut finding = Finding::error(
             Code::ENV_OVERRIDES_CONF,
             format!(
@@ -246,7 +247,8 @@ fn only_there<'a>(facts: &'a Facts, tail: &str) -> Option<(&'a str, String)> {
 
 /// Finds a configuration that was prepared but never reloaded.
 fn waiting(facts: &Facts) -> Option<Finding> {
-    let (armed, root) = (facts.armed()?, facts.root());
+    let armed = facts.armed()?;
+    let root = facts.root();
     if !facts.is_running() || facts.log.refused.is_some() {
         return None;
     }

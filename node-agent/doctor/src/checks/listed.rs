@@ -11,7 +11,8 @@ use crate::{Facts, Finding, Repair};
 /// Plugins that Kong loads now stay enabled: `custom_plugins` only ever added to the bundled plugins, and with a
 /// misspelt `plugins` Kong loads the bundled ones.
 pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
-    let (key, path) = (facts.key(), facts.conf_path.display());
+    let key = facts.key();
+    let path = facts.conf_path.display();
     let written = line.names();
     // One of the two lists is switched off on purpose, so the user has to decide.
     let off = conf.names.is_empty() || written.first().is_none_or(|name| name == "off");

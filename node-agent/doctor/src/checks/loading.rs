@@ -271,10 +271,8 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
             } else {
                 String::new()
             };
-            let (count, reference) = (
-                plural::count(uses.len(), "configuration"),
-                plural::verb(uses.len(), "reference"),
-            );
+            let count = plural::count(uses.len(), "configuration");
+            let reference = plural::verb(uses.len(), "reference");
             finding.detail(format!("{count} {reference} it ({first}{more}); {list}"))
         }
         _ => finding.detail(format!("a configuration references it; {list}")),

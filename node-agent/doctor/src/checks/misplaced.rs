@@ -49,7 +49,8 @@ fn folder(name: &str, files: &Files) -> Finding {
 
 fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
     let alike = files.alike.as_ref().filter(|alike| alike.same)?;
-    let (right, key) = (&alike.name, facts.key());
+    let right = &alike.name;
+    let key = facts.key();
     let message =
         format!("there is no plugin `{name}`, which `{key}` lists, but `{right}` is installed");
     let finding = Finding::error(Code::PLUGIN_MISNAMED, message)
@@ -169,7 +170,8 @@ fn cure(facts: &Facts, path: &str, name: &str, there: &Path, wanted: Option<&Pat
         entries.join(";") + ";;"
     };
     let move_to = |folder: &Path| {
-        let (from, to) = (there.display(), folder.display());
+        let from = there.display();
+        let to = folder.display();
         format!("mkdir -p {to} && mv {from}/* {to}/")
     };
     let root = there

@@ -11,7 +11,8 @@ const TURNOVER_SECONDS: u64 = 10;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
-    let (processes, prefix) = (&facts.processes, facts.prefix.display());
+    let processes = &facts.processes;
+    let prefix = facts.prefix.display();
     match processes.state {
         State::Running => {}
         State::Held => found.push(
@@ -72,7 +73,8 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         .filter(|_| lingering)
     {
         let count = processes.draining.len();
-        let (workers, serve) = (plural::count(count, "worker"), plural::verb(count, "serve"));
+        let workers = plural::count(count, "worker");
+        let serve = plural::verb(count, "serve");
         let message = format!(
             "{workers} of an earlier configuration still {serve} requests, the oldest for {oldest} s"
         );

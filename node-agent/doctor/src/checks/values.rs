@@ -44,7 +44,9 @@ fn is_login_rejected(facts: &Facts) -> bool {
 }
 
 fn of(facts: &Facts, line: &Line, read: &str) -> Finding {
-    let (key, number, path) = (&line.key, line.number, facts.conf_path.display());
+    let key = &line.key;
+    let number = line.number;
+    let path = facts.conf_path.display();
     let read = match (read.chars().count(), is_secret(key)) {
         (0, _) => "nothing".to_owned(),
         (1, true) => "only the first character".to_owned(),

@@ -134,10 +134,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let plain = dir.path().join("plain");
         fs::write(&plain, "").unwrap();
-        let (plain, folder) = (
-            plain.display().to_string(),
-            dir.path().display().to_string(),
-        );
+        let plain = plain.display().to_string();
+        let folder = dir.path().display().to_string();
         for (command, why) in [
             (
                 "/nowhere/server --dump".to_owned(),

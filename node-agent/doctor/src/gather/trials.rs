@@ -243,7 +243,8 @@ impl Trials<'_> {
             return (Some(refused), None);
         }
 
-        let (mut environment, mut text) = (environment.clone(), self.file.text.clone());
+        let mut environment = environment.clone();
+        let mut text = self.file.text.clone();
         while refused.len() < MOST_REFUSED {
             let failure = match boot(self.place, self.cli, facts, &environment, &text).await {
                 Ok(checked) => return (Some(refused), checked.gap()),
@@ -460,7 +461,8 @@ pub fn remove_plugin(
 
 /// What `kong migrations list` found wrong with the database.
 fn migration_trouble(ended: &CommandOutput) -> Option<Failure> {
-    let (words, left) = (ended.words(), left_to_do(&ended.stdout));
+    let words = ended.words();
+    let left = left_to_do(&ended.stdout);
     let (code, text) = match ended.code {
         Some(0) => return None,
         Some(3) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.as_str()),

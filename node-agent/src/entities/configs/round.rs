@@ -114,7 +114,8 @@ impl ConfigWorker {
         if self.fetched.as_ref().is_none_or(|(of, _)| of != task) {
             self.fetched = Some((task.clone(), self.exchange.set(task).await?));
         }
-        let (asked, task) = (task, &super::remaining(task, self.done.as_ref()));
+        let asked = task;
+        let task = &super::remaining(task, self.done.as_ref());
         if let Some((_, set)) = self.fetched.as_mut().filter(|_| !task.write) {
             set.settle(|id| task.refused.contains_key(id) || report.refused.contains_key(id));
         }
@@ -272,7 +273,8 @@ impl ConfigWorker {
 
         let regained = self.find_regained(spec, &comparison.changes);
         let is_due = |id: &str| super::is_due(task, &set.changed, id) || regained.contains(id);
-        let (mut refused, mut conflicts) = (BTreeMap::new(), Vec::new());
+        let mut refused = BTreeMap::new();
+        let mut conflicts = Vec::new();
         for (number, EntryProblem { code, message, .. }) in unusable {
             let entry = &set.entries[number];
             let message = format!("{}: {message}", entry.scope.subject(&entry.name));

@@ -64,7 +64,8 @@ impl AdminApi {
         };
 
         // Pages, until they have cost as much as looking up the rest would.
-        let (mut pages, mut offset) = (1, String::new());
+        let mut pages = 1;
+        let mut offset = String::new();
         while pages * LOOKUPS_PER_PAGE < search.open.len() {
             let page = self
                 .json(&format!("{path}?size={PAGE_SIZE}{offset}"))

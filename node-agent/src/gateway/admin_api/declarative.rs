@@ -137,7 +137,9 @@ fn rejected(error: &Value) -> Option<RejectedEntity> {
         field.unwrap_or_default() + &message
     };
     let messages = errors.iter().map(text).collect::<Vec<_>>().join(", ");
-    let (kind, id, name) = (part("entity_type"), part("entity_id"), part("entity_name"));
+    let kind = part("entity_type");
+    let id = part("entity_id");
+    let name = part("entity_name");
     Some(RejectedEntity {
         kind,
         id,

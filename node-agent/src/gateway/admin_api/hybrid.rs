@@ -72,7 +72,8 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`].
     pub async fn exported_digest(&self) -> Result<String, Failure> {
-        let (mut left_out, mut hashes) = (BTreeSet::<String>::new(), BTreeSet::<[u8; 32]>::new());
+        let mut left_out = BTreeSet::<String>::new();
+        let mut hashes = BTreeSet::<[u8; 32]>::new();
         for workspace in self.workspaces().await? {
             for kind in ["services", "routes", "plugins"] {
                 if kind == "routes" && left_out.is_empty() {

@@ -29,10 +29,8 @@ impl Server {
     /// The files of its certificates. Kong writes generated ones and those given as content into its prefix.
     /// `.kong_env` has their paths, but keeps a vault reference as it is.
     fn certificates<'a>(self, setting: impl Fn(&str) -> Option<&'a str>) -> Vec<PathBuf> {
-        let (name, prefix) = (
-            self.as_str(),
-            Path::new(setting("prefix").unwrap_or_default()),
-        );
+        let name = self.as_str();
+        let prefix = Path::new(setting("prefix").unwrap_or_default());
         let listed = match self {
             Self::Proxy => setting("ssl_cert"),
             Self::Admin | Self::Status => setting(&format!("{name}_ssl_cert")),

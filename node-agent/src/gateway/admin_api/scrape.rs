@@ -74,7 +74,8 @@ fn counter(line: &[u8]) -> Option<(Option<u8>, u64)> {
     let start = COUNTERS
         .into_iter()
         .find_map(|name| line.strip_prefix(name))?;
-    let (mut rest, mut code) = (start, None);
+    let mut rest = start;
+    let mut code = None;
     loop {
         rest = match rest {
             [b'}', after @ ..] => return Some((code, number(after)?)),

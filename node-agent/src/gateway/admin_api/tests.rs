@@ -256,10 +256,9 @@ async fn inconsistent_pages_are_errors() {
 
 #[tokio::test]
 async fn permanent_and_temporary_put_errors_have_different_codes() {
-    let (gone, taken) = (
-        r#"{"message":"the foreign key does not reference an existing 'routes' entity.","code":4}"#,
-        r#"{"message":"UNIQUE violation detected","code":5}"#,
-    );
+    let gone =
+        r#"{"message":"the foreign key does not reference an existing 'routes' entity.","code":4}"#;
+    let taken = r#"{"message":"UNIQUE violation detected","code":5}"#;
     let absent =
         r#"{"message":"schema violation (name: plugin 'hello' not enabled; add it)","code":2}"#;
     for (code, text) in [

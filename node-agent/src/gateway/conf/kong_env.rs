@@ -322,7 +322,8 @@ impl KongEnv {
         other: &Self,
         others_prefix: &Path,
     ) -> BTreeSet<String> {
-        let (here, there) = (prefix.to_string_lossy(), others_prefix.to_string_lossy());
+        let here = prefix.to_string_lossy();
+        let there = others_prefix.to_string_lossy();
         let keys: BTreeSet<&String> = self.values.keys().chain(other.values.keys()).collect();
         let differs = |key: &&&String| {
             let theirs = other.get(key).map(|value| value.replace(&*there, &here));

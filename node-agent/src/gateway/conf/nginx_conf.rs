@@ -24,8 +24,11 @@ impl Directive {
 
 /// The directives of `text` in order. Syntax errors are left for nginx to report.
 pub fn parse(text: &str) -> Vec<Directive> {
-    let (mut found, mut context, mut words) = (Vec::new(), Vec::new(), Vec::<String>::new());
-    let (mut at, mut start) = (0, 0);
+    let mut found = Vec::new();
+    let mut context = Vec::new();
+    let mut words = Vec::<String>::new();
+    let mut at = 0;
+    let mut start = 0;
 
     while let Some(&byte) = text.as_bytes().get(at) {
         let rest = &text[at..];
@@ -35,7 +38,8 @@ pub fn parse(text: &str) -> Vec<Directive> {
             b'}' => drop(context.pop()),
             b';' | b'{' if words.is_empty() => {}
             b';' | b'{' => {
-                let (name, around) = (words.remove(0), context.clone());
+                let name = words.remove(0);
+                let around = context.clone();
                 if byte == b'{' && name.ends_with("_by_lua_block") {
                     let code = &rest[..lua_block(rest)];
                     words.push(code.split_whitespace().collect::<Vec<_>>().join(" "));
@@ -109,7 +113,8 @@ fn bare(text: &str) -> usize {
 
 /// Length of the `{ … }` that `text` begins with. Braces in Lua's strings and comments do not count.
 fn lua_block(text: &str) -> usize {
-    let (mut at, mut depth) = (0, 0);
+    let mut at = 0;
+    let mut depth = 0;
     while let Some(next) = text[at..].chars().next() {
         let rest = &text[at..];
         depth += i32::from(next == '{') - i32::from(next == '}');
@@ -170,7 +175,8 @@ mod tests {
         fn spans_are_in_order_in_any_text(text in r#"(a_by_lua_block|[-aé$ \n#;{}\[\]='"\\]){0,40}"#) {
             let mut end = 0;
             for Directive { span, .. } in parse(&text) {
-                prop_assert!(end <= span.start && text.get(span.clone()).is_some());
+                prop_assert!(end <= span.start);
+                prop_assert!(text.get(span.clone()).is_some());
                 end = span.end;
             }
         }

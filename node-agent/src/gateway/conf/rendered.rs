@@ -40,7 +40,8 @@ impl NginxFiles {
     pub fn read(scratch: &Path, prefix: &Path) -> Self {
         let names = fs::read_dir(scratch).into_iter().flatten().flatten();
         let names = names.filter_map(|entry| entry.file_name().into_string().ok());
-        let (there, here) = (scratch.to_string_lossy(), prefix.to_string_lossy());
+        let there = scratch.to_string_lossy();
+        let here = prefix.to_string_lossy();
         let files = names.filter(|name| is_kongs(name)).filter_map(|name| {
             Some((
                 name.clone(),
@@ -107,7 +108,8 @@ impl NginxFiles {
 
     /// The order does not count, because some versions of Kong inject directives in random order.
     fn difference(&self, running: &str, rendered: &str) -> Option<String> {
-        let (mut lost, mut added) = (self.compared(running), self.compared(rendered));
+        let mut lost = self.compared(running);
+        let mut added = self.compared(rendered);
         lost.retain(|old| {
             let twin = added
                 .iter()

@@ -37,7 +37,8 @@ pub fn roots(search_path: &[String]) -> BTreeSet<&Path> {
 /// The modules in a directory.
 pub fn below(root: &Path) -> BTreeSet<String> {
     let mut modules = BTreeSet::new();
-    let (mut todo, mut seen) = (vec![(root.to_owned(), String::new())], 0);
+    let mut todo = vec![(root.to_owned(), String::new())];
+    let mut seen = 0;
     while let Some((directory, parent)) = todo.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();

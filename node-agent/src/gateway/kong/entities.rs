@@ -83,16 +83,15 @@ impl Entities for Kong {
     /// Records it on disk, so that a restarted agent still knows it.
     async fn remember_planes(&self) -> Result<(), Failure> {
         let _one = self.following.recording.lock().await;
-        let (planes, known) = (self.data_planes().await?, self.followers());
+        let planes = self.data_planes().await?;
+        let known = self.followers();
         if planes.iter().all(|plane| known.is_unmoved(plane)) {
             return Ok(());
         }
 
         let followers = known.before_write(&planes, self.entities_api()?.exported_digest().await?);
-        let (path, bytes) = (
-            self.followers_file(),
-            serde_json::to_vec(&followers).unwrap_or_default(),
-        );
+        let path = self.followers_file();
+        let bytes = serde_json::to_vec(&followers).unwrap_or_default();
         durable::replace("data-planes", &path, &bytes)
             .map_err(|e| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {e}", path.display())))
     }

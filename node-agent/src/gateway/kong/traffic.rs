@@ -89,10 +89,8 @@ impl Traffic for Kong {
     }
 
     fn traffic(&self) -> Option<TrafficSample> {
-        let (armed, tree) = (
-            self.armed_for_samples()?,
-            ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?,
-        );
+        let armed = self.armed_for_samples()?;
+        let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
         let sampler = &mut *self.sampler.lock();
         let is_first = sampler.tree.is_none();
         let mut sample = TrafficSample {
@@ -186,7 +184,8 @@ impl Kong {
 
     /// Opens the logs of a new set of workers. Logs that stay the same keep their position.
     fn follow_workers(&self, sampler: &mut Sampler, armed: &KongEnv, tree: &ProcessTree) {
-        let (master, workers) = (tree.master.pid, Vec::from_iter(tree.serving()));
+        let master = tree.master.pid;
+        let workers = Vec::from_iter(tree.serving());
         let former = sampler.tree.replace((tree.master, workers.clone()));
         if former == sampler.tree {
             return;
@@ -278,7 +277,8 @@ impl Sampler {
         master: i32,
         sample: &mut TrafficSample,
     ) -> (u64, u64) {
-        let (mut failures, mut skipped) = (0, 0);
+        let mut failures = 0;
+        let mut skipped = 0;
         for log in &mut self.error_logs {
             skipped += read_chunks(log, |text| {
                 for entry in &entry::entries(&entry::decode(text)) {

@@ -172,7 +172,8 @@ impl Cursor {
     }
 
     fn read(&mut self, limit: u64, text: &mut Vec<u8>) {
-        let (begin, unread) = (text.len(), self.unread());
+        let begin = text.len();
+        let unread = self.unread();
         if unread == 0 || self.file.seek(SeekFrom::Start(self.offset)).is_err() {
             return;
         }

@@ -162,7 +162,8 @@ pub async fn outages(
 
     let mut outages = Vec::new();
     for server in servers {
-        let (own, PluginServer { name, socket, .. }) = (server.own(), server);
+        let own = server.own();
+        let PluginServer { name, socket, .. } = server;
         let is_dead = is_dead(&directory.join(&socket)).await;
         let what = match (&own, exits.get(&name)) {
             (Some(own), _) if is_dead => {

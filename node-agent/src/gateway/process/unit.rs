@@ -237,8 +237,10 @@ mod tests {
             );
         }
 
-        let (loaded, prefix) = (unit("loaded", ""), Path::new("/usr/local/kong"));
-        assert!(loaded.starts(prefix) && !loaded.starts(Path::new("/opt/other")));
+        let loaded = unit("loaded", "");
+        let prefix = Path::new("/usr/local/kong");
+        assert!(loaded.starts(prefix));
+        assert!(!loaded.starts(Path::new("/opt/other")));
         assert!(!unit("not-found", "").starts(prefix));
         assert_eq!(
             loaded.commands(),

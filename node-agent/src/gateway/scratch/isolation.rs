@@ -31,7 +31,8 @@ pub fn owners_files(prefix: &Path) -> Vec<PathBuf> {
     let mut open = vec![(prefix.join(MAIN), 0)];
     while let Some((file, depth)) = open.pop() {
         for directive in nginx_conf::parse(&read(&file)) {
-            let (name, path) = (directive.name.as_str(), directive.first());
+            let name = directive.name.as_str();
+            let path = directive.first();
             let reads = [
                 "include",
                 "load_module",
@@ -161,7 +162,8 @@ pub fn concerns(key: &str, value: &str) -> bool {
 
 /// Whether a directive names, or may bring, something outside the prefix that nginx uses without a request.
 fn reaches_out(directive: &str) -> bool {
-    let (first, last) = (directive.split('_').next(), directive.rsplit('_').next());
+    let first = directive.split('_').next();
+    let last = directive.rsplit('_').next();
     matches!(
         directive,
         "include" | "server" | "pid" | "lock_file" | "master_process" | "lmdb_environment_path"
@@ -204,7 +206,8 @@ impl Isolation<'_> {
         is_block: bool,
         depth: usize,
     ) -> Option<String> {
-        let (name, first) = (directive.name.as_str(), directive.first());
+        let name = directive.name.as_str();
+        let first = directive.first();
         let is_port = self.addresses.iter().any(|address| address == first);
         let is_own =
             is_port || Path::new(first.trim_start_matches("unix:")).starts_with(self.scratch);
@@ -345,6 +348,7 @@ mod tests {
             "nginx_http_lua_shared_dict",
             "a 1m; access_log /log"
         ));
-        assert!(!concerns("nginx_http_lua_shared_dict", "a 1m") && !concerns("nginx_user", "kong"));
+        assert!(!concerns("nginx_http_lua_shared_dict", "a 1m"));
+        assert!(!concerns("nginx_user", "kong"));
     }
 }

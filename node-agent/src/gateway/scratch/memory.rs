@@ -80,7 +80,8 @@ fn room_in(cgroup: &Path) -> Option<u64> {
             .ok()
     };
     LAYOUTS.iter().find_map(|layout| {
-        let (limit, usage) = (number(layout.limit)?, number(layout.usage)?);
+        let limit = number(layout.limit)?;
+        let usage = number(layout.usage)?;
         let stat = fs::read_to_string(cgroup.join("memory.stat")).unwrap_or_default();
         let cache = stat.lines().filter_map(|line| line.split_once(' '));
         let cache = cache.filter(|(key, _)| layout.cache.contains(key));

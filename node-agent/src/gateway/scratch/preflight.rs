@@ -300,8 +300,10 @@ impl Trial<'_> {
             inherited.set(&key, value);
         }
         let Inherited { conf, environment } = inherited;
-        let (file, prefix) = (scratch.write("kong.conf", &conf)?, scratch.prefix());
-        let (file, there) = (file.to_string_lossy(), prefix.to_string_lossy());
+        let file = scratch.write("kong.conf", &conf)?;
+        let prefix = scratch.prefix();
+        let file = file.to_string_lossy();
+        let there = prefix.to_string_lossy();
         let args = |verb| [verb, "-c", &*file, "-p", &*there];
 
         let mut cli = self.bare_cli();

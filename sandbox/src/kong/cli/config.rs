@@ -9,7 +9,8 @@ use crate::kong::lua::{Engine, Host, Phase, paths};
 
 /// Runs the command.
 pub fn run(args: &Args, output: &mut Output) -> Outcome {
-    let (verb, file) = (args.words.first().map(String::as_str), args.words.get(1));
+    let verb = args.words.first().map(String::as_str);
+    let file = args.words.get(1);
     let file = match (verb, file) {
         (Some("parse"), Some(file)) => PathBuf::from(file),
         (Some("parse"), None) => {

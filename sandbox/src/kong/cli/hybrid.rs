@@ -12,7 +12,8 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     if args.words.first().is_none_or(|verb| verb != "gen_cert") {
         return Err("missing or unknown command for kong hybrid".into());
     }
-    let (certificate, key) = (word(1, "cluster.crt"), word(2, "cluster.key"));
+    let certificate = word(1, "cluster.crt");
+    let key = word(2, "cluster.key");
     for file in [certificate, key] {
         if Path::new(file).exists() {
             return Err(format!("{file} already exists.\nWill not overwrite it.").into());

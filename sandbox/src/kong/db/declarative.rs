@@ -107,10 +107,8 @@ pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Bo
         return Err(ParseError::plain(text.to_owned()));
     }
     let refused = |errors: Map<String, Value>, given: Value| {
-        let (text, fields) = (
-            explain(&Value::Object(errors.clone()), "", 0),
-            Value::Object(errors),
-        );
+        let text = explain(&Value::Object(errors.clone()), "", 0);
+        let fields = Value::Object(errors);
         Box::new(ParseError {
             text,
             fields: Some(fields),

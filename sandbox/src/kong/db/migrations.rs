@@ -34,7 +34,8 @@ impl State {
     /// That the database is down, or that a plugin's list does not load.
     pub fn of(conf: &Conf, store: &Store) -> Result<Self, String> {
         let data = store.read().map_err(|_| super::UNREACHABLE)?;
-        let (path, lua) = (paths::command_line(conf).path, raw::lua());
+        let path = paths::command_line(conf).path;
+        let lua = raw::lua();
         let mut state = Self::default();
         let plugins = conf
             .loaded_plugins()

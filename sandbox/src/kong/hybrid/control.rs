@@ -156,7 +156,8 @@ fn incompatible(node: &Node, exported: &Value, theirs: &Hello) -> Option<(&'stat
             let why = format!("configured {name} plugin {version} is missing from data plane");
             return Some(("plugin_set_incompatible", why));
         };
-        let ((major, minor), (their_major, their_minor)) = (major_minor(version)?, major_minor(other)?);
+        let (major, minor) = major_minor(version)?;
+        let (their_major, their_minor) = major_minor(other)?;
         (major != their_major || minor < their_minor).then(|| {
             let why = format!(
                 "configured data plane {name} plugin version {other} is different to control plane plugin version {version}"

@@ -101,10 +101,8 @@ impl Engine {
         given: &EntityInput<'_>,
     ) -> Result<Value, Refusal> {
         let call = || {
-            let (stored, patch) = (
-                json::to_lua(&self.lua, stored)?,
-                json::to_lua(&self.lua, given.value)?,
-            );
+            let stored = json::to_lua(&self.lua, stored)?;
+            let patch = json::to_lua(&self.lua, given.value)?;
             dao(&self.lua, "update")?.call((kind, stored, patch, given.is_text, given.by_name))
         };
         entity(&self.lua, call())

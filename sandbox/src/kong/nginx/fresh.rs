@@ -45,7 +45,8 @@ impl DrainingListener {
 
     /// Ends when the worker drains and every accepted connection has sent its first byte or timed out.
     pub fn closing(&self) -> impl Future<Output = ()> + use<> {
-        let (mut draining, mut silent) = (self.draining.clone(), self.silent.subscribe());
+        let mut draining = self.draining.clone();
+        let mut silent = self.silent.subscribe();
         async move {
             // A closed channel means that the worker is ending, which also calls for draining.
             let _ = draining.wait_for(|draining| *draining).await;

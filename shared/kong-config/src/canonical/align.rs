@@ -19,7 +19,8 @@ pub(super) fn align<'a>(
             .map(|value| filled(element, value))
             .collect::<Vec<_>>()
     };
-    let (wanted, forms) = (forms(wanted), forms(live));
+    let wanted = forms(wanted);
+    let forms = forms(live);
     let same_length = wanted.len() == live.len();
     let mut free = vec![true; live.len()];
     let mut found: Vec<Option<usize>> = vec![None; wanted.len()];

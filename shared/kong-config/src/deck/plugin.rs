@@ -39,9 +39,11 @@ pub(super) fn read(
         at: found.node.at,
         below: Vec::new(),
     };
-    let (mut own, mut shared) = (None, None);
+    let mut own = None;
+    let mut shared = None;
     for (key, node) in found.node.entries() {
-        let (name, path) = (key.text.as_str(), format!("{}.{}", found.path, key.text));
+        let name = key.text.as_str();
+        let path = format!("{}.{}", found.path, key.text);
         let mut below = Vec::new();
         match name {
             "name" => entry.name = field::text(node, &path, problems).unwrap_or_default(),

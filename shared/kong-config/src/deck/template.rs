@@ -68,7 +68,9 @@ pub(super) fn render(
         line: 1,
         blank: true,
     };
-    let (mut rest, mut inserted, mut room) = (text.as_str(), BTreeSet::new(), MAX_INSERTED);
+    let mut rest = text.as_str();
+    let mut inserted = BTreeSet::new();
+    let mut room = MAX_INSERTED;
     let mut unknown = Vec::new();
 
     while let Some(start) = rest.find(OPEN) {
@@ -246,7 +248,8 @@ mod tests {
             ("c:secretd: 1", 4),
         ];
         assert_eq!(lines.collect::<Vec<_>>(), expected);
-        assert!(rendered.has_value(3) && !rendered.has_value(2));
+        assert!(rendered.has_value(3));
+        assert!(!rendered.has_value(2));
     }
 
     #[test]

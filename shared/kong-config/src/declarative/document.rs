@@ -258,7 +258,8 @@ pub(super) fn plain(text: &str) -> Value {
 }
 
 fn map(keys_and_values: Vec<Value>) -> Map<String, Value> {
-    let (mut map, mut rest) = (Map::new(), keys_and_values.into_iter());
+    let mut map = Map::new();
+    let mut rest = keys_and_values.into_iter();
     while let (Some(key), Some(value)) = (rest.next(), rest.next()) {
         if key != "<<" {
             map.insert(

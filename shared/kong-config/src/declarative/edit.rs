@@ -269,7 +269,8 @@ fn replace(
     document: &Document,
     lists: &[(&Path, &BTreeMap<usize, Option<Value>>)],
 ) -> Option<String> {
-    let (mut meant, mut patches) = (document.value.clone(), Vec::new());
+    let mut meant = document.value.clone();
+    let mut patches = Vec::new();
     for (path, rows) in lists {
         patches.extend(document.replace(document.entity(path).ok()?, rows)?);
         let list = plugins_of(&mut meant, path)?;
@@ -282,7 +283,8 @@ fn replace(
 }
 
 fn add(document: &Document, lists: &[(&Path, &Vec<Value>)], side: Side) -> Option<String> {
-    let (mut meant, mut patches) = (document.value.clone(), Vec::new());
+    let mut meant = document.value.clone();
+    let mut patches = Vec::new();
     // Inner lists first: they can end in the same line as the file.
     for (path, rows) in lists.iter().rev() {
         patches.extend(document.add(document.entity(path).ok()?, rows, side)?);

@@ -156,7 +156,8 @@ fn compare(
     old_format: bool,
     schemas: &Schemas,
 ) -> Option<DifferenceKind> {
-    let (mut ours, mut theirs) = (values(written), values(loaded));
+    let mut ours = values(written);
+    let mut theirs = values(loaded);
     shorthand::expand(written.kind, &mut ours, loaded.fields, old_format);
     let config = |fields: &mut Map<String, Value>| {
         fields
@@ -164,7 +165,8 @@ fn compare(
             .and_then(|config| config.as_object().cloned())
             .unwrap_or_default()
     };
-    let (our_config, their_config) = (config(&mut ours), config(&mut theirs));
+    let our_config = config(&mut ours);
+    let their_config = config(&mut theirs);
 
     let schema = plugin(written).and_then(|name| schemas.plugins.get(name));
     if let Some(schema) = schema {

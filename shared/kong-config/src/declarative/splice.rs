@@ -31,7 +31,8 @@ impl Document<'_> {
         };
         patches.sort_by_key(|(range, _)| (range.start, range.end));
 
-        let (mut text, mut done) = (String::with_capacity(self.text.len()), 0);
+        let mut text = String::with_capacity(self.text.len());
+        let mut done = 0;
         for (range, new) in patches {
             text += self.text.get(done..range.start)?;
             let adds_lines = range.start == self.text.len() && new.ends_with('\n');

@@ -65,7 +65,8 @@ impl ConfigSet {
 
     /// The set as it applies to this Kong now. Every comparison starts with it, so that no write reaches an entity of others.
     pub fn located(&self, kong: &KongSnapshot) -> Self {
-        let (mut set, index) = (self.clone(), Index::new(&kong.objects));
+        let mut set = self.clone();
+        let index = Index::new(&kong.objects);
         follow_renames(&mut set.entries, &self.parents, kong, &index);
 
         // Ids are derived from the scope, so an entity that others created since the plan can have the planned id.

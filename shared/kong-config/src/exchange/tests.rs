@@ -39,7 +39,8 @@ fn a_change_that_kong_does_not_have_yet_stays_due_after_the_next_request() {
     }
     .answer(&kong());
     assert_eq!(second.comparison.changes.len(), 1);
-    assert!(second.set.changed.len() == 2 && second.set.changed.is_superset(&first.changed));
+    assert!(second.set.changed.len() == 2);
+    assert!(second.set.changed.is_superset(&first.changed));
 }
 
 #[test]

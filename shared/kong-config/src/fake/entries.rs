@@ -92,7 +92,9 @@ pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<En
 }
 
 fn without_conflicts(mut entries: Vec<Entry>) -> Vec<Entry> {
-    let (mut scopes, mut ids, mut names) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut scopes = BTreeSet::new();
+    let mut ids = BTreeSet::new();
+    let mut names = BTreeSet::new();
     entries.retain(|entry| scopes.insert((entry.name.clone(), entry.scope.clone())));
     for entry in &mut entries {
         entry.id = entry.id.take().filter(|id| ids.insert(id.clone()));

@@ -66,10 +66,8 @@ fn there_and_back(text: &str, edit: &Edit) -> String {
         .unwrap_or_else(|why| panic!("{why}:\n{text}"));
     let (rest, ours) = split(&edited, &entry.name);
     assert_eq!(rest, others, "{edited}");
-    assert!(
-        ours.len() == 1 && ours[0]["config"] == entry.config.to_value(),
-        "{edited}"
-    );
+    assert!(ours.len() == 1, "{edited}");
+    assert!(ours[0]["config"] == entry.config.to_value(), "{edited}");
     assert_eq!(edit.apply(&edited).unwrap(), edited);
 
     let back = delete()
@@ -136,10 +134,8 @@ fn what_other_places_share_is_not_edited() {
         ),
     ] {
         let refusal = put("stamp", json!({}), "x").apply(text).unwrap_err();
-        assert!(
-            refusal.line == line && refusal.message.contains("anchor"),
-            "{refusal}: {text}"
-        );
+        assert!(refusal.line == line, "{refusal}: {text}");
+        assert!(refusal.message.contains("anchor"), "{refusal}: {text}");
     }
 }
 

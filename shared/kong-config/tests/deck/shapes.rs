@@ -20,10 +20,8 @@ fn tags(files: &[&str]) -> (Vec<String>, bool) {
 
 #[test]
 fn select_tags_stay_with_their_file_unless_it_has_nothing_else() {
-    let (red, blue) = (
-        "_info: {select_tags: [red]}\n",
-        "_info: {select_tags: [blue]}\n",
-    );
+    let red = "_info: {select_tags: [red]}\n";
+    let blue = "_info: {select_tags: [blue]}\n";
     let plain = "plugins: [{name: acl}]";
     let [of_red, of_blue] = [red, blue].map(|info| format!("{info}{plain}"));
 

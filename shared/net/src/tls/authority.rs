@@ -266,7 +266,8 @@ fn no_certificate() -> Fault {
 /// Checks what rustls does not check of a trusted authority, but browsers and OpenSSL do.
 fn check_usable(certificate: &CertificateDer<'_>) -> Result<(), Fault> {
     let certificate = parse(certificate)?;
-    let (Validity { from, until }, now) = (validity::of(&certificate), Timestamp::now());
+    let Validity { from, until } = validity::of(&certificate);
+    let now = Timestamp::now();
     let usage = certificate.key_usage().ok().flatten();
     let purposes = certificate.extended_key_usage().ok().flatten();
 
@@ -302,7 +303,8 @@ mod tests {
     use crate::tls::{Alpn, Keys, Material, fingerprint};
 
     async fn accepts(client: Material, member: &Keys) -> bool {
-        let (client, (near, far)) = (Keys::new(client).unwrap(), tokio::io::duplex(1 << 16));
+        let client = Keys::new(client).unwrap();
+        let (near, far) = tokio::io::duplex(1 << 16);
         let connecting = client.connect("localhost", Box::new(near), Alpn::Grpc);
         tokio::join!(connecting, member.accept(Box::new(far), Alpn::Grpc))
             .0

@@ -54,7 +54,8 @@ impl CertificateStatus {
         let Err(error) = verify(UnixTime::now()) else {
             return Ok(Self::Valid(shown));
         };
-        let (fault, at) = (refusal(&error, &whose), validity::of(&parse(own)?).until);
+        let fault = refusal(&error, &whose);
+        let at = validity::of(&parse(own)?).until;
         if at >= Timestamp::now() {
             return Err(fault);
         }

@@ -30,7 +30,8 @@ pub struct Token {
 impl Token {
     /// `random` must come from a cryptographic generator.
     pub fn new(random: [u8; ID + SECRET], authority: Option<Digest>, members: Vec<String>) -> Self {
-        let (mut id, mut secret) = ([0; ID], [0; SECRET]);
+        let mut id = [0; ID];
+        let mut secret = [0; SECRET];
         id.copy_from_slice(&random[..ID]);
         secret.copy_from_slice(&random[ID..]);
         Self {

@@ -19,7 +19,8 @@ pub fn module_name(path: &str) -> String {
 
 /// Whether all of `kongs` have the module, so that a plugin needs no copy of it.
 pub(crate) fn is_on_all(path: &str, kongs: &[KnownKong]) -> bool {
-    let (module, in_use) = (module_name(path), IN_USE.map(KnownKong::of_line));
+    let module = module_name(path);
+    let in_use = IN_USE.map(KnownKong::of_line);
     if kongs.is_empty() { &in_use } else { kongs }
         .iter()
         .all(|kong| kong.has(&module))
@@ -95,8 +96,7 @@ mod tests {
             Some("Kong 3.3")
         );
         assert_eq!(shadows("resty/mlcache.lua", &group[1..]), None);
-        assert!(
-            !is_on_all("resty/mlcache.lua", &group) && is_on_all("resty/mlcache.lua", &group[..1])
-        );
+        assert!(!is_on_all("resty/mlcache.lua", &group));
+        assert!(is_on_all("resty/mlcache.lua", &group[..1]));
     }
 }

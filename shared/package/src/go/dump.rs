@@ -82,7 +82,8 @@ impl Dump {
                 started => break started.map_err(|error| format!("cannot run: {error}"))?,
             }
         };
-        let (output, errors) = (read(child.stdout.take()), read(child.stderr.take()));
+        let output = read(child.stdout.take());
+        let errors = read(child.stderr.take());
 
         let mut status = None;
         while status.is_none() && Instant::now() < deadline {

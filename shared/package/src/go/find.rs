@@ -43,7 +43,8 @@ struct Found {
 /// `NAME_MISMATCH`, `ARCHIVE_TOO_LARGE`, and those of an invalid name.
 pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>, Fault> {
     let mut found = Found::read(path)?;
-    let (dump, declaration) = (found.take(DUMP), found.take(DECLARATION));
+    let dump = found.take(DUMP);
+    let declaration = found.take(DECLARATION);
     let (stem, executables) = found.choose(options.name.as_ref())?;
     if executables.is_empty() {
         return found.refusal(path).map_or(Ok(None), Err);
@@ -97,10 +98,8 @@ pub fn is_kept(path: &str, head: &[u8]) -> bool {
 
 impl Found {
     fn read(path: &Path) -> Result<Self, Fault> {
-        let (mut found, name) = (
-            Self::default(),
-            path.file_name().unwrap_or_default().to_string_lossy(),
-        );
+        let mut found = Self::default();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() {
             found.walk(path, "")?;
         } else if path.is_file() {
@@ -161,7 +160,8 @@ impl Found {
 
     /// Finds nothing in an archive that it cannot read. The reader for Lua has said why.
     fn unpack(&mut self, path: &Path) {
-        let (mut tree, mut unpacked) = (Tree::for_executables(), MAX_ARTIFACT + MAX_UNPACKED);
+        let mut tree = Tree::for_executables();
+        let mut unpacked = MAX_ARTIFACT + MAX_UNPACKED;
         if !File::open(path).is_ok_and(|file| archive::read(file, &mut tree, &mut unpacked).is_ok())
         {
             return;
@@ -297,10 +297,8 @@ fn query(
 ) -> Result<Dump, Fault> {
     let by_hand = format!("put it into a directory, with the output of its -dump as {DUMP}");
     let Some(path) = Architecture::own().and_then(|own| executables.get(&own)) else {
-        let (own, built) = (
-            Architecture::own_name(),
-            Vec::from_iter(executables.keys().map(|a| a.as_str())),
-        );
+        let own = Architecture::own_name();
+        let built = Vec::from_iter(executables.keys().map(|a| a.as_str()));
         let message = format!(
             "{name} is built only for {}, so this machine ({own}) cannot run its -dump",
             built.join(", ")

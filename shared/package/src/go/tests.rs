@@ -62,12 +62,14 @@ fn only_the_canonical_bytes_have_the_digest() {
         assert!(!is_same(&bytes), "byte {at}");
         bytes[at] ^= 1;
     }
-    assert!(is_same(&bytes) && !is_same(&[&bytes[..], &[0]].concat()));
+    assert!(is_same(&bytes));
+    assert!(!is_same(&[&bytes[..], &[0]].concat()));
 }
 
 #[test]
 fn the_archive_of_a_release_gives_the_same_release() {
-    let (package, file) = (package(10), tempfile::NamedTempFile::new().unwrap());
+    let package = package(10);
+    let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, archive(&package).unwrap()).unwrap();
     assert_eq!(
         load(file.path(), &LoadOptions::default())
@@ -101,10 +103,8 @@ fn sources_that_give_no_release_say_why() {
     let refusal = |files: &[(&str, Vec<u8>)]| load_files(files).unwrap_err();
 
     let sources = refusal(&[("main.go", Vec::new())]);
-    assert!(
-        sources.code == Code::NO_PLUGIN_FOUND && sources.hint.contains("go build"),
-        "{sources:?}"
-    );
+    assert!(sources.code == Code::NO_PLUGIN_FOUND, "{sources:?}");
+    assert!(sources.hint.contains("go build"), "{sources:?}");
     assert!(refusal(&[("x", mac)]).message.contains("macOS"));
     assert_eq!(
         refusal(&[("x", executable(0x3e, 1)), ("y", executable(0x3e, 2))]).code,

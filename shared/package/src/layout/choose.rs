@@ -184,7 +184,8 @@ fn complete(
 /// # Errors
 /// `ROCKSPEC_MODULE_MISSING`.
 fn listed(tree: &Tree, search: &Search, spec: &Rockspec, plugin: &str) -> Result<Listing, Fault> {
-    let (mut list, base) = (Listing::new(), spec.dir.as_str());
+    let mut list = Listing::new();
+    let base = spec.dir.as_str();
     for (rest, file) in spec.files(plugin) {
         let full = search::present(tree, spec, base, file).ok_or_else(|| missing(spec, file))?;
         list.push((rest, full));

@@ -23,7 +23,9 @@ pub struct Span {
 
 /// The tokens, and the span of each.
 pub fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
-    let (mut found, mut spans, mut line) = (Vec::new(), Vec::new(), 1);
+    let mut found = Vec::new();
+    let mut spans = Vec::new();
+    let mut line = 1;
     let mut rest = source;
     if rest.starts_with(b"#") {
         rest = &rest[rest.iter().position(|b| *b == b'\n').unwrap_or(rest.len())..];

@@ -176,7 +176,8 @@ impl<'a> Reader<'a> {
     }
 
     fn table(&mut self) -> Option<Value> {
-        let (mut list, mut fields) = (Vec::new(), BTreeMap::new());
+        let mut list = Vec::new();
+        let mut fields = BTreeMap::new();
         while !self.eat("}") {
             let key = if self.eat("[") {
                 let key = self.expression()?.text()?.to_owned();

@@ -119,8 +119,9 @@ pub fn assert_refused(case: &str, result: Result<Package, Fault>, code: &str) {
         }
     };
     assert_eq!(error.code, Code::parse(code), "{case}: {}", error.message);
+    assert!(!error.message.is_empty(), "{case}: {:?}", error.message);
     assert!(
-        !error.message.is_empty() && !error.message.contains(['\n', '\0', '\x1b']),
+        !error.message.contains(['\n', '\0', '\x1b']),
         "{case}: {:?}",
         error.message
     );
@@ -345,11 +346,9 @@ pub fn zip(members: &[Member]) -> Vec<u8> {
             .concat(),
         );
     }
-    let (start, size, count) = (
-        out.len() as u32,
-        list.len() as u32,
-        (members.len() as u16).to_le_bytes(),
-    );
+    let start = out.len() as u32;
+    let size = list.len() as u32;
+    let count = (members.len() as u16).to_le_bytes();
     out.extend(list);
     out.extend(
         [

@@ -366,8 +366,6 @@ fn links_that_stay_inside_are_followed() {
     symlink("/etc/hostname", mounted.join("out.lua")).unwrap();
     let error = read(&mounted).unwrap_err();
     assert_eq!(error.code, Code::LINK_NOT_ALLOWED);
-    assert!(
-        error.message.contains("out.lua") && error.message.contains("/etc/hostname"),
-        "{error}"
-    );
+    assert!(error.message.contains("out.lua"), "{error}");
+    assert!(error.message.contains("/etc/hostname"), "{error}");
 }

@@ -117,10 +117,8 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         (
             "10 GB of zeros in a foreign file",
             {
-                let (a, b) = (
-                    Header::file(b"docs/movie", 100 << 20).bytes(),
-                    Header::file(b"docs/more", 100 << 20).bytes(),
-                );
+                let a = Header::file(b"docs/movie", 100 << 20).bytes();
+                let b = Header::file(b"docs/more", 100 << 20).bytes();
                 [
                     gz(&a),
                     zeros_gz(64),

@@ -254,10 +254,8 @@ fn sources_of_the_version() {
     let handler = "kong/plugins/probe/handler.lua";
     let spec = "kong-plugin-probe-2.0.0-1.rockspec";
     let older = "kong-plugin-probe-1.0.0-1.rockspec";
-    let (new, old) = (
-        bare_spec("kong-plugin-probe-2.0.0-1"),
-        bare_spec("kong-plugin-probe-1.0.0-1"),
-    );
+    let new = bare_spec("kong-plugin-probe-2.0.0-1");
+    let old = bare_spec("kong-plugin-probe-1.0.0-1");
     let dev = bare_spec("probe-scm-1");
     let load = |files: &[(&str, &str)], version: Option<&str>| {
         let options = LoadOptions {
@@ -282,10 +280,8 @@ fn sources_of_the_version() {
         vec![(handler, "return { VERSION = 'not a version' }")],
     ] {
         let version = load(&files, None);
-        assert!(
-            version.len() == 14 && version.starts_with("0.0.0-"),
-            "{version}"
-        );
+        assert!(version.len() == 14, "{version}");
+        assert!(version.starts_with("0.0.0-"), "{version}");
     }
     let rock = zip(&[Member::stored(
         format!("lua/{handler}").as_bytes(),

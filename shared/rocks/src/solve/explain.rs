@@ -61,7 +61,8 @@ pub(super) fn conflict(problem: &Problem<'_>, proof: &Proof) -> Fault {
 /// The versions of each rock whose dependencies or defects the proof uses.
 fn involved(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
     let mut rocks: BTreeMap<&str, Ranges<usize>> = BTreeMap::new();
-    let (mut todo, mut seen) = (vec![proof], BTreeSet::new());
+    let mut todo = vec![proof];
+    let mut seen = BTreeSet::new();
     while let Some(step) = todo.pop() {
         match step {
             DerivationTree::External(
@@ -90,12 +91,14 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
         .iter()
         .map(|root| (root.label.clone(), &root.requirements))
         .collect();
-    let (mut reasons, mut visited) = (Vec::new(), BTreeSet::new());
+    let mut reasons = Vec::new();
+    let mut visited = BTreeSet::new();
     let mut asked: Vec<(String, &Requirement)> = Vec::new();
 
     while let Some((chain, requirements)) = queue.pop_front() {
         for requirement in requirements {
-            let (name, line) = (&requirement.name, format!("{chain} needs {requirement}"));
+            let name = &requirement.name;
+            let line = format!("{chain} needs {requirement}");
             if problem.known.provided.has(requirement) {
                 let objection = problem.known.provided.objection(requirement);
                 reasons.extend(

@@ -270,7 +270,8 @@ impl Cluster {
                 self.records[node].as_mut().filter(is_meant)?.leftover = false;
             }
             Command::Begin(kind) => {
-                let (all, id) = (self.present(), self.operations + 1);
+                let all = self.present();
+                let id = self.operations + 1;
                 let waves =
                     [lowest(all), all & !lowest(all)].map(|open| Wave { open, verified: 0 });
                 self.operation = Some(Operation {

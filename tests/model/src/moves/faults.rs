@@ -66,7 +66,8 @@ fn abort(world: &World) -> Option<Command> {
 
 /// The faults that can happen to a node.
 pub(super) fn faults(world: &World, node: usize, actions: &mut Vec<Action>) {
-    let (budget, cluster) = (world.budget, &world.cluster);
+    let budget = world.budget;
+    let cluster = &world.cluster;
     let machine = &world.machines[node];
     let live = cluster.lock.is_some();
     let registered = cluster.boots[node] != 0;

@@ -46,7 +46,8 @@ pub(super) fn steps(world: &World, node: usize, actions: &mut Vec<Action>) {
 pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
     match action {
         Action::Lead(command) => {
-            let (cluster, inventory) = (world.cluster.clone(), world.inventory.clone());
+            let cluster = world.cluster.clone();
+            let inventory = world.inventory.clone();
             laws::evidence(&mut world.seen, &command, &cluster, &inventory);
             return world.commit(setup, &command);
         }
@@ -72,7 +73,8 @@ pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
                 Command::Abort { .. } => world.budget.aborts -= 1,
                 Command::Start { .. } => {}
                 _ => {
-                    let (cluster, inventory) = (world.cluster.clone(), world.inventory.clone());
+                    let cluster = world.cluster.clone();
+                    let inventory = world.inventory.clone();
                     laws::evidence(&mut world.seen, &command, &cluster, &inventory);
                 }
             }
@@ -109,7 +111,8 @@ pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
                 .for_each(|law: Law| world.seen.hold(law, false));
         }
         Action::Act(node) => {
-            let (admin, in_use) = (has(world.cluster.admins, node), world.entities != 0);
+            let admin = has(world.cluster.admins, node);
+            let in_use = world.entities != 0;
             let proven = world.machines[node].disk.proven;
             let Some(fact) = agent::act(setup, &mut world.machines[node], admin, in_use) else {
                 return false;

@@ -157,7 +157,8 @@ impl Agents {
             homes: Mutex::new(vec![String::new(); count]),
             ..Shared::default()
         });
-        let (mut tasks, shutdown) = (JoinSet::new(), CancellationToken::new());
+        let mut tasks = JoinSet::new();
+        let shutdown = CancellationToken::new();
         let mut statuses = Vec::new();
         for number in 0..count {
             let agent = Agent::new(

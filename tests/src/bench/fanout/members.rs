@@ -114,10 +114,8 @@ impl Members {
 
     /// Writes a context for kctl, and tells a person how to get to the dashboard of the encrypted member with this gRPC URL.
     pub fn how_to_log_in(&self, url: &str) -> String {
-        let (config, credentials) = (
-            self.dir.join("kctl.toml"),
-            self.access.as_ref().unwrap().context_toml(),
-        );
+        let config = self.dir.join("kctl.toml");
+        let credentials = self.access.as_ref().unwrap().context_toml();
         let context = format!(
             "current = \"bench\"\n[contexts.bench]\nendpoints = {:?}\n{credentials}",
             self.urls()
@@ -134,7 +132,8 @@ impl Members {
 
     /// Starts another member, which joins the cluster, and waits until it votes.
     pub async fn join(&mut self, id: usize) {
-        let (addresses, join) = (free(), format!("join = {:?}\n", self.urls()));
+        let addresses = free();
+        let join = format!("join = {:?}\n", self.urls());
         let leader = self.leader().await;
         let founder = self.entry(id, &addresses);
         self.run(id, &addresses, &founder, &join);
@@ -150,10 +149,8 @@ impl Members {
     }
 
     fn run(&mut self, id: usize, [grpc, http, raft]: &Addresses, founders: &str, join: &str) {
-        let (config, data) = (
-            self.dir.join(format!("{id}.toml")),
-            self.dir.join(id.to_string()),
-        );
+        let config = self.dir.join(format!("{id}.toml"));
+        let data = self.dir.join(id.to_string());
         let listen = format!("grpc = {grpc:?}\nhttp = {http:?}\nraft = {raft:?}\n");
         let tls = self
             .access
@@ -172,7 +169,8 @@ impl Members {
                 .arg(config)
                 .stderr(log),
         );
-        let (page, url) = (self.url(http), self.url(grpc));
+        let page = self.url(http);
+        let url = self.url(grpc);
         self.running.insert(url, Member { process, page });
     }
 

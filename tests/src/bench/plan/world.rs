@@ -159,7 +159,8 @@ pub fn commands(nodes: usize) -> impl Iterator<Item = Vec<Command>> {
 
 fn install(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
     let started = operation(number, nodes);
-    let (id, steps) = (started.id.clone(), started.steps.len());
+    let id = started.id.clone();
+    let steps = started.steps.len();
     let begin = [
         release(number),
         Command::StartOperation {

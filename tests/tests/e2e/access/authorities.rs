@@ -207,7 +207,8 @@ fn a_new_name_counts_from_the_next_start_also_with_tls_1_2() {
             "-verify_hostname kctl.example.com",
         )
     };
-    assert!(is_healthy(&desk, &member, "ca", "localhost", "-tls1_2") && !by_name());
+    assert!(is_healthy(&desk, &member, "ca", "localhost", "-tls1_2"));
+    assert!(!by_name());
 
     drop(running);
     prepend(&member.path, "tls.names = [\"kctl.example.com\"]");

@@ -51,10 +51,8 @@ fn a_token_for_one_group_reads_no_configurations_of_another() {
         &SET,
     ] {
         let ran = run("test", args);
-        assert!(
-            ran.err.contains("GROUP_NOT_ALLOWED") && ran.out.is_empty(),
-            "{args:?}: {ran:?}"
-        );
+        assert!(ran.err.contains("GROUP_NOT_ALLOWED"), "{args:?}: {ran:?}");
+        assert!(ran.out.is_empty(), "{args:?}: {ran:?}");
     }
 }
 
@@ -157,7 +155,8 @@ fn no_method_or_route_shows_a_secret_to_another_caller() {
         may: |_| false,
     };
     let member = cluster.members().remove(0);
-    let (url, http) = (grpc(&cluster), member["http"].as_str().unwrap());
+    let url = grpc(&cluster);
+    let http = member["http"].as_str().unwrap();
     let owner = caller("owner", Some(&["operator", "--group", "default"]), None);
     assert!(
         block_on(answer(

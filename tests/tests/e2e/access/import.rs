@@ -62,17 +62,16 @@ fn tar_gz(dir: &Path, name: &str, files: &Files) -> PathBuf {
 #[test]
 fn an_import_gives_the_digest_of_kctl_or_an_error() {
     let cluster = Cluster::start(1, 1);
-    let (curl, dir) = (
-        Curl::new(&cluster, &cluster.leader(), Some("operator")),
-        cluster.temp(),
-    );
+    let curl = Curl::new(&cluster, &cluster.leader(), Some("operator"));
+    let dir = cluster.temp();
     let same_as_kctl = |file: &Path| {
         let (status, imported) = curl.import(
             file,
             &format!("?filename={}", file.file_name().unwrap().display()),
         );
         assert_eq!(status, 200, "{file:?}: {imported}");
-        let (file, rock) = (file.to_str().unwrap(), dir.join("packed.rock"));
+        let file = file.to_str().unwrap();
+        let rock = dir.join("packed.rock");
         let packed = cluster.json(&[
             "plugin",
             "pack",
@@ -90,8 +89,9 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
 
     let imported = same_as_kctl(&tar_gz(dir, "repository", &sources(ROCKSPEC)));
     assert_eq!(imported["version"], "2.0.0");
+    assert!(warns(&imported, "not linted"), "{imported}");
     assert!(
-        warns(&imported, "not linted") && warns(&imported, "not packed: lua-resty-thing ~> 1"),
+        warns(&imported, "not packed: lua-resty-thing ~> 1"),
         "{imported}"
     );
     assert!(!warns(&imported, "lua >= 5.1"), "{imported}");

@@ -111,11 +111,9 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
 
     let for_nodes = || text(&cluster.json(&["node", "token", "create"]), "token").to_owned();
     let boot = |token: &str| {
-        let (node, group, install_nonce) = (
-            "pod".into(),
-            "default".into(),
-            nonce::ephemeral(&GroupName::parse("default").unwrap(), "new"),
-        );
+        let node = "pod".into();
+        let group = "default".into();
+        let install_nonce = nonce::ephemeral(&GroupName::parse("default").unwrap(), "new");
         let request = BootRequest {
             node,
             group,
@@ -154,7 +152,8 @@ fn unknown_tokens_cause_at_most_ten_questions_a_second() {
     let answers = block_on(async {
         let mut strangers = JoinSet::new();
         for stranger in 0..40 {
-            let (dialer, url) = (dialer.clone(), format!("{http}/api/v1/status"));
+            let dialer = dialer.clone();
+            let url = format!("{http}/api/v1/status");
             strangers.spawn(async move {
                 let mut answers = Vec::new();
                 for attempt in 0..10 {

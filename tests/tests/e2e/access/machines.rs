@@ -65,10 +65,8 @@ fn a_second_installation_and_a_decommissioned_node_get_nothing() {
     let own = Material::load(&state.join("certificates"))
         .unwrap()
         .unwrap();
-    let (token, subject) = (
-        join_token(&cluster).parse().unwrap(),
-        "node/kong-1".parse().unwrap(),
-    );
+    let token = join_token(&cluster).parse().unwrap();
+    let subject = "node/kong-1".parse().unwrap();
     let second = block_on(certify(
         Arc::new(Tcp),
         &token,
@@ -77,7 +75,8 @@ fn a_second_installation_and_a_decommissioned_node_get_nothing() {
         "second".into(),
     ))
     .unwrap();
-    assert!(is_revoked(&cluster, &second) && !is_revoked(&cluster, &own));
+    assert!(is_revoked(&cluster, &second));
+    assert!(!is_revoked(&cluster, &own));
 
     assert_eq!(
         cluster
@@ -111,10 +110,13 @@ fn a_second_installation_and_a_decommissioned_node_get_nothing() {
 #[test]
 fn one_use_of_a_token_certifies_one_node() {
     let cluster = Cluster::start(1, 1);
-    let (token, (_, request)) = (join_token(&cluster), new_key().unwrap());
+    let token = join_token(&cluster);
+    let (_, request) = new_key().unwrap();
     let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
     let ask = |subject: &str, request: &[u8]| {
-        let (token, subject, request) = (token.clone(), subject.to_owned(), request.to_vec());
+        let token = token.clone();
+        let subject = subject.to_owned();
+        let request = request.to_vec();
         block_on(async {
             let mut client =
                 AuthServiceClient::new(dialer.connect(&grpc(&cluster), TIMEOUTS).await.unwrap());
@@ -148,10 +150,8 @@ fn retiring_an_authority_locks_an_absent_node_out_only_by_force_and_a_token_brin
     kill(&away["agent_pid"]);
     assert_eq!(cluster.kctl(&["cluster", "ca", "rotate"]).code, 0);
     let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
-    assert!(
-        ran.code == 6 && ran.err.contains("from node/kong-2\n"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 6, "{ran:?}");
+    assert!(ran.err.contains("from node/kong-2\n"), "{ran:?}");
     let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire", "--force"]);
     assert_eq!(ran.code, 0, "{ran:?}");
 

@@ -53,7 +53,8 @@ fn an_empty_file_gets_a_token_for_exactly_one_login() {
 #[test]
 fn a_restarted_member_does_not_call_the_newest_token_unknown() {
     let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
-    let (members, leader) = (cluster.members(), cluster.leader());
+    let members = cluster.members();
+    let leader = cluster.leader();
     let (dialer, _) = administrator(&cluster.dir).unwrap();
     let url = format!("{}/metrics", leader["http"].as_str().unwrap());
     let newest = token(&cluster, &["--role", "viewer"]);
@@ -114,7 +115,8 @@ fn no_token_is_in_a_log_a_store_or_a_backup() {
 
 #[test]
 fn a_login_to_a_second_cluster_adds_a_context() {
-    let (first, second) = (Cluster::start(1, 1), Cluster::start(1, 1));
+    let first = Cluster::start(1, 1);
+    let second = Cluster::start(1, 1);
     let contexts = || fs::read_to_string(first.dir.join("kctl.toml")).unwrap();
     let kept = fs::read_to_string(first.dir.join("admin-token")).unwrap();
 
@@ -151,7 +153,8 @@ fn the_cookie_of_the_dashboard_is_no_token() {
     let cluster = Cluster::start(3, 1);
     let token = token(&cluster, &["--role", "admin"]);
     let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
-    let (follower, leader) = (cluster.follower(), cluster.leader());
+    let follower = cluster.follower();
+    let leader = cluster.leader();
     let ask = |member: &serde_json::Value, path: &str, header: &str, form: &str| {
         exchange(
             &dialer,

@@ -117,10 +117,8 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
     let cluster = Cluster::start(3, 2);
     let follower = cluster.follower();
     let curl = Curl::new(&cluster, &follower, Some("operator"));
-    let (package, file) = (
-        package(&cluster, "curled"),
-        cluster.temp().join("curled.rock"),
-    );
+    let package = package(&cluster, "curled");
+    let file = cluster.temp().join("curled.rock");
     std::fs::write(&file, rock::rock(&package).unwrap()).unwrap();
 
     let (status, release) = curl.import(&file, "");
@@ -211,7 +209,8 @@ fn streams_carry_files_in_both_directions_and_end_with_their_error() {
     let cluster = Cluster::start(3, 1);
     let curl = Curl::new(&cluster, &cluster.follower(), Some("operator"));
     let package = package(&cluster, "streamed");
-    let (artifact, digest) = (package.to_artifact(), package.digest().to_string());
+    let artifact = package.to_artifact();
+    let digest = package.digest().to_string();
 
     let header = json!({ "plugin": "streamed", "version": "1.0.0", "digest": digest, "size": artifact.len() });
     let chunks = artifact
@@ -249,19 +248,20 @@ fn streams_carry_files_in_both_directions_and_end_with_their_error() {
 #[test]
 fn the_rows_of_the_grpc_methods_decide() {
     let cluster = Cluster::start(3, 1);
-    let (own, member) = (authority(&cluster), cluster.follower());
+    let own = authority(&cluster);
+    let member = cluster.follower();
     let [anonymous, viewer, operator] =
         [None, Some("viewer"), Some("operator")].map(|role| Curl::new(&cluster, &member, role));
 
     // Only the last byte exceeds the limit. The member closes the connection then, and curl would fail to send more.
     let barely = json!({ "token": "x".repeat(65_537 - r#"{"token":""}"#.len()) });
     let (status, answer) = anonymous.post("AuthService/Certify", &barely);
+    assert!(status == 413, "{answer}");
     assert!(
-        status == 413
-            && answer["message"]
-                .as_str()
-                .unwrap()
-                .contains("limit is 65536 bytes"),
+        answer["message"]
+            .as_str()
+            .unwrap()
+            .contains("limit is 65536 bytes"),
         "{answer}"
     );
     let large = json!({ "token": "x".repeat(100 << 10) });

@@ -90,7 +90,8 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
 #[test]
 fn a_member_without_the_key_neither_joins_nor_starts() {
     let desk = Workstation::default();
-    let (own, other) = (desk.dir().join("own.key"), desk.dir().join("other.key"));
+    let own = desk.dir().join("own.key");
+    let other = desk.dir().join("other.key");
     let first = MemberFile::write(desk.dir(), 1, "https", &write_keys(&own, "a"));
     let running = Daemon::member(&first.path);
     desk.login(&first);

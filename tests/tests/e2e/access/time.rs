@@ -107,10 +107,8 @@ fn the_end_of_the_authority_and_of_a_login_is_announced() {
     running.until_said("member is up");
     for verb in ["status", "doctor"] {
         let ran = desk.run(after(80), &[verb]);
-        assert!(
-            ran.out.contains("AUTHORITY_EXPIRING") && ran.out.contains("TOKEN_EXPIRING"),
-            "{ran:?}"
-        );
+        assert!(ran.out.contains("AUTHORITY_EXPIRING"), "{ran:?}");
+        assert!(ran.out.contains("TOKEN_EXPIRING"), "{ran:?}");
     }
 }
 

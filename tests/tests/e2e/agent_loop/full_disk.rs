@@ -33,7 +33,8 @@ impl Cramped {
         let disk = SmallFilesystem::mount(&lua_dir, options)?;
         // Create the directories that the agent creates when it starts.
         let _opened = kctl_node_agent::packages::Packages::open(&lua_dir, None).unwrap();
-        let (before, files) = (world.node.footprint(), listing(&lua_dir));
+        let before = world.node.footprint();
+        let files = listing(&lua_dir);
         Some(Self {
             world,
             disk,
@@ -98,7 +99,8 @@ impl Cramped {
 
 /// The paths of everything below a directory, relative to it.
 fn listing(top: &Path) -> Vec<String> {
-    let (mut found, mut todo) = (Vec::new(), vec![top.to_owned()]);
+    let mut found = Vec::new();
+    let mut todo = vec![top.to_owned()];
     while let Some(directory) = todo.pop() {
         for entry in fs::read_dir(directory).unwrap().flatten() {
             if entry.file_type().unwrap().is_dir() {
@@ -127,7 +129,8 @@ async fn a_plugin_that_does_not_fit_waits_for_free_space() {
     let ballast = node.disk.fill(6 << 20);
     let why = node.waits().await;
     assert_eq!(why.code, Code::DISK_FULL);
-    let (path, free) = (node.world.job.lua_dir(), node.disk.free());
+    let path = node.world.job.lua_dir();
+    let free = node.disk.free();
     let sentence = format!(
         "{} has only {free} bytes free, so nothing was changed; free some space",
         path.display()
@@ -154,10 +157,8 @@ async fn many_small_files_take_more_room_than_their_bytes() {
     // Enough for the bytes, their archive and the reserve, but not for one page per file.
     node.disk.fill(7 << 20);
     let why = node.waits().await;
-    assert!(
-        why.code == Code::DISK_FULL && why.message.contains("nothing was changed"),
-        "{why}"
-    );
+    assert!(why.code == Code::DISK_FULL, "{why}");
+    assert!(why.message.contains("nothing was changed"), "{why}");
     node.untouched();
 }
 
@@ -170,10 +171,8 @@ async fn running_out_of_inodes_leaves_no_partial_release() {
     node.want(60, 10);
     let why = node.waits().await;
     assert_eq!(why.code, Code::DISK_FULL);
-    assert!(
-        why.message.starts_with("cannot place ") && why.message.contains("No space left"),
-        "{why}"
-    );
+    assert!(why.message.starts_with("cannot place "), "{why}");
+    assert!(why.message.contains("No space left"), "{why}");
     node.untouched();
     node.disk.remount("size=64m,nr_inodes=10k");
     assert_eq!(node.watched(|_| None).await, 0);

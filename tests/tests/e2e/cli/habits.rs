@@ -36,10 +36,8 @@ fn offered(config: &std::path::Path, line: &str) -> Vec<String> {
 #[test]
 fn completion_is_silent_when_the_cluster_does_not_answer() {
     let temp = tempfile::tempdir().unwrap();
-    let (config, mute) = (
-        temp.path().join("config.toml"),
-        std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
-    );
+    let config = temp.path().join("config.toml");
+    let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", mute.local_addr().unwrap());
     std::fs::write(
         &config,
@@ -119,10 +117,8 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
     );
 
     let promoted = cluster.json(&["operation", "promote", "probe"]);
-    assert!(
-        promoted["id"] == ids[1] && promoted["phase"] == "Succeeded",
-        "{promoted}"
-    );
+    assert!(promoted["id"] == ids[1], "{promoted}");
+    assert!(promoted["phase"] == "Succeeded", "{promoted}");
     assert_eq!(cluster.operation("probe")["id"], ids[1]);
     refused(
         &cluster.kctl(&["operation", "pause", "probe"]),

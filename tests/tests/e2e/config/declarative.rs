@@ -85,8 +85,9 @@ fn nested_plugins_are_adopted_in_linked_files() {
             &format!("config adopt {} -y --timeout 30s", id_of(&cluster, plugin)),
         );
         let after = listed(&cluster, plugin);
+        assert!(after["state"] == "in sync", "{after}");
         assert!(
-            after["state"] == "in sync" && after["config"]["config"] == before["config"]["config"],
+            after["config"]["config"] == before["config"]["config"],
             "{after}"
         );
     }
@@ -152,17 +153,14 @@ fn what_was_posted_to_any_node_is_not_lost() {
     ] {
         post(&nodes[1], &posted);
         let ran = cluster.kctl(&["config", "set", "golden", "-y", "--timeout", "10s"]);
-        assert!(
-            ran.code == 6 && ran.err.contains(named) && !ran.err.contains("-key"),
-            "{ran:?}"
-        );
+        assert!(ran.code == 6, "{ran:?}");
+        assert!(ran.err.contains(named), "{ran:?}");
+        assert!(!ran.err.contains("-key"), "{ran:?}");
     }
     let upgrade = plugins::good(cluster.temp(), "golden", "2.0.0");
     let ran = cluster.install(&upgrade);
-    assert!(
-        ran.code != 0 && format!("{ran:?}").contains("route extra"),
-        "{ran:?}"
-    );
+    assert!(ran.code != 0, "{ran:?}");
+    assert!(format!("{ran:?}").contains("route extra"), "{ran:?}");
     assert_eq!(
         get(&format!("{}/routes/extra", text(&nodes[1], "admin")))
             .unwrap()
@@ -187,10 +185,9 @@ fn what_was_posted_to_any_node_is_not_lost() {
 fn a_configuration_that_only_one_file_has_is_not_overwritten() {
     let cluster = cluster(&[SHOP, &format!("{SHOP}plugins: [{{name: key-auth}}]\n")]);
     let ran = cluster.kctl(&["config", "set", "key-auth", "--enabled", "false", "-y"]);
-    assert!(
-        ran.code == 1 && ran.out.contains("kong-2") && ran.out.contains("CONFIG_NOT_OURS"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 1, "{ran:?}");
+    assert!(ran.out.contains("kong-2"), "{ran:?}");
+    assert!(ran.out.contains("CONFIG_NOT_OURS"), "{ran:?}");
     assert_eq!(content(&cluster.nodes()[0]), SHOP);
 }
 

@@ -54,7 +54,8 @@ fn an_id_is_ours_from_its_creation_until_its_deletion() {
     // As decK writes it.
     write();
     ok(&cluster, "config set cors -y");
-    assert!(listed(&cluster, "key-auth")["state"] == "in sync" && is_untagged());
+    assert!(listed(&cluster, "key-auth")["state"] == "in sync");
+    assert!(is_untagged());
     assert!(
         ok(&cluster, "config set key-auth --dry-run")
             .out
@@ -86,7 +87,8 @@ fn an_id_is_ours_from_its_creation_until_its_deletion() {
             .contains("without 1")
             .then_some(())
     });
-    assert!(listed(&cluster, "key-auth")["managed"] == false && is_untagged());
+    assert!(listed(&cluster, "key-auth")["managed"] == false);
+    assert!(is_untagged());
 }
 
 #[test]
@@ -116,10 +118,8 @@ fn a_configuration_stays_with_its_renamed_route() {
     for command in ["config set cors -y", "config undo"] {
         ok(&cluster, command);
         let view = listed(&cluster, "key-auth");
-        assert!(
-            view["state"] == "in sync" && view["config"]["route"] == "pay-old",
-            "{view}"
-        );
+        assert!(view["state"] == "in sync", "{view}");
+        assert!(view["config"]["route"] == "pay-old", "{view}");
     }
 }
 
@@ -155,10 +155,8 @@ fn a_directory_holds_the_files_of_two_teams() {
     }
 
     let together = run(&cluster, "apply", &teams, &["-y", "--prune"]);
-    assert!(
-        together.code == 1 && together.out.contains("select_tags"),
-        "{together:?}"
-    );
+    assert!(together.code == 1, "{together:?}");
+    assert!(together.out.contains("select_tags"), "{together:?}");
     ok(&cluster, &format!("apply -y -f {}", teams.display()));
     ok(
         &cluster,
@@ -199,7 +197,8 @@ fn plans_mask_values_from_the_environment() {
         shown("hush-2", &["diff", "-f", &file, "--plan-out", &plan]),
         shown("", &["apply", "--plan", &plan, "--dry-run", "-o", "yaml"]),
     ] {
-        assert!(out.contains("x-****") && !out.contains("hush"), "{out}");
+        assert!(out.contains("x-****"), "{out}");
+        assert!(!out.contains("hush"), "{out}");
     }
     assert!(shown("hush-2", &["diff", "-f", &file, "--show-env-values"]).contains("x-hush-2"));
 }

@@ -60,7 +60,8 @@ impl Proxy {
         } else {
             format!("Host: {}\r\n", self.host)
         };
-        let (cookie, length) = (&self.cookie, body.len());
+        let cookie = &self.cookie;
+        let length = body.len();
         let mut stream = TcpStream::connect(&self.host).unwrap();
         stream.set_read_timeout(Some(deadline())).unwrap();
         let request = format!(
@@ -93,9 +94,10 @@ impl Drop for Proxy {
 #[track_caller]
 fn expect(answer: &str, status: &str, words: &str) {
     assert!(
-        answer.split(' ').nth(1) == Some(status) && answer.contains(words),
+        answer.split(' ').nth(1) == Some(status),
         "{status} {words}: {answer}"
     );
+    assert!(answer.contains(words), "{status} {words}: {answer}");
 }
 
 #[test]
@@ -117,7 +119,8 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
     });
     expect(&page, "200", "content-security-policy");
     let token = fs::read_to_string(cluster.dir.join("admin-token")).unwrap();
-    assert!(!page.contains(token.trim()) && !login.contains(token.trim()));
+    assert!(!page.contains(token.trim()));
+    assert!(!login.contains(token.trim()));
 
     expect(
         &proxy.ask("GET /", "Host: localhost:1\r\n", ""),
@@ -148,10 +151,8 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
     }
     // The member has read the form and answers with its own page.
     let own = post("Origin: null\r\nSec-Fetch-Site: same-origin");
-    assert!(
-        own.contains("content-type: text/html") && !own.contains("set-cookie"),
-        "{own}"
-    );
+    assert!(own.contains("content-type: text/html"), "{own}");
+    assert!(!own.contains("set-cookie"), "{own}");
 
     proxy.cookie.clear();
     expect(
@@ -169,10 +170,8 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
         .env("KCTL_TOKEN", "none")
         .output();
     let anonymous = KctlOutput::from(anonymous.unwrap());
-    assert!(
-        anonymous.code != 0 && anonymous.out.is_empty(),
-        "{anonymous:?}"
-    );
+    assert!(anonymous.code != 0, "{anonymous:?}");
+    assert!(anonymous.out.is_empty(), "{anonymous:?}");
 }
 
 #[test]

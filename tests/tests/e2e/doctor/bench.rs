@@ -41,7 +41,8 @@ pub fn use_it(node: &Node, name: &str) {
 }
 
 pub fn load(node: &Node) {
-    let (conf, prefix) = (node.conf(), node.prefix());
+    let conf = node.conf();
+    let prefix = node.prefix();
     let prepared = node.kong(&[
         "prepare",
         "-c",

@@ -373,9 +373,9 @@ fn a_plugin_that_throws_is_reported_until_its_workers_are_replaced() {
     });
 
     let finding = first(&node, "PLUGIN_THROWS").to_string();
+    assert!(finding.contains("foo threw 1 Lua error"), "{finding}");
     assert!(
-        finding.contains("foo threw 1 Lua error")
-            && finding.contains("handler.lua:2: attempt to index"),
+        finding.contains("handler.lua:2: attempt to index"),
         "{finding}"
     );
 

@@ -295,11 +295,8 @@ fn correcting_an_old_or_wrong_key_keeps_the_bundled_plugins() {
         );
         let (exit, report) = doctor(&node, args);
         assert_eq!(exit, 0, "{lines}: {report:#}");
-        assert!(
-            node.has("foo") && node.has("key-auth"),
-            "{lines}: {}",
-            node.read_conf()
-        );
+        assert!(node.has("foo"), "{lines}: {}", node.read_conf());
+        assert!(node.has("key-auth"), "{lines}: {}", node.read_conf());
         assert_eq!(
             node.read_conf().matches("plugins").count(),
             1,

@@ -70,8 +70,10 @@ fn is_list(line: &str) -> bool {
 
 /// Loads the configuration in the way of this version: by a reload or a restart.
 fn load(node: &Node) {
-    let (conf, prefix) = (node.conf(), node.prefix());
-    let (conf, prefix) = (conf.to_str().unwrap(), prefix.to_str().unwrap());
+    let conf = node.conf();
+    let prefix = node.prefix();
+    let conf = conf.to_str().unwrap();
+    let prefix = prefix.to_str().unwrap();
     let done = if node.since(0, 11) {
         assert!(
             node.kong(&["prepare", "-c", conf, "-p", prefix])

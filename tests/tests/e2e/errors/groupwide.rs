@@ -64,10 +64,9 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
         ("x-fails", "ERRORS_ROSE"),
     ] {
         let ran = set(cluster, header, &[]);
-        assert!(
-            ran.code == 3 && ran.err.contains("↺ Undone") && ran.err.contains(code),
-            "{ran:?}"
-        );
+        assert!(ran.code == 3, "{ran:?}");
+        assert!(ran.err.contains("↺ Undone"), "{ran:?}");
+        assert!(ran.err.contains(code), "{ran:?}");
         assert_eq!(
             cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap()[0]["config"]["header"],
             "x-tried"
@@ -81,18 +80,13 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
     let Shop { cluster, upstream } = &configured(1);
     let _clients = clients(&cluster.nodes());
     let denied = set(cluster, "x-denies", &[]).ok();
-    assert!(
-        denied.starts_with('▲')
-            && denied.contains("were 4xx")
-            && denied.contains("kctl config undo"),
-        "{denied}"
-    );
+    assert!(denied.starts_with('▲'), "{denied}");
+    assert!(denied.contains("were 4xx"), "{denied}");
+    assert!(denied.contains("kctl config undo"), "{denied}");
 
     let undone = cluster.kctl(&["config", "undo", "-y"]).ok();
-    assert!(
-        undone.starts_with('✔') && undone.contains("requests, no errors"),
-        "{undone}"
-    );
+    assert!(undone.starts_with('✔'), "{undone}");
+    assert!(undone.contains("requests, no errors"), "{undone}");
 
     // The upstream closes its connections without an answer.
     let started = set(cluster, "x-other", &["--detach"]);
@@ -105,8 +99,9 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
             .clone();
         (newest["applied"] == true && newest["watching"] == false).then_some(newest)
     });
+    assert!(newest["undo_to"].is_null(), "{newest:#}");
     assert!(
-        newest["undo_to"].is_null() && newest["checked"].as_str().unwrap().contains("were 5xx"),
+        newest["checked"].as_str().unwrap().contains("were 5xx"),
         "{newest:#}"
     );
 }
@@ -134,8 +129,9 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
     let _clients = clients(&cluster.nodes());
 
     let removal = cluster.remove(PLUGIN);
+    assert!(removal.code == 3, "{removal:?}");
     assert!(
-        removal.code == 3 && removal.err.contains("without moody, needy began to throw"),
+        removal.err.contains("without moody, needy began to throw"),
         "{removal:?}"
     );
     assert_eq!(cluster.newest_operation()["phase"], "Compensated");

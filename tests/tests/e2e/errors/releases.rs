@@ -23,14 +23,11 @@ fn assert_rolled_back(ran: &KctlOutput, words: &[&str]) {
         .lines()
         .find(|line| line.starts_with(['↺', '✖']))
         .unwrap_or_default();
-    assert!(
-        ran.code == 3 && first.contains("Rolled back") && first.contains("run moody 1.0.0"),
-        "{ran:?}"
-    );
-    assert!(
-        words.iter().all(|words| ran.err.contains(words)) && !ran.err.contains("opensesame"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 3, "{ran:?}");
+    assert!(first.contains("Rolled back"), "{ran:?}");
+    assert!(first.contains("run moody 1.0.0"), "{ran:?}");
+    assert!(words.iter().all(|words| ran.err.contains(words)), "{ran:?}");
+    assert!(!ran.err.contains("opensesame"), "{ran:?}");
 }
 
 #[test]
@@ -188,10 +185,8 @@ fn a_paused_canary_shows_its_evidence_and_outlasts_an_outage_of_the_upstream() {
         (&json!("Progressing"), &json!(2), &json!(1))
     );
     let shown = cluster.kctl(&["operation", "status", id]).ok();
-    assert!(
-        shown.contains("\nold 1.0.0  2 ") && shown.contains("\nnew 1.1.0  1 "),
-        "{shown}"
-    );
+    assert!(shown.contains("\nold 1.0.0  2 "), "{shown}");
+    assert!(shown.contains("\nnew 1.1.0  1 "), "{shown}");
     assert!(
         cluster
             .kctl(&["plugin", "list"])

@@ -67,10 +67,9 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
     ];
     for (minor, code) in faults.iter().enumerate() {
         let ran = install(&cluster, &format!("2.{minor}.0"), code, &[]);
-        assert!(
-            ran.code == 3 && ran.err.contains("PLUGIN_THROWS") && ran.err.contains(WORDS),
-            "{code}: {ran:?}"
-        );
+        assert!(ran.code == 3, "{code}: {ran:?}");
+        assert!(ran.err.contains("PLUGIN_THROWS"), "{code}: {ran:?}");
+        assert!(ran.err.contains(WORDS), "{code}: {ran:?}");
         assert!(!ran.err.contains("opensesame"), "{ran:?}");
     }
 
@@ -109,26 +108,25 @@ fn only_new_errors_of_the_plugin_itself_count() {
 
     let logs = "function Handler:access() kong.log.err(select(2, pcall(function() error('caught') end))) end";
     let ran = install(&cluster, "1.1.0", logs, &["--bake", "1s"]);
-    assert!(
-        ran.code == 0 && ran.out.contains(" requests, no errors; ") && ran.out.contains("no bake"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains(" requests, no errors; "), "{ran:?}");
+    assert!(ran.out.contains("no bake"), "{ran:?}");
 
     let ran = install(&cluster, "1.2.0", THROWS, &["--no-traffic-check"]);
-    assert!(ran.code == 0 && ran.out.contains("not checked"), "{ran:?}");
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains("not checked"), "{ran:?}");
     until("its errors to show", || {
         cluster.kctl(&["status"]).out.contains(WORDS).then_some(())
     });
     let ran = install(&cluster, "1.3.0", &format!("\n\n{THROWS}"), &[]);
+    assert!(ran.code == 0, "{ran:?}");
     assert!(
-        ran.code == 0 && ran.out.contains("that the former release had too"),
+        ran.out.contains("that the former release had too"),
         "{ran:?}"
     );
     let fix = install(&cluster, "1.4.0", "", &[]);
-    assert!(
-        fix.code == 0 && fix.out.contains(" requests, no errors"),
-        "{fix:?}"
-    );
+    assert!(fix.code == 0, "{fix:?}");
+    assert!(fix.out.contains(" requests, no errors"), "{fix:?}");
 }
 
 #[test]
@@ -148,10 +146,9 @@ fn later_errors_show_with_the_command_that_ends_them() {
     let run_fix = |expected: &str| {
         assert_eq!(until_throwing(&cluster, 3)["fix"], expected);
         let doctor = cluster.kctl(&["doctor"]);
-        assert!(
-            doctor.code != 0 && doctor.out.contains(WORDS) && !doctor.out.contains("healthy"),
-            "{doctor:?}"
-        );
+        assert!(doctor.code != 0, "{doctor:?}");
+        assert!(doctor.out.contains(WORDS), "{doctor:?}");
+        assert!(!doctor.out.contains("healthy"), "{doctor:?}");
         let ran = cluster.kctl(
             &expected
                 .split(' ')
@@ -202,13 +199,13 @@ fn probes_check_a_quiet_route() {
     ];
 
     let ran = install(&cluster, "1.1.0", guard, &probe[..2]);
-    assert!(
-        ran.code == 3 && ran.err.contains("PROBE_FAILED") && ran.err.contains("got status 401"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 3, "{ran:?}");
+    assert!(ran.err.contains("PROBE_FAILED"), "{ran:?}");
+    assert!(ran.err.contains("got status 401"), "{ran:?}");
     let ran = install(&cluster, "1.1.0", guard, &probe);
+    assert!(ran.code == 0, "{ran:?}");
     assert!(
-        ran.code == 0 && ran.out.contains("no traffic seen; 2 probes passed"),
+        ran.out.contains("no traffic seen; 2 probes passed"),
         "{ran:?}"
     );
     assert!(
@@ -225,7 +222,8 @@ fn probes_check_a_quiet_route() {
         late,
         &["--probe", "GET /r", "--probe-status", "502"],
     );
-    assert!(ran.code == 3 && ran.err.contains(WORDS), "{ran:?}");
+    assert!(ran.code == 3, "{ran:?}");
+    assert!(ran.err.contains(WORDS), "{ran:?}");
 }
 
 #[test]
@@ -235,17 +233,13 @@ fn the_result_says_what_the_logs_allow_to_check() {
     reshape(node, &[("proxy_access_log", "off")]);
     let _clients = clients(&cluster.nodes());
     let ran = install(&cluster, "1.1.0", "", &[]);
-    assert!(
-        ran.code == 0 && ran.out.contains(" requests, no errors"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.out.contains(" requests, no errors"), "{ran:?}");
 
     reshape(node, &[("proxy_error_log", "/dev/null")]);
     let ran = install(&cluster, "1.2.0", THROWS, &[]);
-    assert!(
-        ran.out.contains("cannot read the error log") && !ran.out.contains("no errors"),
-        "{ran:?}"
-    );
+    assert!(ran.out.contains("cannot read the error log"), "{ran:?}");
+    assert!(!ran.out.contains("no errors"), "{ran:?}");
     assert!(
         cluster
             .kctl(&["status"])

@@ -93,7 +93,8 @@ async fn a_declarative_file_stays_in_force() {
     ));
     node.start();
     let kong = node.gateway();
-    let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let without = without("hello", None);
     let settings = |node: &Node| {
         let mut armed = node.footprint().1;
         armed.retain(|line| !line.starts_with("plugins") && !line.starts_with("lua_package_path"));
@@ -126,7 +127,8 @@ async fn a_declarative_file_stays_in_force() {
 async fn a_foreign_reload_does_not_confuse_the_verification() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     // Another process reloads Kong when the verification begins, and just before the agent's own reload.
     let progress = |word: StepWord| {
         if matches!(word, StepWord::Reloading | StepWord::Proving) {
@@ -148,13 +150,15 @@ async fn a_foreign_reload_does_not_confuse_the_verification() {
 async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let (first, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let first = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     enact(&kong, &first, &before).await.unwrap();
     // kong.conf was edited and prepared by hand, but Kong did not reload, so it still runs the old configuration.
     let second = node.plugin("hello", "1.0.0", "local other = true");
     let [old, new] = [&first, &second].map(|w| w.generation.clone().unwrap().display().to_string());
     node.write_conf(&node.read_conf().replace(&old, &new));
-    let (conf, prefix) = (node.conf(), node.prefix());
+    let conf = node.conf();
+    let prefix = node.prefix();
     assert!(
         node.kong(&[
             "prepare",
@@ -196,7 +200,8 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
 async fn the_generation_of_old_workers_stays_in_use() {
     let node = Node::started("");
     let kong = node.gateway();
-    let (first, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let first = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     enact(&kong, &first, &before).await.unwrap();
     // An upstream that answers only when the test allows it.
     let upstream = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

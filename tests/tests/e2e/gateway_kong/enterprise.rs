@@ -57,7 +57,8 @@ async fn the_token_goes_into_the_header_that_kong_names() {
 #[tokio::test]
 async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_says_so() {
     let Some(node) = enterprise("") else { return };
-    let (kong, first) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
+    let kong = node.gateway();
+    let first = node.plugin("hello", "1.0.0", "");
     kong.preflight(&first, Preflight::Boot, NO_CONFIGS)
         .await
         .unwrap();

@@ -13,7 +13,8 @@ use crate::node::{Node, enact, rolled_back, waiting, without};
 async fn a_change_waits_for_a_kong_that_is_down_or_frozen() {
     let node = Node::started("");
     let kong = node.gateway();
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     node.signal("STOP");
     kctl_tests::until("the master to stop", || {
         (procfs::process::Process::new(node.pid()?)
@@ -154,7 +155,8 @@ async fn a_change_waits_for_an_unreachable_database() {
         return;
     };
     let kong = node.gateway();
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     let footprint = node.footprint();
     assert_eq!(
         kong.preflight(
@@ -242,7 +244,8 @@ async fn an_entity_created_just_before_the_reload_rolls_the_removal_back() {
         return;
     };
     let kong = node.gateway();
-    let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let without = without("hello", None);
     enact(&kong, &wanted, &without).await.unwrap();
     let conf = node.read_conf();
     let progress = |word: StepWord| {

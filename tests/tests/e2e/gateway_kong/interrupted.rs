@@ -10,14 +10,12 @@ async fn a_rollback_removes_a_plugin_that_the_former_state_does_not_name() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
     let original = node.read_conf();
-    let (wanted, before) = (
-        node.plugin(
-            "hello",
-            "1.0.0",
-            "function H:init_worker() error('boom') end",
-        ),
-        WantedPlugins::default(),
+    let wanted = node.plugin(
+        "hello",
+        "1.0.0",
+        "function H:init_worker() error('boom') end",
     );
+    let before = WantedPlugins::default();
     // `before` does not name the plugin, but the agent remembers that it added it.
     assert_eq!(
         rolled_back(enact(&kong, &wanted, &before).await).code,
@@ -31,7 +29,8 @@ async fn a_rollback_removes_a_plugin_that_the_former_state_does_not_name() {
 async fn a_killed_agent_finishes_the_change() {
     let node = Node::started("plugins = bundled\n");
     let original = node.read_conf();
-    let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let without = without("hello", None);
     for step in 0..24 {
         let (to, from) = if step % 2 == 0 {
             (&wanted, &without)
@@ -65,7 +64,8 @@ async fn a_killed_agent_finishes_the_change() {
 async fn an_interrupted_prepare_does_not_prevent_the_next_change() {
     let node = Node::started("plugins = bundled\nlog_level = warn\n");
     let kong = node.gateway();
-    let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let without = without("hello", None);
     enact(&kong, &wanted, &without).await.unwrap();
     std::fs::remove_file(node.prefix().join(".kong_env")).unwrap();
     let kong = node.gateway();

@@ -136,10 +136,8 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
             .unwrap_err();
         assert_eq!(failure.code, Code::parse(code), "{failure}");
         assert!(failure.message.contains(words), "{failure}");
-        assert!(
-            !failure.message.contains("stack traceback") && !failure.message.contains('\n'),
-            "{failure}"
-        );
+        assert!(!failure.message.contains("stack traceback"), "{failure}");
+        assert!(!failure.message.contains('\n'), "{failure}");
         assert_eq!(node.footprint(), footprint, "{code}");
     }
     assert_eq!(node.ready().0, node.ready().0);

@@ -31,21 +31,26 @@ async fn plugins_in_the_working_directory_stay_loaded_during_changes() {
             .is_some_and(|path| path.contains(&format!("{home}/?.lua"))),
         "{seen:?}"
     );
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     for how in [Preflight::Parse, Preflight::Boot] {
         assert_eq!(kong.preflight(&wanted, how, NO_CONFIGS).await, Ok(()));
     }
     enact(&kong, &wanted, &before).await.unwrap();
-    assert!(node.has("hello") && node.has("mine"));
+    assert!(node.has("hello"));
+    assert!(node.has("mine"));
     enact(&kong, &before, &wanted).await.unwrap();
-    assert!(!node.has("hello") && node.has("mine"));
+    assert!(!node.has("hello"));
+    assert!(node.has("mine"));
 }
 
 #[tokio::test]
 async fn a_restart_keeps_the_working_directory() {
     let node = started();
     let kong = node.restarting();
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     enact(&kong, &wanted, &before).await.unwrap();
-    assert!(node.has("hello") && node.has("mine"));
+    assert!(node.has("hello"));
+    assert!(node.has("mine"));
 }

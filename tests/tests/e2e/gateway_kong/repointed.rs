@@ -28,10 +28,8 @@ impl Installed {
         let bin = wrapped(&node, &format!("echo \"$*\" >>{}", record.display()));
         node.start();
 
-        let (kong, running) = (
-            node.gateway_on(bin, Limits::default()),
-            node.plugin("hello", "1.0.0", ""),
-        );
+        let kong = node.gateway_on(bin, Limits::default());
+        let running = node.plugin("hello", "1.0.0", "");
         enact(&kong, &running, &without("hello", None))
             .await
             .unwrap();
@@ -46,7 +44,8 @@ impl Installed {
     /// Upgrades the plugin, and returns whether `kong prepare` ran in the node's prefix.
     async fn upgrade_prepares(&mut self) -> bool {
         self.upgrades += 1;
-        let (record, version) = (self.node.path("commands"), format!("1.{}.0", self.upgrades));
+        let record = self.node.path("commands");
+        let version = format!("1.{}.0", self.upgrades);
         fs::write(&record, "").unwrap();
         let wanted = self.node.plugin("hello", &version, "");
         enact(&self.kong, &wanted, &self.running).await.unwrap();
@@ -70,10 +69,8 @@ impl Installed {
         });
         let read = |name: String| {
             let path = self.node.prefix().join(&name);
-            let (file, text) = (
-                fs::metadata(&path).unwrap(),
-                fs::read_to_string(&path).unwrap(),
-            );
+            let file = fs::metadata(&path).unwrap();
+            let text = fs::read_to_string(&path).unwrap();
             (
                 name,
                 (
@@ -152,7 +149,8 @@ async fn files_that_nginx_rejects_are_not_loaded() {
         running,
         ..
     } = Installed::on(node).await;
-    let (conf, workers) = (node.read_conf(), node.workers());
+    let conf = node.read_conf();
+    let workers = node.workers();
 
     fs::remove_file(included).unwrap();
     let failure = refused(enact(&kong, &node.plugin("hello", "2.0.0", ""), &running).await);

@@ -92,7 +92,8 @@ async fn on_older_versions() {
 async fn a_failed_change_is_rolled_back_by_another_restart() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.restarting();
-    let (original, before) = (node.read_conf(), without("hello", None));
+    let original = node.read_conf();
+    let before = without("hello", None);
     for (more, words) in [
         ("error('boom')", "boom"),
         ("function H:init_worker() error('boom') end", "boom"),
@@ -137,7 +138,8 @@ async fn kong_is_not_stopped_for_a_configuration_that_cannot_start() {
 async fn a_killed_agent_finishes_the_change() {
     let node = Node::started("plugins = bundled\n");
     let original = node.read_conf();
-    let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let without = without("hello", None);
     let mut started = 0;
     for step in 0..20 {
         let (to, from) = if step % 2 == 0 {
@@ -169,7 +171,8 @@ async fn a_killed_agent_finishes_the_change() {
 #[tokio::test]
 async fn an_interrupted_restart_is_finished() {
     let node = Node::started("plugins = bundled\n");
-    let (wanted, without) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let without = without("hello", None);
     // This `kong` stops as usual, but never starts.
     let real = node.bin.display().to_string();
     let slow = node.path("kong-stuck");
@@ -197,7 +200,8 @@ async fn an_interrupted_restart_is_finished() {
         (KongState::Down, true)
     );
     kong.roll_back(&without, &|_| {}).await.unwrap();
-    assert!(node.is_up() && !node.has("hello"));
+    assert!(node.is_up());
+    assert!(!node.has("hello"));
     assert!(!kong.observe().await.stopped_by_us);
     enact(&kong, &wanted, &without).await.unwrap();
     assert!(node.has("hello"));
@@ -210,7 +214,8 @@ async fn a_kong_in_the_foreground_is_not_restarted() {
     let node = Node::new("plugins = bundled\nnginx_main_daemon = off\n");
     let mut supervised = node.in_foreground();
     kctl_tests::until("the Admin API", || node.get("/").ok());
-    let (kong, before) = (node.restarting(), without("hello", None));
+    let kong = node.restarting();
+    let before = without("hello", None);
     let wanted = node.plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
     let tried = kong

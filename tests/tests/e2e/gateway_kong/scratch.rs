@@ -55,10 +55,8 @@ async fn a_scratch_kong_starts_without_the_nodes_listeners_files_and_peers() {
     .unwrap();
     let seen = fs::read_to_string(seen).unwrap();
     assert!(seen.contains("lua_max_post_args = 77"), "{seen}");
-    assert!(
-        !seen.contains("/theirs") && !seen.contains(&format!(":{port}")),
-        "{seen}"
-    );
+    assert!(!seen.contains("/theirs"), "{seen}");
+    assert!(!seen.contains(&format!(":{port}")), "{seen}");
 }
 
 #[tokio::test]
@@ -68,10 +66,8 @@ async fn a_scratch_kong_has_the_variables_of_the_running_one_or_says_that_it_doe
     }
     let node = Node::new("").with_environment(&[("HELLO_REGION", "north")]);
     node.start();
-    let (kong, wanted) = (
-        node.gateway(),
-        node.plugin("hello", "1.0.0", "assert(os.getenv('HELLO_REGION'))"),
-    );
+    let kong = node.gateway();
+    let wanted = node.plugin("hello", "1.0.0", "assert(os.getenv('HELLO_REGION'))");
     kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS)
         .await
         .unwrap();
@@ -96,14 +92,16 @@ async fn a_scratch_kong_has_the_variables_of_the_running_one_or_says_that_it_doe
 #[tokio::test]
 async fn no_command_in_a_scratch_prefix_opens_the_nodes_store() {
     let node = Node::new("");
-    let (store, away) = (node.path("store"), node.path("away"));
+    let store = node.path("store");
+    let away = node.path("away");
     node.write_conf(&format!(
         "{}lmdb_environment_path = {}\n",
         node.read_conf(),
         store.display()
     ));
     node.start();
-    let (kong, wanted) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
+    let kong = node.gateway();
+    let wanted = node.plugin("hello", "1.0.0", "");
 
     // Kong creates a store that is missing.
     fs::rename(&store, &away).unwrap();
@@ -122,7 +120,8 @@ async fn a_template_for_a_database_needs_no_lmdb() {
     let Some((node, _database)) = Node::on_database() else {
         return;
     };
-    let (conf, template) = (node.conf(), node.path("custom.template"));
+    let conf = node.conf();
+    let template = node.path("custom.template");
     fs::write(&template, "pid pids/nginx.pid;\nerror_log logs/error.log notice;\nworker_processes 2;\nevents { worker_connections 4096; }\nhttp {\n include 'nginx-kong.conf';\n}\n")
         .unwrap();
     node.stop();
@@ -166,7 +165,8 @@ async fn commands_run_as_kongs_master_whoever_owns_the_prefix() {
             .success()
     );
 
-    let (kong, wanted) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
+    let kong = node.gateway();
+    let wanted = node.plugin("hello", "1.0.0", "");
     kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS)
         .await
         .unwrap();
@@ -178,7 +178,8 @@ async fn commands_run_as_kongs_master_whoever_owns_the_prefix() {
 #[tokio::test]
 async fn a_master_that_kong_reload_cannot_find_is_not_down() {
     let node = Node::started("");
-    let (file, pid) = (node.prefix().join("pids/nginx.pid"), node.pid().unwrap());
+    let file = node.prefix().join("pids/nginx.pid");
+    let pid = node.pid().unwrap();
     fs::remove_file(&file).unwrap();
     let outcome = enact(
         &node.gateway(),
@@ -189,9 +190,9 @@ async fn a_master_that_kong_reload_cannot_find_is_not_down() {
     fs::write(file, pid.to_string()).unwrap();
 
     let failure = refused(outcome);
+    assert!(failure.code == Code::RELOAD_FAILED, "{failure}");
     assert!(
-        failure.code == Code::RELOAD_FAILED
-            && failure.message.contains(&format!("must hold {pid}")),
+        failure.message.contains(&format!("must hold {pid}")),
         "{failure}"
     );
 }

@@ -48,10 +48,8 @@ async fn settings_from_the_environment_survive() {
     );
     let trouble = kong.observe().await.trouble.unwrap();
     assert_eq!(trouble.code, Code::CONF_NOT_IN_EFFECT);
-    assert!(
-        trouble.message.contains("log_level") && !trouble.message.contains("info"),
-        "{trouble}"
-    );
+    assert!(trouble.message.contains("log_level"), "{trouble}");
+    assert!(!trouble.message.contains("info"), "{trouble}");
 }
 
 #[tokio::test]
@@ -89,7 +87,8 @@ async fn files_around_kong_conf_are_respected() {
     node.start();
     let original = node.read_conf();
     let kong = node.gateway();
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     enact(&kong, &wanted, &before).await.unwrap();
     assert!(std::fs::symlink_metadata(node.conf()).unwrap().is_symlink());
     assert_eq!(std::fs::metadata(&real).unwrap().mode() & 0o7777, 0o640);
@@ -135,7 +134,8 @@ async fn a_kong_script_that_sets_lua_path_is_supported() {
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     node.bin = script;
     node.start();
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     enact(&node.gateway(), &wanted, &before).await.unwrap();
     enact(&node.gateway(), &before, &wanted).await.unwrap();
 }
@@ -144,7 +144,8 @@ async fn a_kong_script_that_sets_lua_path_is_supported() {
 async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     let original = node.read_conf();
     let env = || node.footprint().1;
     let armed = env();
@@ -262,7 +263,8 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
     node.start();
     let owner = |path: std::path::PathBuf| std::fs::metadata(path).unwrap().uid();
     let kong = node.gateway_with(Preflight::Boot);
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = without("hello", None);
     assert_eq!(
         kong.preflight(
             &wanted,

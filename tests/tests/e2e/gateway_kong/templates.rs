@@ -16,8 +16,10 @@ use crate::node::{Node, enact, refused, rolled_back, without};
 
 /// Starts a node with a template that adds a server on the returned port, and a dictionary from a file in the prefix.
 fn customized() -> (Node, PathBuf, u16) {
-    let (node, port) = (Node::new(""), ports::reserve(1).unwrap()[0]);
-    let (conf, template) = (node.conf(), node.path("custom.template"));
+    let node = Node::new("");
+    let port = ports::reserve(1).unwrap()[0];
+    let conf = node.conf();
+    let template = node.path("custom.template");
     assert!(
         node.kong(&["prepare", "-c", conf.to_str().unwrap()])
             .status
@@ -88,7 +90,8 @@ async fn a_template_survives_install_failed_upgrade_and_removal() {
 #[tokio::test]
 async fn an_unknown_or_edited_template_stops_the_change() {
     let (node, template, port) = customized();
-    let (wanted, before) = (node.plugin("hello", "1.0.0", ""), node.footprint());
+    let wanted = node.plugin("hello", "1.0.0", "");
+    let before = node.footprint();
     let failure = node
         .gateway()
         .preflight(&wanted, Preflight::Parse, NO_CONFIGS)
@@ -101,10 +104,8 @@ async fn an_unknown_or_edited_template_stops_the_change() {
             .contains(&format!("`listen 127.0.0.1:{port}`")),
         "{failure}"
     );
-    assert!(
-        failure.message.contains("kong.nginx_conf") && !failure.message.contains("Kong said"),
-        "{failure}"
-    );
+    assert!(failure.message.contains("kong.nginx_conf"), "{failure}");
+    assert!(!failure.message.contains("Kong said"), "{failure}");
 
     let kong = Kong::new(KongConfig {
         nginx_conf: Some(template.clone()),
@@ -128,7 +129,8 @@ async fn an_unknown_or_edited_template_stops_the_change() {
 #[tokio::test]
 async fn an_edit_in_the_prefix_stops_a_later_change() {
     let node = Node::started("");
-    let (kong, first) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
+    let kong = node.gateway();
+    let first = node.plugin("hello", "1.0.0", "");
     enact(&kong, &first, &WantedPlugins::default())
         .await
         .unwrap();
@@ -159,21 +161,18 @@ fn the_doctor_repairs_only_with_the_template() {
     };
 
     let ran = fix(&[]);
-    assert!(
-        ran.out.contains("NGINX_CONF_DIFFERS") && node.read_conf().contains('"'),
-        "{ran:?}"
-    );
+    assert!(ran.out.contains("NGINX_CONF_DIFFERS"), "{ran:?}");
+    assert!(node.read_conf().contains('"'), "{ran:?}");
     let ran = fix(&["--nginx-conf", template.to_str().unwrap()]);
-    assert!(
-        ran.out.contains("✔ fixed") && !node.read_conf().contains('"'),
-        "{ran:?}"
-    );
+    assert!(ran.out.contains("✔ fixed"), "{ran:?}");
+    assert!(!node.read_conf().contains('"'), "{ran:?}");
     assert_serves(&node, port);
 }
 
 #[tokio::test]
 async fn the_preflight_loads_the_stream_subsystem_where_the_node_has_one() {
-    let (plain, http_only) = (Node::started(""), "require 'ngx.resp'");
+    let plain = Node::started("");
+    let http_only = "require 'ngx.resp'";
     plain
         .gateway()
         .preflight(

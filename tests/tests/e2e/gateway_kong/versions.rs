@@ -42,10 +42,8 @@ async fn comes_is_upgraded_and_goes(version: &str) {
     let conf = node.read_conf();
     let kong = node.gateway();
     let before = without("hello", None);
-    let (first, second) = (
-        plugin(&node, "1.0.0", ""),
-        plugin(&node, "1.1.0", "-- more"),
-    );
+    let first = plugin(&node, "1.0.0", "");
+    let second = plugin(&node, "1.1.0", "-- more");
     assert_eq!(
         kong.preflight(
             &first,

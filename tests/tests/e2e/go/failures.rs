@@ -40,8 +40,9 @@ fn a_release_that_panics_reaches_one_node_and_is_rolled_back() {
         let wrong = wrong_answers(&nodes, || {
             let failed = install(&cluster, version, mode);
             let words = ["PLUGIN_SERVER_DOWN", "panic: ", "(at main.go:"];
+            assert!(failed.code != 0, "{failed:?}");
             assert!(
-                failed.code != 0 && words.iter().all(|word| failed.err.contains(word)),
+                words.iter().all(|word| failed.err.contains(word)),
                 "{failed:?}"
             );
         });
@@ -144,7 +145,8 @@ fn deleted_settings_and_homes_are_restored_and_output_is_bounded() {
         return;
     };
     let node = &nodes[0];
-    let (intact, reloads) = (conf(node), cluster.hups(node));
+    let intact = conf(node);
+    let reloads = cluster.hups(node);
     let lines = |conf: &str| std::collections::BTreeSet::from_iter(conf.lines().map(str::to_owned));
 
     let others = intact.lines().filter(|line| !line.contains("_socket"));

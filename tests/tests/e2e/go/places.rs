@@ -27,7 +27,8 @@ fn set_up_by_hand(cluster: &Cluster, node: &Value) {
     let program = go::build(cluster.temp(), "0.9.0", Mode::Good);
     let home = program.parent().unwrap();
     fs::set_permissions(home, fs::Permissions::from_mode(0o777)).unwrap();
-    let (program, home) = (program.display(), home.display());
+    let program = program.display();
+    let home = home.display();
     reshape(
         node,
         &[
@@ -92,8 +93,9 @@ fn replace_takes_over_a_server_that_kong_ran() {
     install(&cluster, "1.0.0", Mode::Good).fails_with("add --replace");
     let wrong = wrong_answers(&nodes, || {
         let done = replace(&cluster, "1.0.0", Mode::Good);
+        assert!(done.code == 0, "{done:?}");
         assert!(
-            done.code == 0 && done.err.contains("ends with the first old worker"),
+            done.err.contains("ends with the first old worker"),
             "{done:?}"
         );
     });
@@ -144,10 +146,8 @@ fn a_plugin_of_another_kind_of_server_is_not_replaced() {
     let Some(cluster) = cluster(1, NEWEST) else {
         return;
     };
-    let (node, program) = (
-        &cluster.nodes()[0],
-        go::build(cluster.temp(), "0.9.0", Mode::Good),
-    );
+    let node = &cluster.nodes()[0];
+    let program = go::build(cluster.temp(), "0.9.0", Mode::Good);
     let query = format!("{} -dump", program.display());
     reshape(
         node,
@@ -192,10 +192,9 @@ fn a_pod_checks_its_first_request_also_from_the_fallback() {
     let mut container = start(&pod);
     pod.until_up(&cluster);
     let seen = variables(processes(&pod.home, NAME)[0]);
-    assert!(
-        seen.contains("AUTH_REALM=outer") && !seen.contains("hidden") && !seen.contains("KCTL_"),
-        "{seen}"
-    );
+    assert!(seen.contains("AUTH_REALM=outer"), "{seen}");
+    assert!(!seen.contains("hidden"), "{seen}");
+    assert!(!seen.contains("KCTL_"), "{seen}");
     let wrong = wrong_answers(std::slice::from_ref(&pod.node), || {
         drop(install(&cluster, "1.1.0", Mode::Good).ok())
     });
@@ -224,7 +223,8 @@ fn local_commands_leave_a_server_that_runs_without_them() {
         return;
     }
     let kong = LoneKong::start();
-    let (nodes, original) = ([kong.node.clone()], conf(&kong.node));
+    let nodes = [kong.node.clone()];
+    let original = conf(&kong.node);
     kong.install(&go::build(kong.temp(), "1.0.0", Mode::Good))
         .ok();
     guard_route(&kong.node, NAME);

@@ -38,7 +38,8 @@ fn sources_and_missing_architectures_change_nothing() {
     let Some(cluster) = cluster(1, NEWEST) else {
         return;
     };
-    let (node, sources) = (&cluster.nodes()[0], cluster.temp().join(NAME));
+    let node = &cluster.nodes()[0];
+    let sources = cluster.temp().join(NAME);
     let original = conf(node);
     fs::create_dir(&sources).unwrap();
     fs::write(sources.join("main.go"), "package main").unwrap();
@@ -72,10 +73,8 @@ fn sources_and_missing_architectures_change_nothing() {
     // No failure has used up the version.
     fs::remove_file(sources.join(DUMP)).unwrap();
     let installed = cluster.install(&sources);
-    assert!(
-        installed.code == 0 && installed.err.contains("for amd64, arm64"),
-        "{installed:?}"
-    );
+    assert!(installed.code == 0, "{installed:?}");
+    assert!(installed.err.contains("for amd64, arm64"), "{installed:?}");
 }
 
 #[test]
@@ -121,10 +120,8 @@ fn a_signed_release_is_the_same_after_a_pull_and_a_backup() {
     );
     let newer = go::build(cluster.temp(), "1.1.0", Mode::Good);
     let diff = cluster.kctl(&["plugin", "diff", NAME, path(&newer)]).ok();
-    assert!(
-        diff.contains("Binary files") && diff.contains("no schema field differs"),
-        "{diff}"
-    );
+    assert!(diff.contains("Binary files"), "{diff}");
+    assert!(diff.contains("no schema field differs"), "{diff}");
 
     cluster.remove(NAME).ok();
     cluster.install(&pulled).ok();

@@ -37,12 +37,9 @@ fn a_lost_node_is_announced_and_holds_up_no_rollback() {
         "{plan:?}"
     );
     let ran = install("--node-deadline=10s");
-    assert!(
-        ran.code == 3
-            && ran.err.contains("NODE_LOST")
-            && ran.err.contains("staged files may remain"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 3, "{ran:?}");
+    assert!(ran.err.contains("NODE_LOST"), "{ran:?}");
+    assert!(ran.err.contains("staged files may remain"), "{ran:?}");
     let waits: Vec<_> = ran
         .err
         .lines()

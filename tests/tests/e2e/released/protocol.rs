@@ -18,10 +18,8 @@ fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
     {
         for service in &file.service {
             lines.extend(service.method.iter().map(|m| {
-                let (input, output) = (
-                    (m.client_streaming(), m.input_type()),
-                    (m.server_streaming(), m.output_type()),
-                );
+                let input = (m.client_streaming(), m.input_type());
+                let output = (m.server_streaming(), m.output_type());
                 format!(
                     "rpc {}.{}/{} {input:?} {output:?}",
                     file.package(),

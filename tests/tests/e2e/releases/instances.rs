@@ -182,8 +182,9 @@ fn what_cannot_exist_twice_or_be_followed_is_refused_with_the_reason() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let refused = pack(dir.path(), &[(path, text)]).unwrap_err();
+        assert!(refused.err.contains(reason), "{text}: {refused:?}");
         assert!(
-            refused.err.contains(reason) && refused.err.contains("INSTANCE_UNSUPPORTED"),
+            refused.err.contains("INSTANCE_UNSUPPORTED"),
             "{text}: {refused:?}"
         );
         assert!(!dir.path().join("x.rock").exists());
@@ -234,10 +235,8 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
 
     // An upgrade keeps the priority, and another priority needs no other version of the sources.
     let upgraded = run("plugin install x-2.0.0 --as x-edge --all-nodes");
-    assert!(
-        upgraded.code == 0 && upgraded.err.contains("priority   950"),
-        "{upgraded:?}"
-    );
+    assert!(upgraded.code == 0, "{upgraded:?}");
+    assert!(upgraded.err.contains("priority   950"), "{upgraded:?}");
     order_is("x-edge;x;");
     run("plugin install x-2.0.0 --as x-edge --priority 700 --all-nodes").ok();
     assert_eq!(

@@ -39,8 +39,9 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     kctl(&cluster, &format!("{install} --lock my.lock --dry-run")).ok();
     assert!(!cluster.temp().join("my.lock").exists());
     let first = kctl(&cluster, &format!("{install} --lock my.lock"));
+    assert!(first.code == 0, "{first:?}");
     assert!(
-        first.code == 0 && first.err.find("SHA-256").unwrap() < first.err.find("uploaded").unwrap(),
+        first.err.find("SHA-256").unwrap() < first.err.find("uploaded").unwrap(),
         "{first:?}"
     );
     for (path, body) in [
@@ -66,10 +67,8 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
 
     // A newer dependency changes neither the same install nor what another plugin gets.
     TestRock::library("middle", "2.2-1", &["bottom"]).publish(&server);
-    let (before, reloads) = (
-        cluster.json(&["plugin", "get", "guard"]),
-        cluster.hups(&cluster.nodes()[0]),
-    );
+    let before = cluster.json(&["plugin", "get", "guard"]);
+    let reloads = cluster.hups(&cluster.nodes()[0]);
     kctl(&cluster, install).ok();
     assert_eq!(cluster.hups(&cluster.nodes()[0]), reloads);
     assert_eq!(before["origin"]["rock"], "kong-plugin-guard");
@@ -128,9 +127,10 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     kctl(&cluster, &format!("{install} --as edge --priority 950")).ok();
     let upgraded = kctl(&cluster, "plugin upgrade edge");
     assert!(
-        upgraded.out.contains("edge 1.1.0 is loaded") && upgraded.err.contains("priority   950"),
+        upgraded.out.contains("edge 1.1.0 is loaded"),
         "{upgraded:?}"
     );
+    assert!(upgraded.err.contains("priority   950"), "{upgraded:?}");
 
     std::fs::remove_dir_all(&server).unwrap();
     refused(

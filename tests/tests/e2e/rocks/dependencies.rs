@@ -119,7 +119,8 @@ fn a_dependency_that_cannot_be_packed_is_named() {
 
 #[test]
 fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
-    let (home, guard) = (Home::with(&chain()), &chain()[0]);
+    let home = Home::with(&chain());
+    let guard = &chain()[0];
     write_files(
         &home.path("local"),
         &[guard.files.clone(), vec![guard.rockspec()]].concat(),
@@ -138,15 +139,15 @@ fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
 
     home.configure("");
     let ran = home.plugin("pack local");
-    assert!(
-        ran.code == 0 && ran.err.contains("not packed middle") && !ran.out.contains("middle.lua"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(ran.err.contains("not packed middle"), "{ran:?}");
+    assert!(!ran.out.contains("middle.lua"), "{ran:?}");
 }
 
 #[test]
 fn the_rockspec_of_the_server_decides_over_those_in_the_sources() {
-    let (home, guard) = (Home::with(&chain()[1..2]), &chain()[0]);
+    let home = Home::with(&chain()[1..2]);
+    let guard = &chain()[0];
     let (newer, text) = TestRock::plugin("guard", "9.0-1", &["absent"], None).rockspec();
     let archive =
         source_rock(&[guard.sources(), vec![(format!("sources/{newer}"), text)]].concat()).unwrap();

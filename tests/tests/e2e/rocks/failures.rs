@@ -71,8 +71,9 @@ fn kctl_never_goes_on_from_a_server_with_credentials() {
         ] {
             private.fail(file, &failure);
             let ran = home.plugin(PACK);
+            assert!(ran.code != 0, "{file}, {failure:?}: {ran:?}");
             assert!(
-                ran.code != 0 && !ran.err.contains("resolved"),
+                !ran.err.contains("resolved"),
                 "{file}, {failure:?}: {ran:?}"
             );
         }
@@ -230,8 +231,6 @@ fn with_a_lock_any_server_may_supply_the_same_bytes() {
     let bundled = home
         .plugin("bundle kong-plugin-guard --lock my.lock -o json")
         .ok();
-    assert!(
-        bundled.contains(&private.url) && !bundled.contains(PUBLIC),
-        "{bundled}"
-    );
+    assert!(bundled.contains(&private.url), "{bundled}");
+    assert!(!bundled.contains(PUBLIC), "{bundled}");
 }

@@ -62,7 +62,8 @@ fn a_lock_gives_the_same_bytes_or_fails_with_its_name() {
 
 #[test]
 fn a_command_that_wrote_a_lock_or_bundle_passes_it() {
-    let (home, guard) = (Home::with(&chain()), &chain()[0]);
+    let home = Home::with(&chain());
+    let guard = &chain()[0];
     TestRock::library("penlight", "1.14.0-1", &[]).publish(&home.path("server"));
     write_files(
         &home.path("local"),

@@ -129,10 +129,8 @@ fn a_password_goes_only_to_its_server() {
         "search x --rocks-server {}",
         private.url.replace("//", "//me:secret@")
     ));
-    assert!(
-        in_url.err.contains("ADDRESS_INVALID") && !in_url.err.contains("secret"),
-        "{in_url:?}"
-    );
+    assert!(in_url.err.contains("ADDRESS_INVALID"), "{in_url:?}");
+    assert!(!in_url.err.contains("secret"), "{in_url:?}");
 
     std::fs::write(home.path("password"), "me:secret\r\n").unwrap();
     home.configure(&format!(
@@ -141,11 +139,11 @@ fn a_password_goes_only_to_its_server() {
     ));
     assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
     let redirected = store.served();
+    assert!(redirected.len() == 2);
     assert!(
-        redirected.len() == 2
-            && redirected
-                .iter()
-                .all(|request| request.authorization.is_none())
+        redirected
+            .iter()
+            .all(|request| request.authorization.is_none())
     );
 }
 
@@ -182,11 +180,8 @@ fn the_first_server_with_a_rock_counts_and_later_ones_are_its_mirrors() {
 
     let ran = home.plugin("pack kong-plugin-guard");
     assert!(ran.out.contains("guard 1.0.0"), "{ran:?}");
-    assert!(
-        ran.err.contains("skipped    http://127.0.0.1:1")
-            && ran.err.contains("public, up to 99.0-1"),
-        "{ran:?}"
-    );
+    assert!(ran.err.contains("skipped    http://127.0.0.1:1"), "{ran:?}");
+    assert!(ran.err.contains("public, up to 99.0-1"), "{ran:?}");
     assert_eq!(home.packed("kong-plugin-guard 99.0"), "99.0");
     refused(
         &home.plugin("pack other"),

@@ -41,7 +41,8 @@ proptest! {
         let root = Root { label: "plugin".into(), requirements: root };
         let mut known = Knowledge::default();
         for (n, requirements) in dependencies.into_iter().enumerate() {
-            let (name, version) = (format!("r{}", n / VERSIONS), version(VERSIONS - n % VERSIONS));
+            let name = format!("r{}", n / VERSIONS);
+            let version = version(VERSIONS - n % VERSIONS);
             known.versions.entry(name.clone()).or_default().push(version.clone());
             known.rocks.insert((name, version), Ok(requirements));
         }

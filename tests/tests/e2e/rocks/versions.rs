@@ -105,7 +105,8 @@ fn versions_compare_as_in_the_real_luarocks() {
             prop_assert_eq!(ours.concat(), theirs, "{} and {}", a, b);
 
             // The total order only breaks ties.
-            let (a, b) = (RockVersion::parse(a).unwrap(), RockVersion::parse(b).unwrap());
+            let a = RockVersion::parse(a).unwrap();
+            let b = RockVersion::parse(b).unwrap();
             prop_assert!(a.compare(&b).is_eq() || a.compare(&b) == a.cmp(&b));
         }
     });

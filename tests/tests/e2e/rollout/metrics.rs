@@ -51,7 +51,8 @@ fn an_upgrade_shows_no_dip_and_counts_once() {
     const NEW: &str =
         r#"kctl_plugin_nodes_enabled{group="default",plugin="moody",version="2.0.0"}"#;
     let cluster = Cluster::start_with(3, 3, &["--no-restart"]);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     for member in cluster.members() {
         reports(
             &cluster,
@@ -217,7 +218,12 @@ fn every_metric_is_documented_and_every_used_one_exists(page: &str) {
     ] {
         let used = names(&fs::read_to_string(repository(file)).unwrap());
         assert!(
-            used.len() > 5 && used.is_subset(&exported),
+            used.len() > 5,
+            "{file}: {:?}",
+            used.difference(&exported).collect::<Vec<_>>()
+        );
+        assert!(
+            used.is_subset(&exported),
             "{file}: {:?}",
             used.difference(&exported).collect::<Vec<_>>()
         );

@@ -64,11 +64,8 @@ impl Hook {
     fn next(&self, wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             let (head, body) = self.requests.recv_timeout(deadline()).unwrap();
-            assert!(
-                head.starts_with(&format!("POST /{SECRET} "))
-                    && head.contains(&format!("x-key: {SECRET}")),
-                "{head}"
-            );
+            assert!(head.starts_with(&format!("POST /{SECRET} ")), "{head}");
+            assert!(head.contains(&format!("x-key: {SECRET}")), "{head}");
             if wanted(&body) {
                 return body;
             }
@@ -94,7 +91,8 @@ fn each_event_arrives_once_although_the_leader_changes() {
         .ok();
 
     let hook = Hook::start(&[503, 200, 404]);
-    let (url, headers) = (root.join("url"), root.join("headers"));
+    let url = root.join("url");
+    let headers = root.join("headers");
     fs::write(&url, format!("{}\n", hook.url)).unwrap();
     fs::write(&headers, format!("X-Key: {SECRET}\n")).unwrap();
     let table = format!(
@@ -127,9 +125,10 @@ fn each_event_arrives_once_although_the_leader_changes() {
     assert_is(&stalled, "operation.stalled", &first);
     let words = text(&stalled, "text");
     assert!(
-        words.contains("GROUP_HELD: group default is held") && words.contains("&lt;!channel&gt;"),
+        words.contains("GROUP_HELD: group default is held"),
         "{words}"
     );
+    assert!(words.contains("&lt;!channel&gt;"), "{words}");
     assert_eq!(hook.next(|_| true), stalled);
 
     // A 404 is final.
@@ -138,10 +137,8 @@ fn each_event_arrives_once_although_the_leader_changes() {
     let dropped = [(r#"kctl_webhook_events_total{outcome="dropped"}"#, 1)];
     reports(&cluster, &cluster.leader(), &dropped);
     let log = kill_leader();
-    assert!(
-        log.contains("404 Not Found") && !log.contains(SECRET),
-        "{log}"
-    );
+    assert!(log.contains("404 Not Found"), "{log}");
+    assert!(!log.contains(SECRET), "{log}");
 
     // A member ignores operations that end before it has replayed its log.
     cluster.settle();
@@ -206,9 +203,7 @@ fn a_bad_table_is_rejected_without_quoting_secrets() {
         let config = MemberFile::write(root.path(), 1, "http", &format!("webhook = {table}")).path;
         Daemon::member(&config).fails_with(words);
         let log = fs::read_to_string(config.with_extension("log")).unwrap();
-        assert!(
-            log.contains("CONFIG_INVALID") && !log.contains(SECRET),
-            "{log}"
-        );
+        assert!(log.contains("CONFIG_INVALID"), "{log}");
+        assert!(!log.contains(SECRET), "{log}");
     }
 }

@@ -76,10 +76,9 @@ fn a_new_pod_starts_through_the_hook_and_joins_later() {
         .output()
         .unwrap();
     let job = KctlOutput::from(job);
-    assert!(
-        job.code == 7 && job.out == "bundled\n" && job.err.contains(ANNOUNCED),
-        "{job:?}"
-    );
+    assert!(job.code == 7, "{job:?}");
+    assert!(job.out == "bundled\n", "{job:?}");
+    assert!(job.err.contains(ANNOUNCED), "{job:?}");
 
     let mut container = pod.spawn(pod.command(&[&entrypoint, "kong", "docker-start"]));
     assert_eq!(until("the pod's Kong", || pod.loaded()).get("moody"), None);
@@ -174,10 +173,8 @@ fn a_volume_gives_its_intact_plugins_to_any_container() {
 fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
     let cluster = cluster();
     use_on_route(&cluster, "moody");
-    let (mut pod, mut dbless) = (
-        impatient_pod(&cluster, "pod"),
-        impatient_pod(&cluster, "dbless"),
-    );
+    let mut pod = impatient_pod(&cluster, "pod");
+    let mut dbless = impatient_pod(&cluster, "dbless");
     fs::write(
         dbless.path("kong.yml"),
         "_format_version: '3.0'\nplugins:\n- name: moody\n",
@@ -195,10 +192,8 @@ fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
         assert_ne!(container.exit_code(), Some(0));
         let said = container.said();
         let last = said.lines().last().unwrap();
-        assert!(
-            last.contains("IN_USE_NOT_ENABLED") && last.contains("configuration uses moody,"),
-            "{said}"
-        );
+        assert!(last.contains("IN_USE_NOT_ENABLED"), "{said}");
+        assert!(last.contains("configuration uses moody,"), "{said}");
     };
     fails(&pod, &[pod.kong(), "start"]);
     fails(&dbless, &[dbless.kong(), "start"]);
@@ -224,10 +219,8 @@ fn other_failures_of_the_boot_gate_start_the_command_without_the_rejected_plugin
                 .output()
                 .unwrap(),
         );
-        assert!(
-            ran.err.contains(code) && ran.err.contains(ANNOUNCED),
-            "{ran:?}"
-        );
+        assert!(ran.err.contains(code), "{ran:?}");
+        assert!(ran.err.contains(ANNOUNCED), "{ran:?}");
         assert_eq!(ran.ok(), "bundled\n");
     };
     pod.set("KCTL_WAIT", "60s");
@@ -257,10 +250,8 @@ fn the_advice_of_no_spec_works_and_no_line_blames_the_token() {
         ];
         let words = [&run[..], flags, &["--", "echo", "kong", "docker-start"]].concat();
         let ran = KctlOutput::from(pod.command(&words).output().unwrap());
-        assert!(
-            ran.err.contains("NO_SPEC") && !ran.err.contains("CONFIG_INVALID"),
-            "{ran:?}"
-        );
+        assert!(ran.err.contains("NO_SPEC"), "{ran:?}");
+        assert!(!ran.err.contains("CONFIG_INVALID"), "{ran:?}");
         ran
     };
 
@@ -268,7 +259,8 @@ fn the_advice_of_no_spec_works_and_no_line_blames_the_token() {
     assert_eq!(run(&["--best-effort"]).ok(), "kong docker-start\n");
 
     // A machine without a certificate has the same cause.
-    let (dir, conf) = (pod.path("machine"), pod.path("kong.conf"));
+    let dir = pod.path("machine");
+    let conf = pod.path("kong.conf");
     let keys = format!(
         "state_dir = '{dir}/state'\nlua_dir = '{dir}/lua'\nkong = {{ bin = '{}', conf = '{conf}', prefix = '{dir}/prefix' }}",
         pod.kong()

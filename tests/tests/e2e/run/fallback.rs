@@ -49,7 +49,8 @@ fn new_pods_serve_from_the_fallback_and_catch_up() {
     let (mut current_container, _) = start(&current, []);
     until_serves(&stale, "1.0.0");
     until_serves(&current, "2.0.0");
-    assert!(loaded == [true] && stale_container.said().contains(ANNOUNCED));
+    assert!(loaded == [true]);
+    assert!(stale_container.said().contains(ANNOUNCED));
 
     let _member = restart_member(&cluster);
     until_serves(&stale, "2.0.0");

@@ -19,7 +19,8 @@ fn kong_outlives_a_killed_agent_and_does_not_wait_for_a_stopped_one() {
     let cluster = with_plugin();
     let pod = Pod::new(&cluster, "pod");
     let mut container = pod.start(&cluster);
-    let (master, first) = (container.master(), container.agent().unwrap());
+    let master = container.master();
+    let first = container.agent().unwrap();
 
     kill(&first);
     let second = until("another agent", || {
@@ -72,7 +73,8 @@ fn the_container_ends_with_the_code_of_its_command() {
     let mut container = pod.spawn(pod.under_run(&[&noisy, "kong", "docker-start"]));
     assert_eq!(container.exit_code(), Some(42));
     let said = container.said();
-    assert!(said.contains("\0last words") && said.matches('\0').count() == 20_000_000);
+    assert!(said.contains("\0last words"));
+    assert!(said.matches('\0').count() == 20_000_000);
     let kept = fs::read_dir(pod.path("kctl/run"))
         .unwrap()
         .map(|file| file.unwrap().metadata().unwrap().len());
@@ -174,7 +176,8 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     cluster.waits_for(operation.trim(), "BAKING");
     cluster.promote(operation.trim());
     assert_eq!(cluster.wait_ended(operation.trim())["phase"], "Succeeded");
-    assert!(container.is_running() && container.agent().is_none());
+    assert!(container.is_running());
+    assert!(container.agent().is_none());
     held.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
         .unwrap();
     assert_eq!(container.exit_code(), Some(0));

@@ -100,10 +100,8 @@ fn pods_that_went_without_a_goodbye_make_no_result_partial() {
 
     drop(killed);
     let said = install("first");
-    assert!(
-        said.contains("2/2 nodes") && said.contains("Not checked: killed"),
-        "{said}"
-    );
+    assert!(said.contains("2/2 nodes"), "{said}");
+    assert!(said.contains("Not checked: killed"), "{said}");
 
     stop(&cluster.members()[0]["pid"]);
     assert_eq!(deleted.stop("QUIT"), Some(0));
@@ -112,14 +110,13 @@ fn pods_that_went_without_a_goodbye_make_no_result_partial() {
         (cluster.kctl(&["status"]).code == 0).then_some(())
     });
     let said = install("second");
-    assert!(
-        said.contains("1/1 node ") && said.contains("Not checked: deleted, killed"),
-        "{said}"
-    );
+    assert!(said.contains("1/1 node "), "{said}");
+    assert!(said.contains("Not checked: deleted, killed"), "{said}");
 
     let items = attention(&cluster);
+    assert!(items.len() == 1, "{items:#?}");
     assert!(
-        items.len() == 1 && items[0]["fix"].as_str().unwrap().starts_with("nothing"),
+        items[0]["fix"].as_str().unwrap().starts_with("nothing"),
         "{items:#?}"
     );
 }
@@ -149,10 +146,10 @@ fn the_doctor_reads_the_variables_of_a_container() {
     fs::remove_dir_all(pod.path("prefix")).unwrap();
     pod.set("KONG_PLUGINS", "bundled,moody");
     let found = doctor(&pod);
+    assert!(found.code == 1, "{found:?}");
+    assert!(found.out.contains("moody"), "{found:?}");
     assert!(
-        found.code == 1
-            && found.out.contains("moody")
-            && found.out.contains("set KONG_LUA_PACKAGE_PATH="),
+        found.out.contains("set KONG_LUA_PACKAGE_PATH="),
         "{found:?}"
     );
     assert!(!found.out.contains("CONF_MISSING"), "{found:?}");

@@ -107,7 +107,8 @@ fn ship(cluster: &Cluster, node: &Value, modules: &[&str]) {
         fs::write(file, "return {}").unwrap();
     }
 
-    let (kong, script) = (root.join(format!("kong-{VERSION}")), root.join("script"));
+    let kong = root.join(format!("kong-{VERSION}"));
+    let script = root.join("script");
     std::os::unix::fs::symlink(kctl_binary(), &kong).unwrap();
     fs::write(
         &script,

@@ -28,10 +28,8 @@ fn outdated(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
 
 fn install(cluster: &Cluster, path: &Path) {
     let ran = cluster.install_unjudged(path);
-    assert!(
-        ran.code == 0 && !ran.err.contains("KONG_PLUGINS"),
-        "{ran:?}"
-    );
+    assert!(ran.code == 0, "{ran:?}");
+    assert!(!ran.err.contains("KONG_PLUGINS"), "{ran:?}");
 }
 
 fn start(node: &Value) -> String {
@@ -79,23 +77,20 @@ fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
         .for_each(|node| upgrade_kong(&cluster, node));
 
     let wrong = cluster.install_unjudged(&plugins::BROKEN[3].write(cluster.temp(), "alpha"));
-    assert!(
-        wrong.code != 0 && wrong.err.contains(plugins::BROKEN[3].words),
-        "{wrong:?}"
-    );
+    assert!(wrong.code != 0, "{wrong:?}");
+    assert!(wrong.err.contains(plugins::BROKEN[3].words), "{wrong:?}");
 
     let fixed = cluster.install(&plugins::good(cluster.temp(), "alpha", "2.0.0"));
     let undone = cluster.kctl(&["plugin", "undo", "beta", "--all-nodes", "--yes"]);
     assert!(
-        fixed.err.contains("still keeps Kong from starting") && fixed.err.contains("beta"),
+        fixed.err.contains("still keeps Kong from starting"),
         "{fixed:?}"
     );
+    assert!(fixed.err.contains("beta"), "{fixed:?}");
     assert!(!undone.err.contains("still keeps"), "{undone:?}");
     for ran in [fixed, undone] {
-        assert!(
-            !ran.out.contains('✔') && ran.err.contains("▲ kong-2: Kong is down"),
-            "{ran:?}"
-        );
+        assert!(!ran.out.contains('✔'), "{ran:?}");
+        assert!(ran.err.contains("▲ kong-2: Kong is down"), "{ran:?}");
     }
     cluster
         .nodes()
@@ -149,8 +144,9 @@ fn only_the_first_install_warns_of_a_start_that_kctl_cannot_see() {
         .lines()
         .filter(|line| line.contains("KONG_PLUGINS=bundled,alpha"))
         .collect();
+    assert!(first.code == 0, "{first:?}");
     assert!(
-        first.code == 0 && matches!(warnings[..], [line] if line.starts_with("▲ kong-2: ")),
+        matches!(warnings[..], [line] if line.starts_with("▲ kong-2: ")),
         "{first:?}"
     );
     until("doctor to find no problem", || {

@@ -80,7 +80,8 @@ fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
 #[test]
 fn migrations_of_kong_itself_are_named_and_never_run() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
-    let (node, newer) = (cluster.node("kong-1"), cluster.temp().join("newer"));
+    let node = cluster.node("kong-1");
+    let newer = cluster.temp().join("newer");
     reshape(
         &node,
         &[("lua_package_path", &format!("{}/?.lua;;", newer.display()))],
@@ -96,14 +97,13 @@ fn migrations_of_kong_itself_are_named_and_never_run() {
     for verb in ["up", "finish"] {
         let before = migrations(&cluster, "list");
         let ran = cluster.install(&plugin);
+        assert!(ran.code != 0, "{ran:?}");
+        assert!(ran.err.contains("core (999_next)"), "{ran:?}");
         assert!(
-            ran.code != 0 && ran.err.contains("core (999_next)"),
+            ran.err.contains(&format!("kong migrations {verb}")),
             "{ran:?}"
         );
-        assert!(
-            ran.err.contains(&format!("kong migrations {verb}")) && !ran.err.contains("Kong said"),
-            "{ran:?}"
-        );
+        assert!(!ran.err.contains("Kong said"), "{ran:?}");
         let doctor = [
             "doctor",
             "--local",

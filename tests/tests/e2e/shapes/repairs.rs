@@ -9,7 +9,8 @@ use kctl_tests::{plugins, until};
 #[test]
 fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
-    let (node, marker) = (cluster.nodes().remove(0), cluster.temp().join("poison"));
+    let node = cluster.nodes().remove(0);
+    let marker = cluster.temp().join("poison");
     let declared = cluster.temp().join("kong.yml");
     fs::write(
         &declared,
@@ -48,9 +49,9 @@ fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
         ],
     );
     let said = status("REPAIR_STOPPED");
+    assert!(said.contains("500"), "{said}");
     assert!(
-        said.contains("500")
-            && said.contains(&format!("kctl node reconcile {}", text(&node, "id"))),
+        said.contains(&format!("kctl node reconcile {}", text(&node, "id"))),
         "{said}"
     );
     // The install, the reload by hand, and three by the agent.

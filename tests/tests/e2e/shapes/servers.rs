@@ -41,11 +41,13 @@ impl Guarded {
         };
         let flags = ["--no-restart", "--kong-version", version];
         let cluster = Cluster::start_with(1, 1, &flags[..if is_real { 1 } else { 3 }]);
-        let (node, home) = (cluster.nodes().remove(0), cluster.temp().join("go"));
+        let node = cluster.nodes().remove(0);
+        let home = cluster.temp().join("go");
 
         fs::create_dir(&home).unwrap();
         fs::set_permissions(&home, fs::Permissions::from_mode(0o777)).unwrap();
-        let (dir, program) = (home.display(), program.display());
+        let dir = home.display();
+        let program = program.display();
         let script = format!(
             "echo $$ >>{dir}/pids\n[ -e {dir}/broken ] && exit 3\nexec {program} -kong-prefix {dir}\n"
         );
@@ -120,8 +122,8 @@ impl Guarded {
                 let mut wrong = Vec::new();
                 while over.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout)
                 {
-                    let (settled, answers) =
-                        (self.settled.load(Ordering::SeqCst), answers(&self.node));
+                    let settled = self.settled.load(Ordering::SeqCst);
+                    let answers = answers(&self.node);
                     wrong
                         .extend((answers != RIGHT && self.reloads() == settled).then_some(answers));
                 }
@@ -134,7 +136,8 @@ impl Guarded {
     }
 
     fn doctor(&self) -> KctlOutput {
-        let (conf, kong) = (text(&self.node, "conf"), text(&self.node, "kong"));
+        let conf = text(&self.node, "conf");
+        let kong = text(&self.node, "kong");
         self.cluster
             .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
     }
@@ -150,7 +153,8 @@ fn changes_leave_the_server_alone(version: &str) {
     let Some(guarded) = Guarded::start(version) else {
         return;
     };
-    let (cluster, id) = (&guarded.cluster, text(&guarded.node, "id"));
+    let cluster = &guarded.cluster;
+    let id = text(&guarded.node, "id");
     let release = |version: &str| -> PathBuf { plugins::good(cluster.temp(), "hello", version) };
 
     let wrong = guarded.wrong_answers(|| {

@@ -121,10 +121,8 @@ fn certificates_may_be_given_as_content_also_for_probes() {
         "GET /none",
     ];
     let ran = cluster.kctl(&install);
-    assert!(
-        ran.code != 0 && format!("{}{}", ran.out, ran.err).contains("404"),
-        "{ran:?}"
-    );
+    assert!(ran.code != 0, "{ran:?}");
+    assert!(format!("{}{}", ran.out, ran.err).contains("404"), "{ran:?}");
     succeeds(
         cluster.kctl(
             &[
@@ -150,10 +148,9 @@ fn a_replaced_certificate_is_trusted_only_by_the_agent_that_verified_it() {
 
     certificate(&cluster, "kong");
     let ran = doctor(&cluster, &[]);
-    assert!(
-        ran.code != 0 && ran.out.contains("ADMIN_API_UNTRUSTED") && ran.out.contains(&cert),
-        "{ran:?}"
-    );
+    assert!(ran.code != 0, "{ran:?}");
+    assert!(ran.out.contains("ADMIN_API_UNTRUSTED"), "{ran:?}");
+    assert!(ran.out.contains(&cert), "{ran:?}");
 
     succeeds(cluster.remove("golden"));
     succeeds(doctor(&cluster, &[]));
@@ -164,10 +161,8 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
     for server in ["admin", "status"] {
         let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
         let node = cluster.node("kong-1");
-        let ([cert, key], [_, other_key]) = (
-            certificate(&cluster, "agent"),
-            certificate(&cluster, "other"),
-        );
+        let [cert, key] = certificate(&cluster, "agent");
+        let [_, other_key] = certificate(&cluster, "other");
         let [verify, trusted] = ["verify_client", "client_certificate"]
             .map(|name| format!("nginx_{server}_ssl_{name}"));
         encrypt(&node, &[server], &[(&verify, "on"), (&trusted, &cert)]);
@@ -187,10 +182,8 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
         succeeds(with_key(&key));
 
         // Without the certificate, the agent could not prove a reload, so it starts none.
-        let (plugin, reloads) = (
-            plugins::good(cluster.temp(), "golden", "1.0.0"),
-            cluster.hups(&node),
-        );
+        let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
+        let reloads = cluster.hups(&node);
         succeeds(cluster.kctl(&[
             "plugin",
             "install",

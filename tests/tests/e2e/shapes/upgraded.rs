@@ -61,7 +61,8 @@ fn put_on_disk(cluster: &Cluster, version: &str) {
         &manifest.replace('R', "{ { arch = 'installed' } }"),
     );
 
-    let (kong, script) = (tree.join(format!("kong-{version}")), tree.join("script"));
+    let kong = tree.join(format!("kong-{version}"));
+    let script = tree.join("script");
     let _exists = symlink(kctl_binary(), &kong);
     write(
         &script,

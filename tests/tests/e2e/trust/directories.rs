@@ -138,8 +138,6 @@ fn root_starts_no_local_directory_that_others_can_change() {
         assert!(!directory.join("local.toml").exists());
     }
     let warned = list_in(&home.join("in-use"));
-    assert!(
-        warned.code == 0 && warned.err.contains("others can replace"),
-        "{warned:?}"
-    );
+    assert!(warned.code == 0, "{warned:?}");
+    assert!(warned.err.contains("others can replace"), "{warned:?}");
 }

@@ -28,10 +28,8 @@ fn it_tests_as_the_last_master_after_an_upgrade_of_the_package() {
     for master in [Master::Root, Master::KongsUser] {
         let Some(site) = stopped(master) else { return };
         let passed = run(&mut site.kong.boot_gate());
-        assert!(
-            passed.code == 0 && passed.out.starts_with('✔'),
-            "{passed:?}"
-        );
+        assert!(passed.code == 0, "{passed:?}");
+        assert!(passed.out.starts_with('✔'), "{passed:?}");
         site.start_kong();
         site.assert_runs("1.0.0");
     }
@@ -60,18 +58,14 @@ fn a_unit_in_use_counts_more_than_the_last_master() {
         );
         site.kong.forget_calls();
         let passed = run(site.kong.boot_gate().env("PATH", path));
-        assert!(
-            passed.code == 0 && passed.out.starts_with('✔'),
-            "{passed:?}"
-        );
+        assert!(passed.code == 0, "{passed:?}");
+        assert!(passed.out.starts_with('✔'), "{passed:?}");
         site.kong.calls()
     };
 
     let calls = calls_under("enabled");
-    assert!(
-        calls.contains("north") && !calls.contains("call by 0"),
-        "{calls}"
-    );
+    assert!(calls.contains("north"), "{calls}");
+    assert!(!calls.contains("call by 0"), "{calls}");
     assert!(calls_under("disabled").contains("call by 0"));
 }
 
@@ -83,16 +77,13 @@ fn a_guessed_user_never_keeps_kong_down() {
     forget_master(&site);
 
     let passed = run(&mut site.kong.boot_gate());
-    assert!(passed.code == 0 && !passed.out.contains('✔'), "{passed:?}");
-    assert!(
-        passed.err.contains("guessed") && passed.err.contains("not tested"),
-        "{passed:?}"
-    );
+    assert!(passed.code == 0, "{passed:?}");
+    assert!(!passed.out.contains('✔'), "{passed:?}");
+    assert!(passed.err.contains("guessed"), "{passed:?}");
+    assert!(passed.err.contains("not tested"), "{passed:?}");
     let examined = run(&mut site.doctor(&[]));
-    assert!(
-        examined.out.contains("guessed") && !examined.out.contains("CONF_REFUSED"),
-        "{examined:?}"
-    );
+    assert!(examined.out.contains("guessed"), "{examined:?}");
+    assert!(!examined.out.contains("CONF_REFUSED"), "{examined:?}");
     assert!(!site.kong.calls().contains("call by 0"));
     site.start_kong();
     site.assert_runs("1.0.0");
@@ -104,10 +95,8 @@ fn only_the_failure_of_a_plugin_keeps_kong_down() {
         return;
     };
     let untested = run(site.kong.boot_gate().env("TMPDIR", site.at("missing")));
-    assert!(
-        untested.code == 0 && untested.err.contains("SCRATCH_FAILED"),
-        "{untested:?}"
-    );
+    assert!(untested.code == 0, "{untested:?}");
+    assert!(untested.err.contains("SCRATCH_FAILED"), "{untested:?}");
     assert!(site.cluster.directive(&site.kong.node).contains(PLUGIN));
 
     site.kong
@@ -124,7 +113,8 @@ fn only_the_failure_of_a_plugin_keeps_kong_down() {
     ] {
         fs::write(file, "damaged").unwrap();
         let warned = run(&mut site.kong.boot_gate());
-        assert!(warned.code == 0 && warned.err.contains(code), "{warned:?}");
+        assert!(warned.code == 0, "{warned:?}");
+        assert!(warned.err.contains(code), "{warned:?}");
     }
     site.start_kong();
     site.assert_runs("1.0.0");
@@ -143,9 +133,8 @@ fn it_deletes_only_the_stale_sockets_of_the_prefix() {
     }
     let _server = UnixListener::bind(site.at("prefix/python.socket")).unwrap();
     run(&mut site.kong.boot_gate()).ok();
-    assert!(
-        stale.iter().all(|socket| !socket.exists()) && site.at("prefix/python.socket").exists()
-    );
+    assert!(stale.iter().all(|socket| !socket.exists()));
+    assert!(site.at("prefix/python.socket").exists());
 
     UnixListener::bind(site.at("roots.socket")).unwrap();
     site.kong

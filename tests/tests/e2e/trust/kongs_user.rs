@@ -80,14 +80,16 @@ fn root_never_runs_its_executable() {
     };
     site.install("1.0.0").ok();
     run(&mut site.doctor(&[])).ok();
-    assert!(site.kong.calls().contains("call by") && !site.kong.calls().contains("call by 0"));
+    assert!(site.kong.calls().contains("call by"));
+    assert!(!site.kong.calls().contains("call by 0"));
 
     site.kong.shut_down();
     site.kong.forget_calls();
     site.kong.as_kong("rm prefix/.kong_env");
     run(&mut site.kong.boot_gate()).ok();
     run(&mut site.doctor(&[]));
-    assert!(site.kong.calls().contains("call by") && !site.kong.calls().contains("call by 0"));
+    assert!(site.kong.calls().contains("call by"));
+    assert!(!site.kong.calls().contains("call by 0"));
 }
 
 #[test]
@@ -136,9 +138,8 @@ fn it_sees_no_variable_of_root() {
         run(command
             .env("DEPLOY_TOKEN", MARKER)
             .env("KONG_ADMIN_TOKEN", MARKER));
-        assert!(
-            site.kong.calls().contains("lua_package_path") && !site.kong.calls().contains(MARKER)
-        );
+        assert!(site.kong.calls().contains("lua_package_path"));
+        assert!(!site.kong.calls().contains(MARKER));
     }
 }
 
@@ -329,11 +330,11 @@ fn root_runs_neither_its_luarocks_nor_in_its_tree() {
 
     site.install_with("1.0.0", &["--method", "luarocks"]).ok();
     let files = site.cluster.files(&site.kong.node, PLUGIN);
+    assert!(!files.is_empty());
     assert!(
-        !files.is_empty()
-            && files
-                .iter()
-                .all(|file| fs::metadata(file).unwrap().uid() == 0)
+        files
+            .iter()
+            .all(|file| fs::metadata(file).unwrap().uid() == 0)
     );
     for version in ["2.0.0", "3.0.0"] {
         site.install_with(
@@ -355,5 +356,6 @@ fn root_runs_neither_its_luarocks_nor_in_its_tree() {
             .join(PLUGIN)
             .exists()
     );
-    assert!(site.kong.calls().contains("rocks by") && !site.kong.calls().contains("rocks by 0"));
+    assert!(site.kong.calls().contains("rocks by"));
+    assert!(!site.kong.calls().contains("rocks by 0"));
 }

@@ -60,7 +60,8 @@ impl Person {
         &mut self,
         call: impl Fn(Channel) -> F,
     ) -> Result<Option<T>, Broken> {
-        let (since, mut told) = (now_ms(), 0);
+        let since = now_ms();
+        let mut told = 0;
         loop {
             let fault = match self.call(&call).await {
                 Ok(answer) => return Ok(Some(answer)),

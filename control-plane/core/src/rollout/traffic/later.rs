@@ -38,7 +38,8 @@ pub fn harm(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) 
     let present = history.reloads().next().max(restored).unwrap_or_default();
     let from = present.max(now.minus_ms(CRASH_MS));
     if let crashes @ 1.. = history.since(from).crashes {
-        let (workers, last) = (count(crashes, "worker"), &witness.traffic.last_crash);
+        let workers = count(crashes, "worker");
+        let last = &witness.traffic.last_crash;
         let message =
             format!("{workers} of Kong crashed in the last minutes; the last one exited {last}");
         found.push(Failure::new(Code::WORKERS_CRASH, message));

@@ -82,7 +82,8 @@ impl<'a> Rollout<'a> {
         let Some((witness, at)) = self.changed.get(node) else {
             return Vec::new();
         };
-        let (group, others) = (&self.operation.group, self.others(node));
+        let group = &self.operation.group;
+        let others = self.others(node);
         let mut findings = witness.findings(self.state, *at, others, |error| {
             !is_judged_elsewhere(self.state, group, error)
         });

@@ -38,7 +38,8 @@ pub(super) fn findings<'a>(
     round: &PlanningRound<'a>,
     began: Timestamp,
 ) -> Vec<(Witness<'a>, Vec<Finding>)> {
-    let (state, group) = (round.state, &round.operation.group);
+    let state = round.state;
+    let group = &round.operation.group;
     let judged = |witness: Witness<'a>| {
         (
             witness,
@@ -91,7 +92,8 @@ pub(in crate::rollout) fn after_detach(
 pub(super) fn after_wave(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     began(round).filter(|_| wave.kind == StepKind::Disable)?;
     wave.verified_nodes().find_map(|(node, entry)| {
-        let (witness, dropped) = (Witness::of(round.fleet, node)?, entry.finished_at?);
+        let witness = Witness::of(round.fleet, node)?;
+        let dropped = entry.finished_at?;
         is_open(round, &witness, entry.dispatched_at?, dropped)
             .then(|| watching(round, node, dropped))
     })

@@ -190,10 +190,8 @@ fn findings(
     witness: &Witness<'_>,
     writing: Range<Timestamp>,
 ) -> Vec<Finding> {
-    let (at, served) = (
-        writing.start,
-        writing.end.plus_ms(witness.traffic.config_delay_ms),
-    );
+    let at = writing.start;
+    let served = writing.end.plus_ms(witness.traffic.config_delay_ms);
     let mut findings = witness.findings(state, at, &[], |error| {
         !is_judged_elsewhere(state, group, error)
     });

@@ -139,7 +139,10 @@ fn of_rollback(round: &PlanningRound<'_>) -> Option<String> {
     let code = &operation.error.as_ref()?.code;
     let rollout = Rollout::of(round.state, round.fleet, operation, round.now);
 
-    let (mut all, mut own_errors, mut ms, mut nodes) = (Counts::default(), 0, 0, Vec::new());
+    let mut all = Counts::default();
+    let mut own_errors = 0;
+    let mut ms = 0;
+    let mut nodes = Vec::new();
     for (node, (witness, at)) in &rollout.changed {
         all += witness.history.since(*at);
         let errors = witness
@@ -186,11 +189,14 @@ fn of_rollback(round: &PlanningRound<'_>) -> Option<String> {
 fn measured<'a>(
     nodes: impl Iterator<Item = (Witness<'a>, Timestamp, Vec<Finding>)>,
 ) -> Vec<String> {
-    let (mut all, mut told, mut parts) = (Counts::default(), BTreeSet::new(), Vec::new());
+    let mut all = Counts::default();
+    let mut told = BTreeSet::new();
+    let mut parts = Vec::new();
     let mut lacking: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut growth = None;
     for (Witness { node, history, .. }, at, findings) in nodes {
-        let (since, before) = (history.since(at), verdict::past(history, at));
+        let since = history.since(at);
+        let before = verdict::past(history, at);
         all += since;
         // The first moments after a reload are always slow.
         let telling = findings
@@ -230,10 +236,8 @@ fn measured<'a>(
     }
 
     if all.server_errors > 0 && !told.contains(&Harm::ServerErrors.code()) {
-        let (answers, were) = (
-            count(all.answers(), "answer"),
-            verb(all.server_errors, "were"),
-        );
+        let answers = count(all.answers(), "answer");
+        let were = verb(all.server_errors, "were");
         parts.push(format!(
             "{} of {answers} {were} 5xx, no clear rise",
             all.server_errors

@@ -104,7 +104,8 @@ pub fn judge(change: Change<'_>) -> Vec<Finding> {
 
 /// Whether clearly more requests succeed since `at`.
 pub fn mends(node: History<'_>, at: Timestamp) -> bool {
-    let (before, just_before) = (past(node, at), node.up_to(at).last(JUST_BEFORE_MS));
+    let before = past(node, at);
+    let just_before = node.up_to(at).last(JUST_BEFORE_MS);
     let had_recovered = shares::successes_rose(before, just_before);
     shares::successes_rose(just_before, node.since(at))
         || (!had_recovered && shares::successes_rose(before, node.since(at)))
@@ -113,7 +114,8 @@ pub fn mends(node: History<'_>, at: Timestamp) -> bool {
 /// What happened in the minute before `at`, from its first request on. Trouble that is over is left out: as a baseline it
 /// would hide harm of its own size. The minute reaches back across an outage of the database.
 pub fn past(node: History<'_>, at: Timestamp) -> Counts {
-    let (mut all, mut with_requests) = (Counts::default(), Counts::default());
+    let mut all = Counts::default();
+    let mut with_requests = Counts::default();
     let mut recovered_ms = None;
     for (_, slice) in node.up_to(at).spans() {
         let is_trouble = all.requests >= ENOUGH_PAST && shares::successes_rose(slice.counts, all);
@@ -137,7 +139,8 @@ pub fn past(node: History<'_>, at: Timestamp) -> Counts {
 }
 
 fn crashes(change: Change<'_>) -> Option<Finding> {
-    let (before, since) = (past(change.node, change.at), change.node.since(change.from));
+    let before = past(change.node, change.at);
+    let since = change.node.since(change.from);
     let is_more = |before: Counts| {
         before.crashes == 0
             || (since.crashes > 2

@@ -17,7 +17,8 @@ pub(in crate::http::page) struct HoldAction {
 impl HoldAction {
     /// Returns the address of the page that shows the hold.
     async fn send(&self, visit: &Visit, reason: String, dry_run: bool) -> Result<String, Fault> {
-        let (name, change) = (visit.name.clone(), self.change.into());
+        let name = visit.name.clone();
+        let change = self.change.into();
         if self.is_of_group {
             let asked = SetGroupRequest {
                 group: name,
@@ -50,11 +51,9 @@ impl Action for HoldAction {
 
     async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
         let back = self.send(visit, String::new(), true).await?;
-        let (noun, verb, name) = (
-            if self.is_of_group { "group" } else { "node" },
-            self.change,
-            &visit.name,
-        );
+        let noun = if self.is_of_group { "group" } else { "node" };
+        let verb = self.change;
+        let name = &visit.name;
         let text = if self.change == HoldChange::Unhold {
             format!(
                 "kctl may change {noun} {name} again. Operations that wait for it continue at once."

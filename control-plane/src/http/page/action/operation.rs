@@ -94,7 +94,9 @@ impl Action for OperationAction {
 
     async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
         let plan = self.send(visit, "preview".into(), true).await?;
-        let (verb, node, is_excuse) = (&visit.verb, &visit.query.node, *self == Self::Excuse);
+        let verb = &visit.verb;
+        let node = &visit.query.node;
+        let is_excuse = *self == Self::Excuse;
         let (whom, flags) = match self {
             Self::Excuse => (format!("{node} from "), format!(" --node {node} -m REASON")),
             _ => Default::default(),

@@ -39,7 +39,9 @@ impl PluginAction {
         reason: String,
         dry_run: bool,
     ) -> Result<OperationAccepted, Fault> {
-        let (request_id, plugin, group) = (request_id(), visit.name.clone(), self.group.clone());
+        let request_id = request_id();
+        let plugin = visit.name.clone();
+        let group = self.group.clone();
         let target = Some(Target {
             all_nodes: self.nodes.is_empty(),
             nodes: self.nodes.clone(),
@@ -90,7 +92,8 @@ impl PluginAction {
             .state
             .reads
             .operation(&self.removal.as_ref()?.operation)?;
-        let (before, now) = (size(&removal)?, size(plan)?);
+        let before = size(&removal)?;
+        let now = size(plan)?;
         let command = format!(
             "kctl plugin undo {} --node NODE{}",
             visit.name,
@@ -153,7 +156,8 @@ impl Action for PluginAction {
 
     async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
         let accepted = self.send(visit, String::new(), true).await?;
-        let (name, group) = (&visit.name, &self.group);
+        let name = &visit.name;
+        let group = &self.group;
         let Some(plan) = accepted.operation else {
             let message =
                 format!("{name} is already in that state in group {group}; there is nothing to do");

@@ -12,7 +12,9 @@ pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     let ignored = conf.text.iter().flat_map(|text| text.ignored());
     ignored
         .map(|line| {
-            let (key, number, shown) = (&line.key, line.number(), line.shown());
+            let key = &line.key;
+            let number = line.number();
+            let shown = line.shown();
             let message = format!(
                 "Kong ignores `{key}` in line {number} of {path}: {}",
                 line.why
@@ -41,7 +43,9 @@ pub fn repeated(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 }
 
 fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Finding> {
-    let (path, key, counts) = (facts.conf_path.display(), &repeated.key, repeated.counts());
+    let path = facts.conf_path.display();
+    let key = &repeated.key;
+    let counts = repeated.counts();
     let (last, earlier) = repeated.settings.split_last()?;
     let numbers = repeated.numbers();
     let message = format!(

@@ -72,10 +72,8 @@ fn cache() -> Vec<u8> {
         "hello",
         table(&[("list", vec![12, 3, 2, 7, 0, 0, 0, 0, 0, 0, 0x14, 0x40])]),
     );
-    let (route, former) = (
-        plugin("3", "a-route", vec![8]),
-        plugin("4", "deleted", vec![8]),
-    );
+    let route = plugin("3", "a-route", vec![8]);
+    let former = plugin("4", "deleted", vec![8]);
     let database = [&[0; 40][..], &3_u64.to_ne_bytes()].concat();
     let pages = [
         meta(6, u64::MAX),

@@ -48,7 +48,8 @@ impl Kong {
         }
 
         // Run the checks before the first change, so that a failed one leaves nothing to roll back.
-        let (waiting, refused) = (EnactError::Waiting, EnactError::Refused);
+        let waiting = EnactError::Waiting;
+        let refused = EnactError::Refused;
         let tree = self.running().map_err(waiting)?;
         let armed = self.armed().map_err(refused)?;
         let change = self.change_for(wanted);
@@ -365,7 +366,8 @@ impl Kong {
             // Record the edit and the backup before replacing the file, so that both survive a crash in between.
             let names =
                 |text: &[u8]| Ok::<BTreeSet<_>, Failure>(self.names(text)?.into_iter().collect());
-            let (old, new) = (names(&conf.text)?, names(&edited)?);
+            let old = names(&conf.text)?;
+            let new = names(&edited)?;
             let pending = PendingEdit {
                 added: new.difference(&old).cloned().collect(),
                 removed: old.difference(&new).cloned().collect(),
@@ -409,10 +411,8 @@ impl Kong {
         }
         // Kong deletes the old `.kong_env` before it writes the new one.
         self.record.keep_armed(&self.armed_path())?;
-        let (conf, prefix) = (
-            self.config.conf.to_string_lossy(),
-            self.prefix().to_string_lossy(),
-        );
+        let conf = self.config.conf.to_string_lossy();
+        let prefix = self.prefix().to_string_lossy();
         passed("kong.prepare", "before")?;
         let ended = cli
             .run(

@@ -102,7 +102,9 @@ impl Kong {
     }
 
     async fn finish(&self, proven: &WantedPlugins) -> Result<bool, Failure> {
-        let (conf, armed, tree) = (self.conf()?, self.armed()?, self.running()?);
+        let conf = self.conf()?;
+        let armed = self.armed()?;
+        let tree = self.running()?;
         if conf.conf.generation(&self.ours) != proven.generation {
             // Others have edited the file, and Kong's command would find other releases.
             return Ok(false);
@@ -154,7 +156,8 @@ impl Kong {
         cli: &'a Cli,
         environment: &Environment,
     ) -> Result<Option<Migrations<'a>>, Failure> {
-        let (dialect, directory) = (self.dialect(), self.running_in());
+        let dialect = self.dialect();
+        let directory = self.running_in();
         let parsed = NodeConf::parse(conf, dialect.grammar)?;
         let home = ConfigHome::of(|key| {
             environment

@@ -105,8 +105,10 @@ impl Kong {
         // kong.conf, the prepared configuration, the workers.
         let conf = self.conf()?;
         self.says(wanted, &conf.conf, Code::NOT_CONFIGURED, "kong.conf")?;
-        let (nginx, own) = (wanted.nginx(), conf.conf.own_nginx_keys());
-        let (written, users) = (conf.conf.nginx(), conf.conf.users_nginx());
+        let nginx = wanted.nginx();
+        let own = conf.conf.own_nginx_keys();
+        let written = conf.conf.nginx();
+        let users = conf.conf.users_nginx();
         let stray = (&written - &users)
             .into_iter()
             .find(|s| own.contains(&s.key) && !nginx.contains(s));

@@ -96,11 +96,9 @@ impl Kong {
 
     /// Fills the cache of [`Self::environment`].
     pub(crate) async fn render_ahead(&self) -> Option<Environment> {
-        let (conf, armed, tree) = (
-            self.conf().ok()?,
-            self.armed().ok()?,
-            ProcessTree::of(self.prefix())?,
-        );
+        let conf = self.conf().ok()?;
+        let armed = self.armed().ok()?;
+        let tree = ProcessTree::of(self.prefix())?;
         let cli = self.cli(Some(&tree)).ok()?;
         self.environment(
             &cli,
@@ -167,7 +165,8 @@ impl Kong {
                 .chain(wanted.nginx())
                 .map(|setting| setting.key),
         );
-        let (users, running) = (conf.users_nginx(), armed.conf.nginx());
+        let users = conf.users_nginx();
+        let running = armed.conf.nginx();
         let explained = |key: &str| running.iter().all(|s| s.key != key || users.contains(s));
         let needed = wanted.listed.values().flat_map(|release| &release.nginx);
         keys.extend(

@@ -37,10 +37,8 @@ impl Kong {
         tree: &ProcessTree,
     ) -> Option<Repointing> {
         let name = |conf: &NodeConf| Some(format!("{}/", conf.generation(&self.ours)?.to_str()?));
-        let (from, to) = (
-            name(&armed.conf)?,
-            name(&NodeConf::parse(edited, armed.dialect.grammar).ok()?)?,
-        );
+        let from = name(&armed.conf)?;
+        let to = name(&NodeConf::parse(edited, armed.dialect.grammar).ok()?)?;
 
         let is_only_edit = from != to
             && str::from_utf8(&conf.text)

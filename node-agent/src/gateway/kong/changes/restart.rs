@@ -48,10 +48,8 @@ impl Kong {
         armed: &KongEnv,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let (conf, prefix) = (
-            self.config.conf.to_string_lossy(),
-            self.prefix().to_string_lossy(),
-        );
+        let conf = self.config.conf.to_string_lossy();
+        let prefix = self.prefix().to_string_lossy();
         let mut args = vec!["restart", "-c", &*conf];
         if self.dialect().armed.is_some() {
             args.extend(["-p", &*prefix]);

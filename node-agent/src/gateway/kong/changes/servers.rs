@@ -201,7 +201,8 @@ impl Kong {
 
     /// Kong would take the plugin from only one of two servers. `edited` is the kong.conf that Kong is about to load.
     async fn check_only_server(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
-        let (dialect, plugin) = (self.dialect(), server.plugin.as_str());
+        let dialect = self.dialect();
+        let plugin = server.plugin.as_str();
         let conf = NodeConf::parse(edited, dialect.grammar)?;
         let tree = ProcessTree::of(self.prefix());
         let shell = Cli {
@@ -240,10 +241,8 @@ impl Kong {
 
     /// Kong prefers a Lua module to a plugin server.
     fn check_not_shadowed(&self, server: &Server, lua_path: &str) -> Result<(), Failure> {
-        let (plugin, path) = (
-            &server.plugin,
-            format!("{};{}", self.ours.without(lua_path), resolve::BUILTIN),
-        );
+        let plugin = &server.plugin;
+        let path = format!("{};{}", self.ours.without(lua_path), resolve::BUILTIN);
         let find = |part| {
             resolve::resolve(
                 &path,

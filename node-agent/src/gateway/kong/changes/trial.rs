@@ -75,7 +75,8 @@ impl Kong {
         let Some(armed) = self.armed().ok().filter(|_| !plugins.is_empty()) else {
             return self.tried(wanted, how, &[]).await;
         };
-        let (owner, names) = (self.admin(&armed), Vec::from_iter(plugins.keys()));
+        let owner = self.admin(&armed);
+        let names = Vec::from_iter(plugins.keys());
         let reading = async {
             let entities = match &owner {
                 Some(api) => api.entities_of(&names).await?,

@@ -78,11 +78,10 @@ async fn runs(api: &AdminApi, text: &str) -> Result<bool, Failure> {
 }
 
 async fn differences(api: &AdminApi, place: &str, text: &str) -> Result<Vec<Difference>, Failure> {
-    let (file, running) = (
-        declarative::read(text).map_err(|why| invalid(place, why))?,
-        api.exported().await?,
-    );
-    let (file, running) = (Entities::new(&file), Entities::new(&running));
+    let file = declarative::read(text).map_err(|why| invalid(place, why))?;
+    let running = api.exported().await?;
+    let file = Entities::new(&file);
+    let running = Entities::new(&running);
     Ok(declarative::differences(
         &file,
         &running,

@@ -100,7 +100,8 @@ impl Kong {
     /// Asks Kong all its first questions at once, for an agent that a person waits for. With `for_change`, it also begins to
     /// render the settings, as the first change would. Errors show when the agent asks again.
     pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
-        let (installation, newest) = (Installation::of(&self.config.bin), Dialect::default());
+        let installation = Installation::of(&self.config.bin);
+        let newest = Dialect::default();
         let stamp = self.stamp(&installation);
         let version = async {
             let dialect = self.run_version().await.ok()?;

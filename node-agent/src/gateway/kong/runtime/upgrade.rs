@@ -257,7 +257,8 @@ impl Kong {
         }
 
         let tree = ProcessTree::of(self.prefix());
-        let (conf, armed) = (self.conf()?, self.armed().ok());
+        let conf = self.conf()?;
+        let armed = self.armed().ok();
         let cli = self.cli(tree.as_ref())?;
         let started = start_environment::of(tree.as_ref());
         let proven = self

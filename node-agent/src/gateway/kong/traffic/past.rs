@@ -36,7 +36,8 @@ impl Kong {
 
         let mut errors = Vec::new();
         for log in &mut sampler.error_logs {
-            let (mut found, mut last) = (Vec::new(), None);
+            let mut found = Vec::new();
+            let mut last = None;
             read_chunks(log, |text| {
                 for entry in &entry::entries(&entry::decode(text)) {
                     last = entry.time().or(last);
@@ -72,7 +73,8 @@ impl Kong {
 fn answers(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Timestamp, Counts)>> {
     let begin = Timestamp::now().minus_ms(RECALLED_MS);
     let mut seconds: Vec<(Timestamp, Counts)> = Vec::new();
-    let (mut has_lines, mut has_times) = (false, false);
+    let mut has_lines = false;
+    let mut has_times = false;
     read_chunks(file, |text| {
         for line in lines(text) {
             let time = reader.formats.time_of(line);

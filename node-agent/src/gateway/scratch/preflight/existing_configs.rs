@@ -123,7 +123,8 @@ impl ExistingConfigs {
 
 /// The configurations as a declarative file, with a placeholder for each entity that they are attached to.
 pub(super) fn declarative(all: &[ExistingConfigs]) -> Value {
-    let (mut plugins, mut targets) = (Vec::new(), BTreeSet::new());
+    let mut plugins = Vec::new();
+    let mut targets = BTreeSet::new();
     for body in all.iter().flat_map(ExistingConfigs::bodies) {
         let fields = ["id", "name", "config", "protocols"].into_iter();
         let mut plugin: Value = fields

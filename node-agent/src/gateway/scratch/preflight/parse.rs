@@ -24,10 +24,8 @@ impl Trial<'_> {
     /// An error means that the test could not run.
     pub(super) async fn parse(&self, settings: &Inherited) -> Result<Parsed, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli)?;
-        let (conf, prefix) = (
-            scratch.write("kong.conf", &settings.conf)?,
-            scratch.prefix(),
-        );
+        let conf = scratch.write("kong.conf", &settings.conf)?;
+        let prefix = scratch.prefix();
         // All nodes of a group run this at the same moment, so their clients come first.
         let cli = Cli {
             gives_way: true,

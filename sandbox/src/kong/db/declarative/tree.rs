@@ -129,7 +129,8 @@ impl Tree {
         let mut errors = Value::Object(Map::new());
         let mut seen = Vec::new();
         for entry in &self.entries {
-            let (kind, name) = (entry.kind, entry.name());
+            let kind = entry.kind;
+            let name = entry.name();
             for (label, value) in name.into_iter().chain([("primary key", entry.id())]) {
                 if seen.contains(&(kind, label, value)) {
                     let error = format!(

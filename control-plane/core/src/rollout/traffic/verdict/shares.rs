@@ -86,10 +86,8 @@ impl Kind {
     /// The share in the node's past, or at its end if it was clearly higher then.
     fn before(self, node: History<'_>, at: Timestamp) -> Share {
         let node = node.up_to(at);
-        let (all, last) = (
-            self.share(past(node, at)),
-            self.share(node.last(JUST_BEFORE_MS)),
-        );
+        let all = self.share(past(node, at));
+        let last = self.share(node.last(JUST_BEFORE_MS));
         let usual = if last.exceeds(all, self.margin, SUSPECT) {
             last
         } else {
@@ -101,10 +99,8 @@ impl Kind {
         let sudden = starts
             .take_while(|start| at.since(*start) <= JUST_BEFORE_MS)
             .filter_map(|start| {
-                let (latest, earlier) = (
-                    self.share(node.since(start)),
-                    self.share(node.up_to(start).last(JUST_BEFORE_MS)),
-                );
+                let latest = self.share(node.since(start));
+                let earlier = self.share(node.up_to(start).last(JUST_BEFORE_MS));
                 (latest.all >= LEAST_BASELINE && latest.exceeds(earlier, self.margin, CERTAIN))
                     .then_some(latest)
             });
@@ -152,7 +148,8 @@ pub(super) fn rejections(change: Change<'_>) -> Option<Finding> {
     let (certainty, figures) = rise(change, kind, None)?;
 
     // A wave of bots adds requests, and as many succeed as before. Other nodes are the better witnesses of that.
-    let (before, since) = (past(change.node, change.at), change.node.since(change.from));
+    let before = past(change.node, change.at);
+    let since = change.node.since(change.from);
     let growth = |now: Counts, count: fn(Counts) -> u64| {
         (count(now) * before.ms) as f64 / (count(before) * now.ms).max(1) as f64
     };
@@ -201,10 +198,8 @@ fn rise(change: Change<'_>, kind: Kind, presumed: Option<Share>) -> Option<(Cert
         return None;
     }
 
-    let (answers, were) = (
-        plural::count(since.all, "answer"),
-        plural::verb(since.part, "were"),
-    );
+    let answers = plural::count(since.all, "answer");
+    let were = plural::verb(since.part, "were");
     let mut figures = format!(
         "{} of {answers} {were} {} since the change",
         since.part, kind.name

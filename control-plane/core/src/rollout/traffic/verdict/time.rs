@@ -47,12 +47,10 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
     }
 
     let compared = change.compared();
-    let (recent, earlier) = (
-        compared.last(WINDOW_MS),
-        compared
-            .up_to(compared.until.minus_ms(WINDOW_MS))
-            .last(WINDOW_MS),
-    );
+    let recent = compared.last(WINDOW_MS);
+    let earlier = compared
+        .up_to(compared.until.minus_ms(WINDOW_MS))
+        .last(WINDOW_MS);
     // Long-lived connections stay with the old workers. Without those, clients that never pause are what keeps the level up.
     let is_all_traffic =
         node.reloads().any(|reload| reload >= at) && !has_old_workers(node) && recent.requests > 0;
@@ -85,7 +83,8 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
     } else {
         node.since(at.max(node.until.minus_ms(WINDOW_MS)))
     };
-    let (was, is) = (time(base, standing), time(now, standing));
+    let was = time(base, standing);
+    let is = time(now, standing);
     let elsewhere = change
         .others
         .iter()
@@ -191,10 +190,8 @@ fn is_blocked(now: Counts, base: Counts) -> bool {
 /// The long-lived connections at the end of `node`. The lowest reading would also count steady traffic as such. Its requests in
 /// flight vary by the square root of their number, and the lowest reading lies about two such deviations below the mean.
 fn standing(node: History<'_>) -> f64 {
-    let (all, least) = (
-        active(node.last(JUST_BEFORE_MS), 0.0),
-        least_in_flight(node, node.until.minus_ms(JUST_BEFORE_MS)),
-    );
+    let all = active(node.last(JUST_BEFORE_MS), 0.0);
+    let least = least_in_flight(node, node.until.minus_ms(JUST_BEFORE_MS));
     least.min(all - ((all - least) / 2.0).powi(2)).max(0.0)
 }
 

@@ -50,8 +50,8 @@ pub enum Action {
         plugin: PluginName,
         placement: Placement,
     },
-    /// Delete generation directories that nothing reads any more, and end their plugin servers.
-    CollectGenerations,
+    /// Delete link directories that nothing reads any more, and end their plugin servers.
+    DeleteIdleLinkDirs,
 }
 
 /// A sentence for the agent's log.
@@ -93,7 +93,7 @@ impl fmt::Display for Action {
                     placement.digest.short()
                 )
             }
-            Self::CollectGenerations => f.write_str("deleting unused generations"),
+            Self::DeleteIdleLinkDirs => f.write_str("deleting unused generations"),
         }
     }
 }

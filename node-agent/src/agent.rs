@@ -209,7 +209,7 @@ impl Agent {
             rollback_due: record.rollback_due || kong.stopped_by_us,
             managed: record.managed.clone(),
             takeovers: record.takeovers.clone(),
-            idle_generations: false,
+            idle_link_dirs: false,
             notices: self
                 .packages
                 .notices()
@@ -229,7 +229,7 @@ impl Agent {
         };
         observed.repairs_stopped =
             repairs.observe(record.spec.as_ref(), &observed, unproven, Timestamp::now());
-        observed.idle_generations = !self.packages.idle_generations(&used(&observed)).is_empty();
+        observed.idle_link_dirs = !self.packages.idle_link_dirs(&used(&observed)).is_empty();
         observed
     }
 
@@ -353,7 +353,7 @@ impl Agent {
                     self.wait(&plugin, grant, failure);
                 }
             }
-            Action::CollectGenerations => {
+            Action::DeleteIdleLinkDirs => {
                 if let Err(failure) = self.collect(observed).await {
                     tracing::warn!(%failure, "could not delete old generations");
                     tokio::time::sleep(IDLE).await;
@@ -375,10 +375,10 @@ impl Agent {
 
     fn link(&mut self, wanted: &WantedPlugins, links: Links) -> Result<Option<PathBuf>, Failure> {
         self.packages
-            .link(self.ledger.next_generation(), wanted, links)
+            .link(self.ledger.reserve_link_dir_number(), wanted, links)
     }
 
-    /// Deletes the generations that nothing uses, and ends the plugin servers that only they needed.
+    /// Deletes the link directories that nothing uses, and ends the plugin servers that only they needed.
     async fn collect(&self, observed: &NodeObservation) -> Result<(), Failure> {
         self.gateway.tend_servers().await;
         self.packages.collect(&used(observed))
@@ -392,7 +392,7 @@ impl Agent {
         stays: bool,
         observed: &NodeObservation,
     ) -> Result<(), Failure> {
-        // Delete the generations that link to the files first, so that no dangling link remains.
+        // Delete the link directories that link to the files first, so that no dangling link remains.
         self.collect(observed).await?;
         if !stays && self.packages.is_reachable(plugin, placement) {
             self.nobody_requires(plugin, placement, observed).await?;
@@ -435,18 +435,18 @@ fn may_pass(failure: &Failure) -> bool {
     )
 }
 
-/// Generation directories that may still be in use.
+/// Link directories that may still be in use.
 fn used(observed: &NodeObservation) -> BTreeSet<PathBuf> {
     let kong = &observed.kong;
     let named = [
-        &kong.conf_generation,
-        &kong.armed_generation,
-        &observed.proven.generation,
+        &kong.conf_link_dir,
+        &kong.prepared_link_dir,
+        &observed.proven.link_dir,
     ];
     named
         .into_iter()
         .flatten()
-        .chain(&kong.old_generations)
+        .chain(&kong.old_link_dirs)
         .cloned()
         .collect()
 }

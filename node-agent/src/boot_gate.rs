@@ -1,6 +1,6 @@
 //! The boot gate: `sync --once`, run before Kong starts.
 //!
-//! Prepares the node's files, generation directory and kong.conf, so that the next Kong starts with the plugins that
+//! Prepares the node's files, link directory and kong.conf, so that the next Kong starts with the plugins that
 //! its group's configuration refers to. Uses the spec of the control plane, or the last known spec if no member
 //! answers. Does not run `kong prepare` and signals no process: Kong's own unit prepares, in the environment that only
 //! it knows. An agent that starts later finds everything in place and proves it without a reload.
@@ -292,13 +292,13 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
             .map_err(Obstacle::Plugin)?;
     }
     let reused = seen
-        .conf_generation
+        .conf_link_dir
         .filter(|g| packages.links_exactly(g, &wanted));
     let made = reused.is_none();
-    wanted.generation = match reused {
-        Some(generation) => Some(generation),
+    wanted.link_dir = match reused {
+        Some(link_dir) => Some(link_dir),
         None => packages
-            .link(ledger.next_generation(), &wanted, Links::Placed)
+            .link(ledger.reserve_link_dir_number(), &wanted, Links::Placed)
             .map_err(fault)
             .map_err(Obstacle::of_files)?,
     };
@@ -308,9 +308,9 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
         NextStep::Exits => test(&kong, &wanted, &own).await,
     };
     let untested = tested.map_err(|failure| {
-        // Delete the new generation: nothing refers to it, and the agent would delete it too.
+        // Delete the new link directory: nothing refers to it, and the agent would delete it too.
         wanted
-            .generation
+            .link_dir
             .as_ref()
             .filter(|_| made)
             .map(std::fs::remove_dir_all);
@@ -420,7 +420,7 @@ fn beside_agent(config: &Config) -> Result<String, Obstacle> {
     };
 
     let kong = Kong::beside(config.kong()?, Limits::default());
-    let (names, generation) = kong.written().map_err(fault)?;
+    let (names, link_dir) = kong.written().map_err(fault)?;
     let plan = plan::plan(&spec, &record, &names);
     let packages = Packages::beside(&config.lua_dir);
 
@@ -436,14 +436,14 @@ fn beside_agent(config: &Config) -> Result<String, Obstacle> {
         }
     }
 
-    let linked = generation
+    let linked = link_dir
         .as_ref()
-        .is_some_and(|generation| packages.links_exactly(generation, &plan.wanted));
-    let in_former_directory = generation
+        .is_some_and(|link_dir| packages.links_exactly(link_dir, &plan.wanted));
+    let in_former_directory = link_dir
         .as_ref()
         .zip(config.former_lua_dir.as_ref())
-        .is_some_and(|(generation, former)| {
-            Packages::beside(former).links_exactly(generation, &plan.wanted)
+        .is_some_and(|(link_dir, former)| {
+            Packages::beside(former).links_exactly(link_dir, &plan.wanted)
         });
     if !plan.wanted.listed.is_empty() && !linked && !in_former_directory {
         return running("kong.conf refers to another generation directory".into());

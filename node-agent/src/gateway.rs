@@ -57,13 +57,14 @@ pub(crate) const POSTED: &str = "the configuration that was posted to this node'
 /// The part of a node's configuration that kctl manages. Names in the directive that are in neither set always stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct WantedPlugins {
-    /// Must be listed in `plugins` and proven loaded from `generation`.
+    /// Must be listed in `plugins` and proven loaded from `link_dir`.
     pub listed: BTreeMap<PluginName, ReleaseRef>,
     /// Must not be listed.
     pub unlisted: BTreeSet<PluginName>,
     /// Directory whose `?.lua` and `?/init.lua` stand before the user's own `lua_package_path`; `None`: no entry of
     /// ours.
-    pub generation: Option<PathBuf>,
+    #[serde(rename = "generation")]
+    pub link_dir: Option<PathBuf>,
 }
 
 impl WantedPlugins {
@@ -109,16 +110,16 @@ pub struct KongObservation {
     /// file cannot be read or parsed, with the reason in `trouble`.
     pub conf_plugins: Option<Vec<String>>,
     /// Names in the prefix's `.kong_env`: what the next HUP loads.
-    pub armed_plugins: Option<Vec<String>>,
-    /// Our generation directory in the conf file's and in the armed `lua_package_path`.
-    pub conf_generation: Option<PathBuf>,
-    pub armed_generation: Option<PathBuf>,
+    pub prepared_plugins: Option<Vec<String>>,
+    /// Our link directory in the conf file's and in the prepared `lua_package_path`.
+    pub conf_link_dir: Option<PathBuf>,
+    pub prepared_link_dir: Option<PathBuf>,
     /// The nginx settings in the conf file; `None` when it cannot be read.
     pub conf_nginx: Option<BTreeSet<NginxSetting>>,
     /// The releases in Go that the conf file gives Kong a server for.
     pub conf_servers: BTreeSet<Digest>,
     /// The nginx settings of the last `prepare`, from the file or the environment.
-    pub armed_nginx: BTreeSet<NginxSetting>,
+    pub prepared_nginx: BTreeSet<NginxSetting>,
     /// Names and versions that the running Kong reports (`plugins.available_on_server`); without an Admin API, the
     /// names that its workers were started with. `None` when neither is known.
     pub loaded: Option<BTreeMap<String, Option<String>>>,
@@ -127,8 +128,8 @@ pub struct KongObservation {
     pub has_plugin_servers: bool,
     /// The user's part of `lua_package_path`, entries absolute; `None` when Kong was never prepared.
     pub lua_path: Option<String>,
-    /// Generation directories that old workers may still read from.
-    pub old_generations: BTreeSet<PathBuf>,
+    /// Link directories that old workers may still read from.
+    pub old_link_dirs: BTreeSet<PathBuf>,
     /// How many complete sets of workers the old ones amount to, rounded up.
     pub old_sets: usize,
     /// Beside the old workers, the memory limit has no room for the workers of a change and of its rollback.
@@ -283,7 +284,7 @@ pub trait Runtime: Send + Sync {
     /// Number of old workers that still run. Much cheaper than [`Self::observe`].
     fn old_workers(&self) -> u32;
 
-    /// Proves that the *running* Kong matches `wanted`: all workers are younger than the armed configuration, `GET /`
+    /// Proves that the *running* Kong matches `wanted`: all workers are younger than the prepared configuration, `GET /`
     /// on fresh connections shows the expected names, and the files that Lua resolves match the digests. Changes
     /// nothing.
     async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure>;

@@ -29,7 +29,7 @@ use crate::next_start::NextStart;
 use crate::reconcile::DrainState;
 use crate::takeovers::Takeovers;
 
-/// How many numbers for generation directories are reserved with one write.
+/// How many numbers for link directories are reserved with one write.
 const GENERATIONS: u64 = 12;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct LedgerState {
     pub proven: WantedPlugins,
     pub managed: BTreeSet<PluginName>,
     pub attempts: Attempts,
-    /// Generation directories up to this number may exist or have existed. The numbers are never reused.
+    /// Link directories up to this number may exist or have existed. The numbers are never reused.
     pub generation: u64,
     #[serde(rename = "put_back_due")]
     pub rollback_due: bool,
@@ -199,7 +199,7 @@ impl LedgerState {
 pub struct Ledger {
     path: PathBuf,
     record: LedgerState,
-    /// Number of the newest generation directory of this run, at most the record's.
+    /// Number of the newest link directory of this run, at most the record's.
     generation: u64,
     /// The content on the disk.
     written: Vec<u8>,
@@ -348,8 +348,8 @@ impl Ledger {
         &self.record
     }
 
-    /// A number that no generation directory ever had. Numbers are reserved on the disk in blocks of `GENERATIONS`.
-    pub fn next_generation(&mut self) -> u64 {
+    /// A number that no link directory ever had. Numbers are reserved on the disk in blocks of `GENERATIONS`.
+    pub fn reserve_link_dir_number(&mut self) -> u64 {
         if self.generation >= self.record.generation {
             self.update("ledger.generation", |r| r.generation += GENERATIONS);
         }

@@ -10,13 +10,13 @@
 //!
 //! Directories have mode 0755 and files 0644 whatever the umask is, because Kong's workers run as another user. A
 //! directory gets its final name only when it is complete and synced. Kong loads the files of every method through
-//! links in a generation, so one edit of `lua_package_path` covers all of them, and they come before any other copy on
+//! links in a link directory, so one edit of `lua_package_path` covers all of them, and they come before any other copy on
 //! the path.
 
 mod discovered;
 mod disk;
-mod generation;
 mod integrity;
+mod link_dir;
 mod luarocks;
 mod path_method;
 mod remove;
@@ -48,7 +48,7 @@ use crate::relocation;
 pub(crate) use discovered::artifact_in_go;
 pub(crate) use disk::failed;
 use disk::make_dirs;
-pub use generation::Links;
+pub use link_dir::Links;
 use luarocks::Luarocks;
 use slot::{Note, TREE_LUA, modules, slot};
 use tree::RockTree;

@@ -52,9 +52,9 @@ pub struct NodeObservation {
     /// Plugins that this agent has ever listed. It leaves all other names in the directive alone.
     pub managed: BTreeSet<PluginName>,
     pub takeovers: Takeovers,
-    /// Whether there are generation directories that neither kong.conf, nor the prepared configuration, nor a proof
+    /// Whether there are link directories that neither kong.conf, nor the prepared configuration, nor a proof
     /// names.
-    pub idle_generations: bool,
+    pub idle_link_dirs: bool,
     /// What the agent did not remove because it was not its own, and a start from the fallback.
     pub notices: Vec<Failure>,
     /// Placements whose files no longer match the release.
@@ -144,10 +144,10 @@ pub fn reconcile(
     follow(spec, observed, attempts, now)
 }
 
-/// Whether Kong is down, and kong.conf names the generation of `observed.proven`.
+/// Whether Kong is down, and kong.conf names the link directory of `observed.proven`.
 fn is_ready_to_start(observed: &NodeObservation) -> bool {
     observed.kong.facts.state == KongState::Down
-        && observed.kong.conf_generation == observed.proven.generation
+        && observed.kong.conf_link_dir == observed.proven.link_dir
 }
 
 fn follow(
@@ -217,9 +217,9 @@ fn follow(
         None => {}
     }
 
-    // Delete unused generations only when nothing else is due and no old worker may still load from them.
-    if actions.is_empty() && observed.idle_generations && observed.kong.facts.old_workers == 0 {
-        actions.push(Action::CollectGenerations);
+    // Delete unused link directories only when nothing else is due and no old worker may still load from them.
+    if actions.is_empty() && observed.idle_link_dirs && observed.kong.facts.old_workers == 0 {
+        actions.push(Action::DeleteIdleLinkDirs);
     }
 
     if observed.policy.is_passive
@@ -229,7 +229,7 @@ fn follow(
             .all(|plugin| plugin.operation.is_empty())
     {
         actions
-            .retain(|action| matches!(action, Action::Delete { .. } | Action::CollectGenerations));
+            .retain(|action| matches!(action, Action::Delete { .. } | Action::DeleteIdleLinkDirs));
     }
 
     // Cheap and harmless actions first, so that a reload delays as little as possible. Only a rescue comes before them.
@@ -241,7 +241,7 @@ fn follow(
         Action::Drain { .. } | Action::Enact { .. } | Action::Arrange { .. } => 3,
         Action::Undrain => 4,
         Action::Delete { .. } => 5,
-        Action::CollectGenerations => 6,
+        Action::DeleteIdleLinkDirs => 6,
     });
     actions
 }
@@ -325,7 +325,7 @@ fn enact(
     let together = || rounds.iter().filter(|round| all.contains(round.plugin));
 
     let mut wanted = observed.proven.clone();
-    wanted.generation = None;
+    wanted.link_dir = None;
     together().for_each(|turn| wanted.change(turn.plugin, turn.spec.enabled.as_ref()));
     for turn in together().filter(|turn| turn.gives_back()) {
         wanted.unlisted.remove(turn.plugin);
@@ -367,7 +367,7 @@ pub fn how(spec: &PluginSpec) -> Preflight {
 /// from kong.conf.
 pub fn undone(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
     let kong = &observed.kong;
-    let moved = kong.conf_generation != observed.proven.generation;
+    let moved = kong.conf_link_dir != observed.proven.link_dir;
     let listed = |plugin: &PluginName| {
         kong.conf_plugins
             .as_ref()

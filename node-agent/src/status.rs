@@ -111,7 +111,7 @@ fn missing(spec: &NodeSpec, observed: &NodeObservation) -> impl Iterator<Item = 
     let nginx = kong
         .conf_nginx
         .as_ref()
-        .map(|conf| conf | &kong.armed_nginx);
+        .map(|conf| conf | &kong.prepared_nginx);
     spec.plugins.iter().filter_map(move |(plugin, spec)| {
         let release = spec
             .preflight

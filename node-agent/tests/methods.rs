@@ -145,18 +145,18 @@ impl Node {
             .map_or(0, BTreeSet::len)
     }
 
-    /// The link to the first plugin in a new generation.
+    /// The link to the first plugin in a new link directory.
     fn linked(&self, number: u64, list: &[(&Package, &Method)], links: Links) -> PathBuf {
-        let generation = self
+        let link_dir = self
             .packages
             .link(number, &wanted(list), links)
             .unwrap()
             .unwrap();
         assert_eq!(
-            self.packages.links_exactly(&generation, &wanted(list)),
+            self.packages.links_exactly(&link_dir, &wanted(list)),
             links == Links::Placed
         );
-        generation
+        link_dir
             .join("kong/plugins")
             .join(list[0].0.plugin.as_str())
     }
@@ -788,13 +788,13 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
         );
         let list = [(&package, method)];
         for (number, links) in [(10 + number, Links::Kept), (20 + number, Links::Placed)] {
-            let generation = node
+            let link_dir = node
                 .packages
                 .link(number as u64, &wanted(&list), links)
                 .unwrap()
                 .unwrap();
             assert_eq!(
-                fs::read_to_string(generation.join("resty/foo.lua")).unwrap(),
+                fs::read_to_string(link_dir.join("resty/foo.lua")).unwrap(),
                 "return 1",
                 "{method}"
             );
@@ -834,15 +834,15 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
     for package in [&one, &two, &three] {
         node.stage(package, &store).await.unwrap();
     }
-    let generation = node
+    let link_dir = node
         .packages
         .link(1, &wanted(&[(&one, &store), (&two, &store)]), Links::Placed)
         .unwrap()
         .unwrap();
-    assert!(generation.join("resty/foo.lua").exists());
+    assert!(link_dir.join("resty/foo.lua").exists());
     assert!(
         node.packages
-            .links_exactly(&generation, &wanted(&[(&one, &store), (&two, &store)]))
+            .links_exactly(&link_dir, &wanted(&[(&one, &store), (&two, &store)]))
     );
     let refused = node
         .packages
@@ -857,7 +857,7 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
 }
 
 #[tokio::test]
-async fn a_generation_can_hide_a_plugin() {
+async fn a_link_dir_can_hide_a_plugin() {
     let node = Node::new();
     let root = node.path("tree");
     let method = tree(&root, false);

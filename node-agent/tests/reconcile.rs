@@ -80,7 +80,7 @@ impl Node {
         };
         seen.kong.facts.state = KongState::Running;
         seen.kong.conf_plugins = Some(names(&["bundled", FOREIGN]));
-        seen.kong.armed_plugins = seen.kong.conf_plugins.clone();
+        seen.kong.prepared_plugins = seen.kong.conf_plugins.clone();
         seen.kong.loaded = Some(BTreeMap::from([(FOREIGN.to_owned(), None)]));
         let spec = NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, 0);
         let rng = StdRng::seed_from_u64(seed);
@@ -234,7 +234,7 @@ impl Node {
 
     fn names(&self, name: &PluginName) -> bool {
         let listed = |list: &Option<Vec<String>>| list.iter().flatten().any(|n| n == name.as_str());
-        listed(&self.seen.kong.conf_plugins) || listed(&self.seen.kong.armed_plugins)
+        listed(&self.seen.kong.conf_plugins) || listed(&self.seen.kong.prepared_plugins)
     }
 
     /// What must hold of every action in every state.
@@ -342,7 +342,7 @@ impl Node {
                 );
                 assert!(running, "undrains a Kong that does not run");
             }
-            Action::Fetch { .. } | Action::CollectGenerations => {}
+            Action::Fetch { .. } | Action::DeleteIdleLinkDirs => {}
         }
         let hooks = matches!(action, Action::Drain { .. } | Action::Undrain);
         assert!(
@@ -382,7 +382,7 @@ impl Node {
         };
         self.seen.kong.conf_plugins.iter_mut().for_each(edit);
         if and_load {
-            self.seen.kong.armed_plugins = self.seen.kong.conf_plugins.clone();
+            self.seen.kong.prepared_plugins = self.seen.kong.conf_plugins.clone();
             let names = self.seen.kong.conf_plugins.iter().flatten();
             self.seen.kong.loaded = Some(names.map(|n| (n.clone(), None)).collect());
         }
@@ -410,7 +410,7 @@ impl Node {
                 self.attempts.succeed(&plugin, grant);
             }
             Action::Preflight { plugins, .. } if !luck => {
-                drop(self.attempts.reject(&plugins, &trouble()))
+                self.attempts.reject(&plugins, &trouble());
             }
             Action::Preflight {
                 plugins,
@@ -497,7 +497,7 @@ impl Node {
                     .remove(&placement);
                 self.mended(&plugin, &placement);
             }
-            Action::CollectGenerations => self.seen.idle_generations = false,
+            Action::DeleteIdleLinkDirs => self.seen.idle_link_dirs = false,
             Action::Drain { .. } | Action::Undrain if !luck => {
                 self.seen.traffic = DrainState::Unsure;
                 self.seen.hook_failure = Some(trouble());

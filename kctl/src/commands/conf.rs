@@ -101,7 +101,7 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
     // Keep the agent's entry in the Lua path.
     let change = ConfChange {
-        generation: file.conf.generation(&ours),
+        link_dir: file.conf.link_dir(&ours),
         ..change
     };
     let text = file.conf.edit(&change, &ours).map_err(failed)?;

@@ -44,10 +44,10 @@ pub fn lua_dirs_in(conf: &Path) -> Vec<PathBuf> {
     let path = file
         .and_then(|file| file.conf.get("lua_package_path"))
         .unwrap_or_default();
-    let generations = path
+    let link_dirs = path
         .split(';')
         .filter_map(|entry| Path::new(entry.trim().strip_suffix("/?.lua")?).parent());
-    let dirs = generations
+    let dirs = link_dirs
         .filter(|all| all.ends_with("gen"))
         .filter_map(Path::parent);
     dirs.filter(|dir| dir.join("store").is_dir())

@@ -77,7 +77,7 @@ pub struct Dialect {
     pub takes: ReloadMethod,
     pub trials: PreflightSupport,
     /// File in the prefix with the settings in force; none before 0.9, where nginx reads the node's own file.
-    pub armed: Option<&'static str>,
+    pub prepared: Option<&'static str>,
     /// First line of an empty declarative configuration.
     pub format_version: &'static str,
     /// The plugins that `bundled` stands for: those of open-source Kong, until the node's Kong has named its own.
@@ -171,7 +171,7 @@ impl Dialect {
             } else {
                 PreflightSupport::None
             },
-            armed: if since(0, 10, 0) {
+            prepared: if since(0, 10, 0) {
                 Some(".kong_env")
             } else if since(0, 9, 0) {
                 Some("kong.conf")

@@ -3,7 +3,7 @@
 //!
 //! Pure: bytes in, bytes out. It reads the result of every edit again, and returns an error if anything else changed.
 //!
-//! The two values are the names in `plugins`, and `lua_package_path`, where the generation comes before the user's own
+//! The two values are the names in `plugins`, and `lua_package_path`, where the link directory comes before the user's own
 //! path.
 
 mod directive;
@@ -48,8 +48,8 @@ pub(super) const MARK: &str = "# added by kctl";
 pub struct ConfChange {
     pub add: BTreeSet<String>,
     pub remove: BTreeSet<String>,
-    /// Our generation directory, first in `lua_package_path`; `None`: no entry of ours.
-    pub generation: Option<PathBuf>,
+    /// Our link directory, first in `lua_package_path`; `None`: no entry of ours.
+    pub link_dir: Option<PathBuf>,
     /// All nginx settings in kctl's own lines; `None` leaves these lines unchanged.
     pub nginx: Option<BTreeSet<NginxSetting>>,
     /// All plugin servers of kctl's, by plugin; `None` leaves them unchanged.
@@ -117,9 +117,9 @@ impl KongConf {
             .collect()
     }
 
-    /// Our generation directory at the head of `lua_package_path`, if any of ours is in it.
-    pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
-        ours.generation_in(&self.get("lua_package_path").unwrap_or_default())
+    /// Our link directory at the head of `lua_package_path`, if any of ours is in it.
+    pub fn link_dir(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
+        ours.link_dir_in(&self.get("lua_package_path").unwrap_or_default())
     }
 
     /// `lua_package_path` without our entries; Kong's default when the file has none.
@@ -184,7 +184,7 @@ impl KongConf {
         let expected = directive::expected(self, change)?;
         let listed = directive::edit(self, change)?;
         let mut edited =
-            listed.again(lua_path::edit(&listed, change.generation.as_deref(), ours)?)?;
+            listed.again(lua_path::edit(&listed, change.link_dir.as_deref(), ours)?)?;
         let mut touched = BTreeSet::new();
         if let Some(wanted) = &change.nginx {
             touched = self.own_nginx_keys();
@@ -220,7 +220,7 @@ impl KongConf {
             || !given
             || got != expected
             || !path_kept
-            || edited.generation(ours) != change.generation
+            || edited.link_dir(ours) != change.link_dir
         {
             return Err(Failure::new(
                 Code::CONF_EDIT_UNSAFE,

@@ -102,9 +102,9 @@ impl KongYml {
         }
     }
 
-    /// Our generation directory, if one is in the nginx configuration's `lua_package_path`.
-    pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
-        ours.generation_in(&self.lua_path())
+    /// Our link directory, if one is in the nginx configuration's `lua_package_path`.
+    pub fn link_dir(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
+        ours.link_dir_in(&self.lua_path())
     }
 
     /// `lua_package_path` without our entries.
@@ -128,11 +128,7 @@ impl KongYml {
     /// `UNMANAGED_VALUE`, `CONF_YAML_UNSAFE`, `LUA_DIR_UNUSABLE`, `LUA_PATH_NOT_FOUND`.
     pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
         let listed = self.again(self.with_names(change)?)?;
-        let edited = listed.again(nginx::edit(
-            &listed.text,
-            change.generation.as_deref(),
-            ours,
-        )?)?;
+        let edited = listed.again(nginx::edit(&listed.text, change.link_dir.as_deref(), ours)?)?;
         let expected: BTreeSet<String> = {
             let mut set: BTreeSet<String> = self.listed().unwrap_or_default().into_iter().collect();
             set.retain(|name| !change.remove.contains(name));
@@ -150,7 +146,7 @@ impl KongYml {
         };
         if got != expected
             || others(self) != others(&edited)
-            || edited.generation(ours) != change.generation
+            || edited.link_dir(ours) != change.link_dir
             || edited.users_lua_path(ours) != self.users_lua_path(ours)
         {
             return Err(unsafe_yaml("the edit would change other settings as well"));

@@ -58,11 +58,11 @@ impl NodeConf {
         }
     }
 
-    /// Our generation directory, if one is on the Lua path.
-    pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
+    /// Our link directory, if one is on the Lua path.
+    pub fn link_dir(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
         match self {
-            Self::Conf(conf) => conf.generation(ours),
-            Self::Yml(yml) => yml.generation(ours),
+            Self::Conf(conf) => conf.link_dir(ours),
+            Self::Yml(yml) => yml.link_dir(ours),
         }
     }
 

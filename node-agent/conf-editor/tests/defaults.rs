@@ -51,13 +51,13 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
     let shown = path.display();
     let parse =
         |text: &[u8]| NodeConf::parse(text, grammar).unwrap_or_else(|e| panic!("{shown}: {e}"));
-    let edit = |text: &[u8], add: &[&str], remove: &[&str], generation: Option<&str>| {
+    let edit = |text: &[u8], add: &[&str], remove: &[&str], link_dir: Option<&str>| {
         let set = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
         let change = ConfChange {
             servers: None,
             add: set(add),
             remove: set(remove),
-            generation: generation.map(PathBuf::from),
+            link_dir: link_dir.map(PathBuf::from),
             nginx: None,
         };
         parse(text)
@@ -95,7 +95,7 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
 
     let linked = edit(text, &["hello-world"], &[], Some("/opt/kctl/gen/1"));
     assert_eq!(
-        parse(&linked).generation(&ours),
+        parse(&linked).link_dir(&ours),
         Some("/opt/kctl/gen/1".into()),
         "{shown}"
     );

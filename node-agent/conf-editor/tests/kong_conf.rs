@@ -16,7 +16,7 @@ fn ours() -> ManagedLuaPath {
     ManagedLuaPath::new(Path::new("/opt/kctl"))
 }
 
-fn generation(n: u64) -> Option<PathBuf> {
+fn link_dir(n: u64) -> Option<PathBuf> {
     Some(format!("/opt/kctl/gen/{n}").into())
 }
 
@@ -27,7 +27,7 @@ fn set(names: &[&str]) -> BTreeSet<String> {
 fn add(names: &[&str], n: u64) -> ConfChange {
     ConfChange {
         add: set(names),
-        generation: generation(n),
+        link_dir: link_dir(n),
         ..ConfChange::default()
     }
 }
@@ -237,7 +237,7 @@ fn unsafe_edits_are_errors() {
         (
             "plugins = bundled\n",
             ConfChange {
-                generation: Some("/opt/other/1".into()),
+                link_dir: Some("/opt/other/1".into()),
                 ..add(&["x"], 1)
             },
             Code::LUA_DIR_UNUSABLE,
@@ -494,7 +494,7 @@ proptest! {
     }
 
     #[test]
-    fn edits_change_only_the_listed_names_and_the_generation(
+    fn edits_change_only_the_listed_names_and_the_link_dir(
         text in file(),
         version in prop::sample::select(vec!["0.9.0", "0.10.0", "0.13.1", "0.14.1", "1.5.1", "3.0.0", "3.9.1"]),
     ) {
@@ -504,7 +504,7 @@ proptest! {
         let mut expected: BTreeSet<String> = conf.plugins().unwrap().into_iter().collect();
         expected.insert("x".into());
         prop_assert_eq!(after.plugins().unwrap().into_iter().collect::<BTreeSet<_>>(), expected);
-        prop_assert_eq!(after.generation(&ours()), generation(1));
+        prop_assert_eq!(after.link_dir(&ours()), link_dir(1));
         prop_assert_eq!(after.users_lua_path(&ours()), conf.users_lua_path(&ours()));
         let others = |conf: &KongConf| {
             let mut map = conf.to_map();
@@ -512,7 +512,7 @@ proptest! {
             map
         };
         prop_assert_eq!(others(&after), others(&conf));
-        // The same edit again changes nothing. Another generation changes only its number. Removing the name restores
+        // The same edit again changes nothing. Another link directory changes only its number. Removing the name restores
         // the file.
         prop_assert_eq!(&after.edit(&add(&["x"], 1), &ours()).unwrap(), &edited);
         let next = after.edit(&add(&["x"], 2), &ours()).unwrap();
@@ -675,7 +675,7 @@ fn conflicting_and_unreadable_nginx_settings_are_errors() {
     }
 }
 
-/// Lists these plugins with a server each, in generation `n`.
+/// Lists these plugins with a server each, in link directory `n`.
 fn with_servers(plugins: &[&str], n: u64) -> ConfChange {
     let settings = |plugin: &&str| {
         let start = n.is_multiple_of(2).then(|| "sleep 1".to_owned());

@@ -199,11 +199,11 @@ fn unsupported_notations_are_errors() {
 }
 
 #[test]
-fn the_generation_is_in_the_lua_path_of_the_nginx_block() {
+fn the_link_dir_is_in_the_lua_path_of_the_nginx_block() {
     let text = "custom_plugins:\n  - a\nnginx: |\n  http {\n    lua_package_path ';;';\n    lua_code_cache on;\n  }\n";
     let change = |n: Option<u64>| ConfChange {
         add: set(&["x"]),
-        generation: n.map(|n| PathBuf::from(format!("/opt/kctl/gen/{n}"))),
+        link_dir: n.map(|n| PathBuf::from(format!("/opt/kctl/gen/{n}"))),
         ..ConfChange::default()
     };
     let path = "/opt/kctl/gen/1/?.lua;/opt/kctl/gen/1/?/init.lua;;;";

@@ -247,11 +247,11 @@ fn runs_as_written(place: &KongLocation) -> Option<bool> {
         .ok()?
         .conf
         .to_map();
-    let armed = KongEnv::read(&place.prefix(dialect.grammar), &dialect).ok()?;
+    let prepared = KongEnv::read(&place.prefix(dialect.grammar), &dialect).ok()?;
 
     let bare = |value: &str| plain(value).trim_end_matches('/').replace(' ', "");
     let is_running = |(key, value): (&String, &String)| {
-        armed
+        prepared
             .get(key)
             .is_some_and(|running| bare(running) == bare(value))
     };

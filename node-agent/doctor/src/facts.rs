@@ -42,7 +42,7 @@ pub struct Facts {
     /// What `kong prepare` makes of the file in an empty environment.
     pub rendered: Option<Result<RenderedKeys, Failure>>,
     /// `.kong_env`: what the next reload loads.
-    pub armed: Option<Result<PreparedConf, Failure>>,
+    pub prepared: Option<Result<PreparedConf, Failure>>,
     /// `KONG_…` variables of the processes and the unit that may have started Kong.
     pub environment: BTreeMap<String, String>,
     pub processes: Processes,
@@ -127,7 +127,7 @@ pub struct Processes {
     pub user: u32,
     pub serving: usize,
     /// Whether the workers started before `.kong_env` was written.
-    pub older_than_armed: bool,
+    pub older_than_prepared: bool,
     /// Pid and age in seconds of workers that finish old requests.
     pub draining: Vec<(i32, u64)>,
     /// Age in seconds of the youngest worker that takes connections.
@@ -274,8 +274,8 @@ impl Facts {
         self.conf.as_ref()?.as_ref().ok()
     }
 
-    pub fn armed(&self) -> Option<&PreparedConf> {
-        self.armed.as_ref()?.as_ref().ok()
+    pub fn prepared(&self) -> Option<&PreparedConf> {
+        self.prepared.as_ref()?.as_ref().ok()
     }
 
     pub fn rendered(&self) -> Option<&RenderedKeys> {
@@ -378,7 +378,7 @@ impl Facts {
         // Without a prepared configuration, the file itself sets the prefix.
         let prefix = self
             .dialect
-            .armed
+            .prepared
             .map(|_| format!(" -p {}", self.prefix.display()));
         (self.conf_flag() + &prefix.unwrap_or_default())
             .trim_start()
@@ -400,7 +400,7 @@ impl Facts {
 
     /// Reloads without reading kong.conf.
     pub fn reload_command(&self) -> String {
-        match self.dialect.armed {
+        match self.dialect.prepared {
             Some(_) => format!("kong reload -p {}", self.prefix.display()),
             None => format!("kong reload {}", self.flags()),
         }

@@ -64,7 +64,7 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     let cli = place.cli(&facts.prefix);
     let settings = place.settings(dialect.grammar, tree.is_some(), &cli);
     let file = settings.as_ref().map(|settings| &settings.file);
-    let env = armed_env(file, &facts);
+    let env = prepared_env(file, &facts);
     facts.conf_source = settings
         .as_ref()
         .map(|settings| settings.source)
@@ -76,9 +76,9 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
         .as_ref()
         .map(|settings| conf(settings, env.as_ref().ok(), place, dialect.grammar));
     facts.conf = Some(read.map_err(Clone::clone));
-    facts.armed = Some(
+    facts.prepared = Some(
         env.as_ref()
-            .map(|env| armed(env, &facts))
+            .map(|env| prepared(env, &facts))
             .map_err(Clone::clone),
     );
     facts.disk_full = durable::ensure_room(&[&facts.prefix], 0)
@@ -131,11 +131,11 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
 }
 
 /// The configuration that the next reload loads.
-pub(super) fn armed_env(
+pub(super) fn prepared_env(
     file: Result<&ConfFile, &Failure>,
     facts: &Facts,
 ) -> Result<KongEnv, Failure> {
-    match (facts.dialect.armed, file) {
+    match (facts.dialect.prepared, file) {
         (Some(_), _) => KongEnv::read(&facts.prefix, &facts.dialect),
         // nginx reads the node's own file.
         (None, Ok(file)) => KongEnv::of(file, &facts.prefix, facts.dialect.clone()),
@@ -250,7 +250,7 @@ fn others(
     found
 }
 
-fn armed(env: &KongEnv, facts: &Facts) -> PreparedConf {
+fn prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
     let leaked = kong_env::stray_lua_path(&facts.prefix, env.lua_path());
     let master = facts.processes.user;
     let down = facts.processes.state == State::Down;
@@ -261,7 +261,7 @@ fn armed(env: &KongEnv, facts: &Facts) -> PreparedConf {
         readable: down
             || master == 0
             || master == env.owner.0
-            || facts.dialect.armed.is_none()
+            || facts.dialect.prepared.is_none()
             || plugins::may(master, READ, &KongEnv::path(&facts.prefix, &facts.dialect)),
         leaked,
         refused: None,
@@ -281,7 +281,7 @@ fn processes(prefix: &Path, tree: Option<&ProcessTree>, env: Option<&KongEnv>) -
     };
     let now = process::ticks_now();
     let age = |started: u64| now.saturating_sub(started) / process::ticks_per_second();
-    let armed_at = env.map(|env| process::ticks_of(env.modified));
+    let prepared_at = env.map(|env| process::ticks_of(env.modified));
     Processes {
         state: if tree.stopped {
             State::Held
@@ -291,7 +291,7 @@ fn processes(prefix: &Path, tree: Option<&ProcessTree>, env: Option<&KongEnv>) -
         master: tree.master.pid,
         user: tree.rights.user,
         serving: tree.serving().count(),
-        older_than_armed: armed_at
+        older_than_prepared: prepared_at
             .is_some_and(|at| tree.serving().any(|worker| worker.started + 200 < at)),
         youngest: tree
             .serving()

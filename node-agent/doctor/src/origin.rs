@@ -51,7 +51,7 @@ impl Difference {
 }
 
 pub fn difference(facts: &Facts) -> Difference {
-    let (Some(conf), Some(armed)) = (facts.conf(), facts.armed()) else {
+    let (Some(conf), Some(prepared)) = (facts.conf(), facts.prepared()) else {
         return Difference::default();
     };
     let differing = facts
@@ -63,8 +63,8 @@ pub fn difference(facts: &Facts) -> Difference {
         .into_iter()
         .partition(|key| conf.values.contains_key(key));
     Difference {
-        plugins: conf.unmanaged.is_none() && expanded(&conf.names) != expanded(&armed.names),
-        lua_path: !conf.lua_path.contains("{vault://") && conf.lua_path != armed.lua_path,
+        plugins: conf.unmanaged.is_none() && expanded(&conf.names) != expanded(&prepared.names),
+        lua_path: !conf.lua_path.contains("{vault://") && conf.lua_path != prepared.lua_path,
         contradicted,
         added,
     }
@@ -77,7 +77,7 @@ pub fn origin(facts: &Facts) -> Origin {
     };
     let elsewhere = conf.values.get("prefix").is_some_and(|prefix| {
         let written = PathBuf::from(prefix);
-        written != facts.prefix && facts.armed().is_some() && !facts.prefix.ends_with(&written)
+        written != facts.prefix && facts.prepared().is_some() && !facts.prefix.ends_with(&written)
     });
     if elsewhere {
         return Origin::OtherConf(conf.others.first().cloned());
@@ -111,11 +111,11 @@ pub fn origin(facts: &Facts) -> Origin {
 /// The Lua path of the next start.
 pub fn lua_path(facts: &Facts) -> &str {
     let conf = facts.conf().map(|conf| &conf.lua_path);
-    let armed = facts.armed().map(|armed| &armed.lua_path);
+    let prepared = facts.prepared().map(|prepared| &prepared.lua_path);
     let path = if is_set_outside(facts) {
-        armed
+        prepared
     } else {
-        conf.or(armed)
+        conf.or(prepared)
     };
     path.map_or("", String::as_str)
 }
@@ -135,7 +135,10 @@ pub fn from_outside(facts: &Facts) -> BTreeSet<String> {
         Origin::Unloaded => difference.added,
         Origin::Environment => difference.keys().into_iter().collect(),
     };
-    if facts.armed().is_some_and(|armed| armed.refused.is_some()) {
+    if facts
+        .prepared()
+        .is_some_and(|prepared| prepared.refused.is_some())
+    {
         keys.retain(|key| !key.starts_with("nginx_") || key.ends_with("_processes"));
     }
     keys

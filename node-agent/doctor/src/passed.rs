@@ -40,7 +40,7 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
         Code::NGINX_DIRECTIVE_INVALID,
     ];
     say(
-        facts.armed().is_some() && facts.conf().is_some() && none(&effect),
+        facts.prepared().is_some() && facts.conf().is_some() && none(&effect),
         "the prepared configuration matches the file".into(),
     );
 

@@ -28,7 +28,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 
-use super::gather::{KongLocation, armed_env, boot, remove_plugin};
+use super::gather::{KongLocation, boot, prepared_env, remove_plugin};
 use super::origin::from_outside;
 use super::{Facts, Finding, Repair, checks, lines};
 
@@ -157,7 +157,7 @@ impl<'a> Repairer<'a> {
         let cli = place.cli(&facts.prefix);
         cli.check_reads(&place.conf)?;
         file.check_open_to(|| cli.identity.clone())?;
-        let env = armed_env(Ok(&file), facts).ok();
+        let env = prepared_env(Ok(&file), facts).ok();
         // Keep the settings that come from outside the file; take all others from the file.
         let environment = env
             .as_ref()
@@ -181,7 +181,7 @@ impl<'a> Repairer<'a> {
     fn edited(&self, repairs: &[&Repair]) -> Result<Vec<u8>, Failure> {
         let mut edits = Vec::new();
         let mut change = ConfChange {
-            generation: self.file.conf.generation(&self.ours),
+            link_dir: self.file.conf.link_dir(&self.ours),
             ..ConfChange::default()
         };
         for repair in repairs {
@@ -248,7 +248,10 @@ impl<'a> Repairer<'a> {
         let had = |names: &[String]| names.contains(&name);
         let new = conf.plugins().is_ok_and(|names| had(&names))
             && !self.facts.conf().is_some_and(|conf| had(&conf.names))
-            && !self.facts.armed().is_some_and(|armed| had(&armed.names));
+            && !self
+                .facts
+                .prepared()
+                .is_some_and(|prepared| had(&prepared.names));
         let unused = self
             .facts
             .in_use()
@@ -322,17 +325,17 @@ impl<'a> Repairer<'a> {
         let back = match back {
             // After a failed restart no Kong runs.
             Ok(()) if self.facts.dialect.takes == ReloadMethod::Restart => {
-                let generation = self.file.conf.generation(&self.ours);
+                let link_dir = self.file.conf.link_dir(&self.ours);
                 kong.roll_back(
                     &WantedPlugins {
-                        generation,
+                        link_dir,
                         ..WantedPlugins::default()
                     },
                     &|_| {},
                 )
                 .await
             }
-            Ok(()) => kong.arm(&self.environment).await,
+            Ok(()) => kong.prepare_prefix(&self.environment).await,
             Err(failure) => Err(failure),
         };
 
@@ -412,9 +415,9 @@ fn lua_dir(conf: &NodeConf) -> Option<PathBuf> {
     let path = conf.get("lua_package_path")?;
     path.split(';').find_map(|entry| {
         let directory = Path::new(entry.strip_suffix("/?.lua")?);
-        let generations = directory.parent().filter(|g| g.ends_with("gen"))?;
+        let link_dirs = directory.parent().filter(|g| g.ends_with("gen"))?;
         directory.file_name()?.to_str()?.parse::<u64>().ok()?;
-        Some(generations.parent()?.to_path_buf())
+        Some(link_dirs.parent()?.to_path_buf())
     })
 }
 

@@ -45,7 +45,7 @@ impl Agent {
             r.last_reload = Some(Timestamp::now());
         });
 
-        // Read the rollback target only now: placing the files may have moved it to another generation.
+        // Read the rollback target only now: placing the files may have moved it to another link directory.
         let before = self.ledger.record().proven.clone();
         let outcome = self
             .change_kong(plugins, &wanted, &before, spec, observed)
@@ -176,7 +176,7 @@ impl Agent {
         }
     }
 
-    /// Puts the files of `wanted` where Kong can load them. Returns it with its generation.
+    /// Puts the files of `wanted` where Kong can load them. Returns it with its link directory.
     async fn place(
         &mut self,
         mut wanted: WantedPlugins,
@@ -207,9 +207,9 @@ impl Agent {
             Err(failure) => return Err(EnactError::Refused(failure)),
         }
 
-        // An interrupted attempt may have left the right generation in kong.conf. Reuse it.
-        wanted.generation = match self.reusable(&wanted, observed) {
-            Some(generation) => Some(generation),
+        // An interrupted attempt may have left the right link directory in kong.conf. Reuse it.
+        wanted.link_dir = match self.reusable(&wanted, observed) {
+            Some(link_dir) => Some(link_dir),
             None => self
                 .link(&wanted, Links::Placed)
                 .map_err(EnactError::Waiting)?,
@@ -283,7 +283,7 @@ impl Agent {
         if self.packages.replaces(wanted, &before) {
             let kept = self.link(&before, Links::Kept)?;
             self.ledger
-                .update("ledger.kept", |r| r.proven.generation = kept);
+                .update("ledger.kept", |r| r.proven.link_dir = kept);
         }
         let deployed = self.packages.deploy(wanted).await;
         if deployed.is_err() {
@@ -298,7 +298,7 @@ impl Agent {
         }
     }
 
-    /// An existing generation that links exactly what is wanted.
+    /// An existing link directory that links exactly what is wanted.
     fn reusable(&self, wanted: &WantedPlugins, observed: &NodeObservation) -> Option<PathBuf> {
         // Kong may have loaded changed files from it.
         if wanted
@@ -309,7 +309,7 @@ impl Agent {
             return None;
         }
         // Others may have removed the proven one from kong.conf while Kong still runs it.
-        let known = [&observed.kong.conf_generation, &observed.proven.generation];
+        let known = [&observed.kong.conf_link_dir, &observed.proven.link_dir];
         known
             .into_iter()
             .flatten()

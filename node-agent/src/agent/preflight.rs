@@ -1,4 +1,4 @@
-//! Tries a list of plugins in a scratch Kong, with a temporary generation, and records the outcome.
+//! Tries a list of plugins in a scratch Kong, with a temporary link directory, and records the outcome.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ impl Agent {
         observed: &NodeObservation,
     ) {
         let tried = async {
-            wanted.generation = self.link(&wanted, Links::Tried)?;
+            wanted.link_dir = self.link(&wanted, Links::Tried)?;
             let checked = spec
                 .map(|spec| checked(plugins, &wanted, spec))
                 .unwrap_or_default();
@@ -87,8 +87,8 @@ impl Agent {
     ) -> Result<(), Failure> {
         let mut wanted = observed.proven.clone();
         wanted.unlisted.insert(plugin.clone());
-        let number = self.ledger.next_generation();
-        wanted.generation = Some(
+        let number = self.ledger.reserve_link_dir_number();
+        wanted.link_dir = Some(
             self.packages
                 .link_without(number, &wanted, plugin, placement)?,
         );
@@ -139,9 +139,9 @@ fn checked(
         .collect()
 }
 
-/// Deletes the temporary generation of `wanted`.
+/// Deletes the temporary link directory of `wanted`.
 fn discard(wanted: &WantedPlugins) {
-    if let Some(Err(error)) = wanted.generation.as_ref().map(std::fs::remove_dir_all) {
+    if let Some(Err(error)) = wanted.link_dir.as_ref().map(std::fs::remove_dir_all) {
         tracing::warn!(%error, "could not delete a temporary generation");
     }
 }

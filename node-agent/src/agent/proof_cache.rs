@@ -30,7 +30,7 @@ impl ProofCache {
         let key = (kong.facts.master_pid, proven.clone());
         // A reload of the same releases would not make the workers answer, and would hold up the change that does.
         if kong.is_unresponsive
-            && kong.armed_generation == proven.generation
+            && kong.prepared_link_dir == proven.link_dir
             && self.checked.as_ref() == Some(&key)
         {
             return Ok(());
@@ -57,7 +57,7 @@ impl ProofCache {
         }
 
         // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected it.
-        if kong.armed_plugins.is_some() && kong.armed_generation != proven.generation {
+        if kong.prepared_plugins.is_some() && kong.prepared_link_dir != proven.link_dir {
             self.checked = None;
         }
         if kong.has_unusable_server || self.checked.as_ref() != Some(&key) {

@@ -7,7 +7,7 @@ use super::fallback::Fallback;
 use crate::gateway::WantedPlugins;
 use crate::ledger::LedgerState;
 
-/// The configuration to start with, before it has a generation directory.
+/// The configuration to start with, before it has a link directory.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BootPlan {
     pub wanted: WantedPlugins,

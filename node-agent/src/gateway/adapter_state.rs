@@ -60,7 +60,8 @@ pub struct AdapterState {
 /// A configuration that was sent to the master with a HUP.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Load {
-    generation: Option<PathBuf>,
+    #[serde(rename = "generation")]
+    link_dir: Option<PathBuf>,
     /// Ticks since boot.
     sent: u64,
     proven: Option<u64>,
@@ -98,11 +99,11 @@ impl AdapterState {
     }
 
     /// Forgets everything about another master. The edit in progress stays, because files outlive processes.
-    fn about(&mut self, tree: &ProcessTree, armed: Option<PathBuf>) {
+    fn about(&mut self, tree: &ProcessTree, prepared: Option<PathBuf>) {
         let boot = process::boot_id();
         if self.boot != boot || self.master != Some(tree.master) {
             let loads = vec![Load {
-                generation: armed,
+                link_dir: prepared,
                 sent: 0,
                 proven: Some(0),
             }];
@@ -152,19 +153,19 @@ impl AdapterState {
             .is_some_and(|proof| proof.wanted == *wanted)
     }
 
-    /// The release of a plugin that this master was last proven to have loaded from `generation`. Workers that replaced
+    /// The release of a plugin that this master was last proven to have loaded from `link_dir`. Workers that replaced
     /// dead ones since then have loaded the same.
     pub fn loaded(
         &self,
         plugin: &PluginName,
-        generation: Option<&Path>,
+        link_dir: Option<&Path>,
         tree: &ProcessTree,
     ) -> Option<Digest> {
         let proof = self
             .proof
             .as_ref()
             .filter(|_| self.master == Some(tree.master))?;
-        let same_place = proof.wanted.generation.as_deref() == generation;
+        let same_place = proof.wanted.link_dir.as_deref() == link_dir;
         proof
             .wanted
             .listed
@@ -184,9 +185,9 @@ impl AdapterState {
             .then_some(proof)
     }
 
-    /// Generations that the workers of `tree` may have loaded. For workers in the proof, this is the proven one. For
+    /// Link directories that the workers of `tree` may have loaded. For workers in the proof, this is the proven one. For
     /// others, it is the last one proven before their start, and every one sent between that proof and their start.
-    fn generations_of(&self, tree: &ProcessTree) -> BTreeSet<PathBuf> {
+    fn link_dirs_of(&self, tree: &ProcessTree) -> BTreeSet<PathBuf> {
         let mut found = BTreeSet::new();
         for worker in &tree.workers {
             if let Some(proof) = self
@@ -194,7 +195,7 @@ impl AdapterState {
                 .as_ref()
                 .filter(|proof| proof.workers.contains(&worker.id))
             {
-                found.extend(proof.wanted.generation.clone());
+                found.extend(proof.wanted.link_dir.clone());
                 continue;
             }
             let started = worker.id.started;
@@ -206,7 +207,7 @@ impl AdapterState {
             let possible = self.loads[first.min(self.loads.len())..]
                 .iter()
                 .take_while(|l| l.sent <= started);
-            found.extend(possible.filter_map(|load| load.generation.clone()));
+            found.extend(possible.filter_map(|load| load.link_dir.clone()));
         }
         found
     }
@@ -217,7 +218,7 @@ impl AdapterState {
 pub struct AdapterStateFile {
     path: PathBuf,
     /// The copy of `.kong_env`.
-    pub armed: PathBuf,
+    pub prepared: PathBuf,
     memory: Mutex<AdapterState>,
 }
 
@@ -231,7 +232,7 @@ impl AdapterStateFile {
             .unwrap_or_default();
         Self {
             path,
-            armed: state_dir.join("kong_env"),
+            prepared: state_dir.join("kong_env"),
             memory: Mutex::new(memory),
         }
     }
@@ -245,30 +246,30 @@ impl AdapterStateFile {
     }
 
     /// Keeps a copy of `.kong_env`, which is deleted and written anew by every `prepare`.
-    pub fn keep_armed(&self, path: &Path) -> Result<(), Failure> {
+    pub fn keep_prepared(&self, path: &Path) -> Result<(), Failure> {
         self.unkept(path).map_or(Ok(()), |bytes| {
-            replace(KEEP, &self.armed, &bytes).map_err(|e| not_written(&self.armed, &e))
+            replace(KEEP, &self.prepared, &bytes).map_err(|e| not_written(&self.prepared, &e))
         })
     }
 
     /// The content of `.kong_env`, unless it is empty or already copied.
     fn unkept(&self, path: &Path) -> Option<Vec<u8>> {
         let bytes = guarded::read(path).ok().filter(|bytes| !bytes.is_empty())?;
-        (guarded::read(&self.armed).ok().as_ref() != Some(&bytes)).then_some(bytes)
+        (guarded::read(&self.prepared).ok().as_ref() != Some(&bytes)).then_some(bytes)
     }
 
     pub fn memory(&self) -> AdapterState {
         self.memory.lock().clone()
     }
 
-    /// Generations that running workers may still read from. If the memory is not about this master, old workers may
+    /// Link directories that running workers may still read from. If the memory is not about this master, old workers may
     /// read from any in the directory `all`.
-    pub fn old_generations(&self, tree: &ProcessTree, all: &Path) -> BTreeSet<PathBuf> {
+    pub fn old_link_dirs(&self, tree: &ProcessTree, all: &Path) -> BTreeSet<PathBuf> {
         let memory = self.memory.lock();
         if memory.boot == process::boot_id() && memory.master == Some(tree.master) {
-            return memory.generations_of(tree);
+            return memory.link_dirs_of(tree);
         }
-        // A master that the agent never reloaded has one generation of workers, with what was armed at its start.
+        // A master that the agent never reloaded has one generation of workers, with what was prepared at its start.
         let entries = tree.draining().next().and_then(|_| fs::read_dir(all).ok());
         entries
             .into_iter()
@@ -279,25 +280,25 @@ impl AdapterStateFile {
     }
 
     /// Records an edit before it is made. Also copies what the edit and the `prepare` after it overwrite: the former
-    /// text of the file (to the path in `backup`) and the `.kong_env` at `armed`.
+    /// text of the file (to the path in `backup`) and the `.kong_env` at `prepared`.
     pub fn record_intent(
         &self,
         pending: PendingEdit,
         backup: Option<(&Path, &[u8])>,
-        armed: Option<&Path>,
+        prepared: Option<&Path>,
     ) -> Result<(), Failure> {
-        let unkept = armed.and_then(|path| self.unkept(path));
+        let unkept = prepared.and_then(|path| self.unkept(path));
         let backup = backup.map(|(path, bytes)| Replacement {
             step: "conf.backup",
             path,
             bytes,
         });
-        let armed = unkept.as_deref().map(|bytes| Replacement {
+        let prepared = unkept.as_deref().map(|bytes| Replacement {
             step: KEEP,
-            path: &self.armed,
+            path: &self.prepared,
             bytes,
         });
-        let beside: Vec<Replacement> = backup.into_iter().chain(armed).collect();
+        let beside: Vec<Replacement> = backup.into_iter().chain(prepared).collect();
         self.change_beside("kong.intend", &beside, |memory| {
             let known = memory.pending.get_or_insert_default();
             known.added.extend(pending.added);
@@ -311,14 +312,14 @@ impl AdapterStateFile {
         &self,
         tree: &ProcessTree,
         before: Option<PathBuf>,
-        generation: Option<PathBuf>,
+        link_dir: Option<PathBuf>,
         log: Vec<LogMark>,
         template: Option<&Path>,
     ) -> Result<(), Failure> {
         self.change("kong.sending", |memory| {
             memory.about(tree, before);
             memory.loads.push(Load {
-                generation,
+                link_dir,
                 sent: process::ticks_now(),
                 proven: None,
             });
@@ -366,14 +367,14 @@ impl AdapterStateFile {
             return Ok(());
         }
         self.change("kong.proven", |memory| {
-            memory.about(tree, wanted.generation.clone());
+            memory.about(tree, wanted.link_dir.clone());
             memory.proof = Some(proof);
             memory.restarting = false;
             memory.pending = None;
             if let Some(load) = memory
                 .loads
                 .last_mut()
-                .filter(|l| l.generation == wanted.generation)
+                .filter(|l| l.link_dir == wanted.link_dir)
             {
                 load.proven.get_or_insert_with(process::ticks_now);
             }
@@ -449,9 +450,9 @@ mod tests {
     }
 
     #[test]
-    fn old_workers_keep_every_generation_that_they_may_have_loaded() {
+    fn old_workers_keep_every_link_dir_that_they_may_have_loaded() {
         let load = |n: u64, sent, proven| Load {
-            generation: Some(format!("/g/{n}").into()),
+            link_dir: Some(format!("/g/{n}").into()),
             sent,
             proven,
         };
@@ -464,7 +465,7 @@ mod tests {
             ],
             ..AdapterState::default()
         };
-        let of = |started| memory.generations_of(&tree(&[(2, started, true)]));
+        let of = |started| memory.link_dirs_of(&tree(&[(2, started, true)]));
         let names = |list: &[u64]| {
             list.iter()
                 .map(|n| PathBuf::from(format!("/g/{n}")))
@@ -499,7 +500,7 @@ mod tests {
         assert!(!memory.covers(&wanted, &tree(&[(3, 51, false)])));
         assert!(!memory.covers(
             &WantedPlugins {
-                generation: Some("/g/1".into()),
+                link_dir: Some("/g/1".into()),
                 ..wanted
             },
             &first

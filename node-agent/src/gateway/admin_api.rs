@@ -123,26 +123,29 @@ impl AdminApi {
     }
 
     /// The Admin API of a Kong, if it has one that the agent can use.
-    pub fn admin(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
+    pub fn admin(prepared: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
         Some(Self {
             credentials: credentials.clone(),
-            token_header: armed.get("rbac_auth_header").unwrap_or(TOKEN_HEADER).into(),
-            detour: root::Detour::of(armed),
-            database: Database::of(armed),
-            ..Self::new(armed.listener(Server::Admin).endpoint()?, limit)
+            token_header: prepared
+                .get("rbac_auth_header")
+                .unwrap_or(TOKEN_HEADER)
+                .into(),
+            detour: root::Detour::of(prepared),
+            database: Database::of(prepared),
+            ..Self::new(prepared.listener(Server::Admin).endpoint()?, limit)
         })
     }
 
     /// The Status API, which needs no token.
-    pub fn status(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
+    pub fn status(prepared: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
         let credentials = Credentials {
             token_file: None,
             ..credentials.clone()
         };
         Some(Self {
             credentials,
-            database: Database::of(armed),
-            ..Self::new(armed.listener(Server::Status).endpoint()?, limit)
+            database: Database::of(prepared),
+            ..Self::new(prepared.listener(Server::Status).endpoint()?, limit)
         })
     }
 

@@ -202,8 +202,8 @@ impl Clues<'_> {
     /// The owner of any of these files decides what Kong's commands do, so they must not run as root.
     fn other_owner(&self) -> Option<(u32, u32)> {
         let own = rustix::process::geteuid();
-        let armed = self.prefix.join(".kong_env");
-        let mut paths = vec![armed.as_path()];
+        let prepared = self.prefix.join(".kong_env");
+        let mut paths = vec![prepared.as_path()];
         if own.is_root() {
             paths.extend([self.prefix, self.conf, self.bin]);
             paths.extend([self.conf, self.bin].into_iter().filter_map(Path::parent));

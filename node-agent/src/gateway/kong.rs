@@ -54,7 +54,7 @@ pub struct KongConfig {
     /// The custom nginx template, where Kong's start command does not show it.
     pub nginx_conf: Option<PathBuf>,
     pub state_dir: PathBuf,
-    /// Holds `gen/<generation>`.
+    /// Holds `gen/<link directory>`.
     pub lua_dir: PathBuf,
     /// See [`crate::relocation`].
     pub former_lua_dir: Option<PathBuf>,
@@ -228,15 +228,15 @@ impl Kong {
     }
 
     /// The configuration that the next HUP loads. If a killed `prepare` left none, the copy of the former one.
-    fn armed(&self) -> Result<KongEnv, Failure> {
+    fn prepared(&self) -> Result<KongEnv, Failure> {
         let dialect = self.dialect();
-        if dialect.armed.is_none() {
+        if dialect.prepared.is_none() {
             // nginx reads the node's own file.
             return KongEnv::of(&self.conf()?, self.prefix(), dialect);
         }
         KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code {
             Code::NOT_PREPARED if ProcessTree::of(self.prefix()).is_some() => {
-                KongEnv::from_file(&self.record.armed, &dialect).map_err(|_| failure)
+                KongEnv::from_file(&self.record.prepared, &dialect).map_err(|_| failure)
             }
             _ => Err(failure),
         })
@@ -266,19 +266,19 @@ impl Kong {
         })
     }
 
-    fn admin(&self, armed: &KongEnv) -> Option<AdminApi> {
-        AdminApi::admin(armed, &self.config.credentials, self.limits.http)
+    fn admin(&self, prepared: &KongEnv) -> Option<AdminApi> {
+        AdminApi::admin(prepared, &self.config.credentials, self.limits.http)
             .map(|api| api.recording_in(&self.database_outage))
     }
 
-    fn status_api(&self, armed: &KongEnv) -> Option<AdminApi> {
-        AdminApi::status(armed, &self.config.credentials, self.limits.http)
+    fn status_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
+        AdminApi::status(prepared, &self.config.credentials, self.limits.http)
             .map(|api| api.recording_in(&self.database_outage))
     }
 
     /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
-    async fn check_certificates(&self, armed: &KongEnv) -> Result<(), Failure> {
-        for api in [self.admin(armed), self.status_api(armed)]
+    async fn check_certificates(&self, prepared: &KongEnv) -> Result<(), Failure> {
+        for api in [self.admin(prepared), self.status_api(prepared)]
             .into_iter()
             .flatten()
         {
@@ -289,8 +289,8 @@ impl Kong {
 
     /// The Admin API, or an error where there is none.
     fn entities_api(&self) -> Result<AdminApi, Failure> {
-        let armed = self.armed()?;
-        self.admin(&armed).ok_or_else(|| {
+        let prepared = self.prepared()?;
+        self.admin(&prepared).ok_or_else(|| {
             let message = "this node has no Admin API that the agent can use (admin_listen)";
             Failure::new(Code::NO_ADMIN_API, message)
         })
@@ -301,7 +301,7 @@ impl Kong {
         ConfChange {
             add: wanted.listed.keys().map(ToString::to_string).collect(),
             remove: wanted.unlisted.iter().map(ToString::to_string).collect(),
-            generation: wanted.generation.clone(),
+            link_dir: wanted.link_dir.clone(),
             nginx: Some(wanted.nginx()),
             servers: Some(self.settings_of(&self.servers(wanted))),
         }

@@ -38,7 +38,7 @@ impl Packages {
             record.managed.contains(name) && wanted.is_some_and(|wanted| wanted.enabled.is_some())
         };
 
-        let listed = [&kong.conf_plugins, &kong.armed_plugins]
+        let listed = [&kong.conf_plugins, &kong.prepared_plugins]
             .into_iter()
             .flatten()
             .flatten();

@@ -24,7 +24,7 @@ pub fn obstacle(
     let is_change = !wanted.operation.is_empty()
         && wanted.enabled.as_ref() != observed.proven.listed.get(plugin);
     // After a crash of the agent, Kong may run the change already.
-    let has_begun = kong.armed_generation != observed.proven.generation;
+    let has_begun = kong.prepared_link_dir != observed.proven.link_dir;
     if !is_change || has_begun {
         return None;
     }

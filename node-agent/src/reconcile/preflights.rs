@@ -37,7 +37,7 @@ pub(super) fn shared(
 
     for (how, group) in groups {
         let mut wanted = observed.proven.clone();
-        wanted.generation = None;
+        wanted.link_dir = None;
 
         // Companions first, so that a plugin's own preflight decides its release.
         for (_, part) in &group {

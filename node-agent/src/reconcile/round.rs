@@ -104,7 +104,7 @@ impl PluginRound<'_> {
                     || (awaits && seen.policy.heal && undone(seen).any(|p| p == self.plugin))
             }
             // Only a name that Kong has never read. Any other removal needs a running Kong as its proof.
-            None => awaits && !self.is_named_in(&seen.kong.armed_plugins),
+            None => awaits && !self.is_named_in(&seen.kong.prepared_plugins),
         };
         let plugin = self.plugin.clone();
         let grant = self.spec.grant;
@@ -129,7 +129,7 @@ impl PluginRound<'_> {
     fn starts_as_wanted(&self) -> bool {
         let kong = &self.observed.kong;
         is_ready_to_start(self.observed)
-            && kong.armed_generation == kong.conf_generation
+            && kong.prepared_link_dir == kong.conf_link_dir
             && self.has_release()
     }
 
@@ -217,7 +217,7 @@ impl PluginRound<'_> {
     /// plugin.
     fn wanted(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
         let mut wanted = self.observed.proven.clone();
-        wanted.generation = None;
+        wanted.link_dir = None;
         wanted.change(self.plugin, release);
         wanted
     }
@@ -273,7 +273,7 @@ impl PluginRound<'_> {
     /// Whether the directive names the plugin, in kong.conf or in the prepared configuration.
     fn is_listed(&self) -> bool {
         let kong = &self.observed.kong;
-        self.is_named_in(&kong.conf_plugins) || self.is_named_in(&kong.armed_plugins)
+        self.is_named_in(&kong.conf_plugins) || self.is_named_in(&kong.prepared_plugins)
     }
 
     fn is_named_in(&self, list: &Option<Vec<String>>) -> bool {

@@ -22,12 +22,12 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
 
     let expanded = |names: &[String]| kong.dialect.expanded(names);
     let written = kong.conf_plugins.as_deref().map(expanded);
-    let armed = kong.armed_plugins.as_deref().map(expanded);
+    let prepared = kong.prepared_plugins.as_deref().map(expanded);
     let came = |name: &&String| {
         let bundled = kong.conf_plugins.iter().flatten().any(|n| n == "bundled");
         bundled
             && kong.loaded.as_ref().is_some_and(|l| l.contains_key(*name))
-            && !armed.as_ref().is_some_and(|a| a.contains(*name))
+            && !prepared.as_ref().is_some_and(|a| a.contains(*name))
     };
 
     if let (Some(used), Some(written)) = (&kong.enabled_in_cluster, &written) {
@@ -60,9 +60,9 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
         }
     }
 
-    if let (Some(written), Some(armed)) = (&written, &armed) {
+    if let (Some(written), Some(prepared)) = (&written, &prepared) {
         let names: Vec<&str> = written
-            .symmetric_difference(armed)
+            .symmetric_difference(prepared)
             .map(String::as_str)
             .collect();
         // A start reads kong.conf anew.

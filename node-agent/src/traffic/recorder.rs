@@ -163,7 +163,7 @@ impl Recorder {
         now: Timestamp,
     ) -> Vec<(&'a PluginName, &'a [Probe])> {
         let kong = &observed.kong;
-        let is_proven = observed.proof_holds || kong.armed_generation == observed.proven.generation;
+        let is_proven = observed.proof_holds || kong.prepared_link_dir == observed.proven.link_dir;
         let running = if is_proven {
             digests(&observed.proven.listed)
         } else {

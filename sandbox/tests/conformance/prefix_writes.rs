@@ -48,9 +48,9 @@ fn only_prepare_and_reload_rewrite_a_running_prefix() {
         node.kong_env_line("plugins").as_deref(),
         Some("bundled,golden,absent")
     );
-    let armed = files(&node);
+    let prepared = files(&node);
     assert_eq!(node.kong("start -c <CONF>").code, 1);
-    assert_eq!(files(&node), armed, "a second start changes nothing");
+    assert_eq!(files(&node), prepared, "a second start changes nothing");
     node.reload_refused();
     assert_eq!(
         node.kong_env_line("plugins").as_deref(),

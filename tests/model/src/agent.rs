@@ -24,12 +24,12 @@ pub fn act(setup: &Setup, machine: &mut Machine, admin: bool, in_use: bool) -> O
     machine.doing = match machine.doing {
         Doing::Idle => return begin(setup, machine, refused(spec.enabled)),
         Doing::Wrote(wanted) => {
-            machine.kong.armed = kong.conf;
+            machine.kong.prepared = kong.conf;
             Doing::Prepared(wanted)
         }
-        Doing::Prepared(_) if refused(kong.armed) => Doing::RollingBack,
+        Doing::Prepared(_) if refused(kong.prepared) => Doing::RollingBack,
         Doing::Prepared(wanted) => {
-            machine.kong.coming = Some(kong.armed);
+            machine.kong.coming = Some(kong.prepared);
             Doing::Reloading(wanted)
         }
         Doing::Reloading(_) | Doing::RollbackReloading if kong.coming.is_some() => return None,
@@ -46,12 +46,12 @@ pub fn act(setup: &Setup, machine: &mut Machine, admin: bool, in_use: bool) -> O
             Doing::RollbackWritten
         }
         Doing::RollbackWritten => {
-            machine.kong.armed = kong.conf;
+            machine.kong.prepared = kong.conf;
             Doing::RollbackPrepared
         }
-        Doing::RollbackPrepared if refused(kong.armed) => return None,
+        Doing::RollbackPrepared if refused(kong.prepared) => return None,
         Doing::RollbackPrepared => {
-            machine.kong.coming = Some(kong.armed);
+            machine.kong.coming = Some(kong.prepared);
             Doing::RollbackReloading
         }
         Doing::RollbackReloading => {
@@ -75,7 +75,8 @@ fn begin(setup: &Setup, machine: &mut Machine, refused: bool) -> Option<Fact> {
         return Some(Fact::Nothing);
     }
     let runs = kong.loaded && !setup.is(Mutant::UnlistedLeftRunning);
-    let as_wanted = proven == spec.enabled && (spec.enabled || !(kong.conf || kong.armed || runs));
+    let as_wanted =
+        proven == spec.enabled && (spec.enabled || !(kong.conf || kong.prepared || runs));
     if !as_wanted && !given_up {
         if kong.proves(spec.enabled) {
             machine.disk.proven = spec.enabled;
@@ -94,7 +95,7 @@ fn begin(setup: &Setup, machine: &mut Machine, refused: bool) -> Option<Fact> {
         });
     }
     let drained = !kong.old || setup.is(Mutant::OldWorkersIgnored);
-    let needed = kong.conf || kong.armed || kong.loaded || proven || !drained;
+    let needed = kong.conf || kong.prepared || kong.loaded || proven || !drained;
     if spec.staged || spec.enabled || !machine.files || needed {
         return None;
     }

@@ -32,7 +32,7 @@ pub struct Kong {
     /// kong.conf lists the plugin.
     pub conf: bool,
     /// The prepared configuration lists it.
-    pub armed: bool,
+    pub prepared: bool,
     /// The current workers have loaded it.
     pub loaded: bool,
     /// Kong has accepted a reload. The new workers will have the plugin, or not.
@@ -44,7 +44,7 @@ pub struct Kong {
 impl Kong {
     /// Whether anything may still read the plugin's files, now or at the next reload.
     pub fn needs_files(&self) -> bool {
-        self.conf || self.armed || self.loaded || self.old || self.coming == Some(true)
+        self.conf || self.prepared || self.loaded || self.old || self.coming == Some(true)
     }
 
     pub fn runs(&self) -> bool {
@@ -54,7 +54,7 @@ impl Kong {
     /// Whether the written, the prepared and the loaded configuration match.
     pub fn proves(&self, listed: bool) -> bool {
         self.conf == listed
-            && self.armed == listed
+            && self.prepared == listed
             && self.loaded == listed
             && self.coming.is_none()
     }
@@ -128,7 +128,7 @@ impl Machine {
     pub fn at_rest(installed: bool, spec: Spec) -> Self {
         let kong = Kong {
             conf: installed,
-            armed: installed,
+            prepared: installed,
             loaded: installed,
             ..Kong::default()
         };
@@ -158,7 +158,7 @@ impl Machine {
             grant: spec.grant,
             enabled: self.disk.proven && self.kong.loaded,
             loaded: self.kong.loaded,
-            listed: self.kong.conf || self.kong.armed,
+            listed: self.kong.conf || self.kong.prepared,
             files: self.files,
             old: self.kong.old,
             failed: spec.grant != 0 && self.disk.failed == spec.grant,

@@ -377,10 +377,10 @@ impl Node {
 
     /// Everything that a rejected change must not modify.
     pub fn footprint(&self) -> (String, Vec<String>, Vec<i64>) {
-        let armed = fs::read_to_string(self.prefix().join(".kong_env")).unwrap();
-        let mut armed: Vec<String> = armed.lines().map(str::to_owned).collect();
-        armed.sort();
-        (self.read_conf(), armed, self.workers())
+        let prepared = fs::read_to_string(self.prefix().join(".kong_env")).unwrap();
+        let mut prepared: Vec<String> = prepared.lines().map(str::to_owned).collect();
+        prepared.sort();
+        (self.read_conf(), prepared, self.workers())
     }
 
     pub fn gateway(&self) -> Kong {
@@ -456,17 +456,17 @@ impl Node {
         }
     }
 
-    /// Creates a generation with these plugins.
-    pub fn generation(&self, plugins: &[Plugin<'_>]) -> WantedPlugins {
+    /// Creates a link directory with these plugins.
+    pub fn link_dir(&self, plugins: &[Plugin<'_>]) -> WantedPlugins {
         let number = self.next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let generation = self.lua_dir().join("gen").join(number.to_string());
-        fs::create_dir_all(&generation).unwrap();
+        let link_dir = self.lua_dir().join("gen").join(number.to_string());
+        fs::create_dir_all(&link_dir).unwrap();
         let mut wanted = WantedPlugins {
-            generation: Some(generation.clone()),
+            link_dir: Some(link_dir.clone()),
             ..WantedPlugins::default()
         };
         for (name, version, files) in plugins {
-            let directory = generation.join("kong/plugins").join(name);
+            let directory = link_dir.join("kong/plugins").join(name);
             fs::create_dir_all(&directory).unwrap();
             for (file, text) in *files {
                 fs::write(directory.join(file), text.replace("NAME", name)).unwrap();
@@ -480,9 +480,9 @@ impl Node {
         wanted
     }
 
-    /// Creates a generation with one plugin, whose handler contains `more`.
+    /// Creates a link directory with one plugin, whose handler contains `more`.
     pub fn plugin(&self, name: &str, version: &str, more: &str) -> WantedPlugins {
-        self.generation(&[(
+        self.link_dir(&[(
             name,
             version,
             &[
@@ -539,11 +539,11 @@ fn request(method: &str, url: &str, body: Option<Value>) -> Result<(u16, Value),
     .unwrap()
 }
 
-pub fn without(name: &str, generation: Option<PathBuf>) -> WantedPlugins {
+pub fn without(name: &str, link_dir: Option<PathBuf>) -> WantedPlugins {
     let unlisted = [PluginName::parse(name).unwrap()].into();
     WantedPlugins {
         unlisted,
-        generation,
+        link_dir,
         ..WantedPlugins::default()
     }
 }

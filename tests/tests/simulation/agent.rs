@@ -233,7 +233,7 @@ impl Process {
         self.doing.is_none() && !self.record.rollback_due
     }
 
-    pub fn next_generation(&mut self) -> u64 {
+    pub fn reserve_link_dir_number(&mut self) -> u64 {
         self.record.generation += 1;
         self.record.generation
     }
@@ -249,7 +249,7 @@ impl Process {
             proof_holds: machine.still_runs(&record.proven),
             rollback_due: record.rollback_due,
             managed: record.managed.clone(),
-            idle_generations: machine.generations.keys().any(|g| !used.contains(g)),
+            idle_link_dirs: machine.link_dirs.keys().any(|g| !used.contains(g)),
             tainted: record.tainted.clone(),
             last_reload: record.last_reload,
             policy: AgentPolicy {
@@ -314,13 +314,14 @@ impl Process {
                 {
                     return self.give_up(&plugins, "FILES_CHANGED");
                 }
-                let known = [&observed.kong.conf_generation, &observed.proven.generation];
+                let known = [&observed.kong.conf_link_dir, &observed.proven.link_dir];
                 let known = known
                     .into_iter()
                     .flatten()
                     .find(|g| machine.links_exactly(g, &wanted))
                     .cloned();
-                wanted.generation = known.or_else(|| machine.link(self.next_generation(), &wanted));
+                wanted.link_dir =
+                    known.or_else(|| machine.link(self.reserve_link_dir_number(), &wanted));
                 self.record.managed.extend(plugins.keys().cloned());
                 self.record.last_reload = Some(around.now);
                 let unlucky = unlucky && around.rng.random_bool(0.4);
@@ -347,10 +348,10 @@ impl Process {
                 grant,
                 mut wanted,
             } => {
-                wanted.generation = machine.link(self.next_generation(), &wanted);
+                wanted.link_dir = machine.link(self.reserve_link_dir_number(), &wanted);
                 machine.conf.edit(&wanted);
                 // A real start prepares by itself.
-                machine.armed = machine.conf.clone();
+                machine.prepared = machine.conf.clone();
                 let record = &mut self.record;
                 record
                     .next_start
@@ -369,7 +370,7 @@ impl Process {
             }
             Action::Delete { plugin, placement } => {
                 let used = machine.used(&self.record.proven);
-                machine.generations.retain(|g, _| used.contains(g));
+                machine.link_dirs.retain(|g, _| used.contains(g));
                 if let Some(stored) = machine.stored.get_mut(&plugin) {
                     stored.remove(&placement);
                     if stored.is_empty() {
@@ -392,9 +393,9 @@ impl Process {
                     DrainState::In
                 }
             }
-            Action::CollectGenerations => {
+            Action::DeleteIdleLinkDirs => {
                 let used = machine.used(&self.record.proven);
-                machine.generations.retain(|g, _| used.contains(g));
+                machine.link_dirs.retain(|g, _| used.contains(g));
             }
         }
     }
@@ -451,14 +452,14 @@ impl Process {
                 At::Prepare
             }
             At::Prepare => {
-                machine.armed = machine.conf.clone();
+                machine.prepared = machine.conf.clone();
                 At::Hup
             }
             At::Hup if machine.proves(&doing.wanted) => At::Prove,
             At::Hup if !machine.up => {
                 // No reload was sent, so restoring the files is enough.
                 machine.conf.edit(&back);
-                machine.armed = machine.conf.clone();
+                machine.prepared = machine.conf.clone();
                 wait(self, &doing, "KONG_DOWN");
                 return None;
             }
@@ -480,11 +481,11 @@ impl Process {
                 At::RollbackPrepare
             }
             At::RollbackPrepare => {
-                machine.armed = machine.conf.clone();
+                machine.prepared = machine.conf.clone();
                 At::RollbackHup
             }
             At::RollbackHup => {
-                let refused = machine.admin && !used.is_subset(&machine.armed.listed);
+                let refused = machine.admin && !used.is_subset(&machine.prepared.listed);
                 if !refused && machine.up {
                     self.hup(machine, &used, around);
                 }

@@ -19,7 +19,7 @@ pub type Workers = BTreeMap<PluginName, Option<Placement>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conf {
     pub listed: BTreeSet<PluginName>,
-    pub generation: Option<PathBuf>,
+    pub link_dir: Option<PathBuf>,
 }
 
 impl Conf {
@@ -27,7 +27,7 @@ impl Conf {
     pub fn edit(&mut self, wanted: &WantedPlugins) {
         self.listed.retain(|name| !wanted.unlisted.contains(name));
         self.listed.extend(wanted.listed.keys().cloned());
-        self.generation.clone_from(&wanted.generation);
+        self.link_dir.clone_from(&wanted.link_dir);
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -42,12 +42,12 @@ pub struct Machine {
     pub pid: u32,
     pub conf: Conf,
     /// The prepared configuration, which the next reload or start loads.
-    pub armed: Conf,
+    pub prepared: Conf,
     pub loaded: Workers,
     /// Workers of former configurations that still serve.
     pub old: Vec<Workers>,
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
-    pub generations: BTreeMap<PathBuf, BTreeMap<PluginName, Placement>>,
+    pub link_dirs: BTreeMap<PathBuf, BTreeMap<PluginName, Placement>>,
     /// Releases that do not load on this node.
     pub broken: BTreeSet<Digest>,
     /// The machine was reinstalled or set back to an older state, and the cluster has not accepted it since.
@@ -69,18 +69,18 @@ impl Machine {
         let foreign = PluginName::parse(FOREIGN).unwrap();
         let conf = Conf {
             listed: BTreeSet::from([foreign.clone()]),
-            generation: None,
+            link_dir: None,
         };
         Self {
             admin,
             up: true,
             pid: 1,
-            armed: conf.clone(),
+            prepared: conf.clone(),
             conf,
             loaded: Workers::from([(foreign, None)]),
             old: Vec::new(),
             stored: BTreeMap::new(),
-            generations: BTreeMap::new(),
+            link_dirs: BTreeMap::new(),
             broken: BTreeSet::new(),
             is_strange: false,
             clients: None,
@@ -102,10 +102,7 @@ impl Machine {
         if !in_use.is_subset(&conf.listed) {
             return None;
         }
-        let links = conf
-            .generation
-            .as_ref()
-            .and_then(|g| self.generations.get(g));
+        let links = conf.link_dir.as_ref().and_then(|g| self.link_dirs.get(g));
         let load = |name: &PluginName| {
             if name.as_str() == FOREIGN {
                 return Some((name.clone(), None));
@@ -128,7 +125,7 @@ impl Machine {
 
     /// Reloads Kong. Returns `false` if Kong rejects the new configuration.
     pub fn hup(&mut self, in_use: &BTreeSet<PluginName>) -> bool {
-        let Some(new) = self.resolve(&self.armed, in_use).filter(|_| self.up) else {
+        let Some(new) = self.resolve(&self.prepared, in_use).filter(|_| self.up) else {
             return false;
         };
         let former = std::mem::replace(&mut self.loaded, new);
@@ -149,7 +146,7 @@ impl Machine {
     }
 
     pub fn start(&mut self, in_use: &BTreeSet<PluginName>) {
-        if let Some(loaded) = self.resolve(&self.armed, in_use) {
+        if let Some(loaded) = self.resolve(&self.prepared, in_use) {
             (self.up, self.loaded) = (true, loaded);
             self.pid += 1;
         }
@@ -163,8 +160,8 @@ impl Machine {
                 .is_some_and(|l| l.as_ref() == Some(&release.placement()))
         };
         self.up
-            && self.conf == self.armed
-            && self.conf.generation == wanted.generation
+            && self.conf == self.prepared
+            && self.conf.link_dir == wanted.link_dir
             && wanted.listed.iter().all(is_loaded)
             && !wanted
                 .unlisted
@@ -193,22 +190,22 @@ impl Machine {
             return None;
         }
         let path = PathBuf::from(format!("/opt/kctl/gen/{number}"));
-        self.generations.insert(path.clone(), links(wanted));
+        self.link_dirs.insert(path.clone(), links(wanted));
         Some(path)
     }
 
-    pub fn links_exactly(&self, generation: &PathBuf, wanted: &WantedPlugins) -> bool {
-        self.generations
-            .get(generation)
+    pub fn links_exactly(&self, link_dir: &PathBuf, wanted: &WantedPlugins) -> bool {
+        self.link_dirs
+            .get(link_dir)
             .is_some_and(|there| *there == links(wanted))
     }
 
-    /// Generation directories that something may still read.
+    /// Link directories that something may still read.
     pub fn used(&self, proven: &WantedPlugins) -> BTreeSet<PathBuf> {
         [
-            &self.conf.generation,
-            &self.armed.generation,
-            &proven.generation,
+            &self.conf.link_dir,
+            &self.prepared.link_dir,
+            &proven.link_dir,
         ]
         .into_iter()
         .flatten()
@@ -235,9 +232,9 @@ impl Machine {
             },
             old_sets: self.long_lived_sets,
             conf_plugins: Some(self.conf.names()),
-            armed_plugins: Some(self.armed.names()),
-            conf_generation: self.conf.generation.clone(),
-            armed_generation: self.armed.generation.clone(),
+            prepared_plugins: Some(self.prepared.names()),
+            conf_link_dir: self.conf.link_dir.clone(),
+            prepared_link_dir: self.prepared.link_dir.clone(),
             conf_nginx: Some(BTreeSet::new()),
             loaded: self
                 .up

@@ -240,18 +240,18 @@ impl World {
         {
             let Machine {
                 conf,
-                armed,
+                prepared,
                 stored,
-                generations,
+                link_dirs,
                 ..
             } = other.machine.clone();
             (record, machine) = (
                 other.agent.record.clone(),
                 Machine {
                     conf,
-                    armed,
+                    prepared,
                     stored,
-                    generations,
+                    link_dirs,
                     ..machine
                 },
             );

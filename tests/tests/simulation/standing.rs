@@ -175,7 +175,7 @@ pub fn is_empty(machine: &Machine, files: bool) -> bool {
     let ours = |name: &PluginName| name.as_str() != FOREIGN;
     (!files || machine.stored.is_empty())
         && !machine.loaded.keys().any(ours)
-        && !machine.armed.listed.iter().any(ours)
+        && !machine.prepared.listed.iter().any(ours)
 }
 
 impl Seen<'_> {

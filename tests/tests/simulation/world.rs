@@ -47,9 +47,11 @@ impl Node {
                 .insert(release.placement());
             process.record.managed.insert(name.clone());
         }
-        wanted.generation = self.machine.link(process.next_generation(), &wanted);
+        wanted.link_dir = self
+            .machine
+            .link(process.reserve_link_dir_number(), &wanted);
         self.machine.conf.edit(&wanted);
-        self.machine.armed = self.machine.conf.clone();
+        self.machine.prepared = self.machine.conf.clone();
         if is_pod(&spec.node) {
             arranged(&mut process.record, spec, &wanted, true);
         }

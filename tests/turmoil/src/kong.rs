@@ -89,7 +89,7 @@ impl Kong {
     }
 
     fn prepare(&self) {
-        self.with(|node| node.armed = node.conf.clone());
+        self.with(|node| node.prepared = node.conf.clone());
     }
 
     fn reload(&self) {
@@ -216,7 +216,7 @@ impl Changes for Kong {
         self.pause(10..120).await;
         self.prepare();
         self.pause(5..60).await;
-        if let Err(failure) = self.in_the_way(&self.with(|node| node.armed.clone())) {
+        if let Err(failure) = self.in_the_way(&self.with(|node| node.prepared.clone())) {
             self.write(&self.rollback_target(before));
             self.prepare();
             return Err(EnactError::Waiting(failure));
@@ -250,7 +250,7 @@ impl Changes for Kong {
             self.write(&back);
             self.pause(10..120).await;
             self.prepare();
-            self.in_the_way(&self.with(|node| node.armed.clone()))?;
+            self.in_the_way(&self.with(|node| node.prepared.clone()))?;
             self.reload();
             self.pause(20..300).await;
         }

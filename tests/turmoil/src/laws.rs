@@ -80,19 +80,19 @@ impl World {
         let Some(node) = self.nodes.get(name) else {
             return;
         };
-        let armed = node.armed.clone();
+        let prepared = node.prepared.clone();
         let loaded = node.loaded.clone();
         if let Some(lacking) = self
             .in_use()
             .iter()
-            .find(|plugin| !armed.listed.contains(*plugin))
+            .find(|plugin| !prepared.listed.contains(*plugin))
         {
             self.broken(
                 "I2",
                 format!("{name} loads a list without {lacking}, which is in use"),
             );
         }
-        if !armed.listed.iter().any(|p| p.as_str() == FOREIGN) {
+        if !prepared.listed.iter().any(|p| p.as_str() == FOREIGN) {
             self.broken(
                 "I14",
                 format!("{name} loads a list without the plugin that was listed by hand"),
@@ -104,7 +104,7 @@ impl World {
             };
             let stays = expected.present == Some(*digest)
                 && !matches!(expected.asked, Some(PluginRequest::Remove(_)));
-            if stays && !armed.listed.contains(plugin) {
+            if stays && !prepared.listed.contains(plugin) {
                 self.broken(
                     "I2",
                     format!("{name} drops {plugin}, which is not being removed"),

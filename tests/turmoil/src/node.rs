@@ -20,7 +20,7 @@ pub type Workers = BTreeMap<PluginName, Option<Digest>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conf {
     pub listed: BTreeSet<PluginName>,
-    pub generation: Option<PathBuf>,
+    pub link_dir: Option<PathBuf>,
 }
 
 impl Conf {
@@ -34,7 +34,7 @@ impl Conf {
         let listed = kept.chain(wanted.listed.keys()).cloned().collect();
         Self {
             listed,
-            generation: wanted.generation.clone(),
+            link_dir: wanted.link_dir.clone(),
         }
     }
 
@@ -52,7 +52,7 @@ pub struct Node {
     /// kong.conf.
     pub conf: Conf,
     /// The prepared configuration, which the next reload or start loads.
-    pub armed: Conf,
+    pub prepared: Conf,
     pub loaded: Workers,
     /// Workers of former configurations that still serve, and when they end, in milliseconds of the run.
     pub old: Vec<(Workers, u64)>,
@@ -67,14 +67,14 @@ impl Node {
         let foreign: PluginName = FOREIGN.parse().expect("a valid name");
         let conf = Conf {
             listed: BTreeSet::from([foreign.clone()]),
-            generation: None,
+            link_dir: None,
         };
         Self {
             name: name.to_owned(),
             admin,
             up: true,
             pid: 1,
-            armed: conf.clone(),
+            prepared: conf.clone(),
             conf,
             loaded: Workers::from([(foreign, None)]),
             old: Vec::new(),
@@ -118,7 +118,7 @@ impl Node {
             if name.as_str() == FOREIGN {
                 return Some((name.clone(), None));
             }
-            let digest = linked(conf.generation.as_deref()?, name)?;
+            let digest = linked(conf.link_dir.as_deref()?, name)?;
             (!poison || !self.is_poisoned(name, &digest)).then(|| (name.clone(), Some(digest)))
         };
         conf.listed.iter().map(load).collect()
@@ -133,15 +133,18 @@ impl Node {
     /// Whether a scratch Kong loads `wanted`.
     pub fn tries(&self, wanted: &WantedPlugins) -> bool {
         let links = |(name, release): (&PluginName, &ReleaseRef)| {
-            let generation = wanted.generation.as_deref();
-            generation.and_then(|g| linked(g, name)) == Some(release.digest)
+            let link_dir = wanted.link_dir.as_deref();
+            link_dir.and_then(|g| linked(g, name)) == Some(release.digest)
         };
         wanted.listed.iter().all(links)
     }
 
     /// Reloads Kong. Returns `false` if Kong rejects the new configuration. The old workers end at `until`.
     pub fn hup(&mut self, in_use: &BTreeSet<PluginName>, until: u64) -> bool {
-        let Some(new) = self.resolve(&self.armed, in_use, true).filter(|_| self.up) else {
+        let Some(new) = self
+            .resolve(&self.prepared, in_use, true)
+            .filter(|_| self.up)
+        else {
             return false;
         };
         let former = std::mem::replace(&mut self.loaded, new);
@@ -157,7 +160,7 @@ impl Node {
 
     /// Starts Kong, if its configuration loads. Returns whether it runs now.
     pub fn start(&mut self, in_use: &BTreeSet<PluginName>) -> bool {
-        if let Some(loaded) = self.resolve(&self.armed, in_use, false) {
+        if let Some(loaded) = self.resolve(&self.prepared, in_use, false) {
             (self.up, self.loaded) = (true, loaded);
             self.pid += 1;
         }
@@ -170,8 +173,8 @@ impl Node {
             self.loaded.get(name) == Some(&Some(release.digest))
         };
         self.up
-            && self.conf == self.armed
-            && self.conf.generation == wanted.generation
+            && self.conf == self.prepared
+            && self.conf.link_dir == wanted.link_dir
             && wanted.listed.iter().all(is_loaded)
             && !wanted
                 .unlisted
@@ -206,9 +209,9 @@ impl Node {
                 ..KongFacts::default()
             },
             conf_plugins: Some(self.conf.names()),
-            armed_plugins: Some(self.armed.names()),
-            conf_generation: self.conf.generation.clone(),
-            armed_generation: self.armed.generation.clone(),
+            prepared_plugins: Some(self.prepared.names()),
+            conf_link_dir: self.conf.link_dir.clone(),
+            prepared_link_dir: self.prepared.link_dir.clone(),
             conf_nginx: Some(BTreeSet::new()),
             loaded: self
                 .up
@@ -220,9 +223,9 @@ impl Node {
     }
 }
 
-/// The release that a generation links under a name, if its files are there.
-fn linked(generation: &Path, plugin: &PluginName) -> Option<Digest> {
-    let dir = fs::canonicalize(generation.join("kong/plugins").join(plugin.as_str())).ok()?;
+/// The release that a link directory links under a name, if its files are there.
+fn linked(link_dir: &Path, plugin: &PluginName) -> Option<Digest> {
+    let dir = fs::canonicalize(link_dir.join("kong/plugins").join(plugin.as_str())).ok()?;
     dir.ancestors()
         .filter_map(Path::file_name)
         .find_map(|name| name.to_str()?.parse().ok())

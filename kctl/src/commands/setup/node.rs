@@ -449,7 +449,7 @@ impl Role for Node {
     }
 
     async fn ready(&self) -> Result<(), Fault> {
-        // The node also counts as live for a while after `join`, but only the daemon reports a generation.
+        // The node also counts as live for a while after `join`, but only the daemon reports a link directory.
         let is_live = |view: &NodeView| {
             view.observed_generation > 0
                 && matches!(

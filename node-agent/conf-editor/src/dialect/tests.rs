@@ -44,7 +44,7 @@ fn unsupported_versions_are_errors() {
 
 #[test]
 fn versions_map_to_their_features() {
-    for (answer, key, takes, trials, armed) in [
+    for (answer, key, takes, trials, prepared) in [
         (
             "0.5.4",
             "plugins_available",
@@ -112,8 +112,8 @@ fn versions_map_to_their_features() {
         let dialect = of(answer);
         assert_eq!(dialect.key(), key, "{answer}");
         assert_eq!(
-            (dialect.takes, dialect.trials, dialect.armed),
-            (takes, trials, armed),
+            (dialect.takes, dialect.trials, dialect.prepared),
+            (takes, trials, prepared),
             "{answer}"
         );
     }

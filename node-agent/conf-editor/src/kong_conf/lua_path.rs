@@ -37,14 +37,14 @@ impl ManagedLuaPath {
         }
     }
 
-    fn has(&self, generation: &Path) -> bool {
-        generation
+    fn has(&self, link_dir: &Path) -> bool {
+        link_dir
             .parent()
             .is_some_and(|root| root == self.root || Some(root) == self.former_root.as_deref())
     }
 
-    /// The generation directory, when `entry` is one of ours.
-    fn generation_of(&self, entry: &str) -> Option<PathBuf> {
+    /// The link directory, when `entry` is one of ours.
+    fn link_dir_of(&self, entry: &str) -> Option<PathBuf> {
         let entry = entry.trim();
         // The longer template first.
         let directory = TEMPLATES
@@ -55,47 +55,47 @@ impl ManagedLuaPath {
         self.has(directory).then(|| directory.to_path_buf())
     }
 
-    /// The generation directory of the first entry of ours in a Lua path.
-    pub fn generation_in(&self, lua_path: &str) -> Option<PathBuf> {
+    /// The link directory of the first entry of ours in a Lua path.
+    pub fn link_dir_in(&self, lua_path: &str) -> Option<PathBuf> {
         lua_path
             .split(';')
-            .find_map(|entry| self.generation_of(entry))
+            .find_map(|entry| self.link_dir_of(entry))
     }
 
     /// A Lua path without our entries.
     pub fn without(&self, lua_path: &str) -> String {
         lua_path
             .split(';')
-            .filter(|entry| self.generation_of(entry).is_none())
+            .filter(|entry| self.link_dir_of(entry).is_none())
             .collect::<Vec<_>>()
             .join(";")
     }
 
-    /// Our two entries for `generation`, each with its semicolon.
+    /// Our two entries for `link_dir`, each with its semicolon.
     ///
     /// # Errors
     /// `LUA_DIR_UNUSABLE`.
-    pub fn entries(&self, generation: &Path) -> Result<String, Failure> {
-        if !self.has(generation) || !is_usable_lua_dir(generation) {
+    pub fn entries(&self, link_dir: &Path) -> Result<String, Failure> {
+        if !self.has(link_dir) || !is_usable_lua_dir(link_dir) {
             let message = format!(
                 "{} cannot be used in `lua_package_path`; choose a Lua directory whose path has only letters, digits, `-`, `_`, `.` and `/`",
-                generation.display()
+                link_dir.display()
             );
             return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
         }
         Ok(TEMPLATES
             .iter()
-            .map(|template| format!("{}{template};", generation.display()))
+            .map(|template| format!("{}{template};", link_dir.display()))
             .collect())
     }
 }
 
 pub(super) fn edit(
     conf: &KongConf,
-    generation: Option<&Path>,
+    link_dir: Option<&Path>,
     ours: &ManagedLuaPath,
 ) -> Result<Vec<u8>, Failure> {
-    let new = generation
+    let new = link_dir
         .map(|directory| ours.entries(directory))
         .transpose()?
         .unwrap_or_default();
@@ -162,7 +162,7 @@ fn our_ranges(raw: &[u8], offset: usize, ours: &ManagedLuaPath) -> Vec<Range<usi
             .position(|b| *b == b';')
             .map_or(raw.len(), |i| start + i);
         let entry = String::from_utf8_lossy(&grammar::unescape(&raw[start..end])).into_owned();
-        if ours.generation_of(&entry).is_some() {
+        if ours.link_dir_of(&entry).is_some() {
             let range = if end < raw.len() {
                 start..end + 1
             } else {

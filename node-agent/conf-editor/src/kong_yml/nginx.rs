@@ -59,17 +59,13 @@ pub fn without_lua_path(nginx: &str) -> String {
 ///
 /// # Errors
 /// `LUA_PATH_NOT_FOUND`, `LUA_DIR_UNUSABLE`.
-pub fn edit(
-    text: &str,
-    generation: Option<&Path>,
-    ours: &ManagedLuaPath,
-) -> Result<String, Failure> {
+pub fn edit(text: &str, link_dir: Option<&Path>, ours: &ManagedLuaPath) -> Result<String, Failure> {
     let places = values(text);
     let [place] = places.as_slice() else {
-        if generation.is_none()
+        if link_dir.is_none()
             && places
                 .iter()
-                .all(|place| ours.generation_in(&text[place.clone()]).is_none())
+                .all(|place| ours.link_dir_in(&text[place.clone()]).is_none())
         {
             return Ok(text.to_owned());
         }
@@ -80,10 +76,10 @@ pub fn edit(
         return Err(Failure::new(Code::LUA_PATH_NOT_FOUND, message));
     };
     let old = &text[place.clone()];
-    if ours.generation_in(old).as_deref() == generation {
+    if ours.link_dir_in(old).as_deref() == link_dir {
         return Ok(text.to_owned());
     }
-    let entries = generation
+    let entries = link_dir
         .map(|directory| ours.entries(directory))
         .transpose()?
         .unwrap_or_default();

@@ -44,8 +44,10 @@ fn refused(facts: &Facts) -> Vec<Finding> {
         }
     }
 
-    let armed = facts.armed().and_then(|armed| armed.refused.as_ref());
-    if let (Some(words), true) = (armed, facts.rendered().is_some()) {
+    let prepared = facts
+        .prepared()
+        .and_then(|prepared| prepared.refused.as_ref());
+    if let (Some(words), true) = (prepared, facts.rendered().is_some()) {
         found.push(
             Finding::error(
                 Code::NGINX_DIRECTIVE_INVALID,
@@ -104,9 +106,9 @@ fn unloaded(facts: &Facts, difference: &Difference) -> Finding {
     let mut finding = Finding::warning(Code::CONF_NOT_PREPARED, message)
         .detail("`kong reload` without `-c` does not read the file; the next restart does")
         .fix(facts.load_command());
-    if let (Some(conf), Some(armed)) = (facts.conf(), facts.armed()) {
-        finding = only_in(finding, "not loaded yet", &conf.names, &armed.names);
-        finding = only_in(finding, "still loaded", &armed.names, &conf.names);
+    if let (Some(conf), Some(prepared)) = (facts.conf(), facts.prepared()) {
+        finding = only_in(finding, "not loaded yet", &conf.names, &prepared.names);
+        finding = only_in(finding, "still loaded", &prepared.names, &conf.names);
     }
     let ours_only = difference.contradicted.is_empty();
     // Loading the file would also change other settings, such as ports or the database. Ask first.
@@ -138,7 +140,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
             "KONG_LUA_PACKAGE_PATH"
         };
         let conf = facts.conf()?;
-        let armed = facts.armed()?;
+        let prepared = facts.prepared()?;
         let mut finding = Finding::error(
             Code::ENV_OVERRIDES_CONF,
             format!(
@@ -151,7 +153,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
                 "the file has `{} = {}`, but Kong uses `{}`",
                 facts.key(),
                 conf.names.join(","),
-                armed.names.join(",")
+                prepared.names.join(",")
             ));
         }
 
@@ -184,7 +186,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
 }
 
 fn leaked(facts: &Facts) -> Option<Finding> {
-    let tail = facts.armed()?.leaked.join(";");
+    let tail = facts.prepared()?.leaked.join(";");
     if tail.is_empty() {
         return None;
     }
@@ -247,7 +249,7 @@ fn only_there<'a>(facts: &'a Facts, tail: &str) -> Option<(&'a str, String)> {
 
 /// Finds a configuration that was prepared but never reloaded.
 fn waiting(facts: &Facts) -> Option<Finding> {
-    let armed = facts.armed()?;
+    let prepared = facts.prepared()?;
     let root = facts.root();
     if !facts.is_running() || facts.log.refused.is_some() {
         return None;
@@ -255,16 +257,16 @@ fn waiting(facts: &Facts) -> Option<Finding> {
     let asked = root.and_then(|root| {
         let plugins = facts
             .told()
-            .map(|names| facts.dialect.expanded(&names) != facts.dialect.expanded(&armed.names));
+            .map(|names| facts.dialect.expanded(&names) != facts.dialect.expanded(&prepared.names));
         let path = root
             .lua_package_path
             .as_ref()
-            .map(|path| *path != armed.lua_path);
+            .map(|path| *path != prepared.lua_path);
         plugins
             .or(path)
             .map(|_| plugins == Some(true) || path == Some(true))
     });
-    let differs = asked.unwrap_or(facts.processes.older_than_armed);
+    let differs = asked.unwrap_or(facts.processes.older_than_prepared);
     if !differs {
         return None;
     }
@@ -276,7 +278,7 @@ fn waiting(facts: &Facts) -> Option<Finding> {
         finding = finding.detail(format!(
             "Kong runs `{}`, and the next reload loads `{}`",
             names.join(","),
-            armed.names.join(",")
+            prepared.names.join(",")
         ));
     }
     Some(finding.fix(facts.reload_command()).repair(Repair::Load))

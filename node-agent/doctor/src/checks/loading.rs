@@ -53,10 +53,9 @@ fn untested(failure: &Failure) -> Finding {
 /// The names that the next start loads.
 fn listed(facts: &Facts) -> Option<BTreeSet<String>> {
     let conf = facts.conf().filter(|conf| conf.unmanaged.is_none());
-    let names = match (origin(facts), conf, facts.armed()) {
-        (Origin::Environment | Origin::OtherConf(_), _, Some(armed)) | (_, None, Some(armed)) => {
-            &armed.names
-        }
+    let names = match (origin(facts), conf, facts.prepared()) {
+        (Origin::Environment | Origin::OtherConf(_), _, Some(prepared))
+        | (_, None, Some(prepared)) => &prepared.names,
         (_, conf, _) => &conf?.names,
     };
     Some(facts.dialect.expanded(names))
@@ -249,9 +248,9 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
         format!("{name} is in use but not enabled"),
     )
     .about(name);
-    let list = match (origin(facts), facts.conf(), facts.armed()) {
-        (Origin::Environment | Origin::OtherConf(_), _, Some(armed)) => {
-            format!("Kong has `{} = {}`", facts.key(), armed.names.join(","))
+    let list = match (origin(facts), facts.conf(), facts.prepared()) {
+        (Origin::Environment | Origin::OtherConf(_), _, Some(prepared)) => {
+            format!("Kong has `{} = {}`", facts.key(), prepared.names.join(","))
         }
         (_, Some(conf), _) => {
             format!(

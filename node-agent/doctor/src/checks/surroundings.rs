@@ -38,7 +38,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         )));
     }
 
-    match &facts.armed {
+    match &facts.prepared {
         Some(Err(failure)) if failure.code == Code::PREFIX_UNREADABLE => {
             found.push(Finding::of(failure).fix("run this as root or as Kong's user"));
         }
@@ -50,13 +50,13 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             );
             found.push(Finding::warning(failure.code.clone(), &failure.message).fix(fix));
         }
-        Some(Ok(armed)) if !armed.readable => found.push(
+        Some(Ok(prepared)) if !prepared.readable => found.push(
             Finding::error(
                 Code::KONG_ENV_OWNER,
                 format!(
                     "{} belongs to user {}, so Kong's master, which runs as user {}, cannot read it",
                     facts.prefix.join(".kong_env").display(),
-                    armed.owner,
+                    prepared.owner,
                     facts.processes.user
                 ),
             )

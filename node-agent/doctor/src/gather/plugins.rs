@@ -69,18 +69,21 @@ pub fn may(user: u32, needed: u32, path: &Path) -> bool {
 /// Fills in the facts about files.
 pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let listed = facts.conf().map(|c| c.names.clone()).unwrap_or_default();
-    let armed = facts.armed().map(|a| a.names.clone()).unwrap_or_default();
+    let prepared = facts
+        .prepared()
+        .map(|a| a.names.clone())
+        .unwrap_or_default();
     let is_custom =
         |name: &&String| *name != "bundled" && !facts.dialect.has(name) && !name.contains("://");
     let names = listed
         .iter()
-        .chain(&armed)
+        .chain(&prepared)
         .chain(facts.in_use().into_iter().flatten());
     let names: BTreeSet<&String> = names.filter(is_custom).collect();
 
     let own = lua_path(facts).to_owned();
     let leaked = facts
-        .armed()
+        .prepared()
         .map(|a| a.leaked.join(";"))
         .unwrap_or_default();
     let path = format!("{own};{leaked};{}", usual(bin));

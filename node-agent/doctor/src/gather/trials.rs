@@ -167,10 +167,10 @@ impl Trials<'_> {
 
     async fn rendered(&self, facts: &mut Facts) -> Result<RenderedKeys, Failure> {
         let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
-        if let Some(Ok(armed)) = &mut facts.armed {
+        if let Some(Ok(prepared)) = &mut facts.prepared {
             // If Kong's executable is a script, it may always set its own `LUA_PATH`.
             let brought = kong_env::stray_lua_path(&scratch.prefix(), rendered.lua_path());
-            armed.leaked.retain(|entry| !brought.contains(entry));
+            prepared.leaked.retain(|entry| !brought.contains(entry));
         }
         let differing = self.env.map(|env| {
             let here = env.get("prefix").map_or(facts.prefix.as_path(), Path::new);
@@ -208,8 +208,8 @@ impl Trials<'_> {
             ?refused,
             "rendered the prepared configuration again"
         );
-        if let Some(Ok(armed)) = &mut facts.armed {
-            armed.refused = refused;
+        if let Some(Ok(prepared)) = &mut facts.prepared {
+            prepared.refused = refused;
         }
     }
 
@@ -448,11 +448,11 @@ pub fn remove_plugin(
     name: &str,
     ours: &ManagedLuaPath,
 ) -> Result<Vec<u8>, Failure> {
-    let generation = conf.generation(ours);
+    let link_dir = conf.link_dir(ours);
     conf.edit(
         &ConfChange {
             remove: [name.to_owned()].into(),
-            generation,
+            link_dir,
             ..ConfChange::default()
         },
         ours,

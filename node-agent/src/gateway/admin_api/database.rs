@@ -95,14 +95,15 @@ pub(super) struct Database {
 }
 
 impl Database {
-    pub fn of(armed: &KongEnv) -> Option<Self> {
-        if armed.home() != ConfigHome::Database {
+    pub fn of(prepared: &KongEnv) -> Option<Self> {
+        if prepared.home() != ConfigHome::Database {
             return None;
         }
-        let address = match (armed.database(), armed.get("pg_host")) {
-            ("postgres", Some(host)) => {
-                Some(format!("{host}:{}", armed.get("pg_port").unwrap_or("5432")))
-            }
+        let address = match (prepared.database(), prepared.get("pg_host")) {
+            ("postgres", Some(host)) => Some(format!(
+                "{host}:{}",
+                prepared.get("pg_port").unwrap_or("5432")
+            )),
             _ => None,
         };
         Some(Self {

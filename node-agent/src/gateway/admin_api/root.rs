@@ -53,13 +53,13 @@ pub(super) struct Detour {
 }
 
 impl Detour {
-    pub(super) fn of(armed: &KongEnv) -> Option<Self> {
-        plugin_servers::of(armed)
+    pub(super) fn of(prepared: &KongEnv) -> Option<Self> {
+        plugin_servers::of(prepared)
             .iter()
             .any(|server| server.start.is_some())
             .then(|| Self {
-                is_certain: armed.dialect.version.line() == (3, 9),
-                prepared_plugins: armed.plugins().ok(),
+                is_certain: prepared.dialect.version.line() == (3, 9),
+                prepared_plugins: prepared.plugins().ok(),
             })
     }
 }

@@ -103,13 +103,13 @@ impl EnvironmentCache {
         &self,
         renderer: &Renderer<'_>,
         text: &[u8],
-        armed: &KongEnv,
+        prepared: &KongEnv,
         master: Option<ProcessId>,
     ) -> Result<Environment, Failure> {
-        let conf = NodeConf::parse(text, armed.dialect.grammar)?;
-        let fingerprint = fingerprint(&conf, armed, renderer.cli);
+        let conf = NodeConf::parse(text, prepared.dialect.grammar)?;
+        let fingerprint = fingerprint(&conf, prepared, renderer.cli);
 
-        if let Some(key) = armed
+        if let Some(key) = prepared
             .secret_from_environment()
             .filter(|_| !supervised::is_supervised())
         {
@@ -130,20 +130,20 @@ impl EnvironmentCache {
                 };
             }
             if known.fingerprint == Some(fingerprint) {
-                return Ok(armed.as_environment(&known.keys));
+                return Ok(prepared.as_environment(&known.keys));
             }
             &known.keys - renderer.ours
         };
 
         let compare =
-            async |environment: &Environment| renderer.render(text, environment, armed).await;
-        let (mut left, mut rendered) = compare(&armed.as_environment(&keys)).await?;
+            async |environment: &Environment| renderer.render(text, environment, prepared).await;
+        let (mut left, mut rendered) = compare(&prepared.as_environment(&keys)).await?;
         if !left.is_empty() {
             if !keys.is_empty() {
                 (left, _) = compare(&Environment::new()).await?;
             }
             keys = left;
-            (left, rendered) = compare(&armed.as_environment(&keys)).await?;
+            (left, rendered) = compare(&prepared.as_environment(&keys)).await?;
         }
 
         if !left.is_empty() {
@@ -155,13 +155,13 @@ impl EnvironmentCache {
             return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
         }
 
-        let environment = armed.as_environment(&keys);
+        let environment = prepared.as_environment(&keys);
         let mut known = self.known.lock();
         known.overridden = keys
             .iter()
             .filter(|k| {
                 conf.get(k)
-                    .is_some_and(|v| Some(v.as_str()) != armed.get(k))
+                    .is_some_and(|v| Some(v.as_str()) != prepared.get(k))
             })
             .cloned()
             .collect();
@@ -173,9 +173,9 @@ impl EnvironmentCache {
 }
 
 /// A hash of the template and of all settings except the values that kctl changes, which do not affect the others.
-fn fingerprint(conf: &NodeConf, armed: &KongEnv, cli: &Cli) -> u64 {
+fn fingerprint(conf: &NodeConf, prepared: &KongEnv, cli: &Cli) -> u64 {
     let mut hasher = DefaultHasher::new();
-    for settings in [&conf.to_map(), &armed.values] {
+    for settings in [&conf.to_map(), &prepared.values] {
         Vec::from_iter(settings.iter().filter(|(key, _)| !is_ours(key))).hash(&mut hasher);
     }
     cli.template_path()
@@ -198,12 +198,12 @@ pub struct Renderer<'a> {
 }
 
 impl Renderer<'_> {
-    /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the armed ones, and nginx's files.
+    /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the prepared ones, and nginx's files.
     pub async fn render(
         &self,
         text: &[u8],
         environment: &Environment,
-        armed: &KongEnv,
+        prepared: &KongEnv,
     ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
         let Self {
             cli,
@@ -224,13 +224,13 @@ impl Renderer<'_> {
                     .replace(&*there.to_string_lossy(), &prefix.to_string_lossy()),
             ));
         }
-        let here = armed.get("prefix").map_or(prefix, Path::new);
-        let rendered = KongEnv::read(&there, &armed.dialect)?;
-        let mut differences = armed.differences(here, &rendered, &there);
+        let here = prepared.get("prefix").map_or(prefix, Path::new);
+        let rendered = KongEnv::read(&there, &prepared.dialect)?;
+        let mut differences = prepared.differences(here, &rendered, &there);
         differences.retain(|key| !ours.contains(key));
         // `LUA_PATH` shows only in nginx's configuration. Entries that Kong's command itself adds are in both.
         let brought = kong_env::stray_lua_path(&there, rendered.lua_path());
-        if kong_env::stray_lua_path(prefix, armed.lua_path())
+        if kong_env::stray_lua_path(prefix, prepared.lua_path())
             .iter()
             .any(|entry| !brought.contains(entry))
         {
@@ -239,7 +239,7 @@ impl Renderer<'_> {
 
         let mut files = NginxFiles::read(&there, here);
         for key in ours {
-            for value in [armed.get(key), rendered.get(key)].into_iter().flatten() {
+            for value in [prepared.get(key), rendered.get(key)].into_iter().flatten() {
                 files.permit(key, value);
             }
         }
@@ -254,13 +254,13 @@ impl Renderer<'_> {
 /// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
 pub fn check_directives(
     conf: &ConfFile,
-    armed: &KongEnv,
+    prepared: &KongEnv,
     path: &ManagedLuaPath,
     ours: &BTreeSet<String>,
 ) -> Result<(), Failure> {
-    let younger = conf.modified > armed.modified;
-    let expanded = |names: Vec<String>| armed.dialect.expanded(&names);
-    let running = expanded(armed.plugins()?);
+    let younger = conf.modified > prepared.modified;
+    let expanded = |names: Vec<String>| prepared.dialect.expanded(&names);
+    let running = expanded(prepared.plugins()?);
     let written = expanded(conf.conf.plugins()?);
     let lost: Vec<&String> = running
         .difference(&written)
@@ -299,7 +299,7 @@ pub fn check_directives(
         return Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
     }
 
-    if armed.conf.users_lua_path(path) != conf.conf.users_lua_path(path) {
+    if prepared.conf.users_lua_path(path) != conf.conf.users_lua_path(path) {
         let (code, why) = if younger {
             (
                 Code::EFFECTIVE_CONFIG_DIFFERS,
@@ -325,10 +325,10 @@ pub fn check_directives(
 /// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
 pub fn check_servers(
     file: &ConfFile,
-    armed: &KongEnv,
+    prepared: &KongEnv,
     wanted: &WantedPlugins,
 ) -> Result<(), Failure> {
-    let (Some(written), Some(running)) = (file.conf.as_conf(), armed.conf.as_conf()) else {
+    let (Some(written), Some(running)) = (file.conf.as_conf(), prepared.conf.as_conf()) else {
         return Ok(());
     };
     let only_in = |one: &KongConf, other: &KongConf| {
@@ -349,7 +349,7 @@ pub fn check_servers(
         return Ok(());
     };
 
-    let (code, why) = if file.modified > armed.modified {
+    let (code, why) = if file.modified > prepared.modified {
         (
             Code::EFFECTIVE_CONFIG_DIFFERS,
             "the file was edited after Kong last read it; reload Kong by hand",
@@ -376,7 +376,7 @@ pub fn check_servers(
 /// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
 pub fn check_nginx(
     conf: &ConfFile,
-    armed: &KongEnv,
+    prepared: &KongEnv,
     ours: &BTreeSet<NginxSetting>,
 ) -> Result<(), Failure> {
     let keys: BTreeSet<&str> = ours
@@ -385,7 +385,7 @@ pub fn check_nginx(
         .map(|s| s.key.as_str())
         .collect();
     let explained = &conf.conf.users_nginx() | ours;
-    let running = armed.conf.nginx();
+    let running = prepared.conf.nginx();
     let foreign = running
         .iter()
         .find(|s| keys.contains(s.key.as_str()) && !explained.contains(*s));
@@ -393,7 +393,7 @@ pub fn check_nginx(
         return Ok(());
     };
     let key = &setting.key;
-    let (code, why) = if conf.modified > armed.modified {
+    let (code, why) = if conf.modified > prepared.modified {
         (
             Code::EFFECTIVE_CONFIG_DIFFERS,
             "the file was edited after Kong last read it; reload Kong by hand".to_owned(),

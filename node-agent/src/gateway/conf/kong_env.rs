@@ -49,7 +49,7 @@ pub struct KongEnv {
 
 impl KongEnv {
     pub fn path(prefix: &Path, dialect: &Dialect) -> PathBuf {
-        prefix.join(dialect.armed.unwrap_or(".kong_env"))
+        prefix.join(dialect.prepared.unwrap_or(".kong_env"))
     }
 
     /// # Errors

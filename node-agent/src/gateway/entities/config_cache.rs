@@ -34,8 +34,8 @@ pub struct ConfigCache {
 
 impl ConfigCache {
     /// The plugins that have entities; empty if the node is no data plane.
-    pub fn names(&self, prefix: &Path, armed: &KongEnv) -> BTreeSet<String> {
-        let Some(path) = file(prefix, armed) else {
+    pub fn names(&self, prefix: &Path, prepared: &KongEnv) -> BTreeSet<String> {
+        let Some(path) = file(prefix, prepared) else {
             return BTreeSet::new();
         };
         let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
@@ -54,8 +54,8 @@ impl ConfigCache {
 }
 
 /// The entities of `plugin`; empty if the node is no data plane.
-pub fn entities(prefix: &Path, armed: &KongEnv, plugin: &str) -> Vec<Entity> {
-    let (_, rows) = file(prefix, armed)
+pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> {
+    let (_, rows) = file(prefix, prepared)
         .and_then(|path| rows(&path))
         .unwrap_or_default();
     let own = rows.iter().filter(|(_, row)| row["name"] == plugin);
@@ -63,10 +63,10 @@ pub fn entities(prefix: &Path, armed: &KongEnv, plugin: &str) -> Vec<Entity> {
         .collect()
 }
 
-fn file(prefix: &Path, armed: &KongEnv) -> Option<PathBuf> {
-    let directory = armed
+fn file(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
+    let directory = prepared
         .get("lmdb_environment_path")
-        .filter(|_| armed.role() == KongRole::DataPlane)?;
+        .filter(|_| prepared.role() == KongRole::DataPlane)?;
     Some(prefix.join(directory).join("data.mdb"))
 }
 

@@ -87,20 +87,20 @@ pub fn spelled_out(
     environment
 }
 
-/// Proves that Lua finds `plugin` in `generation`, that its files are `release`, and that `reader` can read them all.
+/// Proves that Lua finds `plugin` in `link_dir`, that its files are `release`, and that `reader` can read them all.
 ///
 /// # Errors
 /// One of [`FAILURES`].
 pub fn check(
     lua_path: &str,
     running_in: &Path,
-    generation: Option<&Path>,
+    link_dir: Option<&Path>,
     plugin: &PluginName,
     release: &ReleaseRef,
     reader: Option<&WorkerUser>,
 ) -> Result<(), Failure> {
     let mut directory =
-        generation.map(|generation| generation.join("kong/plugins").join(plugin.as_str()));
+        link_dir.map(|link_dir| link_dir.join("kong/plugins").join(plugin.as_str()));
     for part in MODULES {
         let module = format!("kong.plugins.{plugin}.{part}");
         let found = resolve(lua_path, running_in, &module).ok_or_else(|| {
@@ -123,8 +123,8 @@ pub fn check(
     }
 
     let directory = directory.unwrap_or_default();
-    let root = generation.unwrap_or(Path::new("/"));
-    let extras = generation.map(|g| extras_of(g, plugin)).unwrap_or_default();
+    let root = link_dir.unwrap_or(Path::new("/"));
+    let extras = link_dir.map(|g| extras_of(g, plugin)).unwrap_or_default();
     for extra in &extras {
         let module = extra.trim_end_matches(".lua");
         let module = module.strip_suffix("/init").unwrap_or(module);
@@ -192,13 +192,13 @@ pub fn changed(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<Sys
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).ok()?))
 }
 
-/// Path in a generation of the list of modules that come with a plugin but are outside its directory.
+/// Path in a link directory of the list of modules that come with a plugin but are outside its directory.
 pub(crate) fn extras_list(plugin: &PluginName) -> String {
     format!(".kctl/{plugin}.json")
 }
 
-pub(crate) fn extras_of(generation: &Path, plugin: &PluginName) -> Vec<String> {
-    let list = guarded::read(generation.join(extras_list(plugin))).ok();
+pub(crate) fn extras_of(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
+    let list = guarded::read(link_dir.join(extras_list(plugin))).ok();
     list.and_then(|bytes| serde_json::from_slice(&bytes).ok())
         .unwrap_or_default()
 }
@@ -249,14 +249,14 @@ mod tests {
     fn world() -> (tempfile::TempDir, PluginName, ReleaseRef, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        let generation = dir.path().join("gen/1");
-        let place = generation.join("kong/plugins/hello");
+        let link_dir = dir.path().join("gen/1");
+        let place = link_dir.join("kong/plugins/hello");
         fs::create_dir_all(&place).unwrap();
         fs::write(place.join("handler.lua"), "h").unwrap();
         fs::write(place.join("schema.lua"), "s").unwrap();
         let name = PluginName::parse("hello").unwrap();
         let (digest, _) = hash_tree(&place, &name).unwrap();
-        (dir, name, ReleaseRef::new("1.0.0", digest), generation)
+        (dir, name, ReleaseRef::new("1.0.0", digest), link_dir)
     }
 
     fn path_of(directory: &Path) -> String {
@@ -265,13 +265,13 @@ mod tests {
 
     #[test]
     fn the_expected_release_passes() {
-        let (dir, name, release, generation) = world();
-        let path = path_of(&generation);
+        let (dir, name, release, link_dir) = world();
+        let path = path_of(&link_dir);
         assert_eq!(
             check(
                 &path,
                 dir.path(),
-                Some(&generation),
+                Some(&link_dir),
                 &name,
                 &release,
                 Some(&(0, vec![0]))
@@ -286,16 +286,16 @@ mod tests {
 
     #[test]
     fn shadowed_missing_changed_and_unreadable_files_have_their_own_codes() {
-        let (dir, name, release, generation) = world();
+        let (dir, name, release, link_dir) = world();
         let code = |path: &str, release: &ReleaseRef, reader: Option<&WorkerUser>| {
-            check(path, dir.path(), Some(&generation), &name, release, reader)
+            check(path, dir.path(), Some(&link_dir), &name, release, reader)
                 .unwrap_err()
                 .code
         };
         let other = dir.path().join("other");
         fs::create_dir_all(other.join("kong/plugins/hello")).unwrap();
         fs::write(other.join("kong/plugins/hello/schema.lua"), "s").unwrap();
-        let shadowed = format!("{}{}", path_of(&other), path_of(&generation));
+        let shadowed = format!("{}{}", path_of(&other), path_of(&link_dir));
         assert_eq!(code(&shadowed, &release, None), Code::FILES_SHADOWED);
         assert_eq!(code("./?.lua", &release, None), Code::FILES_MISSING);
         let another = ReleaseRef {
@@ -303,13 +303,13 @@ mod tests {
             ..release.clone()
         };
         assert_eq!(
-            code(&path_of(&generation), &another, None),
+            code(&path_of(&link_dir), &another, None),
             Code::FILES_CHANGED
         );
         let nobody = (65534, vec![65534]);
-        fs::set_permissions(generation.join("kong"), fs::Permissions::from_mode(0o700)).unwrap();
+        fs::set_permissions(link_dir.join("kong"), fs::Permissions::from_mode(0o700)).unwrap();
         assert_eq!(
-            code(&path_of(&generation), &release, Some(&nobody)),
+            code(&path_of(&link_dir), &release, Some(&nobody)),
             Code::FILES_UNREADABLE
         );
     }
@@ -317,11 +317,11 @@ mod tests {
     #[test]
     fn relative_entries_start_in_kongs_working_directory() {
         let (dir, ..) = world();
-        let generation = dir.path().join("gen/1");
+        let link_dir = dir.path().join("gen/1");
         assert!(
             resolve(
                 "/x/?.lua;./?.lua;;",
-                &generation,
+                &link_dir,
                 "kong.plugins.hello.handler"
             )
             .is_some()
@@ -350,24 +350,24 @@ mod tests {
 
     #[test]
     fn modules_beside_the_plugin_are_part_of_the_proof() {
-        let (dir, name, plain, generation) = world();
+        let (dir, name, plain, link_dir) = world();
         let extras = vec!["resty/foo.lua".to_owned()];
-        fs::create_dir_all(generation.join("resty")).unwrap();
-        fs::write(generation.join("resty/foo.lua"), "f").unwrap();
-        let place = generation.join("kong/plugins/hello");
-        let (digest, ..) = hash_release(&place, &name, &generation, &extras).unwrap();
+        fs::create_dir_all(link_dir.join("resty")).unwrap();
+        fs::write(link_dir.join("resty/foo.lua"), "f").unwrap();
+        let place = link_dir.join("kong/plugins/hello");
+        let (digest, ..) = hash_release(&place, &name, &link_dir, &extras).unwrap();
         let release = ReleaseRef {
             digest,
             ..plain.clone()
         };
-        let path = path_of(&generation);
+        let path = path_of(&link_dir);
         let code = |path: &str, release: &ReleaseRef| {
-            check(path, dir.path(), Some(&generation), &name, release, None).map_err(|f| f.code)
+            check(path, dir.path(), Some(&link_dir), &name, release, None).map_err(|f| f.code)
         };
         // Without the list, the modules do not belong to the plugin.
         assert_eq!(code(&path, &plain), Ok(()));
         assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
-        let list = generation.join(extras_list(&name));
+        let list = link_dir.join(extras_list(&name));
         fs::create_dir_all(list.parent().unwrap()).unwrap();
         fs::write(list, serde_json::to_string(&extras).unwrap()).unwrap();
         assert_eq!(code(&path, &release), Ok(()));
@@ -378,7 +378,7 @@ mod tests {
             code(&format!("{}{path}", path_of(&other)), &release),
             Err(Code::FILES_SHADOWED)
         );
-        fs::write(generation.join("resty/foo.lua"), "g").unwrap();
+        fs::write(link_dir.join("resty/foo.lua"), "g").unwrap();
         assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
     }
 }

@@ -54,7 +54,7 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         plugin: &PluginName,
     ) -> Result<(), Failure> {
-        let armed = self.armed().ok();
+        let prepared = self.prepared().ok();
         self.set_up_servers(wanted).await?;
         if wanted.listed.contains_key(plugin) {
             let (environment, other) = self
@@ -73,8 +73,8 @@ impl Changes for Kong {
             *self.obstacle.lock() = obstacle;
         }
 
-        let logs = armed
-            .map(|armed| armed.error_logs(self.prefix()))
+        let logs = prepared
+            .map(|prepared| prepared.error_logs(self.prefix()))
             .unwrap_or_default();
         self.record
             .awaiting_start(ErrorLog::from_now(&logs).marks())?;

@@ -22,18 +22,18 @@ use crate::gateway::{Entities, POSTED};
 impl Entities for Kong {
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
         self.ask_version().await?;
-        match self.declared(&self.armed()?)? {
+        match self.declared(&self.prepared()?)? {
             Some(declared) => Ok(declared.of(plugin.as_str())),
             None => self.entities_api()?.entities(plugin).await,
         }
     }
 
     fn declared_in(&self) -> Option<String> {
-        let armed = self
-            .armed()
+        let prepared = self
+            .prepared()
             .ok()
-            .filter(|armed| armed.home() != ConfigHome::Database)?;
-        let declared = self.declared(&armed).ok().flatten();
+            .filter(|prepared| prepared.home() != ConfigHome::Database)?;
+        let declared = self.declared(&prepared).ok().flatten();
         Some(declared.map_or_else(|| POSTED.to_owned(), |declared| declared.place))
     }
 
@@ -51,14 +51,14 @@ impl Entities for Kong {
         plugin: &PluginName,
         entities: &[Entity],
     ) -> Result<Vec<LatePlane>, Failure> {
-        let armed = self.armed()?;
-        match armed.home() {
+        let prepared = self.prepared()?;
+        match prepared.home() {
             ConfigHome::Database => {
-                self.have_followed(plugin, entities, armed.push_time())
+                self.have_followed(plugin, entities, prepared.push_time())
                     .await
             }
             _ if entities.is_empty() => Ok(Vec::new()),
-            _ => Err(self.is_declared(&armed, plugin, entities)),
+            _ => Err(self.is_declared(&prepared, plugin, entities)),
         }
     }
 

@@ -49,7 +49,7 @@ pub(super) struct Sampler {
     /// When a serving worker last crashed.
     pub crashed_at: Option<Instant>,
     /// Kong's settings, with the stamp of the file that they were read from.
-    armed: Option<(u64, Arc<KongEnv>)>,
+    prepared: Option<(u64, Arc<KongEnv>)>,
     /// The master and the workers for which the fields below were set up.
     tree: Option<(ProcessId, Vec<ProcessId>)>,
     error_logs: Vec<LogFile>,
@@ -89,7 +89,7 @@ impl Traffic for Kong {
     }
 
     fn traffic(&self) -> Option<TrafficSample> {
-        let armed = self.armed_for_samples()?;
+        let prepared = self.prepared_for_samples()?;
         let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
         let sampler = &mut *self.sampler.lock();
         let is_first = sampler.tree.is_none();
@@ -97,18 +97,18 @@ impl Traffic for Kong {
             restarts: self.restarts(),
             ..TrafficSample::default()
         };
-        self.follow_workers(sampler, &armed, &tree);
-        sample.past = is_first.then(|| self.read_past(sampler, &armed, &tree));
+        self.follow_workers(sampler, &prepared, &tree);
+        sample.past = is_first.then(|| self.read_past(sampler, &prepared, &tree));
 
         // nginx logs an upstream's failure before the answer, so the error log is read second.
         let gateway_errors = sampler
             .access_log
             .as_mut()
             .map_or(0, |log| log.count(&mut sample.counts));
-        let (failures, skipped) = sampler.read_errors(&armed, tree.master.pid, &mut sample);
-        sample.exits = sampler.read_exits(&armed);
+        let (failures, skipped) = sampler.read_errors(&prepared, tree.master.pid, &mut sample);
+        sample.exits = sampler.read_exits(&prepared);
         let too_fast = (skipped > 0).then(|| "it grows too fast to read all of it".to_owned());
-        sample.unreadable = sampler.unreadable(&armed, tree.master.pid).or(too_fast);
+        sample.unreadable = sampler.unreadable(&prepared, tree.master.pid).or(too_fast);
         let known = if sample.unreadable.is_some() {
             u64::MAX
         } else {
@@ -143,8 +143,8 @@ impl Traffic for Kong {
             sampler.crashed_at = Some(Instant::now());
         }
 
-        sample.is_counted = sampler.access_log.is_some() || !has_proxy(&armed);
-        sample.config_delay_ms = armed.config_delay_ms();
+        sample.is_counted = sampler.access_log.is_some() || !has_proxy(&prepared);
+        sample.config_delay_ms = prepared.config_delay_ms();
         let mut readings = self.gauges.lock();
         readings.are_logged = sample.is_counted;
         sample.crashes.iter().for_each(|_| readings.worker_died());
@@ -166,24 +166,24 @@ impl Traffic for Kong {
 }
 
 impl Kong {
-    /// As [`Self::armed`], for what runs many times a second: parses the file only after it changed.
-    pub(super) fn armed_for_samples(&self) -> Option<Arc<KongEnv>> {
+    /// As [`Self::prepared`], for what runs many times a second: parses the file only after it changed.
+    pub(super) fn prepared_for_samples(&self) -> Option<Arc<KongEnv>> {
         let dialect = self.dialect();
         let file = dialect
-            .armed
+            .prepared
             .map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
         let stamp = installation::stamp([file]);
 
-        let known = &mut self.sampler.lock().armed;
-        known.take_if(|(read, armed)| *read != stamp || armed.dialect != dialect);
+        let known = &mut self.sampler.lock().prepared;
+        known.take_if(|(read, prepared)| *read != stamp || prepared.dialect != dialect);
         if known.is_none() {
-            *known = Some((stamp, Arc::new(self.armed().ok()?)));
+            *known = Some((stamp, Arc::new(self.prepared().ok()?)));
         }
-        known.as_ref().map(|(_, armed)| armed.clone())
+        known.as_ref().map(|(_, prepared)| prepared.clone())
     }
 
     /// Opens the logs of a new set of workers. Logs that stay the same keep their position.
-    fn follow_workers(&self, sampler: &mut Sampler, armed: &KongEnv, tree: &ProcessTree) {
+    fn follow_workers(&self, sampler: &mut Sampler, prepared: &KongEnv, tree: &ProcessTree) {
         let master = tree.master.pid;
         let workers = Vec::from_iter(tree.serving());
         let former = sampler.tree.replace((tree.master, workers.clone()));
@@ -198,10 +198,10 @@ impl Kong {
             .count();
         self.gauges
             .lock()
-            .workers_changed(tree.master, armed.worker_processes(), new);
+            .workers_changed(tree.master, prepared.worker_processes(), new);
 
         let path = |key: &str, default: &str| {
-            log_path(self.prefix(), armed.get(key).unwrap_or(default), master)
+            log_path(self.prefix(), prepared.get(key).unwrap_or(default), master)
         };
         let mut open: Vec<_> = sampler
             .error_logs
@@ -222,14 +222,14 @@ impl Kong {
 
         // Every request must have a line, and that must come at once.
         let file = follow(&path("proxy_access_log", "logs/access.log"), back);
-        let options: Vec<_> = armed
+        let options: Vec<_> = prepared
             .get("proxy_access_log")
             .unwrap_or_default()
             .split_whitespace()
             .skip(1)
             .collect();
-        sampler.access_log = (has_proxy(armed) && options.len() < 2 && is_written(&file, master))
-            .then(|| {
+        sampler.access_log =
+            (has_proxy(prepared) && options.len() < 2 && is_written(&file, master)).then(|| {
                 let others = ["admin_access_log", "status_access_log"].map(|key| path(key, "off"));
                 let is_shared = supervised::is_copy(file.path())
                     || others
@@ -255,16 +255,16 @@ impl Kong {
 
         let counted =
             |server: &Server| sampler.servers.iter().find(|(known, _)| known == server)?.1;
-        let servers = plugin_servers::of(armed)
+        let servers = plugin_servers::of(prepared)
             .into_iter()
             .filter_map(|server| server.own());
         sampler.servers = servers
             .map(|server| (server.clone(), counted(&server)))
             .collect();
-        sampler.modules = armed
+        sampler.modules = prepared
             .conf
-            .generation(&self.ours)
-            .map(|generation| modules(&generation))
+            .link_dir(&self.ours)
+            .map(|link_dir| modules(&link_dir))
             .unwrap_or_default();
     }
 }
@@ -273,7 +273,7 @@ impl Sampler {
     /// Returns how many failures of upstreams were logged, and how many bytes were skipped.
     fn read_errors(
         &mut self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         master: i32,
         sample: &mut TrafficSample,
     ) -> (u64, u64) {
@@ -285,7 +285,7 @@ impl Sampler {
                     if error_log::blames_upstream(entry) {
                         failures += 1;
                     } else if let Some(error) =
-                        uncaught::parse(entry, armed.dialect.version, &self.modules)
+                        uncaught::parse(entry, prepared.dialect.version, &self.modules)
                     {
                         sample.errors.push(error);
                     } else {
@@ -303,8 +303,8 @@ impl Sampler {
     }
 
     /// The latest exit of each server that has had one since the last sample. A server restarts at most once a second.
-    fn read_exits(&mut self, armed: &KongEnv) -> Vec<ServerExit> {
-        let in_use_since = process::time_of(process::ticks_of(armed.modified));
+    fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
+        let in_use_since = process::time_of(process::ticks_of(prepared.modified));
         let since = in_use_since.max(Timestamp::now().minus_ms(plugin_servers::RECENT_MS));
         let exit = |(server, counted): &mut (Server, Option<u64>)| {
             let Exits { count, at, last } = server.exits();
@@ -321,8 +321,8 @@ impl Sampler {
     }
 
     /// Why errors of plugins do not reach the agent.
-    fn unreadable(&mut self, armed: &KongEnv, master: i32) -> Option<String> {
-        if let Some(level @ ("crit" | "alert" | "emerg")) = armed.get("log_level") {
+    fn unreadable(&mut self, prepared: &KongEnv, master: i32) -> Option<String> {
+        if let Some(level @ ("crit" | "alert" | "emerg")) = prepared.get("log_level") {
             return Some(format!("log_level = {level} hides errors"));
         }
 
@@ -332,7 +332,7 @@ impl Sampler {
             self.written = files;
             return None;
         }
-        let setting = armed.get("proxy_error_log").unwrap_or("logs/error.log");
+        let setting = prepared.get("proxy_error_log").unwrap_or("logs/error.log");
         Some(format!(
             "proxy_error_log = {setting} is not a readable file that Kong writes to"
         ))
@@ -376,9 +376,14 @@ impl LineReader {
     }
 }
 
-pub(super) fn has_proxy(armed: &KongEnv) -> bool {
-    let is_off = |key| armed.get(key).is_some_and(|listen| listen.trim() == "off");
-    armed.role() != KongRole::ControlPlane && !(is_off("proxy_listen") && is_off("stream_listen"))
+pub(super) fn has_proxy(prepared: &KongEnv) -> bool {
+    let is_off = |key| {
+        prepared
+            .get(key)
+            .is_some_and(|listen| listen.trim() == "off")
+    };
+    prepared.role() != KongRole::ControlPlane
+        && !(is_off("proxy_listen") && is_off("stream_listen"))
 }
 
 /// The file of a setting like `logs/access.log combined`. Kong's standard streams are not the agent's.

@@ -110,10 +110,10 @@ pub fn configured(
 }
 
 /// The servers of the prepared configuration.
-pub fn of(armed: &KongEnv) -> Vec<PluginServer> {
+pub fn of(prepared: &KongEnv) -> Vec<PluginServer> {
     configured(
-        |key| armed.get(key).map(str::to_owned),
-        armed.dialect.version,
+        |key| prepared.get(key).map(str::to_owned),
+        prepared.dialect.version,
     )
 }
 
@@ -140,19 +140,19 @@ pub fn start_time_left(tree: &ProcessTree) -> Duration {
 /// The servers of a running Kong that accept no connection, or that exited in the last minute. Relative sockets are in
 /// `directory`.
 pub async fn outages(
-    armed: &KongEnv,
+    prepared: &KongEnv,
     tree: &ProcessTree,
     prefix: &Path,
     directory: &Path,
 ) -> Vec<Outage> {
-    let servers = of(armed);
+    let servers = of(prepared);
     // A control plane only runs the queries.
-    if servers.is_empty() || armed.role() == KongRole::ControlPlane {
+    if servers.is_empty() || prepared.role() == KongRole::ControlPlane {
         return Vec::new();
     }
 
     let mut exits = BTreeMap::new();
-    for log in armed.error_logs(prefix) {
+    for log in prepared.error_logs(prefix) {
         let (text, idle) = error_log::tail(&log, LOG_TAIL);
         // An old worker ends its server on purpose.
         let logged = error_log::recent(&text, idle).filter_map(exit);
@@ -186,7 +186,7 @@ pub async fn outages(
         };
         let message = format!(
             "the plugin server `{name}` {what}; {}",
-            effect(armed.dialect.version)
+            effect(prepared.dialect.version)
         );
         outages.push(Outage {
             server: name,

@@ -32,11 +32,11 @@ impl Change {
 /// The state of a node after a change. It must be the same with and without a fault.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Look {
-    /// With a placeholder for the generation directory.
+    /// With a placeholder for the link directory.
     conf: String,
     loaded: Option<String>,
     stored: BTreeSet<PathBuf>,
-    generations: usize,
+    link_dirs: usize,
     leftovers: Vec<PathBuf>,
 }
 
@@ -45,7 +45,7 @@ pub struct Machine {
     node: Node,
     job: Job,
     releases: [ReleaseRef; 2],
-    generation: u64,
+    link_dir: u64,
     /// kong.conf without the plugin.
     plain: String,
 }
@@ -78,7 +78,7 @@ impl Machine {
             node,
             job,
             releases,
-            generation: 0,
+            link_dir: 0,
             plain,
         }
     }
@@ -122,7 +122,7 @@ impl Machine {
 
     /// Writes the spec for the next agent.
     fn order(&mut self, change: Change) {
-        self.generation += 1;
+        self.link_dir += 1;
         let [first, second] = self.releases.clone();
         let (enabled, staged) = match change {
             Change::Install => (Some(first.clone()), vec![first]),
@@ -132,7 +132,7 @@ impl Machine {
         };
         let plugin = PluginSpec {
             grant: Grant {
-                index: self.generation,
+                index: self.link_dir,
                 offset: 0,
             },
             operation: OperationId::new(format!("{change:?}")),
@@ -142,7 +142,7 @@ impl Machine {
         };
         let spec = NodeSpec {
             plugins: [(PluginName::parse(PLUGIN).unwrap(), plugin)].into(),
-            ..NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, self.generation)
+            ..NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, self.link_dir)
         };
         fs::write(
             self.job.path("spec.json"),
@@ -199,8 +199,8 @@ impl Machine {
     pub fn look(&self) -> Look {
         let lua = self.job.lua_dir();
         let conf = self.node.read_conf();
-        let conf = match self.generation_in(&conf) {
-            Some(generation) => conf.replace(&*generation.to_string_lossy(), "GENERATION"),
+        let conf = match self.link_dir_in(&conf) {
+            Some(link_dir) => conf.replace(&*link_dir.to_string_lossy(), "GENERATION"),
             None => conf,
         };
         let listed = |dir: &Path| -> Vec<PathBuf> {
@@ -222,7 +222,7 @@ impl Machine {
                 .iter()
                 .flat_map(|p| listed(p))
                 .collect(),
-            generations: listed(&lua.join("gen")).len(),
+            link_dirs: listed(&lua.join("gen")).len(),
             leftovers: [
                 listed(&lua.join("staging")),
                 listed(&lua.join("trash")),
@@ -232,9 +232,9 @@ impl Machine {
         }
     }
 
-    fn generation_in(&self, conf: &str) -> Option<PathBuf> {
-        let generations = self.job.lua_dir().join("gen");
-        let at = conf.find(&*generations.to_string_lossy())?;
+    fn link_dir_in(&self, conf: &str) -> Option<PathBuf> {
+        let link_dirs = self.job.lua_dir().join("gen");
+        let at = conf.find(&*link_dirs.to_string_lossy())?;
         let rest = &conf[at..];
         Some(rest[..rest.find("/?")?].into())
     }
@@ -243,8 +243,8 @@ impl Machine {
     /// its files.
     fn check(&self) {
         let conf = self.node.read_conf();
-        let generation = self.generation_in(&conf);
-        let entry = generation.as_ref().map(|g| {
+        let link_dir = self.link_dir_in(&conf);
+        let entry = link_dir.as_ref().map(|g| {
             let g = g.display();
             format!("lua_package_path = {g}/?.lua;{g}/?/init.lua;")
         });
@@ -275,8 +275,8 @@ impl Machine {
                 .map(str::to_owned)
         });
         if listed {
-            let generation = generation.expect("a directive with a path");
-            let tree = generation.join("kong/plugins").join(PLUGIN);
+            let link_dir = link_dir.expect("a directive with a path");
+            let tree = link_dir.join("kong/plugins").join(PLUGIN);
             assert!(
                 self.is_whole(&tree),
                 "{} is not a complete release",

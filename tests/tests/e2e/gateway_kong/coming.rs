@@ -40,8 +40,8 @@ async fn a_plugin_is_installed_verified_and_removed_without_a_trace() {
 
     let seen = kong.observe().await;
     assert_eq!(seen.facts.state, KongState::Running);
-    assert_eq!(seen.conf_generation, wanted.generation);
-    assert_eq!(seen.armed_generation, wanted.generation);
+    assert_eq!(seen.conf_link_dir, wanted.link_dir);
+    assert_eq!(seen.prepared_link_dir, wanted.link_dir);
     assert_eq!(seen.loaded.unwrap()["hello"].as_deref(), Some("1.0.0"));
     assert_eq!(seen.trouble, None);
 
@@ -66,7 +66,7 @@ async fn an_upgrade_is_verified_by_its_files_not_by_its_version() {
     assert_ne!(node.workers(), workers);
     // If the files differ from the digest, the verification fails, although the plugin runs.
     let place = second
-        .generation
+        .link_dir
         .clone()
         .unwrap()
         .join("kong/plugins/hello/handler.lua");
@@ -96,9 +96,10 @@ async fn a_declarative_file_stays_in_force() {
     let wanted = node.plugin("hello", "1.0.0", "");
     let without = without("hello", None);
     let settings = |node: &Node| {
-        let mut armed = node.footprint().1;
-        armed.retain(|line| !line.starts_with("plugins") && !line.starts_with("lua_package_path"));
-        armed
+        let mut prepared = node.footprint().1;
+        prepared
+            .retain(|line| !line.starts_with("plugins") && !line.starts_with("lua_package_path"));
+        prepared
     };
     let before = settings(&node);
     enact(&kong, &wanted, &without).await.unwrap();
@@ -155,7 +156,7 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     enact(&kong, &first, &before).await.unwrap();
     // kong.conf was edited and prepared by hand, but Kong did not reload, so it still runs the old configuration.
     let second = node.plugin("hello", "1.0.0", "local other = true");
-    let [old, new] = [&first, &second].map(|w| w.generation.clone().unwrap().display().to_string());
+    let [old, new] = [&first, &second].map(|w| w.link_dir.clone().unwrap().display().to_string());
     node.write_conf(&node.read_conf().replace(&old, &new));
     let conf = node.conf();
     let prefix = node.prefix();
@@ -197,7 +198,7 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
 }
 
 #[tokio::test]
-async fn the_generation_of_old_workers_stays_in_use() {
+async fn the_link_dir_of_old_workers_stays_in_use() {
     let node = Node::started("");
     let kong = node.gateway();
     let first = node.plugin("hello", "1.0.0", "");
@@ -243,19 +244,19 @@ async fn the_generation_of_old_workers_stays_in_use() {
     let seen = kong.observe().await;
     assert!(seen.facts.old_workers >= 1);
     assert!(
-        seen.old_generations
-            .contains(first.generation.as_ref().unwrap()),
+        seen.old_link_dirs
+            .contains(first.link_dir.as_ref().unwrap()),
         "{:?}",
-        seen.old_generations
+        seen.old_link_dirs
     );
-    // Without its saved state the agent must assume that every generation is in use.
+    // Without its saved state the agent must assume that every link directory is in use.
     std::fs::remove_file(node.path("state/kong.json")).unwrap();
     let seen = node.gateway().observe().await;
     assert!(
-        seen.old_generations
-            .contains(first.generation.as_ref().unwrap()),
+        seen.old_link_dirs
+            .contains(first.link_dir.as_ref().unwrap()),
         "{:?}",
-        seen.old_generations
+        seen.old_link_dirs
     );
 
     go_on.send(()).unwrap();
@@ -263,8 +264,8 @@ async fn the_generation_of_old_workers_stays_in_use() {
     until_async("the old workers to end", || async {
         let seen = saw(kong.observe().await);
         let is_in_use = seen
-            .old_generations
-            .contains(first.generation.as_ref().unwrap());
+            .old_link_dirs
+            .contains(first.link_dir.as_ref().unwrap());
         (seen.facts.old_workers == 0 && !is_in_use).then_some(())
     })
     .await;

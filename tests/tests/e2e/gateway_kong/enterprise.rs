@@ -89,7 +89,7 @@ async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_sa
     let plugins = [(PluginName::parse("hello").unwrap(), Default::default())].into();
     for (limit, expected) in [(20, Ok(())), (3, Err(Code::CONFIG_BREAKS))] {
         let schema = SCHEMA.replace("default =", &format!("len_max = {limit}, default ="));
-        let next = node.generation(&[(
+        let next = node.link_dir(&[(
             "hello",
             "2.0.0",
             &[

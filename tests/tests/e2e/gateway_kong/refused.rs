@@ -117,7 +117,7 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
             ],
         ),
     ] {
-        let mut wanted = node.generation(&[(
+        let mut wanted = node.link_dir(&[(
             "hello",
             "1.0.0",
             &[
@@ -125,10 +125,10 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
                 ("schema.lua", SCHEMA),
             ],
         )]);
-        let bad = node.generation(&[("bad", "1.0.0", &files)]);
-        // Move the broken plugin into the generation of the working one.
-        let to = wanted.generation.clone().unwrap().join("kong/plugins/bad");
-        fs::rename(bad.generation.unwrap().join("kong/plugins/bad"), to).unwrap();
+        let bad = node.link_dir(&[("bad", "1.0.0", &files)]);
+        // Move the broken plugin into the link directory of the working one.
+        let to = wanted.link_dir.clone().unwrap().join("kong/plugins/bad");
+        fs::rename(bad.link_dir.unwrap().join("kong/plugins/bad"), to).unwrap();
         wanted.listed.extend(bad.listed);
         let failure = kong
             .preflight(&wanted, Preflight::Parse, NO_CONFIGS)
@@ -180,7 +180,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
         .iter()
         .map(|(name, text)| (*name, text.as_str()))
         .collect();
-    let api = node.generation(&[("hello", "1.2.0", &files)]);
+    let api = node.link_dir(&[("hello", "1.2.0", &files)]);
     assert_eq!(
         kong.preflight(&api, Preflight::Parse, NO_CONFIGS).await,
         Ok(())
@@ -265,7 +265,7 @@ async fn a_configuration_that_kong_rejects_is_rolled_back() {
     let node = Node::started("");
     let kong = node.gateway();
     let conf = node.read_conf();
-    let broken = node.generation(&[(
+    let broken = node.link_dir(&[(
         "hello",
         "1.0.0",
         &[
@@ -313,7 +313,7 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     let node = Node::started("");
     let kong = node.gateway();
     let original = node.read_conf();
-    let wanted = node.generation(&[(
+    let wanted = node.link_dir(&[(
         "hello",
         "1.0.0",
         &[("handler.lua", "os.exit(0)"), ("schema.lua", SCHEMA)],

@@ -95,7 +95,7 @@ async fn an_upgrade_leaves_the_files_that_kong_would_have_prepared() {
     }
     let mut installed = Installed::on(node).await;
 
-    // The generations' names get longer, and one begins with another.
+    // The link directories' names get longer, and one begins with another.
     for _ in 0..10 {
         assert!(!installed.upgrade_prepares().await);
     }

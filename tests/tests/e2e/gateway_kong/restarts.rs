@@ -35,13 +35,13 @@ async fn comes_and_goes(node: &Node) {
         (KongState::Running, &None)
     );
     assert_eq!(
-        (&seen.armed_generation, &seen.conf_generation),
-        (&wanted.generation, &wanted.generation)
+        (&seen.prepared_link_dir, &seen.conf_link_dir),
+        (&wanted.link_dir, &wanted.link_dir)
     );
     assert!(
-        seen.old_generations
+        seen.old_link_dirs
             .iter()
-            .all(|g| Some(g) == wanted.generation.as_ref()),
+            .all(|g| Some(g) == wanted.link_dir.as_ref()),
         "{seen:?}"
     );
     assert!(

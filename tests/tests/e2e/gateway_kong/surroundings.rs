@@ -20,9 +20,10 @@ async fn settings_from_the_environment_survive() {
     let kong = node.gateway();
     let wanted = node.plugin("hello", "1.0.0", "");
     let settings = |node: &Node| {
-        let mut armed = node.footprint().1;
-        armed.retain(|line| !line.starts_with("plugins") && !line.starts_with("lua_package_path"));
-        armed
+        let mut prepared = node.footprint().1;
+        prepared
+            .retain(|line| !line.starts_with("plugins") && !line.starts_with("lua_package_path"));
+        prepared
     };
     let before = settings(&node);
     assert!(
@@ -148,7 +149,7 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
     let before = without("hello", None);
     let original = node.read_conf();
     let env = || node.footprint().1;
-    let armed = env();
+    let prepared = env();
     for (code, text) in [
         ("CONF_EMPTY", Some(String::new())),
         ("CONF_TOO_LARGE", Some("#".repeat(2 << 20))),
@@ -244,7 +245,7 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
         refused(enact(&kong, &wanted, &before).await).code,
         Code::KONG_NOT_FOUND
     );
-    assert_eq!((node.read_conf(), env()), (original, armed));
+    assert_eq!((node.read_conf(), env()), (original, prepared));
 }
 
 fn set_mode(path: &std::path::Path, mode: u32) {
@@ -279,11 +280,7 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
     assert_eq!(owner(node.conf()), 0);
     // Files that the workers cannot read are found, although root could read them.
     let hidden = node.plugin("hello", "1.1.0", "");
-    let directory = hidden
-        .generation
-        .clone()
-        .unwrap()
-        .join("kong/plugins/hello");
+    let directory = hidden.link_dir.clone().unwrap().join("kong/plugins/hello");
     set_mode(&directory.join("handler.lua"), 0o644);
     set_mode(&directory.join("schema.lua"), 0o600);
     let failure = kong

@@ -28,7 +28,7 @@ pub fn plugin(node: &Node, release: &str, more: &str) -> WantedPlugins {
     }
     let handler = CLASS.replace("RELEASE", release).replace("MORE", more);
     let schema = if node.since(1, 0) { SCHEMA } else { OLD_SCHEMA };
-    node.generation(&[(
+    node.link_dir(&[(
         "hello",
         release,
         &[("handler.lua", &handler), ("schema.lua", schema)],
@@ -64,7 +64,7 @@ async fn comes_is_upgraded_and_goes(version: &str) {
         (seen.facts.state, seen.facts.version.as_str()),
         (KongState::Running, version)
     );
-    assert_eq!(seen.armed_generation, first.generation, "{version}");
+    assert_eq!(seen.prepared_link_dir, first.link_dir, "{version}");
     assert!(seen.loaded.unwrap().contains_key("hello"), "{version}");
     assert_eq!(
         seen.limits

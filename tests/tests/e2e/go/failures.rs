@@ -170,7 +170,7 @@ fn deleted_settings_and_homes_are_restored_and_output_is_bounded() {
         (size(log.clone()) < 1 << 20 && size(log.with_extension("log.1")) == 1 << 20).then_some(())
     });
 
-    // The server does not depend on the links of a generation.
+    // The server does not depend on the links of a link directory.
     let server = only_server(node);
     files(&lua_dir(node).join("gen"))
         .iter()

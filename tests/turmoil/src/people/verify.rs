@@ -63,7 +63,7 @@ impl Person {
             !node.up
                 || loaded != present
                 || node.conf.listed.contains(&self.plugin) != present.is_some()
-                || node.conf != node.armed
+                || node.conf != node.prepared
                 || node.stored(&self.plugin) != wanted
         };
         world.nodes.values().find(differs).map(|n| {

@@ -45,8 +45,8 @@ impl Kong {
     }
 
     fn any_api(&self) -> Option<AdminApi> {
-        let armed = self.armed_for_samples()?;
-        self.status_api(&armed).or_else(|| self.admin(&armed))
+        let prepared = self.prepared_for_samples()?;
+        self.status_api(&prepared).or_else(|| self.admin(&prepared))
     }
 
     /// As [`Self::find_outage`], but asks only if an outage is known.
@@ -57,8 +57,9 @@ impl Kong {
 
     /// Records an outage, if there is one. Does not wait for workers that crash or hang.
     pub(crate) async fn look_for_outage(&self) {
-        if let Some(armed) = self.armed_for_samples() {
-            self.unless_unresponsive(&armed, self.find_outage()).await;
+        if let Some(prepared) = self.prepared_for_samples() {
+            self.unless_unresponsive(&prepared, self.find_outage())
+                .await;
         }
     }
 

@@ -34,7 +34,7 @@ impl Kong {
     /// The result of requests to Kong's APIs; `None` as soon as its workers are known not to answer.
     pub(crate) async fn unless_unresponsive<T>(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         asking: impl Future<Output = T>,
     ) -> Option<T> {
         let unresponsive = async {
@@ -42,7 +42,7 @@ impl Kong {
                 tokio::time::sleep(POLL).await;
                 let api = self
                     .is_in_distress()
-                    .then(|| self.status_api(armed).or_else(|| self.admin(armed)))
+                    .then(|| self.status_api(prepared).or_else(|| self.admin(prepared)))
                     .flatten();
                 let Some(api) = api else { continue };
                 if is_recent(self.gauges.lock().hung_at) {
@@ -66,17 +66,17 @@ impl Kong {
     /// may still use that one.
     pub(super) async fn check_if_responsive(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         names: &[String],
         checks: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
-        if !armed
+        if !prepared
             .plugins()
             .is_ok_and(|running| running.iter().all(|name| names.contains(name)))
         {
             return checks.await;
         }
-        match self.unless_unresponsive(armed, checks).await {
+        match self.unless_unresponsive(prepared, checks).await {
             Some(Err(failure))
                 if failure.code == Code::ADMIN_API_UNREACHABLE && self.has_crashes() =>
             {

@@ -31,10 +31,12 @@ impl Kong {
         }
 
         self.try_servers(wanted, &edited).await?;
-        let armed = self.armed().ok();
+        let prepared = self.prepared().ok();
         let cli = self.cli(None)?;
         let mut environment = self.start_settings(&cli, &conf, wanted, &started).await?;
-        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let declared = prepared
+            .as_ref()
+            .and_then(|prepared| self.declared_file(prepared));
         let directory = self.running_in();
         let trial = self.trial(&cli, &environment, &directory, how);
         let refitted = self.refit_file(wanted)?.map(|(_, text)| text);

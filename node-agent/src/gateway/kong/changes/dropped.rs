@@ -113,11 +113,11 @@ impl Kong {
         from: &Schema,
         to: &Schema,
     ) -> Result<(Vec<String>, u64), Failure> {
-        let armed = self.armed()?;
-        let api = self.admin(&armed);
+        let prepared = self.prepared()?;
+        let api = self.admin(&prepared);
         let entities = match &api {
             Some(api) => api.entities(plugin).await?,
-            None => config_cache::entities(self.prefix(), &armed, plugin.as_str()),
+            None => config_cache::entities(self.prefix(), &prepared, plugin.as_str()),
         };
         let bodies: Vec<Value> = entities
             .iter()

@@ -51,7 +51,7 @@ impl Kong {
         let waiting = EnactError::Waiting;
         let refused = EnactError::Refused;
         let tree = self.running().map_err(waiting)?;
-        let armed = self.armed().map_err(refused)?;
+        let prepared = self.prepared().map_err(refused)?;
         let change = self.change_for(wanted);
         let (conf, edited) = self.edited(&change).map_err(refused)?;
         let room = if purpose.goes_back() {
@@ -60,34 +60,35 @@ impl Kong {
             durable::HEADROOM
         };
         ensure_free(&[self.prefix(), &self.config.state_dir], room).map_err(refused)?;
-        self.can_be_restarted(&armed, Some(&tree))
+        self.can_be_restarted(&prepared, Some(&tree))
             .map_err(refused)?;
-        effective::check_directives(&conf, &armed, &self.ours, &self.explained(wanted))
+        effective::check_directives(&conf, &prepared, &self.ours, &self.explained(wanted))
             .map_err(refused)?;
-        effective::check_nginx(&conf, &armed, &self.own_nginx(&conf, wanted)).map_err(refused)?;
-        effective::check_servers(&conf, &armed, wanted).map_err(refused)?;
+        effective::check_nginx(&conf, &prepared, &self.own_nginx(&conf, wanted))
+            .map_err(refused)?;
+        effective::check_servers(&conf, &prepared, wanted).map_err(refused)?;
         let names = self.names(&edited).map_err(refused)?;
-        self.posted_allows(&armed, &names, IfBroken::Wait)
+        self.posted_allows(&prepared, &names, IfBroken::Wait)
             .await
             .map_err(waiting)?;
-        let clear = self.nothing_in_the_way(&armed, &tree, &names);
+        let clear = self.nothing_in_the_way(&prepared, &tree, &names);
         let clear = async {
             if wanted == before {
                 clear.await
             } else {
-                self.check_if_responsive(&armed, &names, clear).await
+                self.check_if_responsive(&prepared, &names, clear).await
             }
         };
         let (repointing, clear) =
-            tokio::join!(self.repointing(&conf, &edited, &armed, &tree), clear);
+            tokio::join!(self.repointing(&conf, &edited, &prepared, &tree), clear);
         clear.map_err(waiting)?;
-        let kept = self.reload_keeps_entities(&armed, &wanted.unlisted);
-        self.check_if_responsive(&armed, &names, kept)
+        let kept = self.reload_keeps_entities(&prepared, &wanted.unlisted);
+        self.check_if_responsive(&prepared, &names, kept)
             .await
             .map_err(refused)?;
         let cli = self.cli(Some(&tree)).map_err(refused)?;
         let environment = self
-            .environment(&cli, &edited, &armed, wanted, Some(tree.master))
+            .environment(&cli, &edited, &prepared, wanted, Some(tree.master))
             .await
             .map_err(refused)?;
         self.keeps_nginx_conf(&cli, &tree).map_err(refused)?;
@@ -122,7 +123,7 @@ impl Kong {
         }
 
         // Preparing may take seconds, in which another configuration may have been posted.
-        if let Err(failure) = self.posted_allows(&armed, &names, IfBroken::Wait).await {
+        if let Err(failure) = self.posted_allows(&prepared, &names, IfBroken::Wait).await {
             self.restore_files(before, &cli, &environment).await;
             return Err(waiting(failure));
         }
@@ -159,7 +160,8 @@ impl Kong {
                 match self.roll_back_now(before, progress).await {
                     // The plugin was posted during the reload. A later configuration may be without it again.
                     Ok(())
-                        if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&armed) =>
+                        if failure.code == Code::IN_USE_NOT_ENABLED
+                            && self.is_posted(&prepared) =>
                     {
                         Err(waiting(failure))
                     }
@@ -186,14 +188,16 @@ impl Kong {
         }
 
         let change = self.rollback_change(before);
-        let armed = self.armed()?;
+        let prepared = self.prepared()?;
         let tree = ProcessTree::of(self.prefix());
         let (_, edited) = self.edited(&change)?;
         let names = self.names(&edited)?;
 
         // A posted configuration also survives a restart, so even the files must keep a plugin that it uses.
         if tree.is_some()
-            && let Err(failure) = self.posted_allows(&armed, &names, IfBroken::Reload).await
+            && let Err(failure) = self
+                .posted_allows(&prepared, &names, IfBroken::Reload)
+                .await
             && failure.code == Code::IN_USE_NOT_ENABLED
         {
             return Err(failure);
@@ -205,7 +209,7 @@ impl Kong {
             .environment(
                 &cli,
                 &edited,
-                &armed,
+                &prepared,
                 before,
                 tree.as_ref().map(|t| t.master),
             )
@@ -217,21 +221,22 @@ impl Kong {
         if tree.is_none() && (self.restarts() || self.record.memory().stopped_by_us()) {
             // The new configuration did not start, or the agent ended before it could. Start Kong with the former one.
             progress(StepWord::Reloading);
-            let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
+            let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
             let mut down = ReloadBaseline::down(log);
             self.record.restarting()?;
-            self.restart(&cli, &armed, &environment).await?;
+            self.restart(&cli, &prepared, &environment).await?;
             progress(StepWord::Proving);
             return self.prove(before, &mut down).await;
         }
 
         let tree = self.running()?;
         // Check first: a HUP that Kong rejects would do harm once more.
-        self.posted_allows(&armed, &names, IfBroken::Reload).await?;
+        self.posted_allows(&prepared, &names, IfBroken::Reload)
+            .await?;
         self.check_if_responsive(
-            &armed,
+            &prepared,
             &names,
-            self.all_in_use_are_listed(&armed, &tree, &names),
+            self.all_in_use_are_listed(&prepared, &tree, &names),
         )
         .await?;
         match self
@@ -277,20 +282,20 @@ impl Kong {
     /// Returns an error for every outside condition that would make this reload fail.
     pub(super) async fn nothing_in_the_way(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
         names: &[String],
     ) -> Result<(), Failure> {
-        self.check_certificates(armed).await?;
+        self.check_certificates(prepared).await?;
 
         let asked = async {
-            match self.admin(armed).or_else(|| self.status_api(armed)) {
+            match self.admin(prepared).or_else(|| self.status_api(prepared)) {
                 Some(api) => api.check_database().await,
                 None => Ok(()),
             }
         };
         let (database, in_use) =
-            tokio::join!(asked, self.all_in_use_are_listed(armed, tree, names));
+            tokio::join!(asked, self.all_in_use_are_listed(prepared, tree, names));
         database?;
         in_use
     }
@@ -299,12 +304,12 @@ impl Kong {
     /// after such a reload.
     async fn all_in_use_are_listed(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
         names: &[String],
     ) -> Result<(), Failure> {
-        if let Some(declared) = self.declared(armed)? {
-            let missing = &declared.names() - &armed.dialect.expanded(names);
+        if let Some(declared) = self.declared(prepared)? {
+            let missing = &declared.names() - &prepared.dialect.expanded(names);
             return if missing.is_empty() {
                 Ok(())
             } else {
@@ -312,7 +317,7 @@ impl Kong {
             };
         }
 
-        let Some(api) = self.admin(armed) else {
+        let Some(api) = self.admin(prepared) else {
             return Ok(());
         };
         let root = match api.root().await {
@@ -334,7 +339,7 @@ impl Kong {
         let bundled = names.iter().any(|name| name == "bundled");
         let dropped = self.record.memory().pending.unwrap_or_default().removed;
         let came = |name: &str| {
-            (bundled && armed.dialect.has(name))
+            (bundled && prepared.dialect.has(name))
                 || (root.has_untold(name, bundled) && !dropped.contains(name))
         };
         let missing = root
@@ -376,11 +381,12 @@ impl Kong {
             let copy = conf
                 .backup(&backups)
                 .map_err(|error| conf.not_written(&error))?;
-            let armed = (self.dialect().takes != ReloadMethod::Restart).then(|| self.armed_path());
+            let prepared =
+                (self.dialect().takes != ReloadMethod::Restart).then(|| self.prepared_path());
             self.record.record_intent(
                 pending,
                 copy.as_deref().map(|p| (p, &*conf.text)),
-                armed.as_deref(),
+                prepared.as_deref(),
             )?;
 
             match conf.replace(&edited) {
@@ -392,7 +398,7 @@ impl Kong {
         Ok(())
     }
 
-    pub(super) fn armed_path(&self) -> PathBuf {
+    pub(super) fn prepared_path(&self) -> PathBuf {
         KongEnv::path(self.prefix(), &self.dialect())
     }
 
@@ -410,7 +416,7 @@ impl Kong {
             return Ok(());
         }
         // Kong deletes the old `.kong_env` before it writes the new one.
-        self.record.keep_armed(&self.armed_path())?;
+        self.record.keep_prepared(&self.prepared_path())?;
         let conf = self.config.conf.to_string_lossy();
         let prefix = self.prefix().to_string_lossy();
         passed("kong.prepare", "before")?;

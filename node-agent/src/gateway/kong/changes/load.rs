@@ -23,20 +23,21 @@ impl Kong {
         self.ask_version().await?;
         let tree = self.running()?;
         let conf = self.conf()?;
-        let armed = self.armed()?;
+        let prepared = self.prepared()?;
         let names = conf.conf.plugins()?;
         self.check_owns_servers()?;
-        self.reload_keeps_entities(&armed, &Default::default())
+        self.reload_keeps_entities(&prepared, &Default::default())
             .await?;
-        self.posted_allows(&armed, &names, IfBroken::Reload).await?;
-        match self.nothing_in_the_way(&armed, &tree, &names).await {
+        self.posted_allows(&prepared, &names, IfBroken::Reload)
+            .await?;
+        match self.nothing_in_the_way(&prepared, &tree, &names).await {
             // The reload may be what repairs an Admin API that does not answer.
             Err(failure) if !admin_api::FAILURES.contains(&failure.code) => return Err(failure),
             Err(_) | Ok(()) => {}
         }
         let cli = self.cli(Some(&tree))?;
         let wanted = WantedPlugins {
-            generation: conf.conf.generation(&self.ours),
+            link_dir: conf.conf.link_dir(&self.ours),
             ..WantedPlugins::default()
         };
         self.prepare(&cli, environment).await?;
@@ -53,7 +54,7 @@ impl Kong {
     ///
     /// # Errors
     /// `PREPARE_FAILED`, `KONG_NOT_FOUND`, `KONG_HANGS`.
-    pub async fn arm(&self, environment: &Environment) -> Result<(), Failure> {
+    pub async fn prepare_prefix(&self, environment: &Environment) -> Result<(), Failure> {
         let _one = self.changing.lock().await;
         self.ask_version().await?;
         let tree = ProcessTree::of(self.prefix());
@@ -61,13 +62,13 @@ impl Kong {
         self.prepare(&cli, environment).await
     }
 
-    /// Names in kong.conf's directive, and our generation directory in it.
+    /// Names in kong.conf's directive, and our link directory in it.
     ///
     /// # Errors
     /// The codes for a configuration file that cannot be read.
     pub fn written(&self) -> Result<(Vec<String>, Option<PathBuf>), Failure> {
         let conf = self.conf()?.conf;
-        Ok((conf.plugins()?, conf.generation(&self.ours)))
+        Ok((conf.plugins()?, conf.link_dir(&self.ours)))
     }
 
     /// Makes kong.conf match `wanted` before Kong's next start. Returns whether the file had to change. Does not run

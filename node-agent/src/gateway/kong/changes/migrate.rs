@@ -103,16 +103,16 @@ impl Kong {
 
     async fn finish(&self, proven: &WantedPlugins) -> Result<bool, Failure> {
         let conf = self.conf()?;
-        let armed = self.armed()?;
+        let prepared = self.prepared()?;
         let tree = self.running()?;
-        if conf.conf.generation(&self.ours) != proven.generation {
+        if conf.conf.link_dir(&self.ours) != proven.link_dir {
             // Others have edited the file, and Kong's command would find other releases.
             return Ok(false);
         }
 
         let cli = self.cli(Some(&tree))?;
         let environment = self
-            .environment(&cli, &conf.text, &armed, proven, Some(tree.master))
+            .environment(&cli, &conf.text, &prepared, proven, Some(tree.master))
             .await?;
         let plugins: Vec<_> = proven.listed.keys().collect();
         match self.migrations(&plugins, &conf.text, &cli, &environment)? {

@@ -117,8 +117,8 @@ impl Kong {
             return Err(Failure::new(Code::NOT_CONFIGURED, message));
         }
 
-        let armed = self.armed()?;
-        if let Some(setting) = nginx.difference(&armed.conf.nginx()).next() {
+        let prepared = self.prepared()?;
+        if let Some(setting) = nginx.difference(&prepared.conf.nginx()).next() {
             return Err(Failure::new(
                 Code::NOT_ARMED,
                 format!("the prepared configuration lacks `{setting}`"),
@@ -126,7 +126,7 @@ impl Kong {
         }
         self.says(
             wanted,
-            &armed.conf,
+            &prepared.conf,
             Code::NOT_ARMED,
             "the prepared configuration",
         )?;
@@ -134,9 +134,9 @@ impl Kong {
         let tree = self.running()?;
         let memory = self.record.memory();
         let remembered = memory.covers(wanted, &tree);
-        took(&armed, &tree, remembered)?;
+        took(&prepared, &tree, remembered)?;
         if !remembered {
-            self.loaded_since(wanted, &armed, &tree, &memory)?;
+            self.loaded_since(wanted, &prepared, &tree, &memory)?;
             let findings = memory.log_of(&tree).poll_of(tree.master.pid);
             if let Some(failure) = crippled(&findings) {
                 return Err(failure);
@@ -146,15 +146,15 @@ impl Kong {
         // Kong cannot tell its plugins without its database, but proven workers still have theirs.
         if let Some(outage) = self.confirm_outage().await {
             return if remembered {
-                self.files(wanted, &armed, &tree)
+                self.files(wanted, &prepared, &tree)
             } else {
                 Err(outage)
             };
         }
 
-        self.answers(wanted, &armed, &tree).await?;
-        self.files(wanted, &armed, &tree)?;
-        if let Some(Readiness::NotReady(reason)) = self.readiness(&armed).await
+        self.answers(wanted, &prepared, &tree).await?;
+        self.files(wanted, &prepared, &tree)?;
+        if let Some(Readiness::NotReady(reason)) = self.readiness(&prepared).await
             && is_unfinished(&reason)
         {
             return Err(not_ready(&reason));
@@ -167,7 +167,7 @@ impl Kong {
     fn loaded_since(
         &self,
         wanted: &WantedPlugins,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
         memory: &AdapterState,
     ) -> Result<(), Failure> {
@@ -176,7 +176,7 @@ impl Kong {
             .map(|worker| worker.started)
             .min()
             .unwrap_or(u64::MAX);
-        let path = self.searched(armed);
+        let path = self.searched(prepared);
         let is_newer = |plugin: &PluginName| {
             let changed = resolve::changed(&path, self.prefix(), plugin);
             // Rounding may move each of the two times by one clock tick.
@@ -184,7 +184,7 @@ impl Kong {
         };
         let is_stale = |(plugin, release): &(&PluginName, &ReleaseRef)| match memory.loaded(
             plugin,
-            wanted.generation.as_deref(),
+            wanted.link_dir.as_deref(),
             tree,
         ) {
             Some(loaded) => loaded != release.digest,
@@ -201,8 +201,8 @@ impl Kong {
     }
 
     /// The Lua path of the running Kong.
-    pub(super) fn searched(&self, armed: &KongEnv) -> String {
-        kong_env::rendered_lua_path(self.prefix()).unwrap_or_else(|| armed.lua_path().to_owned())
+    pub(super) fn searched(&self, prepared: &KongEnv) -> String {
+        kong_env::rendered_lua_path(self.prefix()).unwrap_or_else(|| prepared.lua_path().to_owned())
     }
 
     /// As [`Self::proven_now`], but waits for workers that are still starting.
@@ -253,7 +253,7 @@ impl Kong {
                 format!("{what} does not name the wanted plugin servers"),
             ));
         }
-        if conf.generation(&self.ours) != wanted.generation {
+        if conf.link_dir(&self.ours) != wanted.link_dir {
             return Err(Failure::new(
                 code,
                 format!("{what} does not name the wanted directory of plugins"),
@@ -378,16 +378,16 @@ impl Kong {
         if tree.starting > 0 || !tree.serving().all(is_new) {
             whole(&tree, had, is_new).map_err(early)?;
         }
-        let armed = self.armed().map_err(early)?;
-        whole(&tree, armed.worker_processes().unwrap_or(had), is_new).map_err(early)?;
+        let prepared = self.prepared().map_err(early)?;
+        whole(&tree, prepared.worker_processes().unwrap_or(had), is_new).map_err(early)?;
 
         // Ask Kong only when all workers are new. Until then, an old worker could answer.
         let late = |failure| (failure, true);
-        self.answers(wanted, &armed, &tree).await.map_err(late)?;
-        self.posted_loads(&armed, wanted).await.map_err(late)?;
-        self.files(wanted, &armed, &tree).map_err(late)?;
+        self.answers(wanted, &prepared, &tree).await.map_err(late)?;
+        self.posted_loads(&prepared, wanted).await.map_err(late)?;
+        self.files(wanted, &prepared, &tree).map_err(late)?;
 
-        match self.readiness(&armed).await {
+        match self.readiness(&prepared).await {
             Some(Readiness::NotReady(reason)) => {
                 let as_before = !is_unfinished(&reason)
                     && before.readiness == Some(Readiness::NotReady(reason.clone()));
@@ -395,7 +395,7 @@ impl Kong {
                     return Err(late(not_ready(&reason)));
                 }
             }
-            None if self.status_api(&armed).is_some() => {
+            None if self.status_api(&prepared).is_some() => {
                 let silence = Failure::new(Code::NOT_READY, "the Status API does not answer");
                 return Err(late(self.database_outage.ongoing().unwrap_or(silence)));
             }
@@ -408,10 +408,10 @@ impl Kong {
     async fn answers(
         &self,
         wanted: &WantedPlugins,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        let Some(api) = self.admin(armed) else {
+        let Some(api) = self.admin(prepared) else {
             return Ok(());
         };
         let count = (tree.serving().count() * 2).clamp(FEWEST_ANSWERS, MOST_ANSWERS);
@@ -436,7 +436,7 @@ impl Kong {
         // A worker that was started with another directory runs another release, whatever its version says.
         match root
             .lua_package_path
-            .filter(|path| self.ours.generation_in(path) != wanted.generation)
+            .filter(|path| self.ours.link_dir_in(path) != wanted.link_dir)
         {
             Some(path) => not_taken(format!(
                 "the running Kong was loaded with lua_package_path {path}"
@@ -449,17 +449,17 @@ impl Kong {
     fn files(
         &self,
         wanted: &WantedPlugins,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        let path = self.searched(armed);
+        let path = self.searched(prepared);
         let reader: Option<WorkerUser> = tree
             .serving()
             .next()
             .and_then(|worker| process::credentials(worker.pid));
         self.servers(wanted)
             .iter()
-            .try_for_each(|server| self.prove_server(server, armed, tree))?;
+            .try_for_each(|server| self.prove_server(server, prepared, tree))?;
         wanted
             .listed
             .iter()
@@ -469,7 +469,7 @@ impl Kong {
                     &path,
                     &self.running_in(),
                     wanted
-                        .generation
+                        .link_dir
                         .as_deref()
                         .filter(|_| !release.method.is_in_place()),
                     plugin,
@@ -480,12 +480,16 @@ impl Kong {
     }
 }
 
-/// Checks that all workers started after `armed` was prepared, or are `remembered` to have loaded it.
-pub(crate) fn took(armed: &KongEnv, tree: &ProcessTree, remembered: bool) -> Result<(), Failure> {
-    let armed_at = process::ticks_of(armed.modified);
+/// Checks that all workers started after `prepared` was prepared, or are `remembered` to have loaded it.
+pub(crate) fn took(
+    prepared: &KongEnv,
+    tree: &ProcessTree,
+    remembered: bool,
+) -> Result<(), Failure> {
+    let prepared_at = process::ticks_of(prepared.modified);
     // Rounding may move each of the two times by one clock tick.
-    let is_new = |worker: ProcessId| remembered || worker.started + 2 >= armed_at;
-    whole(tree, armed.worker_processes().unwrap_or(1), is_new)
+    let is_new = |worker: ProcessId| remembered || worker.started + 2 >= prepared_at;
+    whole(tree, prepared.worker_processes().unwrap_or(1), is_new)
 }
 
 /// Checks that all workers that take connections are new, and that none is missing or still starting.

@@ -36,12 +36,17 @@ impl Kong {
     }
 
     pub(super) async fn learn_running_schemas(&self) {
-        let Ok(armed) = self.armed() else { return };
-        let Some(api) = self.admin(&armed) else {
+        let Ok(prepared) = self.prepared() else {
             return;
         };
-        self.unless_unresponsive(&armed, self.schemas().learn(&api, &self.running_plugins()))
-            .await;
+        let Some(api) = self.admin(&prepared) else {
+            return;
+        };
+        self.unless_unresponsive(
+            &prepared,
+            self.schemas().learn(&api, &self.running_plugins()),
+        )
+        .await;
     }
 
     /// Removes the values from the `stored` entities that the wanted release may drop, so that the preflight does not reject them.
@@ -133,7 +138,7 @@ impl Kong {
         if self.own_entries().is_empty() {
             return None;
         }
-        let path = self.declared_file(&self.armed().ok()?)?;
+        let path = self.declared_file(&self.prepared().ok()?)?;
         let text = read_text(&path, &self.identity().rights).ok()?;
         Some((path, text))
     }

@@ -61,26 +61,26 @@ impl Kong {
         environment: &Environment,
         progress: Progress<'_>,
     ) -> Result<(), ReloadFailure> {
-        let armed = self.armed().map_err(ReloadFailure::NotSent)?;
+        let prepared = self.prepared().map_err(ReloadFailure::NotSent)?;
         let tree = self.running().map_err(ReloadFailure::NotSent)?;
 
         // Before Kong 3, `kong reload` does not check the database. A restart would leave Kong down.
         if let Some(outage) = self.confirm_outage().await
-            && (self.restarts() || armed.dialect.version.line() < (3, 0))
+            && (self.restarts() || prepared.dialect.version.line() < (3, 0))
         {
             return Err(ReloadFailure::NotSent(outage));
         }
 
         // Mark the log and record the reload before the signal.
         // The proof, even after a crash, reads only newer log lines.
-        let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
+        let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
         let earlier: Option<PathBuf> = self
             .record
             .memory()
             .proof
-            .and_then(|proof| proof.wanted.generation);
+            .and_then(|proof| proof.wanted.link_dir);
         let readiness = self
-            .unless_unresponsive(&armed, self.recent_readiness(&armed))
+            .unless_unresponsive(&prepared, self.recent_readiness(&prepared))
             .await
             .flatten();
         *self.ready_at.lock() = None;
@@ -90,7 +90,7 @@ impl Kong {
             .sending(
                 &tree,
                 earlier,
-                wanted.generation.clone(),
+                wanted.link_dir.clone(),
                 log.marks(),
                 cli.template_path(),
             )
@@ -113,7 +113,7 @@ impl Kong {
             before.restarts = true;
             // If this agent ends before Kong is up again, the next agent starts Kong.
             self.record.restarting().map_err(ReloadFailure::NotSent)?;
-            self.restart(cli, &armed, environment)
+            self.restart(cli, &prepared, environment)
                 .await
                 .map_err(ReloadFailure::Sent)?;
             progress(StepWord::Proving);
@@ -125,11 +125,11 @@ impl Kong {
 
         passed("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
         if !(self
-            .signal_suffices(&armed, &before.tree, may_end_harm)
+            .signal_suffices(&prepared, &before.tree, may_end_harm)
             .await
             && before.tree.hang_up())
         {
-            self.run_reload(cli, &armed, environment, &before.tree)
+            self.run_reload(cli, &prepared, environment, &before.tree)
                 .await
                 .map_err(ReloadFailure::NotSent)?;
         }
@@ -146,13 +146,13 @@ impl Kong {
     async fn run_reload(
         &self,
         cli: &Cli,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         environment: &Environment,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         let prefix = self.prefix().to_string_lossy();
         let mut environment = environment.clone();
-        if let Some(file) = armed.get("declarative_config") {
+        if let Some(file) = prepared.get("declarative_config") {
             // A reload without this variable would make Kong forget the file for good.
             environment.insert("KONG_DECLARATIVE_CONFIG".into(), file.to_owned());
         }
@@ -209,7 +209,7 @@ impl Kong {
     /// that may end harm waits for neither check, unless the database is known to be away.
     async fn signal_suffices(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
         may_end_harm: bool,
     ) -> bool {
@@ -218,10 +218,10 @@ impl Kong {
         {
             return false;
         }
-        if armed.home() != ConfigHome::Database {
-            return armed.dialect.version.line() >= (3, 0);
+        if prepared.home() != ConfigHome::Database {
+            return prepared.dialect.version.line() >= (3, 0);
         }
-        match self.admin(armed).or_else(|| self.status_api(armed)) {
+        match self.admin(prepared).or_else(|| self.status_api(prepared)) {
             Some(_) if self.database_outage.ongoing().is_some() => false,
             Some(api) => may_end_harm || api.check_database().await.is_ok(),
             None => false,

@@ -61,11 +61,11 @@ impl Kong {
     /// `NGINX_CONF_DIFFERS`.
     pub async fn keeps_template(&self) -> Result<(), Failure> {
         let renders = self.ask_version().await?.takes == ReloadMethod::Reload;
-        let (true, Some(tree), Ok(armed), Ok(settings)) = (
+        let (true, Some(tree), Ok(prepared), Ok(settings)) = (
             renders,
             ProcessTree::of(self.prefix()),
-            self.armed(),
-            guarded::read(self.armed_path()),
+            self.prepared(),
+            guarded::read(self.prepared_path()),
         ) else {
             return Ok(());
         };
@@ -85,7 +85,7 @@ impl Kong {
 
         let rendered = NginxFiles::read(
             &scratch.prefix(),
-            armed.get("prefix").map_or(self.prefix(), Path::new),
+            prepared.get("prefix").map_or(self.prefix(), Path::new),
         );
         rendered.main_only().check(
             self.prefix(),
@@ -97,13 +97,13 @@ impl Kong {
     /// Fills the cache of [`Self::environment`].
     pub(crate) async fn render_ahead(&self) -> Option<Environment> {
         let conf = self.conf().ok()?;
-        let armed = self.armed().ok()?;
+        let prepared = self.prepared().ok()?;
         let tree = ProcessTree::of(self.prefix())?;
         let cli = self.cli(Some(&tree)).ok()?;
         self.environment(
             &cli,
             &conf.text,
-            &armed,
+            &prepared,
             &WantedPlugins::default(),
             Some(tree.master),
         )
@@ -116,7 +116,7 @@ impl Kong {
         &self,
         cli: &Cli,
         text: &[u8],
-        armed: &KongEnv,
+        prepared: &KongEnv,
         wanted: &WantedPlugins,
         master: Option<ProcessId>,
     ) -> Result<Environment, Failure> {
@@ -124,14 +124,17 @@ impl Kong {
             // This Kong has no command to render with. The callers already checked where plugins and paths come from.
             return Ok(Environment::new());
         }
-        let ours = self.changing_keys(text, wanted, armed)?;
+        let ours = self.changing_keys(text, wanted, prepared)?;
         let renderer = effective::Renderer {
             cli,
             prefix: self.prefix(),
             limit: self.limits.command,
             ours: &ours,
         };
-        let inferred = self.inferred.settle(&renderer, text, armed, master).await;
+        let inferred = self
+            .inferred
+            .settle(&renderer, text, prepared, master)
+            .await;
         let inferred = inferred.map_err(|failure| self.upgrade.lock().explain(failure))?;
         // Migrations read `KONG_DATABASE` from the result.
         Ok(supervised::environment()
@@ -147,12 +150,16 @@ impl Kong {
         &self,
         text: &[u8],
         wanted: &WantedPlugins,
-        armed: &KongEnv,
+        prepared: &KongEnv,
     ) -> Result<BTreeSet<String>, Failure> {
         let conf = NodeConf::parse(text, self.dialect().grammar)?;
         let present = self.conf()?.conf;
         let mut keys = &present.own_nginx_keys() | &conf.own_nginx_keys();
-        keys.extend(super::servers::shared_keys([&present, &conf, &armed.conf]));
+        keys.extend(super::servers::shared_keys([
+            &present,
+            &conf,
+            &prepared.conf,
+        ]));
         let proven = self
             .record
             .memory()
@@ -166,7 +173,7 @@ impl Kong {
                 .map(|setting| setting.key),
         );
         let users = conf.users_nginx();
-        let running = armed.conf.nginx();
+        let running = prepared.conf.nginx();
         let explained = |key: &str| running.iter().all(|s| s.key != key || users.contains(s));
         let needed = wanted.listed.values().flat_map(|release| &release.nginx);
         keys.extend(

@@ -1,4 +1,4 @@
-//! Points Kong's prepared files at another generation, which is much faster than `kong prepare`.
+//! Points Kong's prepared files at another link directory, which is much faster than `kong prepare`.
 //!
 //! Most upgrades change nothing else. The agent first checks that Kong renders the same files from kong.conf. Replacing the
 //! directory's name then gives the same result as the command. If in doubt, the agent runs the command.
@@ -27,18 +27,18 @@ pub(super) struct Repointing {
 }
 
 impl Kong {
-    /// What to replace, if the generation is all that `kong prepare` would change once `conf` is `edited`, and nginx accepts the
+    /// What to replace, if the link directory is all that `kong prepare` would change once `conf` is `edited`, and nginx accepts the
     /// prepared files.
     pub(super) async fn repointing(
         &self,
         conf: &ConfFile,
         edited: &[u8],
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Option<Repointing> {
-        let name = |conf: &NodeConf| Some(format!("{}/", conf.generation(&self.ours)?.to_str()?));
-        let from = name(&armed.conf)?;
-        let to = name(&NodeConf::parse(edited, armed.dialect.grammar).ok()?)?;
+        let name = |conf: &NodeConf| Some(format!("{}/", conf.link_dir(&self.ours)?.to_str()?));
+        let from = name(&prepared.conf)?;
+        let to = name(&NodeConf::parse(edited, prepared.dialect.grammar).ok()?)?;
 
         let is_only_edit = from != to
             && str::from_utf8(&conf.text)
@@ -47,11 +47,11 @@ impl Kong {
                 .as_bytes()
                 == edited;
         let is_prepared = self.record.memory().pending.is_none()
-            && conf.modified.max(self.installed_at()) <= armed.modified
-            && conf.conf.plugins().ok()? == armed.plugins().ok()?
-            && conf.conf.nginx().is_subset(&armed.conf.nginx())
-            && armed.has_same_files(self.prefix());
-        if !is_only_edit || !is_prepared || armed.has_references() || self.restarts() {
+            && conf.modified.max(self.installed_at()) <= prepared.modified
+            && conf.conf.plugins().ok()? == prepared.plugins().ok()?
+            && conf.conf.nginx().is_subset(&prepared.conf.nginx())
+            && prepared.has_same_files(self.prefix());
+        if !is_only_edit || !is_prepared || prepared.has_references() || self.restarts() {
             return None;
         }
 
@@ -61,14 +61,14 @@ impl Kong {
             .then_some(Repointing { from, to })
     }
 
-    /// Points the prepared files at another generation, and returns whether that worked.
+    /// Points the prepared files at another link directory, and returns whether that worked.
     pub(super) fn repoint(&self, repointing: &Repointing) -> bool {
         self.edit_prepared(repointing)
             && kong_env::rendered_lua_path(self.prefix())
                 .is_some_and(|path| path.contains(&repointing.to))
             && self
-                .armed()
-                .is_ok_and(|armed| armed.lua_path().contains(&repointing.to))
+                .prepared()
+                .is_ok_and(|prepared| prepared.lua_path().contains(&repointing.to))
     }
 
     /// Replaces a directory in the prepared files, and returns whether they could be written.
@@ -84,7 +84,7 @@ impl Kong {
                 .try_for_each(|path| repointing.edit(path))?;
             pass(STEP, "rendered")?;
             // This file is last, because it tells what the prefix is prepared for.
-            repointing.edit(&self.armed_path())?;
+            repointing.edit(&self.prepared_path())?;
             pass(STEP, "done")
         };
 

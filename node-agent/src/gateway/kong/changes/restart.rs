@@ -20,7 +20,7 @@ impl Kong {
     /// `RESTART_IN_FOREGROUND`, `RESTART_LOSES_ENVIRONMENT`.
     pub(super) fn can_be_restarted(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: Option<&ProcessTree>,
     ) -> Result<(), Failure> {
         if !self.restarts() {
@@ -28,12 +28,12 @@ impl Kong {
         }
         start_environment::can_restart(
             tree,
-            armed.get("nginx_main_env").unwrap_or_default(),
+            prepared.get("nginx_main_env").unwrap_or_default(),
             &self.identity(),
         )?;
         let in_foreground = ["nginx_main_daemon", "nginx_daemon"]
             .iter()
-            .any(|key| armed.get(key) == Some("off"));
+            .any(|key| prepared.get(key) == Some("off"));
         if !in_foreground {
             return Ok(());
         }
@@ -45,17 +45,17 @@ impl Kong {
     pub(super) async fn restart(
         &self,
         cli: &Cli,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         environment: &Environment,
     ) -> Result<(), Failure> {
         let conf = self.config.conf.to_string_lossy();
         let prefix = self.prefix().to_string_lossy();
         let mut args = vec!["restart", "-c", &*conf];
-        if self.dialect().armed.is_some() {
+        if self.dialect().prepared.is_some() {
             args.extend(["-p", &*prefix]);
         }
         let mut environment = environment.clone();
-        let main_env = armed.get("nginx_main_env").unwrap_or_default();
+        let main_env = prepared.get("nginx_main_env").unwrap_or_default();
         environment.extend(start_environment::to_restart_with(main_env, &cli.identity));
         // Relative entries of Kong's Lua path start in the directory in which it is started.
         let ended = cli

@@ -70,7 +70,7 @@ impl Kong {
     /// The homes that the prepared configuration names, followed by those in kong.conf.
     fn named_homes(&self) -> Vec<PathBuf> {
         let files = [
-            self.armed().map(|armed| armed.conf),
+            self.prepared().map(|prepared| prepared.conf),
             self.conf().map(|file| file.conf),
         ];
         files.iter().flatten().flat_map(homes_in).collect()
@@ -98,14 +98,14 @@ impl Kong {
     }
 
     /// What endangers the servers of the running Kong, although they listen.
-    pub(crate) fn server_risks(&self, armed: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
+    pub(crate) fn server_risks(&self, prepared: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
         let risks = |server: Server| {
             [
                 renew::sharing(&server, tree),
                 self.server_groups.lock().failure(&server),
             ]
         };
-        own_servers(armed)
+        own_servers(prepared)
             .into_iter()
             .flat_map(risks)
             .flatten()
@@ -265,12 +265,12 @@ impl Kong {
     pub(super) fn prove_server(
         &self,
         server: &Server,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        self.check_not_shadowed(server, &self.searched(armed))?;
-        self.check_usable(server, armed, tree)?;
-        if armed.role() == KongRole::ControlPlane {
+        self.check_not_shadowed(server, &self.searched(prepared))?;
+        self.check_usable(server, prepared, tree)?;
+        if prepared.role() == KongRole::ControlPlane {
             return Ok(());
         }
         if !server.clients().serve_in(tree) {
@@ -284,7 +284,7 @@ impl Kong {
     pub(crate) fn check_usable(
         &self,
         server: &Server,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         let unusable = |why: &str| {
@@ -293,7 +293,8 @@ impl Kong {
                 format!("the server of {} {why}", server.plugin),
             ))
         };
-        let Some(workers) = workers_user(tree).filter(|_| armed.role() != KongRole::ControlPlane)
+        let Some(workers) =
+            workers_user(tree).filter(|_| prepared.role() != KongRole::ControlPlane)
         else {
             return Ok(());
         };
@@ -315,7 +316,9 @@ impl Kong {
         let has_given_up = |worker: ProcessId| {
             !proven.contains(&worker) && late.is_some_and(|late| worker.started < late)
         };
-        if servers::needs_start_command(armed.dialect.version) && tree.serving().any(has_given_up) {
+        if servers::needs_start_command(prepared.dialect.version)
+            && tree.serving().any(has_given_up)
+        {
             return unusable(
                 "began to listen so late that a worker may skip the plugin until the next reload",
             );
@@ -362,8 +365,8 @@ fn homes_in(conf: &NodeConf) -> Vec<PathBuf> {
 }
 
 /// The servers of kctl's that the next reload gives its workers.
-fn own_servers(armed: &KongEnv) -> Vec<Server> {
-    homes_in(&armed.conf)
+fn own_servers(prepared: &KongEnv) -> Vec<Server> {
+    homes_in(&prepared.conf)
         .iter()
         .filter_map(|home| Server::at(home))
         .collect()

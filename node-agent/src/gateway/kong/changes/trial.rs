@@ -72,17 +72,17 @@ impl Kong {
         how: Preflight,
         plugins: &ConfigChecks,
     ) -> Result<(), Failure> {
-        let Some(armed) = self.armed().ok().filter(|_| !plugins.is_empty()) else {
+        let Some(prepared) = self.prepared().ok().filter(|_| !plugins.is_empty()) else {
             return self.tried(wanted, how, &[]).await;
         };
-        let owner = self.admin(&armed);
+        let owner = self.admin(&prepared);
         let names = Vec::from_iter(plugins.keys());
         let reading = async {
             let entities = match &owner {
                 Some(api) => api.entities_of(&names).await?,
                 None => names
                     .iter()
-                    .map(|n| config_cache::entities(self.prefix(), &armed, n.as_str()))
+                    .map(|n| config_cache::entities(self.prefix(), &prepared, n.as_str()))
                     .collect(),
             };
             let stored = entities
@@ -100,7 +100,7 @@ impl Kong {
 
         let goes_back = plugins.values().all(|check| check.goes_back);
         // The new release may be the fix for an Admin API that does not work.
-        let why = match self.unless_unresponsive(&armed, reading).await {
+        let why = match self.unless_unresponsive(&prepared, reading).await {
             Some(Ok(mut stored)) => {
                 for (stored, (plugin, check)) in stored.iter_mut().zip(plugins) {
                     self.fit_entities(plugin, wanted, check, stored);
@@ -143,27 +143,27 @@ impl Kong {
         self.try_servers(wanted, &edited).await?;
 
         let tree = ProcessTree::of(self.prefix());
-        let armed = self.armed().ok();
+        let prepared = self.prepared().ok();
         let cli = self.cli(tree.as_ref())?;
         let started = start_environment::of(tree.as_ref());
-        let environment = match &armed {
-            Some(armed) => {
+        let environment = match &prepared {
+            Some(prepared) => {
                 // Kong would reject the reload.
-                self.declared(armed)?;
+                self.declared(prepared)?;
                 self.unless_unresponsive(
-                    armed,
-                    self.reload_keeps_entities(armed, &wanted.unlisted),
+                    prepared,
+                    self.reload_keeps_entities(prepared, &wanted.unlisted),
                 )
                 .await
                 .transpose()?;
-                self.can_be_restarted(armed, tree.as_ref())?;
-                effective::check_directives(&conf, armed, &self.ours, &self.explained(wanted))?;
-                effective::check_nginx(&conf, armed, &self.own_nginx(&conf, wanted))?;
-                effective::check_servers(&conf, armed, wanted)?;
+                self.can_be_restarted(prepared, tree.as_ref())?;
+                effective::check_directives(&conf, prepared, &self.ours, &self.explained(wanted))?;
+                effective::check_nginx(&conf, prepared, &self.own_nginx(&conf, wanted))?;
+                effective::check_servers(&conf, prepared, wanted)?;
                 start_environment::check(&started, wanted)?;
                 let master = tree.as_ref().map(|t| t.master);
                 let environment = self
-                    .environment(&cli, &edited, armed, wanted, master)
+                    .environment(&cli, &edited, prepared, wanted, master)
                     .await?;
                 tree.iter()
                     .try_for_each(|tree| self.keeps_nginx_conf(&cli, tree))?;
@@ -175,7 +175,9 @@ impl Kong {
         };
 
         let directory = self.running_in();
-        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let declared = prepared
+            .as_ref()
+            .and_then(|prepared| self.declared_file(prepared));
         // A fitted file would hide that the release rejects a value which it may not drop.
         let may_refit = stored.iter().all(|stored| !stored.has_unknown_fields);
         let refitted = if may_refit {
@@ -218,22 +220,22 @@ impl Kong {
         own: &Environment,
     ) -> Result<Environment, Failure> {
         let own = &cli.identity.without_roots(own);
-        let Ok(armed) = self.armed() else {
+        let Ok(prepared) = self.prepared() else {
             return Ok(own.clone());
         };
         let edited = self.edit(conf, &self.change_for(wanted))?;
-        let ours = self.changing_keys(&edited, wanted, &armed)?;
+        let ours = self.changing_keys(&edited, wanted, &prepared)?;
         let renderer = effective::Renderer {
             cli,
             prefix: self.prefix(),
             limit: self.limits.command,
             ours: &ours,
         };
-        let (mut keys, _) = renderer.render(&edited, own, &armed).await?;
+        let (mut keys, _) = renderer.render(&edited, own, &prepared).await?;
 
         // An older Kong may have prepared the prefix. Settings that it did not know keep their defaults.
-        keys.retain(|key| conf.conf.get(key).is_none() && armed.get(key).is_some());
-        Ok(armed
+        keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
+        Ok(prepared
             .as_environment(&keys)
             .into_iter()
             .chain(own.clone())

@@ -17,7 +17,7 @@ const REPORTED: usize = 500;
 
 impl Kong {
     pub(super) async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
-        if self.armed()?.role() != KongRole::ControlPlane {
+        if self.prepared()?.role() != KongRole::ControlPlane {
             return Ok(Vec::new());
         }
         self.entities_api()?.data_planes().await
@@ -35,9 +35,9 @@ impl Kong {
     /// Adds the data planes that get no configuration from this Kong. For a data plane, adds the plugins that it uses.
     pub(crate) async fn observe_planes(&self, seen: &mut KongObservation) {
         if seen.facts.role == KongRole::DataPlane
-            && let (Ok(armed), Some(listed)) = (self.armed(), &seen.armed_plugins)
+            && let (Ok(prepared), Some(listed)) = (self.prepared(), &seen.prepared_plugins)
         {
-            seen.facts.in_use = self.cached.names(self.prefix(), &armed);
+            seen.facts.in_use = self.cached.names(self.prefix(), &prepared);
             seen.facts.in_use.retain(|name| listed.contains(name));
         }
 

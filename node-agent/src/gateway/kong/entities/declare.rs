@@ -34,28 +34,28 @@ pub(crate) type KnownNames = Option<((SystemTime, u64), Names)>;
 
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
-    pub(crate) fn declared_file(&self, armed: &KongEnv) -> Option<PathBuf> {
-        if !armed.home().is_declarative() {
+    pub(crate) fn declared_file(&self, prepared: &KongEnv) -> Option<PathBuf> {
+        if !prepared.home().is_declarative() {
             return None;
         }
         let written = self
             .conf()
             .ok()
             .and_then(|file| file.conf.get("declarative_config"));
-        let file = written.or_else(|| armed.get("declarative_config").map(str::to_owned))?;
+        let file = written.or_else(|| prepared.get("declarative_config").map(str::to_owned))?;
         Some(self.running_in().join(file))
     }
 
     /// The plugins in the declarative file; `None` without one. Reads it only if it has changed.
-    pub(crate) fn declared_plugins(&self, armed: &KongEnv) -> Option<Names> {
-        let found = fs::metadata(self.declared_file(armed)?).ok();
+    pub(crate) fn declared_plugins(&self, prepared: &KongEnv) -> Option<Names> {
+        let found = fs::metadata(self.declared_file(prepared)?).ok();
         let stamp = found.and_then(|found| Some((found.modified().ok()?, found.len())));
         let mut known = self.readable.lock();
         if let Some((_, names)) = known.as_ref().filter(|(read, _)| Some(*read) == stamp) {
             return Some(names.clone());
         }
         let names = self
-            .declared(armed)
+            .declared(prepared)
             .map(|declared| declared.map(|d| d.names()).unwrap_or_default());
         *known = stamp.map(|stamp| (stamp, names.clone()));
         Some(names)
@@ -63,7 +63,7 @@ impl Kong {
 
     /// The file that Kong loads at its next start.
     fn declarative_file(&self) -> Result<PathBuf, Failure> {
-        self.declared_file(&self.armed()?).ok_or_else(|| {
+        self.declared_file(&self.prepared()?).ok_or_else(|| {
             let message = "this node has no declarative_config file, so Kong would lose the configurations at its next start";
             Failure::new(Code::CONFIG_UNSUPPORTED, message)
         })
@@ -99,7 +99,7 @@ impl Kong {
 impl Configurations for Kong {
     async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
         self.ask_version().await?;
-        let declarative = self.armed()?.home() != ConfigHome::Database;
+        let declarative = self.prepared()?.home() != ConfigHome::Database;
         Ok(KongSnapshot {
             declarative,
             ..self.entities_api()?.configuration(needs).await?
@@ -112,7 +112,7 @@ impl Configurations for Kong {
 
     async fn configuration_digest(&self) -> Result<u64, Failure> {
         let entities = self.entities_api()?.configuration_digest().await?;
-        if self.armed()?.home() == ConfigHome::Database {
+        if self.prepared()?.home() == ConfigHome::Database {
             return Ok(entities);
         }
         let mut hasher = DefaultHasher::new();

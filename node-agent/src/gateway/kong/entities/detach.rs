@@ -57,37 +57,40 @@ impl DetachWatches {
 impl Kong {
     /// The declarative configuration that the agent's next reload loads; `None` when it is in neither a file nor a
     /// setting.
-    pub(crate) fn declared(&self, armed: &KongEnv) -> Result<Option<DeclarativePlugins>, Failure> {
-        if let Some(file) = self.declared_file(armed) {
+    pub(crate) fn declared(
+        &self,
+        prepared: &KongEnv,
+    ) -> Result<Option<DeclarativePlugins>, Failure> {
+        if let Some(file) = self.declared_file(prepared) {
             if let Ok(place) = Place::of(&file) {
                 // Reading needs only Kong's rights. A later edit repeats this check.
                 let _recorded = self.targets.accept(&file, &place);
             }
             return DeclarativePlugins::read(&file, &self.identity().rights).map(Some);
         }
-        if !armed.home().is_declarative() {
+        if !prepared.home().is_declarative() {
             return Ok(None);
         }
-        let Some(text) = self.declared_string(armed)? else {
+        let Some(text) = self.declared_string(prepared)? else {
             return Ok(None);
         };
         DeclarativePlugins::parse(text, DECLARED_STRING.into()).map(Some)
     }
 
-    pub(super) fn declared_string(&self, armed: &KongEnv) -> Result<Option<String>, Failure> {
+    pub(super) fn declared_string(&self, prepared: &KongEnv) -> Result<Option<String>, Failure> {
         let text = self.conf()?.conf.get(DECLARED_STRING);
-        Ok(text.or_else(|| armed.get(DECLARED_STRING).map(str::to_owned)))
+        Ok(text.or_else(|| prepared.get(DECLARED_STRING).map(str::to_owned)))
     }
 
     pub(super) fn is_declared(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         plugin: &PluginName,
         found: &[Entity],
     ) -> Failure {
         if let Some(advice) = ingress::Objects::of(found)
             .advice()
-            .filter(|_| self.is_posted(armed))
+            .filter(|_| self.is_posted(prepared))
         {
             return Failure::new(
                 Code::DECLARED_IN_FILE,
@@ -105,7 +108,7 @@ impl Kong {
                 }
             })
             .collect();
-        let (place, then) = match self.declared(armed) {
+        let (place, then) = match self.declared(prepared) {
             Ok(Some(declared)) => (
                 declared.place,
                 "remove it there; kctl then reloads Kong and continues",

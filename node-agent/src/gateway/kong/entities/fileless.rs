@@ -46,18 +46,20 @@ struct Scan {
 }
 
 impl Kong {
-    pub(crate) fn is_posted(&self, armed: &KongEnv) -> bool {
-        armed.home() == ConfigHome::Posted
-            && armed.listener(Server::Admin) != Listener::Off
-            && self.declared_file(armed).is_none()
-            && matches!(self.declared_string(armed), Ok(None))
+    pub(crate) fn is_posted(&self, prepared: &KongEnv) -> bool {
+        prepared.home() == ConfigHome::Posted
+            && prepared.listener(Server::Admin) != Listener::Off
+            && self.declared_file(prepared).is_none()
+            && matches!(self.declared_string(prepared), Ok(None))
     }
 
     /// The plugins that Kong may run now, and that the list `names` lacks.
-    fn dropped(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
-        let mut running = armed.dialect.expanded(&armed.plugins().unwrap_or_default());
+    fn dropped(&self, prepared: &KongEnv, names: &[String]) -> BTreeSet<String> {
+        let mut running = prepared
+            .dialect
+            .expanded(&prepared.plugins().unwrap_or_default());
         running.extend(self.record.memory().unproven());
-        &running - &armed.dialect.expanded(names)
+        &running - &prepared.dialect.expanded(names)
     }
 
     /// Checks that a reload with the list `names` drops no plugin that the posted or cached configuration uses.
@@ -66,12 +68,12 @@ impl Kong {
     /// `IN_USE_NOT_ENABLED`, or why the configuration cannot be read.
     pub(crate) async fn posted_allows(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         names: &[String],
         if_broken: IfBroken,
     ) -> Result<(), Failure> {
-        let dropped = self.dropped(armed, names);
-        let cached = &self.cached.names(self.prefix(), armed) & &dropped;
+        let dropped = self.dropped(prepared, names);
+        let cached = &self.cached.names(self.prefix(), prepared) & &dropped;
         if !cached.is_empty() {
             let advice =
                 "delete it on the control plane, and see that this node is connected to it"
@@ -83,7 +85,7 @@ impl Kong {
             ));
         }
 
-        if dropped.is_empty() || !self.is_posted(armed) {
+        if dropped.is_empty() || !self.is_posted(prepared) {
             return Ok(());
         }
 
@@ -113,11 +115,11 @@ impl Kong {
     /// `IN_USE_NOT_ENABLED`, and those of the Admin API.
     pub(crate) async fn posted_loads(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         wanted: &WantedPlugins,
     ) -> Result<(), Failure> {
-        let applies = !wanted.unlisted.is_empty() && self.is_posted(armed);
-        let Some(api) = self.admin(armed).filter(|_| applies) else {
+        let applies = !wanted.unlisted.is_empty() && self.is_posted(prepared);
+        let Some(api) = self.admin(prepared).filter(|_| applies) else {
             return Ok(());
         };
 
@@ -141,11 +143,11 @@ impl Kong {
 
     pub(crate) async fn observe_posted(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         readiness: Option<&Readiness>,
         in_use: &BTreeSet<String>,
     ) -> PostedConfig {
-        let advice = self.advice(armed, in_use).await.unwrap_or_default();
+        let advice = self.advice(prepared, in_use).await.unwrap_or_default();
         PostedConfig {
             awaited: self.awaits_config(readiness),
             advice,
@@ -155,10 +157,10 @@ impl Kong {
     /// See [`PostedConfig::advice`]. Scans only after the configuration has changed.
     async fn advice(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         plugins: &BTreeSet<String>,
     ) -> Option<BTreeMap<String, String>> {
-        let api = self.admin(armed).filter(|_| !plugins.is_empty())?;
+        let api = self.admin(prepared).filter(|_| !plugins.is_empty())?;
         let mut last = self.posted.scan.lock().await;
         let known = last.take().filter(|scan| scan.plugins == *plugins);
 

@@ -27,10 +27,11 @@ impl Kong {
     /// `DECLARATIVE_CONFIG_DIFFERS`.
     pub(crate) async fn reload_keeps_entities(
         &self,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         removed: &BTreeSet<PluginName>,
     ) -> Result<(), Failure> {
-        let (Ok(Some(declared)), Some(api)) = (self.declared(armed), self.admin(armed)) else {
+        let (Ok(Some(declared)), Some(api)) = (self.declared(prepared), self.admin(prepared))
+        else {
             return Ok(());
         };
         // Nothing can be posted to an Admin API that is down or broken, and this reload may be what repairs it.

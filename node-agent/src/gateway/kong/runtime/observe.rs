@@ -43,8 +43,8 @@ fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
     limits
 }
 
-fn observe_old_workers(armed: &KongEnv, tree: &ProcessTree, seen: &mut KongObservation) {
-    let set = armed
+fn observe_old_workers(prepared: &KongEnv, tree: &ProcessTree, seen: &mut KongObservation) {
+    let set = prepared
         .worker_processes()
         .unwrap_or_else(|| tree.serving().count())
         .max(1);
@@ -87,7 +87,7 @@ impl Kong {
                 seen.conf_plugins = Some(plugins);
                 seen.conf_nginx = Some(conf.nginx());
                 seen.conf_servers = self.servers_in(&conf);
-                seen.conf_generation = conf.generation(&self.ours);
+                seen.conf_link_dir = conf.link_dir(&self.ours);
             }
             Err(failure) => seen.trouble = Some(failure),
         }
@@ -109,37 +109,39 @@ impl Kong {
             seen.facts.master_pid = tree.master.pid.unsigned_abs();
             seen.facts.old_workers = u32::try_from(tree.draining().count()).unwrap_or(u32::MAX);
             seen.unproven = memory.unproven();
-            seen.old_generations = self
+            seen.old_link_dirs = self
                 .record
-                .old_generations(tree, &self.config.lua_dir.join("gen"));
+                .old_link_dirs(tree, &self.config.lua_dir.join("gen"));
         }
 
         let mut hides_version = false;
-        match self.armed() {
-            Ok(armed) => {
-                self.observe_armed(&armed, &mut seen).await;
+        match self.prepared() {
+            Ok(prepared) => {
+                self.observe_prepared(&prepared, &mut seen).await;
                 if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
-                    observe_old_workers(&armed, tree, &mut seen);
+                    observe_old_workers(&prepared, tree, &mut seen);
                     hides_version = !seen.facts.has_admin_api || seen.loaded.is_some();
-                    seen.limits.extend(self.server_outages(&armed, tree).await);
-                    let own = plugin_servers::of(&armed)
+                    seen.limits
+                        .extend(self.server_outages(&prepared, tree).await);
+                    let own = plugin_servers::of(&prepared)
                         .into_iter()
                         .filter_map(|server| server.own());
-                    let unusable = Vec::from_iter(
-                        own.filter_map(|server| self.check_usable(&server, &armed, tree).err()),
-                    );
+                    let unusable =
+                        Vec::from_iter(own.filter_map(|server| {
+                            self.check_usable(&server, &prepared, tree).err()
+                        }));
                     seen.has_unusable_server = !unusable.is_empty();
                     seen.limits.extend(unusable);
-                    seen.limits.extend(self.server_risks(&armed, tree));
+                    seen.limits.extend(self.server_risks(&prepared, tree));
                 }
             }
             Err(failure) => drop(seen.trouble.get_or_insert(failure)),
         }
 
-        if let Some(armed) = seen.armed_plugins.as_ref().filter(|_| tree.is_some()) {
-            seen.facts.plugins = armed.join(",");
+        if let Some(prepared) = seen.prepared_plugins.as_ref().filter(|_| tree.is_some()) {
+            seen.facts.plugins = prepared.join(",");
             seen.facts.plugins_origin =
-                self.plugins_origin(armed, seen.conf_plugins.as_deref(), sets_plugins);
+                self.plugins_origin(prepared, seen.conf_plugins.as_deref(), sets_plugins);
         }
 
         seen.limits.extend(
@@ -161,12 +163,12 @@ impl Kong {
     /// Where the list that Kong runs with is set. A variable that repeats the file leaves no trace in the running Kong.
     fn plugins_origin(
         &self,
-        armed: &[String],
+        prepared: &[String],
         in_file: Option<&[String]>,
         file_sets_it: bool,
     ) -> String {
         let file = self.config.conf.display();
-        match in_file.map(|names| BTreeSet::from_iter(names) == BTreeSet::from_iter(armed)) {
+        match in_file.map(|names| BTreeSet::from_iter(names) == BTreeSet::from_iter(prepared)) {
             _ if supervised::is_supervised() => {
                 "the container's settings and kctl node-agent run".into()
             }
@@ -212,29 +214,29 @@ impl Kong {
         ))
     }
 
-    async fn observe_armed(&self, armed: &KongEnv, seen: &mut KongObservation) {
-        seen.armed_plugins = armed.plugins().ok();
-        seen.armed_generation = armed.conf.generation(&self.ours);
-        seen.armed_nginx = armed.conf.nginx();
-        seen.has_plugin_servers = !plugin_servers::of(armed).is_empty();
+    async fn observe_prepared(&self, prepared: &KongEnv, seen: &mut KongObservation) {
+        seen.prepared_plugins = prepared.plugins().ok();
+        seen.prepared_link_dir = prepared.conf.link_dir(&self.ours);
+        seen.prepared_nginx = prepared.conf.nginx();
+        seen.has_plugin_servers = !plugin_servers::of(prepared).is_empty();
         seen.lua_path = Some(resolve::absolute(
-            &armed.conf.users_lua_path(&self.ours),
+            &prepared.conf.users_lua_path(&self.ours),
             &self.running_in(),
         ));
 
-        let listener = armed.listener(Server::Admin);
+        let listener = prepared.listener(Server::Admin);
         let facts = &mut seen.facts;
         *facts = KongFacts {
             has_admin_api: listener != Listener::Off,
-            database: armed.database().to_owned(),
-            datastore: armed.datastore(),
-            propagation_ms: armed.propagation_ms(),
-            poll_ms: armed.poll_ms(),
-            rebuild_ms: armed.rebuild_ms(),
-            role: armed.role(),
-            cluster: armed.cluster(),
-            plane: armed.plane_id(self.prefix()),
-            posted: self.is_posted(armed).then(PostedConfig::default),
+            database: prepared.database().to_owned(),
+            datastore: prepared.datastore(),
+            propagation_ms: prepared.propagation_ms(),
+            poll_ms: prepared.poll_ms(),
+            rebuild_ms: prepared.rebuild_ms(),
+            role: prepared.role(),
+            cluster: prepared.cluster(),
+            plane: prepared.plane_id(self.prefix()),
+            posted: self.is_posted(prepared).then(PostedConfig::default),
             ..std::mem::take(facts)
         };
 
@@ -245,7 +247,7 @@ impl Kong {
         }
 
         let root = async {
-            match self.admin(armed) {
+            match self.admin(prepared) {
                 Some(api) => Some(api.root().await),
                 None => None,
             }
@@ -254,9 +256,9 @@ impl Kong {
             if self.confirm_outage().await.is_some() {
                 return (None, None);
             }
-            join(root, self.recent_readiness(armed)).await
+            join(root, self.recent_readiness(prepared)).await
         };
-        let answers = self.unless_unresponsive(armed, asking).await;
+        let answers = self.unless_unresponsive(prepared, asking).await;
         let is_silent = answers.is_none();
         let silence = Failure::new(
             Code::ADMIN_API_UNREACHABLE,
@@ -270,14 +272,14 @@ impl Kong {
         match self.database_outage.ongoing().map(Err).or(root) {
             Some(Err(outage)) if outage.code == Code::DATABASE_UNREACHABLE => {
                 seen.trouble.get_or_insert(outage);
-                seen.loaded = self.started_with(armed);
+                seen.loaded = self.started_with(prepared);
             }
             Some(Ok(root)) => {
                 facts.version = root.version;
                 seen.loaded = Some(root.available);
                 facts.in_use = root
                     .enabled
-                    .difference(&armed.dialect.bundled)
+                    .difference(&prepared.dialect.bundled)
                     .cloned()
                     .collect();
                 seen.enabled_in_cluster = Some(root.enabled);
@@ -287,19 +289,22 @@ impl Kong {
                 let message = "the agent cannot use any listener of admin_listen; add one on 127.0.0.1 without proxy_protocol";
                 seen.trouble
                     .get_or_insert_with(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
-                seen.loaded = self.started_with(armed);
+                seen.loaded = self.started_with(prepared);
             }
-            None => seen.loaded = self.started_with(armed),
+            None => seen.loaded = self.started_with(prepared),
         }
 
-        if let (None, None, Some(status), false) =
-            (&readiness, &seen.trouble, self.status_api(armed), is_silent)
-        {
+        if let (None, None, Some(status), false) = (
+            &readiness,
+            &seen.trouble,
+            self.status_api(prepared),
+            is_silent,
+        ) {
             seen.trouble = status.check_certificates().await.err();
         }
         if let Some(posted) = &mut seen.facts.posted {
             *posted = self
-                .observe_posted(armed, readiness.as_ref(), &seen.facts.in_use)
+                .observe_posted(prepared, readiness.as_ref(), &seen.facts.in_use)
                 .await;
         }
         seen.facts.ready = match readiness {
@@ -311,10 +316,10 @@ impl Kong {
             }
         };
 
-        match self.declared_plugins(armed) {
+        match self.declared_plugins(prepared) {
             // The file counts, not what Kong has loaded: the next reload loads the file.
             Some(Ok(mut names)) => {
-                names.retain(|name| !armed.dialect.has(name));
+                names.retain(|name| !prepared.dialect.has(name));
                 seen.facts.in_use = names;
             }
             Some(Err(failure)) => seen.limits.push(failure),
@@ -334,9 +339,9 @@ impl Kong {
 
     /// Infers the loaded plugins without the Admin API, from the proof or from files that were prepared before the workers
     /// started. `None` when neither is known.
-    fn started_with(&self, armed: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
+    fn started_with(&self, prepared: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
         let tree = ProcessTree::of(self.prefix())?;
-        let mut names = armed.dialect.expanded(&armed.plugins().ok()?);
+        let mut names = prepared.dialect.expanded(&prepared.plugins().ok()?);
         let memory = self.record.memory();
         match memory.proof_of(&tree) {
             Some(proof) => {
@@ -349,28 +354,28 @@ impl Kong {
                 });
                 names.extend(proof.wanted.listed.keys().map(ToString::to_string));
             }
-            None => took(armed, &tree, false).ok()?,
+            None => took(prepared, &tree, false).ok()?,
         }
         Some(names.into_iter().map(|name| (name, None)).collect())
     }
 
     /// `None` without a status listener, or when it does not answer.
-    pub(crate) async fn readiness(&self, armed: &KongEnv) -> Option<Readiness> {
-        let readiness = self.status_api(armed)?.readiness().await.ok();
+    pub(crate) async fn readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
+        let readiness = self.status_api(prepared)?.readiness().await.ok();
         *self.ready_at.lock() = (readiness == Some(Readiness::Ready)).then(Instant::now);
         readiness
     }
 
     /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a connection to its database.
-    pub(crate) async fn recent_readiness(&self, armed: &KongEnv) -> Option<Readiness> {
+    pub(crate) async fn recent_readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
         let was_ready = self
             .ready_at
             .lock()
             .is_some_and(|at| at.elapsed() < READY_FOR);
-        if was_ready && armed.home() == ConfigHome::Database {
+        if was_ready && prepared.home() == ConfigHome::Database {
             Some(Readiness::Ready)
         } else {
-            self.readiness(armed).await
+            self.readiness(prepared).await
         }
     }
 }

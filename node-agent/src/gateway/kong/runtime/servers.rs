@@ -18,12 +18,16 @@ pub(crate) type OutageCache = Mutex<Option<(Instant, Vec<Failure>)>>;
 
 impl Kong {
     /// One failure for each server that is down. While servers may still be starting, the last result stands.
-    pub(super) async fn server_outages(&self, armed: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
+    pub(super) async fn server_outages(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Vec<Failure> {
         let mut last = self.server_outages.lock().await;
         let is_due = last.as_ref().is_none_or(|(at, _)| at.elapsed() >= INTERVAL);
         if is_due && plugin_servers::start_time_left(tree).is_zero() {
             let outages =
-                plugin_servers::outages(armed, tree, self.prefix(), &self.running_in()).await;
+                plugin_servers::outages(prepared, tree, self.prefix(), &self.running_in()).await;
             *last = Some((
                 Instant::now(),
                 outages.into_iter().map(|outage| outage.failure).collect(),

@@ -115,11 +115,11 @@ impl Upgrade {
 /// Drops the node's own directory from the paths in Kong's message, so that the status lists all such nodes together.
 fn without_lua_roots(failure: Failure) -> Failure {
     let below_root = |word: &str| -> String {
-        let in_generation = || Some(word.rsplit_once("/gen/")?.1.split_once('/')?.1);
+        let in_link_dir = || Some(word.rsplit_once("/gen/")?.1.split_once('/')?.1);
         let path = word
             .find("/kong/plugins/")
             .map(|at| &word[at + 1..])
-            .or_else(in_generation);
+            .or_else(in_link_dir);
         let quote = if word.starts_with('\'') { "'" } else { "" };
         path.map_or_else(|| word.to_owned(), |path| format!("{quote}{path}"))
     };
@@ -226,20 +226,24 @@ impl Kong {
 
     /// A number that changes with Kong, its rocks, its configuration and the files of its plugins.
     fn start_inputs(&self) -> u64 {
-        let armed = self.armed().ok();
-        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let prepared = self.prepared().ok();
+        let declared = prepared
+            .as_ref()
+            .and_then(|prepared| self.declared_file(prepared));
         let mut stamp = installation::stamp(declared.into_iter().chain([self.config.conf.clone()]));
         stamp ^= self.installation_stamp();
 
-        let Some(armed) = armed else { return stamp };
+        let Some(prepared) = prepared else {
+            return stamp;
+        };
         let directory = self.running_in();
-        for plugin in armed
+        for plugin in prepared
             .plugins()
             .iter()
             .flatten()
             .filter_map(|name| PluginName::parse(name).ok())
         {
-            let changed = resolve::changed(armed.lua_path(), &directory, &plugin);
+            let changed = resolve::changed(prepared.lua_path(), &directory, &plugin);
             let since_epoch = changed.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
             stamp = stamp.wrapping_add(since_epoch.unwrap_or_default().as_secs());
         }
@@ -258,7 +262,7 @@ impl Kong {
 
         let tree = ProcessTree::of(self.prefix());
         let conf = self.conf()?;
-        let armed = self.armed().ok();
+        let prepared = self.prepared().ok();
         let cli = self.cli(tree.as_ref())?;
         let started = start_environment::of(tree.as_ref());
         let proven = self
@@ -268,7 +272,9 @@ impl Kong {
             .map_or_else(WantedPlugins::default, |proof| proof.wanted);
         let environment = self.start_settings(&cli, &conf, &proven, &started).await?;
 
-        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let declared = prepared
+            .as_ref()
+            .and_then(|prepared| self.declared_file(prepared));
         let directory = self.running_in();
         let trial = self.trial(&cli, &environment, &directory, Preflight::Parse);
         let checked = Trial {

@@ -159,10 +159,13 @@ impl Kong {
         if !is_due(&self.gauges.lock()) {
             return;
         }
-        let Some(armed) = self.armed_for_samples().filter(|armed| has_proxy(armed)) else {
+        let Some(prepared) = self
+            .prepared_for_samples()
+            .filter(|prepared| has_proxy(prepared))
+        else {
             return;
         };
-        let Some(api) = self.status_api(&armed).or_else(|| self.admin(&armed)) else {
+        let Some(api) = self.status_api(&prepared).or_else(|| self.admin(&prepared)) else {
             return;
         };
 
@@ -174,12 +177,12 @@ impl Kong {
         let read = api.gauges().await;
         self.gauges.lock().take(read);
         if read.is_some() {
-            self.read_metrics(&armed, &api, pace).await;
+            self.read_metrics(&prepared, &api, pace).await;
         }
     }
 
     /// Without an access log, the counters of the `prometheus` plugin have the status of answers.
-    async fn read_metrics(&self, armed: &KongEnv, api: &AdminApi, pace: Pace) {
+    async fn read_metrics(&self, prepared: &KongEnv, api: &AdminApi, pace: Pace) {
         let is_due = |last: &Readings| {
             !last.are_logged
                 && last.metrics.is_none_or(|(at, took, counters)| {
@@ -193,7 +196,7 @@ impl Kong {
                 })
         };
         let has_path = || {
-            armed.plugins().is_ok_and(|all| {
+            prepared.plugins().is_ok_and(|all| {
                 all.iter()
                     .any(|name| name == "prometheus" || name == "bundled")
             })

@@ -28,11 +28,11 @@ impl Kong {
     pub(super) fn read_past(
         &self,
         sampler: &mut Sampler,
-        armed: &KongEnv,
+        prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Past {
         let answers = sampler.access_log.as_mut().and_then(answers);
-        sampler.knows_past = answers.is_some() || !has_proxy(armed);
+        sampler.knows_past = answers.is_some() || !has_proxy(prepared);
 
         let mut errors = Vec::new();
         for log in &mut sampler.error_logs {
@@ -43,7 +43,7 @@ impl Kong {
                     last = entry.time().or(last);
                     found.extend(last.zip(uncaught::parse(
                         entry,
-                        armed.dialect.version,
+                        prepared.dialect.version,
                         &sampler.modules,
                     )));
                 }

@@ -10,12 +10,13 @@ use crate::gateway::kong::Kong;
 impl Kong {
     /// `None` if the node has no HTTP proxy, or no routes yet.
     pub(super) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
-        let armed = self.armed().ok()?;
-        if self.is_posted(&armed) && self.awaits_config(self.readiness(&armed).await.as_ref()) {
+        let prepared = self.prepared().ok()?;
+        if self.is_posted(&prepared) && self.awaits_config(self.readiness(&prepared).await.as_ref())
+        {
             return None;
         }
 
-        let answered = match armed.listener(Server::Proxy) {
+        let answered = match prepared.listener(Server::Proxy) {
             Listener::Off => return None,
             Listener::Unusable => Err(
                 "proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1"

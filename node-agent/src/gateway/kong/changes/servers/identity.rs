@@ -15,7 +15,7 @@ impl Kong {
             .is_none()
             .then(|| self.given(key))
             .flatten();
-        given.or_else(|| self.armed().ok()?.get(key).map(str::to_owned))
+        given.or_else(|| self.prepared().ok()?.get(key).map(str::to_owned))
     }
 
     /// What a visible variable or kong.conf sets for Kong's next start.

@@ -37,8 +37,8 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<Vec<Server>, Failure> {
-        let armed = self.armed()?;
-        let present = own_servers(&armed);
+        let prepared = self.prepared()?;
+        let present = own_servers(&prepared);
         if present.is_empty() {
             return Ok(present);
         }
@@ -57,16 +57,16 @@ impl Kong {
             .collect::<Result<Vec<_>, _>>()?;
 
         if next != present {
-            let generation = self.conf()?.conf.generation(&self.ours);
+            let link_dir = self.conf()?.conf.link_dir(&self.ours);
             self.write(&ConfChange {
-                generation,
+                link_dir,
                 servers: Some(self.settings_of(&next)),
                 ..ConfChange::default()
             })?;
             let repoint = |(from, to): (&Server, &Server)| {
                 self.edit_prepared(&Repointing::between(&from.home(), &to.home()))
             };
-            let is_repointed = !armed.has_references() && present.iter().zip(&next).all(repoint);
+            let is_repointed = !prepared.has_references() && present.iter().zip(&next).all(repoint);
             if !is_repointed {
                 self.prepare(cli, environment).await?;
             }

@@ -76,8 +76,10 @@ impl Kong {
         if let Some(proof) = self.record.memory().proof_of(tree) {
             return Some(self.servers(&proof.wanted));
         }
-        let armed = self.armed().ok()?;
-        took(&armed, tree, false).ok().map(|()| own_servers(&armed))
+        let prepared = self.prepared().ok()?;
+        took(&prepared, tree, false)
+            .ok()
+            .map(|()| own_servers(&prepared))
     }
 
     /// Starts the server's keeper if it is missing. If the server stays down, the next observation reports that.

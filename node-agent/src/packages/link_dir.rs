@@ -1,6 +1,6 @@
-//! Generation directories: immutable directories with links to the files that one configuration loads.
+//! Link directories: immutable directories with links to the files that one configuration loads.
 //!
-//! Each change creates a new generation: changing a link under a running Kong would mix releases inside its workers.
+//! Each change creates a new link directory: changing a link under a running Kong would mix releases inside its workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,14 +20,14 @@ use crate::gateway::{WantedPlugins, extras_list};
 use crate::guarded;
 use crate::reconcile::Conflicts;
 
-/// The relative path from the directory of `path` in a generation to the Lua directory. Relative links still work if
+/// The relative path from the directory of `path` in a link directory to the Lua directory. Relative links still work if
 /// that is mounted elsewhere.
 fn up(path: &str) -> PathBuf {
     let depth = path.matches('/').count() + 2;
     std::iter::repeat_n("..", depth).collect()
 }
 
-/// Checks that `path` stays in a generation with these links. The note of a copied release was another user's.
+/// Checks that `path` stays in a link directory with these links. The note of a copied release was another user's.
 fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()> {
     let is_plain = path.split('/').all(|name| !matches!(name, "" | "." | ".."));
     let passes_link = path
@@ -81,11 +81,11 @@ impl Packages {
         {
             return Ok(None);
         }
-        self.generation(number, wanted, links, &BTreeMap::new())
+        self.link_dir(number, wanted, links, &BTreeMap::new())
             .map(Some)
     }
 
-    /// Makes a generation in which Lua cannot load the modules of `hidden`, even if other copies are on the path.
+    /// Makes a link directory in which Lua cannot load the modules of `hidden`, even if other copies are on the path.
     ///
     /// # Errors
     /// As [`Self::link`].
@@ -113,7 +113,7 @@ impl Packages {
                 );
                 (path, stub)
             });
-        self.generation(number, wanted, Links::Placed, &stubs.collect())
+        self.link_dir(number, wanted, Links::Placed, &stubs.collect())
     }
 
     /// The conflicts between releases of which at least one is not `proven`. So a node at rest reads no module.
@@ -157,7 +157,7 @@ impl Packages {
             .map(|bytes| Digest::of(&bytes))
     }
 
-    /// The links of a generation for `wanted`: relative paths with their targets.
+    /// The links of a link directory for `wanted`: relative paths with their targets.
     ///
     /// # Errors
     /// `FILES_MISSING`, `MODULE_CONFLICT`.
@@ -225,7 +225,7 @@ impl Packages {
         Ok(planned)
     }
 
-    fn generation(
+    fn link_dir(
         &self,
         number: u64,
         wanted: &WantedPlugins,
@@ -283,23 +283,23 @@ impl Packages {
         Ok(target)
     }
 
-    /// Whether `generation` links exactly what `wanted` lists.
-    pub fn links_exactly(&self, generation: &Path, wanted: &WantedPlugins) -> bool {
+    /// Whether `link_dir` links exactly what `wanted` lists.
+    pub fn links_exactly(&self, link_dir: &Path, wanted: &WantedPlugins) -> bool {
         let Ok(planned) = self.plan(wanted, Links::Placed) else {
             return false;
         };
         let real = |path: &Path| fs::canonicalize(path).ok();
         let fits = |(path, to): (&String, &PathBuf)| {
-            let found = real(&generation.join(path));
+            let found = real(&link_dir.join(path));
             found.is_some() && found == real(to)
         };
-        generation.starts_with(self.root.join("gen"))
-            && links(generation) == planned.len()
+        link_dir.starts_with(self.root.join("gen"))
+            && links(link_dir) == planned.len()
             && planned.iter().all(fits)
     }
 
-    /// Generation directories that are not in `used`.
-    pub fn idle_generations(&self, used: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
+    /// Link directories that are not in `used`.
+    pub fn idle_link_dirs(&self, used: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.root.join("gen"))
             .into_iter()
             .flatten()
@@ -313,13 +313,13 @@ impl Packages {
     /// # Errors
     /// `PLACING_FAILED`.
     pub fn collect(&self, used: &BTreeSet<PathBuf>) -> Result<(), Failure> {
-        for generation in self.idle_generations(used) {
+        for link_dir in self.idle_link_dirs(used) {
             let work = || -> io::Result<()> {
                 let trash = tempfile::tempdir_in(self.root.join("trash"))?;
-                durable::rename("gen.delete", &generation, &trash.path().join("gen"))?;
+                durable::rename("gen.delete", &link_dir, &trash.path().join("gen"))?;
                 trash.close()
             };
-            work().map_err(|e| failed("cannot delete", &generation, &e))?;
+            work().map_err(|e| failed("cannot delete", &link_dir, &e))?;
         }
         Ok(())
     }
@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_path_leads_out_of_a_generation() {
+    fn no_path_leads_out_of_a_link_dir() {
         let links = BTreeMap::from([("resty/a.lua".to_owned(), PathBuf::from("/elsewhere"))]);
         for path in [
             "../a.lua",

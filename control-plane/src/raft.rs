@@ -1,6 +1,13 @@
 //! Consensus: an ordered, durable log of commands that every member applies identically.
 //!
-//! Only this file and those in `raft/` name openraft or sled. The rest of the member uses [`Consensus`].
+//! Only this file and those in `raft/` name openraft or sled. The rest of the member uses
+//! [`Consensus`].
+//!
+//! - A write is batched (`propose`), stored (`log`, `journal`, `disk`), sent to the other members
+//!   (`network`, `append`, `service`, `wire`) and applied (`machine`).
+//! - A read first waits for all acknowledged writes: `read` on the leader, `catch_up` anywhere.
+//! - `leadership` publishes who leads, and `failover` replaces a leader whose process has ended.
+//! - `roster` and `introduction` keep out a member that has lost its store.
 
 mod append;
 mod batch;
@@ -9,6 +16,7 @@ mod disk;
 mod failover;
 mod introduction;
 mod journal;
+mod leadership;
 mod log;
 mod machine;
 mod membership;
@@ -30,7 +38,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft::raft_service_server::RaftServiceServer;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::{Config, Instant as _, Raft, ServerState, SnapshotPolicy, TokioInstant};
+use openraft::{Config, Instant as _, Raft, SnapshotPolicy, TokioInstant};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -39,6 +47,7 @@ use catch_up::CatchUp;
 pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
 use failover::Failover;
 use introduction::Introduction;
+pub use leadership::Leadership;
 use log::LogStore;
 pub use machine::AgentUpdates;
 use machine::StateMachine;
@@ -52,9 +61,12 @@ pub use service::RaftRpc;
 use types::TypeConfig;
 pub use types::{MemberAddress, Outcome};
 
+/// A follower misses four heartbeats before it may start an election.
 const HEARTBEAT_MS: u64 = 250;
 const ELECTION_MIN_MS: u64 = 1_000;
 const ELECTION_MAX_MS: u64 = 2_000;
+/// The leader shows a member as unreachable if it has not answered for this long.
+const UNREACHABLE_AFTER: Duration = Duration::from_millis(3 * ELECTION_MAX_MS);
 /// Entries between two snapshots; about as many are applied again after a restart.
 const SNAPSHOT_EVERY: u64 = 2_000;
 /// Entries that the log keeps behind a snapshot, for members that lag slightly.
@@ -62,6 +74,12 @@ const KEPT_ENTRIES: u64 = 500;
 /// Time limit for sending a snapshot: a large one takes minutes on a slow connection. The connection's keep-alive
 /// detects a peer that is gone.
 const SNAPSHOT_MS: u64 = 600_000;
+
+/// The two stores in a member's data directory.
+const LOG_DIR: &str = "raft-log";
+const STATE_DIR: &str = "state";
+/// Key of the record with the id of the member that owns a store.
+const OWNER_KEY: &[u8] = b"member";
 
 #[derive(Clone, Debug)]
 pub struct ConsensusConfig {
@@ -84,22 +102,36 @@ impl ConsensusConfig {
             snapshot_every: SNAPSHOT_EVERY,
         }
     }
+
+    fn to_openraft(&self) -> Result<Config, Fault> {
+        let config = Config {
+            cluster_name: "kctl".into(),
+            heartbeat_interval: HEARTBEAT_MS,
+            election_timeout_min: self.election_ms.0,
+            election_timeout_max: self.election_ms.1,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
+            max_in_snapshot_log_to_keep: KEPT_ENTRIES,
+            install_snapshot_timeout: SNAPSHOT_MS,
+            enable_pre_vote: Some(true),
+            // A restarted leader must be elected again. If it continued in its old term, it would not know how far it
+            // had committed, and its linearizable reads could miss writes that it had acknowledged.
+            enable_leader_restore: Some(false),
+            ..Config::default()
+        };
+        config
+            .validate()
+            .map_err(|error| internal_fault("raft configuration", error))
+    }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
-    pub term: u64,
-    pub leader: Option<u64>,
-    /// This member leads, and a quorum confirmed it within the last election timeout.
-    pub is_leader: bool,
-}
-
+/// A member as Raft's configuration and replication see it.
 #[derive(Clone, Debug)]
 pub struct MemberInfo {
     pub address: MemberAddress,
     pub voter: bool,
     /// Highest log index that the member is known to have. Only the leader knows it.
     pub matched: Option<u64>,
+    /// Whether the member answered a recent heartbeat. Only the leader knows it.
     pub reachable: Option<bool>,
 }
 
@@ -110,7 +142,7 @@ pub struct StateAtIndex {
     pub state: ClusterState,
 }
 
-/// Cheap to clone.
+/// The handle to this member's part of the consensus. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
     id: u64,
@@ -124,7 +156,7 @@ pub struct Consensus {
     /// Index of the last entry that the log had when this member started.
     stored_index: u64,
     /// Cancelled when this member shuts down.
-    ended: CancellationToken,
+    shutdown: CancellationToken,
 }
 
 impl std::fmt::Debug for Consensus {
@@ -147,39 +179,20 @@ impl Consensus {
         disks: &dyn Disks,
         dialer: Dialer,
     ) -> Result<(Self, RaftServiceServer<RaftRpc>), Fault> {
-        let log_dir = config.data_dir.join("raft-log");
-        let state_dir = config.data_dir.join("state");
+        let log_dir = config.data_dir.join(LOG_DIR);
+        let state_dir = config.data_dir.join(STATE_DIR);
         let log_disk = disks.open_log(&log_dir)?;
         let state_disk = disks.open(&state_dir)?;
-        claim(&*state_disk, &state_dir, config.id)?;
+        claim_store(&*state_disk, &state_dir, config.id)?;
 
         // The snapshot comes first: it may have a higher level, with which the log only looks damaged.
         let machine = StateMachine::open(&state_dir, state_disk.clone())?;
         let log = LogStore::open(&log_dir, log_disk)?;
         let stored_index = log.last_index();
 
-        let internal = |what: &str, e: &dyn std::fmt::Display| {
-            Fault::new(Code::INTERNAL, format!("{what}: {e}"))
-        };
-        let raft_config = Config {
-            cluster_name: "kctl".into(),
-            heartbeat_interval: HEARTBEAT_MS,
-            election_timeout_min: config.election_ms.0,
-            election_timeout_max: config.election_ms.1,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every),
-            max_in_snapshot_log_to_keep: KEPT_ENTRIES,
-            install_snapshot_timeout: SNAPSHOT_MS,
-            enable_pre_vote: Some(true),
-            // A restarted leader must be elected again. If it continued in its old term, it would not know how far it
-            // had committed, and its linearizable reads could miss writes that it had acknowledged.
-            enable_leader_restore: Some(false),
-            ..Config::default()
-        };
-        let raft_config = raft_config
-            .validate()
-            .map_err(|e| internal("raft configuration", &e))?;
+        let raft_config = config.to_openraft()?;
 
-        machine.is_member()?;
+        machine.ensure_not_removed()?;
         let roster = Arc::new(Roster::open(
             &state_dir,
             &state_disk,
@@ -199,16 +212,17 @@ impl Consensus {
             machine.clone(),
         )
         .await
-        .map_err(|e| internal("raft", &e))?;
+        .map_err(|error| internal_fault("raft", error))?;
 
-        let pristine = !raft
+        // The configured members count only for the first start. Later, the log has the membership.
+        let is_initialized = raft
             .is_initialized()
             .await
-            .map_err(|e| internal("raft", &e))?;
-        let founders = if pristine {
-            config.members
-        } else {
+            .map_err(|error| internal_fault("raft", error))?;
+        let founders = if is_initialized {
             BTreeMap::new()
+        } else {
+            config.members
         };
         let introduction = Introduction {
             raft: raft.clone(),
@@ -219,45 +233,32 @@ impl Consensus {
             introduction.take_part(&founders).await?;
         }
 
-        let (leadership, led) = watch::channel(Leadership::default());
-        tokio::spawn(watch_leadership(
-            raft.clone(),
-            leadership,
-            Duration::from_millis(config.election_ms.1),
-        ));
+        let leadership =
+            leadership::watch(raft.clone(), Duration::from_millis(config.election_ms.1));
         let proposals = propose::start(raft.clone());
-        let reads = ReadBarrier::of_leader(raft.clone(), &machine);
+        let reads = ReadBarrier::for_leader(raft.clone(), &machine);
         let catch_up = CatchUp::start(raft.clone(), network, reads.clone());
-        let ended = CancellationToken::new();
-        let lost = Arc::new(Notify::new());
-        let succession = Failover {
+        let shutdown = CancellationToken::new();
+        let stream_ended = Arc::new(Notify::new());
+        let failover = Failover {
             raft: raft.clone(),
             dialer,
-            lost: lost.clone(),
+            stream_ended: stream_ended.clone(),
         };
-        tokio::spawn(
-            ended
-                .clone()
-                .run_until_cancelled_owned(succession.replace_lost()),
-        );
-        tokio::spawn(
-            ended
-                .clone()
-                .run_until_cancelled_owned(introduction.run(founders)),
-        );
-        tokio::spawn(
-            ended
-                .clone()
-                .run_until_cancelled_owned(log.keep_committed(machine.watch_applied())),
+        spawn_until(&shutdown, failover.run());
+        spawn_until(&shutdown, introduction.run(founders));
+        spawn_until(
+            &shutdown,
+            log.flush_commit_index_when_idle(machine.watch_applied()),
         );
 
         let service = RaftServiceServer::new(RaftRpc {
             raft: raft.clone(),
             reads: reads.clone(),
-            epoch: machine.epoch_only(),
+            epoch: machine.epoch_reader(),
             roster: roster.clone(),
-            lost,
-            ended: ended.clone(),
+            stream_ended,
+            shutdown: shutdown.clone(),
         })
         .max_decoding_message_size(network::MAX_MESSAGE)
         .max_encoding_message_size(network::MAX_MESSAGE);
@@ -270,9 +271,9 @@ impl Consensus {
                 reads,
                 catch_up,
                 roster,
-                leadership: led,
+                leadership,
                 stored_index,
-                ended,
+                shutdown,
             },
             service,
         ))
@@ -294,22 +295,20 @@ impl Consensus {
     /// confirmed them, or drops them if the leader has others.
     pub fn is_replaying(&self) -> bool {
         let applied = self.applied_index();
-        let kept = || {
-            self.raft
-                .metrics()
-                .borrow_watched()
-                .last_log_index
-                .unwrap_or(u64::MAX)
-        };
-        applied < self.stored_index && applied < kept()
+        if applied >= self.stored_index {
+            return false;
+        }
+        let last_log_index = self.raft.metrics().borrow_watched().last_log_index;
+        last_log_index.is_none_or(|last| applied < last)
     }
 
     /// Waits until [`Self::with_state`] shows every write that was acknowledged before this call.
     ///
     /// # Errors
     /// `NOT_LEADER` if this member does not lead, or if no quorum confirmed that it does.
+    // RENAME: ensure_linearizable
     pub async fn linearizable(&self) -> Result<(), Fault> {
-        self.reads.pass().await.map(drop)
+        self.reads.wait_for_read_index().await.map(drop)
     }
 
     pub fn with_state<R>(&self, read: impl FnOnce(&ClusterState) -> R) -> R {
@@ -322,6 +321,7 @@ impl Consensus {
     }
 
     /// Changes that may concern agents.
+    // RENAME: watch_agent_updates
     pub fn watch_decided(&self) -> watch::Receiver<AgentUpdates> {
         self.machine.watch_decided()
     }
@@ -336,11 +336,12 @@ impl Consensus {
     }
 
     /// Returns once this member does not lead, or has lost its quorum. Cancel-safe.
+    // RENAME: wait_until_deposed
     pub async fn deposed(&self) {
         drop(self.watch_leadership().wait_for(|l| !l.is_leader).await);
     }
 
-    /// Must not be called while the state is being read.
+    /// The members in Raft's configuration. It locks the state, so do not call it inside [`Self::with_state`].
     pub fn members(&self) -> BTreeMap<u64, MemberInfo> {
         // The cluster may have been encrypted after its members were configured.
         let is_encrypted = self.with_state(|s| s.access.required);
@@ -349,16 +350,15 @@ impl Consensus {
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
         let replication = metrics.replication.as_ref();
-        let heard = metrics.heartbeat.as_ref();
+        let heartbeats = metrics.heartbeat.as_ref();
         let nodes = membership.nodes().map(|(id, address)| {
             let matched = replication
-                .and_then(|r| r.get(id))
-                .and_then(|l| l.as_ref())
-                .map(|l| l.index);
-            let reachable = heard.and_then(|h| h.get(id)).map(|at| {
-                at.as_ref().is_some_and(|at| {
-                    TokioInstant::now() - **at < Duration::from_millis(3 * ELECTION_MAX_MS)
-                })
+                .and_then(|by_member| *by_member.get(id)?)
+                .map(|log_id| log_id.index);
+            let last_answer = heartbeats.and_then(|by_member| by_member.get(id));
+            let reachable = last_answer.map(|time| {
+                time.as_ref()
+                    .is_some_and(|time| TokioInstant::now() - **time < UNREACHABLE_AFTER)
             });
             let address = if is_encrypted {
                 address.clone().encrypted()
@@ -380,29 +380,27 @@ impl Consensus {
     ///
     /// # Errors
     /// `INTERNAL` if the member is shutting down.
+    // RENAME: write_snapshot
     pub async fn snapshot(&self) -> Result<(), Fault> {
-        let internal = |e: &dyn std::fmt::Display| {
-            Fault::new(Code::INTERNAL, format!("cannot write a snapshot: {e}"))
-        };
         let applied = self.applied_index();
         self.raft
             .trigger()
             .snapshot()
             .await
-            .map_err(|e| internal(&e))?;
-        let covers = |m: &openraft::RaftMetrics<TypeConfig>| {
-            m.snapshot.is_some_and(|id| id.index >= applied)
-        };
+            .map_err(|error| internal_fault("cannot write a snapshot", error))?;
         self.raft
             .wait(None)
-            .metrics(covers, "a snapshot")
+            .metrics(
+                |metrics| metrics.snapshot.is_some_and(|id| id.index >= applied),
+                "a snapshot",
+            )
             .await
-            .map_err(|e| internal(&e))?;
+            .map_err(|error| internal_fault("cannot write a snapshot", error))?;
         Ok(())
     }
 
     pub async fn shutdown(&self) {
-        self.ended.cancel();
+        self.shutdown.cancel();
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "raft did not shut down cleanly");
         }
@@ -410,62 +408,30 @@ impl Consensus {
 }
 
 /// Binds the store to one member id, permanently.
-fn claim(disk: &dyn Disk, path: &Path, id: u64) -> Result<(), Fault> {
-    let unreadable = |e| disk::corrupt(path, e);
-    match disk.scan(b"member").map_err(unreadable)?.into_iter().next() {
-        None => disk
-            .write(vec![DiskWrite::Put(b"member".to_vec(), id.to_be_bytes().to_vec())])
-            .map_err(unreadable),
-        Some((_, owner)) if owner == id.to_be_bytes() => Ok(()),
-        Some(_) => Err(Fault::new(
-            Code::MEMBER_ID_MISMATCH,
-            format!("the store in {} belongs to another member", path.display()),
-        )
-        .hint("start the member with the id that it had when the store was created; ids are never reused")),
+fn claim_store(disk: &dyn Disk, path: &Path, id: u64) -> Result<(), Fault> {
+    let records = disk
+        .scan(OWNER_KEY)
+        .map_err(|error| disk::corrupt(path, error))?;
+    let Some((_, owner)) = records.first() else {
+        let claim = DiskWrite::Put(OWNER_KEY.to_vec(), id.to_be_bytes().to_vec());
+        return disk
+            .write(vec![claim])
+            .map_err(|error| disk::corrupt(path, error));
+    };
+    if *owner == id.to_be_bytes() {
+        return Ok(());
     }
+    let message = format!("the store in {} belongs to another member", path.display());
+    Err(Fault::new(Code::MEMBER_ID_MISMATCH, message).hint(
+        "start the member with the id that it had when the store was created; ids are never reused",
+    ))
 }
 
-/// Turns the library's metrics into [`Leadership`]. It also checks regularly, because a leader that loses contact to
-/// its quorum changes no metric.
-async fn watch_leadership(
-    raft: Raft<TypeConfig, StateMachine>,
-    out: watch::Sender<Leadership>,
-    election_timeout: Duration,
-) {
-    let mut metrics = raft.metrics();
-    loop {
-        let now = {
-            let m = metrics.borrow_and_update();
-            let alone = m.membership_config.membership().voter_ids().count() == 1;
-            let confirmed = m
-                .last_quorum_acked
-                .as_ref()
-                .is_some_and(|at| TokioInstant::now() - **at < election_timeout);
-            let leading = m.state == ServerState::Leader;
-            let is_leader = leading && m.running_state.is_ok() && (alone || confirmed);
-            // A leader without confirmation may already have a successor, but does not know which member it is.
-            let leader = m.current_leader.filter(|_| is_leader || !leading);
-            Leadership {
-                term: m.current_term,
-                leader,
-                is_leader,
-            }
-        };
-        let leads = now.is_leader;
-        out.send_if_modified(|old| {
-            let changed = *old != now;
-            *old = now;
-            changed
-        });
-        let pause = if leads {
-            election_timeout / 4
-        } else {
-            election_timeout * 4
-        };
-        tokio::select! {
-            changed = metrics.changed() => if changed.is_err() { break },
-            () = out.closed() => break,
-            () = tokio::time::sleep(pause) => {}
-        }
-    }
+/// Runs `task` in the background until it ends or `shutdown` is cancelled.
+fn spawn_until(shutdown: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(task));
+}
+
+fn internal_fault(context: &str, error: impl std::fmt::Display) -> Fault {
+    Fault::new(Code::INTERNAL, format!("{context}: {error}"))
 }

@@ -9,7 +9,7 @@ mod members;
 mod wait;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -179,6 +179,7 @@ fn node(n: u64) -> NodeId {
     NodeId::parse(&format!("n{n}")).unwrap()
 }
 
+/// The write of these tests: it registers node `n`, so the number of nodes shows which writes a member has.
 fn register(n: u64) -> Command {
     let group = GroupName::parse("default").unwrap();
     Command::RegisterNode {
@@ -190,8 +191,18 @@ fn register(n: u64) -> Command {
     }
 }
 
-fn count(consensus: &Consensus) -> usize {
+fn count_nodes(consensus: &Consensus) -> usize {
     consensus.with_state(|s| s.nodes.len())
+}
+
+/// Opens a member that must not start, once its former instance has released the store.
+async fn expect_open_to_fail(config: ConsensusConfig) -> Code {
+    until("the store to be released", || async {
+        let opened = Consensus::open(config.clone(), &Sled, dialer(Arc::new(Tcp), false)).await;
+        let code = opened.unwrap_err().code;
+        (code != Code::STORE_IN_USE).then_some(code)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,7 +223,7 @@ async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
         cluster.write(id).await;
         let member = cluster.running[&id].consensus.clone();
         until("the follower to follow", || async {
-            (count(&member) == written).then_some(())
+            (count_nodes(&member) == written).then_some(())
         })
         .await;
     }
@@ -245,10 +256,10 @@ async fn acknowledged_writes_survive_the_loss_of_the_leader_and_a_full_restart()
         consensus.linearizable().await.ok().map(|_| consensus)
     })
     .await;
-    assert_eq!(count(&consensus), 30);
+    assert_eq!(count_nodes(&consensus), 30);
     for member in cluster.running.values() {
         until("every member to catch up", || async {
-            (count(&member.consensus) == 30).then_some(())
+            (count_nodes(&member.consensus) == 30).then_some(())
         })
         .await;
     }
@@ -269,7 +280,7 @@ async fn a_member_behind_the_purged_log_gets_a_snapshot() {
     cluster.restart(away).await;
     let behind = cluster.running[&away].consensus.clone();
     until("the member to catch up", || async {
-        (count(&behind) == 7).then_some(())
+        (count_nodes(&behind) == 7).then_some(())
     })
     .await;
     until("the log's end to be applied", || async {
@@ -315,57 +326,74 @@ async fn concurrent_callers_get_their_own_outcomes() {
     });
     for (n, outcomes) in futures_util::future::join_all(calls).await {
         let text = format!("{outcomes:?}");
-        assert!(outcomes.len() == 2, "{text}");
+        assert_eq!(outcomes.len(), 2, "{text}");
         assert!(outcomes.iter().all(Result::is_ok), "{text}");
         assert!(text.contains(&format!("\"n{n}\"")), "{text}");
     }
-    assert_eq!(count(&consensus), 200);
+    assert_eq!(count_nodes(&consensus), 200);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Truncated,
+    BitsFlipped,
+}
+
+impl Damage {
+    fn apply_to(self, file: &Path) {
+        let mut bytes = std::fs::read(file).unwrap();
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        match self {
+            Self::Truncated => bytes.truncate(used / 2),
+            Self::BitsFlipped => {
+                for byte in &mut bytes[used / 4..used / 2] {
+                    *byte ^= 0x5a;
+                }
+            }
+        }
+        std::fs::write(file, bytes).unwrap();
+    }
+}
+
+const STORES: [&str; 2] = ["raft-log", "state"];
+
+fn copy_stores(data_dir: &Path) -> TempDir {
+    let copy = TempDir::new().unwrap();
+    for store in STORES {
+        let target = copy.path().join(store);
+        std::fs::create_dir(&target).unwrap();
+        for file in std::fs::read_dir(data_dir.join(store)).unwrap().flatten() {
+            if file.file_type().unwrap().is_file() {
+                std::fs::copy(file.path(), target.join(file.file_name())).unwrap();
+            }
+        }
+    }
+    copy
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_store_is_never_opened() {
-    for (what, damage) in [("truncated", true), ("flipped", false)] {
+    for damage in [Damage::Truncated, Damage::BitsFlipped] {
         let mut cluster = Cluster::start(1, 10).await;
         for n in 0..60 {
             cluster.write(n).await;
         }
         cluster.stop(1).await;
-        for store in ["raft-log", "state"] {
-            let path = cluster.path(1).join(store).join("db");
-            let bytes = until("the store to be released", || async {
-                std::fs::read(&path).ok()
-            })
-            .await;
-            let used = bytes.iter().rposition(|b| *b != 0).unwrap();
-            let damaged = if damage {
-                bytes[..used / 2].to_vec()
-            } else {
-                let mut copy = bytes.clone();
-                copy[used / 4..used / 2].iter_mut().for_each(|b| *b ^= 0x5a);
-                copy
-            };
-            let copy = TempDir::new().unwrap();
-            for part in ["raft-log", "state"] {
-                std::fs::create_dir(copy.path().join(part)).unwrap();
-                for file in std::fs::read_dir(cluster.path(1).join(part))
-                    .unwrap()
-                    .flatten()
-                {
-                    if file.file_type().unwrap().is_file() {
-                        std::fs::copy(file.path(), copy.path().join(part).join(file.file_name()))
-                            .unwrap();
-                    }
-                }
-            }
-            std::fs::write(copy.path().join(store).join("db"), damaged).unwrap();
+        for store in STORES {
+            let copy = copy_stores(&cluster.path(1));
+            damage.apply_to(&copy.path().join(store).join("db"));
             let config = ConsensusConfig::new(1, copy.path().to_owned(), cluster.members.clone());
             match Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await {
                 Err(fault) => {
-                    assert_eq!(fault.code, Code::STORE_CORRUPT, "{what} {store}: {fault}")
+                    assert_eq!(
+                        fault.code,
+                        Code::STORE_CORRUPT,
+                        "{damage:?} {store}: {fault}"
+                    );
                 }
                 // sled may have dropped a damaged tail without live data. The rest must be intact.
                 Ok((consensus, _)) => {
-                    assert!(count(&consensus) <= 60, "{what} {store}");
+                    assert!(count_nodes(&consensus) <= 60, "{damage:?} {store}");
                     consensus.shutdown().await;
                 }
             }
@@ -386,13 +414,9 @@ async fn a_store_belongs_to_one_member_and_one_process() {
         Code::STORE_IN_USE
     );
     cluster.stop(1).await;
-    let refused = until("the store to be released", || async {
-        let config = ConsensusConfig::new(2, cluster.path(1), cluster.members.clone());
-        Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
-            .await
-            .err()
-            .filter(|f| f.code != Code::STORE_IN_USE)
-    })
-    .await;
-    assert_eq!(refused.code, Code::MEMBER_ID_MISMATCH);
+    let other_member = ConsensusConfig::new(2, cluster.path(1), cluster.members.clone());
+    assert_eq!(
+        expect_open_to_fail(other_member).await,
+        Code::MEMBER_ID_MISMATCH
+    );
 }

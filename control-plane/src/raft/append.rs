@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use super::network::MessageKind;
-use super::service::{RaftRpc, open_entries, seal};
+use super::service::{RaftRpc, decode_entries, encode_response};
 use super::types::{TypeConfig, decode, encode};
 
 /// The result of one request.
@@ -62,7 +62,7 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
         |(rpc, mut incoming, refused)| async {
             // Both arms are cancel-safe. The stream is not read again after shutdown.
             let message = tokio::select! {
-                () = rpc.ended.cancelled() => {
+                () = rpc.shutdown.cancelled() => {
                     // Send an error, so that the leader does not open the next stream at once.
                     let ended = Status::unavailable("this member is shutting down");
                     *refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(ended);
@@ -71,13 +71,13 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
                 message = incoming.message() => message.ok().flatten(),
             };
             let Some(message) = message else {
-                rpc.lost.notify_one();
+                rpc.stream_ended.notify_one();
                 return None;
             };
             let request = rpc
                 .admit(&message)
                 .await
-                .and_then(|()| open_entries(&message));
+                .and_then(|()| decode_entries(&message));
             match request {
                 Ok(request) => Some((request, (rpc, incoming, refused))),
                 Err(status) => {
@@ -90,7 +90,7 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
 
     let answers = raft.stream_append(requests).map(|appended| {
         let appended = appended.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        seal(MessageKind::Append, &appended).map(Response::into_inner)
+        encode_response(MessageKind::Append, &appended).map(Response::into_inner)
     });
 
     let last = stream::once(async move {

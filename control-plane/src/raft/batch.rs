@@ -41,10 +41,10 @@ impl CommandBatch {
     /// If the commands cannot be encoded.
     pub fn new(commands: Commands) -> io::Result<Self> {
         let encoded = rmp_serde::to_vec_named(&commands).map_err(io::Error::other)?;
-        Ok(Self::of(encoded, commands))
+        Ok(Self::from_parts(encoded, commands))
     }
 
-    fn of(encoded: Vec<u8>, commands: Commands) -> Self {
+    fn from_parts(encoded: Vec<u8>, commands: Commands) -> Self {
         let level = commands
             .commands
             .iter()
@@ -105,14 +105,14 @@ impl fmt::Debug for CommandBatch {
 }
 
 impl Serialize for CommandBatch {
-    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        s.serialize_bytes(&self.0.encoded)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0.encoded)
     }
 }
 
 impl<'de> Deserialize<'de> for CommandBatch {
-    fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        d.deserialize_any(BatchVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(BatchVisitor)
     }
 }
 
@@ -132,7 +132,7 @@ impl<'de> Visitor<'de> for BatchVisitor {
 
     fn visit_byte_buf<E: serde::de::Error>(self, encoded: Vec<u8>) -> Result<CommandBatch, E> {
         let commands = rmp_serde::from_slice(&encoded).map_err(E::custom)?;
-        Ok(CommandBatch::of(encoded, commands))
+        Ok(CommandBatch::from_parts(encoded, commands))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<CommandBatch, A::Error> {
@@ -162,7 +162,8 @@ mod tests {
     fn commands_survive_encoding_and_repeated_use() {
         let batch = CommandBatch::new(commands()).unwrap();
         let sent: CommandBatch = decode(&encode(&batch).unwrap()).unwrap();
-        assert_eq!((&sent, sent.to_string()), (&batch, "2 commands".to_owned()));
+        assert_eq!(sent, batch);
+        assert_eq!(sent.to_string(), "2 commands");
         // More than once: a member may apply an entry again if it crashed before storing that it had applied it.
         for batch in [&batch, &sent, &sent.clone()] {
             assert_eq!(batch.take().unwrap(), commands());

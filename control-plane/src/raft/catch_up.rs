@@ -1,6 +1,8 @@
-//! Lets any member find out whether it lacks an acknowledged write.
+//! Lets any member wait until it has applied every acknowledged write.
 //!
-//! Strangers can cause this question, so a member asks it at a fixed pace, however many requests wait for the answer.
+//! The member asks the leader for a read index, and waits until it has applied that entry.
+//! Unauthenticated clients can cause this question, so a member asks it at a fixed pace, however
+//! many requests wait for the answer.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use super::read::{ReadBarrier, ReadIndex};
 use super::types::TypeConfig;
 
 /// Pause after each question to the leader.
-const REST: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
 pub(super) struct CatchUp {
@@ -26,17 +28,17 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
-    /// `own`: the barrier that answers while this member leads.
+    /// `local_barrier`: the barrier that answers while this member leads.
     pub(super) fn start(
         raft: Raft<TypeConfig, StateMachine>,
         network: Network,
-        own: ReadBarrier,
+        local_barrier: ReadBarrier,
     ) -> Self {
         let questions = Counter::default();
-        let counted = questions.clone();
-        let rounds = ReadBarrier::start(REST, move || {
-            counted.inc();
-            ask_leader(raft.clone(), network.clone(), own.clone())
+        let counter = questions.clone();
+        let rounds = ReadBarrier::start(PAUSE, move || {
+            counter.inc();
+            ask_leader(raft.clone(), network.clone(), local_barrier.clone())
         });
         Self { rounds, questions }
     }
@@ -45,9 +47,9 @@ impl CatchUp {
 async fn ask_leader(
     raft: Raft<TypeConfig, StateMachine>,
     network: Network,
-    own: ReadBarrier,
+    local_barrier: ReadBarrier,
 ) -> ReadIndex {
-    let other = {
+    let remote_leader = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
@@ -56,21 +58,24 @@ async fn ask_leader(
             .filter(|leader| *leader != metrics.id);
         leader.and_then(|leader| Some((leader, members.get_node(&leader)?.clone())))
     };
-    match other {
+    match remote_leader {
         Some((leader, address)) => network.peer(leader, &address).read_index().await,
-        None => own.pass().await,
+        None => local_barrier.wait_for_read_index().await,
     }
+}
+
+fn shutting_down() -> Fault {
+    Fault::new(Code::SHUTTING_DOWN, "this member is shutting down")
 }
 
 impl Consensus {
     /// Returns when [`Self::with_state`] shows every write that was acknowledged before this call. Unlike
     /// [`Self::linearizable`], it works on every member, and waits for as long as there is no leader. Cancel-safe.
     pub async fn catch_up(&self) -> Result<(), Fault> {
-        let ended = || Fault::new(Code::SHUTTING_DOWN, "this member is shutting down");
         let index = loop {
-            match self.catch_up.rounds.pass().await {
+            match self.catch_up.rounds.wait_for_read_index().await {
                 Ok(index) => break index,
-                Err(_) if self.ended.is_cancelled() => return Err(ended()),
+                Err(_) if self.shutdown.is_cancelled() => return Err(shutting_down()),
                 Err(fault) => tracing::debug!(%fault, "cannot catch up yet"),
             }
         };
@@ -78,7 +83,7 @@ impl Consensus {
             .wait_for(|applied| *applied >= index)
             .await
             .map(drop)
-            .map_err(|_| ended())
+            .map_err(|_| shutting_down())
     }
 
     /// Counts the questions to the leader that [`Self::catch_up`] caused.

@@ -24,9 +24,10 @@ use super::journal::Journal;
 /// Size of sled's page cache. It can be small, because readers use the copy in memory.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 /// Time limit for sled to release a store that was closed.
-const LET_GO: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Larger records are split. Otherwise sled keeps them in separate files, which are synced one by one.
-const CHUNK: usize = 32 * 1024;
+const CHUNK_BYTES: usize = 32 * 1024;
 
 /// The port through which log and snapshots are written. Tests can replace it with an unreliable disk.
 pub trait Disk: Send + Sync + 'static {
@@ -36,6 +37,7 @@ pub trait Disk: Send + Sync + 'static {
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>>;
     /// Duration of a write to the log in a simulation, where a task waits for it. `None`: a thread waits for the real
     /// disk.
+    // RENAME: simulated_latency
     fn simulated(&self) -> Option<Duration> {
         None
     }
@@ -82,10 +84,11 @@ pub enum DiskWrite {
 #[derive(Debug)]
 pub struct SledDisk {
     db: sled::Db,
+    /// sled's `db` file, opened a second time to sync it.
     file: File,
     path: PathBuf,
     /// Files of large values that were synced already.
-    blobs: Mutex<BTreeSet<OsString>>,
+    synced_blobs: Mutex<BTreeSet<OsString>>,
     _lock: File,
 }
 
@@ -99,17 +102,43 @@ pub(super) fn unreadable(path: &Path, error: &io::Error) -> Fault {
     cause(error).unwrap_or_else(|| corrupt(path, error))
 }
 
+/// Opens the database. The caller holds our lock, so no other process has it open.
+fn open_sled(path: &Path) -> Result<sled::Db, Fault> {
+    let config = sled::Config::new()
+        .path(path)
+        .cache_capacity(CACHE_BYTES)
+        .flush_every_ms(None);
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        // sled panics on a truncated file.
+        match catch_unwind(AssertUnwindSafe(|| config.open())) {
+            Ok(Ok(db)) => return Ok(db),
+            // sled's threads release a store that this process closed with a delay.
+            Ok(Err(error)) if is_locked(&error) && Instant::now() < deadline => {
+                std::thread::sleep(RELEASE_POLL_INTERVAL);
+            }
+            Ok(Err(error)) => return Err(corrupt(path, error)),
+            Err(_panic) => return Err(corrupt(path, "sled cannot read its file")),
+        }
+    }
+}
+
+/// sled has no variant for this error.
+fn is_locked(error: &sled::Error) -> bool {
+    matches!(error, sled::Error::Io(cause) if cause.to_string().contains("could not acquire lock"))
+}
+
 impl SledDisk {
     /// # Errors
     /// `STORE_IN_USE` if another process has it open, `STORE_CORRUPT` for any damage.
     pub fn open(path: &Path) -> Result<Self, Fault> {
-        let io = |e: io::Error| {
+        let to_fault = |e: io::Error| {
             Fault::new(Code::STORE_UNREADABLE, format!("{}: {e}", path.display()))
                 .hint("check the data directory")
         };
 
-        std::fs::create_dir_all(path).map_err(io)?;
-        let lock = File::create(path.join("lock")).map_err(io)?;
+        std::fs::create_dir_all(path).map_err(to_fault)?;
+        let lock = File::create(path.join("lock")).map_err(to_fault)?;
         if lock.try_lock().is_err() {
             return Err(Fault::new(
                 Code::STORE_IN_USE,
@@ -118,53 +147,36 @@ impl SledDisk {
             .hint("stop the other copy of this member"));
         }
 
-        let config = sled::Config::new()
-            .path(path)
-            .cache_capacity(CACHE_BYTES)
-            .flush_every_ms(None);
-        // sled panics on a truncated file.
-        let open = || catch_unwind(AssertUnwindSafe(|| config.open()));
-        let mut opened = open();
-        let begun = Instant::now();
-        // Our own lock proves that no other process has the store open. But sled's threads release a closed store with
-        // a delay.
-        while matches!(&opened, Ok(Err(sled::Error::Io(e))) if e.to_string().contains("could not acquire lock"))
-            && begun.elapsed() < LET_GO
-        {
-            std::thread::sleep(LET_GO / 100);
-            opened = open();
-        }
-        let db = match opened {
-            Ok(Ok(db)) => db,
-            Ok(Err(e)) => return Err(corrupt(path, e)),
-            Err(_) => return Err(corrupt(path, "sled cannot read its file")),
-        };
+        let db = open_sled(path)?;
 
         let file = File::options()
             .write(true)
             .open(path.join("db"))
-            .map_err(io)?;
+            .map_err(to_fault)?;
         db.flush().map_err(|e| corrupt(path, e))?;
-        file.sync_data().map_err(io)?;
-        File::open(path).and_then(|d| d.sync_all()).map_err(io)?;
+        file.sync_data().map_err(to_fault)?;
+        File::open(path)
+            .and_then(|d| d.sync_all())
+            .map_err(to_fault)?;
         let disk = Self {
             db,
             file,
             path: path.to_owned(),
-            blobs: Mutex::default(),
+            synced_blobs: Mutex::default(),
             _lock: lock,
         };
-        disk.sync_blobs().map_err(io)?;
+        disk.sync_blobs().map_err(to_fault)?;
         Ok(disk)
     }
-}
 
-impl SledDisk {
     /// Syncs the separate files of large values. sled writes a large value, or a page that became large, to such a file
     /// and never syncs it.
     fn sync_blobs(&self) -> io::Result<()> {
         let dir = self.path.join("blobs");
-        let mut synced = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut synced = self
+            .synced_blobs
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let present: BTreeSet<OsString> = match std::fs::read_dir(&dir) {
             Ok(entries) => entries
                 .map(|entry| entry.map(|e| e.file_name()))
@@ -212,24 +224,30 @@ impl Disk for SledDisk {
     }
 
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
-        let read = || {
-            self.db.scan_prefix(prefix).map(|record| {
-                let (key, record) = record.map_err(io::Error::other)?;
-                let damaged = || {
-                    io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        "a record does not match its checksum",
-                    )
-                };
-                let (sum, value) = record.split_first_chunk::<4>().ok_or_else(damaged)?;
-                if u32::from_be_bytes(*sum) != crc(&key, value) {
-                    return Err(damaged());
-                }
-                Ok((key.to_vec(), value.to_vec()))
-            })
-        };
-        catch_unwind(AssertUnwindSafe(|| read().collect()))
-            .unwrap_or_else(|_| Err(io::Error::other("sled cannot read its file")))
+        let read_all = AssertUnwindSafe(|| {
+            self.db
+                .scan_prefix(prefix)
+                .map(|record| {
+                    let (key, stored) = record.map_err(io::Error::other)?;
+                    verify_record(&key, &stored)
+                })
+                .collect()
+        });
+        catch_unwind(read_all)
+            .unwrap_or_else(|_panic| Err(io::Error::other("sled cannot read its file")))
+    }
+}
+
+/// Checks and removes the checksum in front of a stored value.
+fn verify_record(key: &[u8], stored: &[u8]) -> io::Result<Record> {
+    match stored.split_first_chunk() {
+        Some((checksum, value)) if u32::from_be_bytes(*checksum) == crc(key, value) => {
+            Ok((key.to_vec(), value.to_vec()))
+        }
+        _ => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "a record does not match its checksum",
+        )),
     }
 }
 
@@ -244,7 +262,7 @@ fn crc(key: &[u8], value: &[u8]) -> u32 {
 pub(super) fn put_large(prefix: &[u8], value: &[u8]) -> Vec<DiskWrite> {
     let key = |n: usize| [prefix, &(n as u32).to_be_bytes()].concat();
     value
-        .chunks(CHUNK)
+        .chunks(CHUNK_BYTES)
         .enumerate()
         .map(|(n, chunk)| DiskWrite::Put(key(n), chunk.to_vec()))
         .collect()
@@ -266,7 +284,7 @@ mod tests {
         let large = vec![7; 1 << 20];
         disk.write(vec![DiskWrite::Put(b"large".to_vec(), large.clone())])
             .unwrap();
-        let synced = disk.blobs.lock().unwrap().clone();
+        let synced = disk.synced_blobs.lock().unwrap().clone();
         assert!(
             !synced.is_empty(),
             "sled did not use a separate file: {:?}",

@@ -21,65 +21,68 @@ use super::types::{MemberAddress, TypeConfig, Vote};
 const TRIES: usize = 10;
 const BETWEEN_TRIES: Duration = Duration::from_millis(50);
 /// Delay between followers. If all asked for votes at once, the votes would be split.
-const TURN: Duration = Duration::from_millis(150);
+const STAGGER: Duration = Duration::from_millis(150);
 
 pub(super) struct Failover {
     pub raft: Raft<TypeConfig, StateMachine>,
     pub dialer: Dialer,
     /// A stream of entries from the leader broke.
-    pub lost: Arc<Notify>,
+    pub stream_ended: Arc<Notify>,
 }
 
 /// The leader that this member follows.
 struct CurrentLeader {
-    me: u64,
+    own_id: u64,
     vote: Vote,
     address: MemberAddress,
     /// Number of followers that may try before this one.
-    turn: u32,
+    followers_ahead: u32,
 }
 
 impl Failover {
     /// Runs until it is dropped.
-    pub async fn replace_lost(self) {
+    pub async fn run(self) {
         loop {
-            self.lost.notified().await;
-            let Some(followed) = self.followed() else {
+            self.stream_ended.notified().await;
+            let Some(leader) = self.current_leader() else {
                 continue;
             };
-            if !self.is_gone(&followed.address).await {
+            if !self.refuses_connections(&leader.address).await {
                 continue;
             }
-            tokio::time::sleep(TURN * followed.turn).await;
+            tokio::time::sleep(STAGGER * leader.followers_ahead).await;
             // Rejected if another leader was elected meanwhile.
-            let request = TransferLeaderRequest::new(followed.vote, followed.me, None);
+            let request = TransferLeaderRequest::new(leader.vote, leader.own_id, None);
             if let Err(fatal) = self.raft.handle_transfer_leader(request).await {
                 return tracing::warn!(%fatal, "cannot take over from the lost leader: consensus has ended");
             }
         }
     }
 
-    fn followed(&self) -> Option<CurrentLeader> {
+    /// Returns `None` unless this member is a voter that follows another member.
+    fn current_leader(&self) -> Option<CurrentLeader> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let me = metrics.id;
+        let own_id = metrics.id;
         let members = metrics.membership_config.membership();
-        let leader = metrics.current_leader.filter(|leader| *leader != me)?;
-        members.voter_ids().find(|id| *id == me)?;
-        let before = members
+        let leader = metrics.current_leader.filter(|leader| *leader != own_id)?;
+        if !members.voter_ids().any(|id| id == own_id) {
+            return None;
+        }
+        let followers_ahead = members
             .voter_ids()
-            .filter(|id| *id < me && *id != leader)
+            .filter(|id| *id < own_id && *id != leader)
             .count();
         let address = members.get_node(&leader)?.clone();
         Some(CurrentLeader {
-            me,
+            own_id,
             vote: metrics.vote,
             address,
-            turn: u32::try_from(before).ok()?,
+            followers_ahead: u32::try_from(followers_ahead).ok()?,
         })
     }
 
-    async fn is_gone(&self, leader: &MemberAddress) -> bool {
+    async fn refuses_connections(&self, leader: &MemberAddress) -> bool {
         for _ in 0..TRIES {
             if self.dialer.is_refused(&leader.raft, PEER_TIMEOUTS).await {
                 return true;

@@ -1,7 +1,9 @@
-//! Exchanges the [`super::roster`] with the other members.
+//! Introduces this member to the others: it exchanges the [`super::roster`], which names each
+//! member's store.
 //!
-//! A founder with an empty store either starts for the first time or has lost its store. It asks the other founders which
-//! of the two it is, and takes part only after a majority has recorded its store.
+//! A *founder* is one of the members that a new cluster is configured with. A founder with an empty
+//! store either starts for the first time or has lost its store. It asks the other founders which
+//! of the two it is, and takes part in Raft only after a majority has recorded its store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,20 +41,17 @@ impl Introduction {
     /// # Errors
     /// `STORE_WRITE_FAILED`, `INTERNAL`.
     pub(super) async fn take_part(&self, founders: &Members) -> Result<(), Fault> {
-        self.network.roster.enrol()?;
+        self.network.roster.add_own_store()?;
         if !founders.is_empty() {
             // Every founder proposes the same first entry, so their order does not matter.
-            let first = founders.iter().map(|(id, a)| {
-                (
-                    *id,
-                    MemberAddress {
-                        founding: true,
-                        ..a.clone()
-                    },
-                )
-            });
-            let initialized = self.raft.initialize(first.collect::<Members>()).await;
-            initialized.map_err(|e| Fault::new(Code::INTERNAL, format!("raft: {e}")))?;
+            let mut members = founders.clone();
+            for address in members.values_mut() {
+                address.founding = true;
+            }
+            self.raft
+                .initialize(members)
+                .await
+                .map_err(|error| super::internal_fault("raft", error))?;
         }
         self.network.roster.activate();
         Ok(())
@@ -65,21 +64,21 @@ impl Introduction {
             // A message from the cluster may reject this member before any founder answers it.
             tokio::select! {
                 biased;
-                _ = roster.ended() => return,
-                founded = self.found(&founders) => if let Err(fault) = founded { return roster.end(fault) },
+                _ = roster.wait_until_ended() => return,
+                founded = self.found_cluster(&founders) => if let Err(fault) = founded { return roster.end(fault) },
             }
         }
-        self.spread().await;
+        self.spread_roster().await;
     }
 
     /// Like [`Self::take_part`], once the other founders have accepted this member's store.
     ///
     /// # Errors
     /// `MEMBER_ID_REUSED`, and those of [`Self::take_part`].
-    async fn found(&self, founders: &Members) -> Result<(), Fault> {
+    async fn found_cluster(&self, founders: &Members) -> Result<(), Fault> {
         // Ask first, so that no member records a store that another one rejects.
         self.ask_majority(founders, WAIT_FOR_ALL).await?;
-        self.network.roster.enrol()?;
+        self.network.roster.add_own_store()?;
         self.ask_majority(founders, Duration::ZERO).await?;
         self.take_part(founders).await
     }
@@ -87,19 +86,21 @@ impl Introduction {
     /// Exchanges rosters until all founders answer, or after `wait_for_all` a majority that includes this one.
     async fn ask_majority(&self, founders: &Members, wait_for_all: Duration) -> Result<(), Fault> {
         let roster = &self.network.roster;
-        let me = roster.member;
-        let begun = Instant::now();
+        let own_id = roster.member;
+        let started_at = Instant::now();
         let mut has_warned = false;
         loop {
-            let others = founders.iter().filter(|(id, _)| **id != me);
+            let others = founders.iter().filter(|(id, _)| **id != own_id);
             let answers =
                 others.map(|(id, address)| async move { (*id, self.exchange(*id, address).await) });
             let mut silent = Vec::new();
             for (id, answer) in join_all(answers).await {
                 match answer {
-                    Ok(stores) => stores
-                        .get(&me)
-                        .map_or(Ok(()), |store| roster.check_own(*store))?,
+                    Ok(stores) => {
+                        if let Some(expected_store) = stores.get(&own_id) {
+                            roster.check_own(*expected_store)?;
+                        }
+                    }
                     // This member was removed from an encrypted cluster.
                     Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => {
                         return Err(roster.reject());
@@ -109,10 +110,10 @@ impl Introduction {
             }
 
             let is_majority = silent.len() * 2 < founders.len();
-            if silent.is_empty() || is_majority && begun.elapsed() >= wait_for_all {
+            if silent.is_empty() || (is_majority && started_at.elapsed() >= wait_for_all) {
                 return Ok(());
             }
-            if !has_warned && begun.elapsed() >= WAIT_FOR_ALL {
+            if !has_warned && started_at.elapsed() >= WAIT_FOR_ALL {
                 has_warned = true;
                 let silent = silent.join("; ");
                 tracing::warn!(%silent, "this member has an empty store, and waits until a majority of `members` answers");
@@ -122,31 +123,31 @@ impl Introduction {
     }
 
     /// Sends the roster to each member until that one has all of it. Never returns.
-    async fn spread(&self) {
+    async fn spread_roster(&self) {
         // The roster only grows, so its length tells whether a member has the newest one.
-        let mut sent = BTreeMap::new();
-        let mut decided = self.network.machine.watch_decided();
+        let mut sent_lengths = BTreeMap::new();
+        let mut updates = self.network.machine.watch_decided();
         loop {
-            let members = decided.borrow_and_update().members.clone();
+            let members = updates.borrow_and_update().members.clone();
             let length = self.network.roster.known().len();
-            let mut due = self.others();
-            due.retain(|id, _| sent.get(id) != Some(&length));
+            let mut outdated = self.other_members();
+            outdated.retain(|id, _| sent_lengths.get(id) != Some(&length));
 
-            let answers = due.iter().map(|(id, address)| async move {
+            let answers = outdated.iter().map(|(id, address)| async move {
                 self.exchange(*id, address)
                     .await
                     .ok()
                     .map(|_| (*id, length))
             });
             let confirmed = join_all(answers).await;
-            sent.extend(confirmed.into_iter().flatten());
+            sent_lengths.extend(confirmed.into_iter().flatten());
 
             // Wake early for a new member, so that its store is known before it votes.
-            drop(timeout(SPREAD_EVERY, decided.wait_for(|now| now.members != members)).await);
+            drop(timeout(SPREAD_EVERY, updates.wait_for(|now| now.members != members)).await);
         }
     }
 
-    fn others(&self) -> Members {
+    fn other_members(&self) -> Members {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let others = metrics

@@ -24,15 +24,17 @@ use tokio::sync::{oneshot, watch};
 use super::disk::{Disk, DiskWrite, unreadable};
 use super::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
 
-const ENTRY: &[u8] = b"e";
-const VOTE: &[u8] = b"m/vote";
-const PURGED: &[u8] = b"m/purged";
-const COMMITTED: &[u8] = b"m/committed";
+const ENTRY_PREFIX: &[u8] = b"e";
+const VOTE_KEY: &[u8] = b"m/vote";
+const PURGED_KEY: &[u8] = b"m/purged";
+const COMMITTED_KEY: &[u8] = b"m/committed";
 
 /// Most requests in one durable write.
-const GROUP: usize = 1_024;
+const MAX_GROUP_SIZE: usize = 1_024;
 /// How long the log must be idle before the commit index is written. An earlier write would delay proposals.
-const REST: Duration = Duration::from_millis(50);
+const IDLE_TIME: Duration = Duration::from_millis(50);
+/// `EX_SOFTWARE` of sysexits.h.
+const EXIT_WRITE_FAILED: i32 = 70;
 
 #[derive(Debug, Default)]
 struct InMemoryLog {
@@ -42,9 +44,13 @@ struct InMemoryLog {
     committed: Option<LogId>,
 }
 
+/// Whom the writer tells that a write is on disk.
 enum WriteWaiter {
+    /// openraft's callback for appended entries.
     Flushed(IOFlushed<TypeConfig>),
+    /// A task in [`LogStore::write_durably`].
     Answer(oneshot::Sender<()>),
+    /// The write may wait for a later one.
     Nobody,
 }
 
@@ -57,8 +63,8 @@ pub(super) struct LogStore {
     writer: UnboundedSender<Request>,
 }
 
-fn key(index: u64) -> Vec<u8> {
-    [ENTRY, &index.to_be_bytes()].concat()
+fn entry_key(index: u64) -> Vec<u8> {
+    [ENTRY_PREFIX, &index.to_be_bytes()].concat()
 }
 
 impl LogStore {
@@ -101,13 +107,12 @@ impl LogStore {
 
     /// Writes the commit index whenever the log has come to rest. A member that restarts alone then still has the last
     /// committed plugins for new nodes.
-    pub(super) async fn keep_committed(self, mut applied: watch::Receiver<u64>) {
+    pub(super) async fn flush_commit_index_when_idle(self, mut applied: watch::Receiver<u64>) {
         while applied.changed().await.is_ok() {
-            while tokio::time::timeout(REST, applied.changed())
-                .await
-                .is_ok_and(|changed| changed.is_ok())
-            {}
-            if self.durable(Vec::new()).await.is_err() {
+            // Wait until nothing was applied for a while.
+            while let Ok(Ok(())) = tokio::time::timeout(IDLE_TIME, applied.changed()).await {}
+            // The commit index is queued already. An empty write flushes it.
+            if self.write_durably(Vec::new()).await.is_err() {
                 return;
             }
         }
@@ -121,13 +126,13 @@ impl LogStore {
         self.memory.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn submit(&self, changes: Vec<DiskWrite>, done: WriteWaiter) -> io::Result<()> {
+    fn submit(&self, changes: Vec<DiskWrite>, waiter: WriteWaiter) -> io::Result<()> {
         self.writer
-            .send((changes, done))
+            .send((changes, waiter))
             .map_err(|_| io::Error::other("the log writer has ended"))
     }
 
-    async fn durable(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
+    async fn write_durably(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
         self.submit(changes, WriteWaiter::Answer(tx))?;
         rx.await
@@ -136,27 +141,30 @@ impl LogStore {
 }
 
 /// Records of an empty log that starts after `purged`.
-pub(super) fn begin(purged: LogId, vote: Vote) -> io::Result<Vec<DiskWrite>> {
-    let purged = DiskWrite::Put(PURGED.to_vec(), encode(&purged)?);
-    Ok(vec![purged, DiskWrite::Put(VOTE.to_vec(), encode(&vote)?)])
+pub(super) fn initial_records(purged: LogId, vote: Vote) -> io::Result<Vec<DiskWrite>> {
+    let purged = DiskWrite::Put(PURGED_KEY.to_vec(), encode(&purged)?);
+    Ok(vec![
+        purged,
+        DiskWrite::Put(VOTE_KEY.to_vec(), encode(&vote)?),
+    ])
 }
 
 fn load(disk: &dyn Disk) -> io::Result<InMemoryLog> {
     let mut memory = InMemoryLog::default();
     for (key, value) in disk.scan(b"m/")? {
         match key.as_slice() {
-            VOTE => memory.vote = Some(decode(&value)?),
-            PURGED => memory.purged = Some(decode(&value)?),
-            COMMITTED => memory.committed = Some(decode(&value)?),
+            VOTE_KEY => memory.vote = Some(decode(&value)?),
+            PURGED_KEY => memory.purged = Some(decode(&value)?),
+            COMMITTED_KEY => memory.committed = Some(decode(&value)?),
             _ => return Err(io::Error::other("it has a record of an unknown kind")),
         }
     }
     let mut next = memory.purged.as_ref().map(|id| id.index + 1);
-    for (key, value) in disk.scan(ENTRY)? {
+    for (key, value) in disk.scan(ENTRY_PREFIX)? {
         let entry: Entry = decode(&value)?;
         check_level(&entry).map_err(io::Error::other)?;
         let index = entry.index();
-        if key != self::key(index) || next.is_some_and(|n| n != index) {
+        if key != self::entry_key(index) || next.is_some_and(|n| n != index) {
             return Err(io::Error::other(format!(
                 "entries are missing in the log before entry {index}"
             )));
@@ -196,29 +204,29 @@ struct WriteGroup {
 
 impl WriteGroup {
     /// Adds all queued requests. Returns whether the group should be written now.
-    fn gather(&mut self, (first, done): Request, queue: &mut UnboundedReceiver<Request>) -> bool {
+    fn gather(&mut self, (first, waiter): Request, queue: &mut UnboundedReceiver<Request>) -> bool {
         self.changes.extend(first);
-        self.waiting.push(done);
-        while self.waiting.len() < GROUP
-            && let Ok((more, done)) = queue.try_recv()
+        self.waiting.push(waiter);
+        while self.waiting.len() < MAX_GROUP_SIZE
+            && let Ok((more, waiter)) = queue.try_recv()
         {
             self.changes.extend(more);
-            self.waiting.push(done);
+            self.waiting.push(waiter);
         }
         // Writes without a waiting caller are batched with the next durable write; a separate sync would delay that
         // one.
         self.waiting
-            .retain(|done| !matches!(done, WriteWaiter::Nobody));
-        !self.waiting.is_empty() || self.changes.len() >= GROUP
+            .retain(|waiter| !matches!(waiter, WriteWaiter::Nobody));
+        !self.waiting.is_empty() || self.changes.len() >= MAX_GROUP_SIZE
     }
 
     fn write(&mut self, disk: &dyn Disk) {
         if let Err(error) = disk.write(std::mem::take(&mut self.changes)) {
             tracing::error!(%error, "{}: cannot write the log; this member ends because the content of its disk is unknown", Code::STORE_WRITE_FAILED);
-            std::process::exit(70);
+            std::process::exit(EXIT_WRITE_FAILED);
         }
-        for done in self.waiting.drain(..) {
-            match done {
+        for waiter in self.waiting.drain(..) {
+            match waiter {
                 WriteWaiter::Flushed(callback) => callback.io_completed(Ok(())),
                 // The receiver may have been dropped with its task.
                 WriteWaiter::Answer(tx) => drop(tx.send(())),
@@ -268,7 +276,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &alias::VoteOf<TypeConfig>) -> Result<(), io::Error> {
         self.edit().vote = Some(*vote);
-        self.durable(vec![DiskWrite::Put(VOTE.to_vec(), encode(vote)?)])
+        self.write_durably(vec![DiskWrite::Put(VOTE_KEY.to_vec(), encode(vote)?)])
             .await
     }
 
@@ -277,8 +285,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let Some(committed) = committed else {
             return Ok(());
         };
-        // Raft does not need it, so it is batched with the next durable write; see also `keep_committed`.
-        let change = DiskWrite::Put(COMMITTED.to_vec(), encode(&committed)?);
+        // Raft does not need it, so it is batched with the next durable write; see also `flush_commit_index_when_idle`.
+        let change = DiskWrite::Put(COMMITTED_KEY.to_vec(), encode(&committed)?);
         self.submit(vec![change], WriteWaiter::Nobody)
     }
 
@@ -298,7 +306,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let mut changes = Vec::with_capacity(entries.len());
         for entry in &entries {
-            changes.push(DiskWrite::Put(key(entry.index()), encode(entry)?));
+            changes.push(DiskWrite::Put(entry_key(entry.index()), encode(entry)?));
         }
         self.edit()
             .entries
@@ -308,27 +316,32 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |id| id.index + 1);
-        let gone = self.edit().entries.split_off(&from);
+        let removed = self.edit().entries.split_off(&from);
         // Delete from the end, so that a partial deletion leaves no gap.
-        self.durable(
-            gone.into_keys()
+        self.write_durably(
+            removed
+                .into_keys()
                 .rev()
-                .map(|index| DiskWrite::Delete(key(index)))
+                .map(|index| DiskWrite::Delete(entry_key(index)))
                 .collect(),
         )
         .await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        let gone = {
+        let removed = {
             let mut memory = self.edit();
             let kept = memory.entries.split_off(&(upto.index + 1));
             memory.purged = Some(upto);
             std::mem::replace(&mut memory.entries, kept)
         };
-        let mut changes = vec![DiskWrite::Put(PURGED.to_vec(), encode(&upto)?)];
-        changes.extend(gone.into_keys().map(|index| DiskWrite::Delete(key(index))));
-        self.durable(changes).await
+        let mut changes = vec![DiskWrite::Put(PURGED_KEY.to_vec(), encode(&upto)?)];
+        changes.extend(
+            removed
+                .into_keys()
+                .map(|index| DiskWrite::Delete(entry_key(index))),
+        );
+        self.write_durably(changes).await
     }
 }
 
@@ -340,9 +353,9 @@ mod tests {
     use crate::raft::disk::Record;
 
     #[derive(Default)]
-    struct Counted(Mutex<Vec<usize>>);
+    struct CountingDisk(Mutex<Vec<usize>>);
 
-    impl Disk for Counted {
+    impl Disk for CountingDisk {
         fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
             self.0.lock().unwrap().push(changes.len());
             Ok(())
@@ -354,7 +367,7 @@ mod tests {
 
     #[tokio::test]
     async fn writes_without_a_waiting_caller_are_batched() {
-        let disk = Arc::new(Counted::default());
+        let disk = Arc::new(CountingDisk::default());
         let mut log = LogStore::open(Path::new("/"), disk.clone()).unwrap();
         let vote = Vote::new(1, 1);
         for index in 1..4 {

@@ -2,6 +2,9 @@
 //!
 //! The state is in memory. The disk has only the newest snapshot. After a restart, the entries behind it are applied
 //! again, so the log may be purged only up to a synced snapshot.
+//!
+//! The disk has two *slots* for a snapshot's body, and a *head* record that names the valid one. A
+//! new snapshot goes into the other slot, so a crash always leaves a complete one.
 
 use std::io;
 use std::path::Path;
@@ -18,14 +21,15 @@ use tokio::sync::watch;
 use super::StateAtIndex;
 use super::disk::{Disk, DiskWrite, corrupt, join_large, put_large, unreadable};
 use super::types::{
-    LogId, Outcome, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode, encode,
+    Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode,
+    encode,
 };
 use crate::state::members::configured;
 use crate::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by};
 
-const HEAD: &[u8] = b"head";
-const BODY: &[u8] = b"snap/";
-const REMOVED: &[u8] = b"removed";
+const HEAD_KEY: &[u8] = b"head";
+const BODY_PREFIX: &[u8] = b"snap/";
+const REMOVED_KEY: &[u8] = b"removed";
 
 fn removed_fault() -> Fault {
     Fault::new(Code::MEMBER_REMOVED, "this member was removed from its cluster and does not start again")
@@ -39,6 +43,76 @@ struct Machine {
     membership: StoredMembership,
 }
 
+/// The result of applying one entry.
+#[derive(Default)]
+struct AppliedEntry {
+    outcomes: Outcomes,
+    /// Whether the sessions of agents have to look at the state again.
+    concerns_agents: bool,
+}
+
+impl Machine {
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<AppliedEntry> {
+        let index = entry.log_id.index;
+        self.applied = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => Ok(AppliedEntry::default()),
+            EntryPayload::Normal(batch) => Ok(self.apply_commands(index, batch.take()?)),
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                self.copy_membership_to_state(index);
+                Ok(AppliedEntry {
+                    outcomes: Outcomes::default(),
+                    concerns_agents: true,
+                })
+            }
+        }
+    }
+
+    fn apply_commands(&mut self, index: u64, batch: Commands) -> AppliedEntry {
+        let mut outcomes = Vec::with_capacity(batch.commands.len());
+        let mut concerns_agents = false;
+        let mut callers = batch.by.iter();
+        for (offset, command) in (0..).zip(batch.commands) {
+            let stamp = LogStamp {
+                index,
+                offset,
+                proposed_at: batch.proposed_at,
+            };
+            let caller = callers.next().map_or(CONTROL_PLANE, String::as_str);
+            // A new node changes only its own spec.
+            let is_registration = matches!(command, Command::RegisterNode { .. });
+
+            let before = AgentInputs::of(&self.state);
+            outcomes.push(apply_by(&mut self.state, stamp, caller, command));
+            concerns_agents |= !is_registration && AgentInputs::of(&self.state) != before;
+        }
+        AppliedEntry {
+            outcomes: Outcomes(outcomes),
+            concerns_agents,
+        }
+    }
+
+    fn copy_membership_to_state(&mut self, index: u64) {
+        let membership = self.membership.membership();
+        // Ignore joint configurations, which are intermediate steps.
+        if membership.get_joint_config().len() != 1 {
+            return;
+        }
+        let members = membership
+            .nodes()
+            .map(|(id, address)| (*id, address.clone()))
+            .collect();
+        let voters = membership.voter_ids().collect();
+        let stamp = LogStamp {
+            index,
+            offset: 0,
+            proposed_at: self.state.clock,
+        };
+        configured(&mut self.state, stamp, &members, &voters);
+    }
+}
+
 /// Cheap to clone; all clones share one machine.
 #[derive(Clone)]
 pub(super) struct StateMachine {
@@ -47,17 +121,18 @@ pub(super) struct StateMachine {
     /// Held while a snapshot is written or read, because building, receiving and sending one may overlap.
     snapshot: Arc<Mutex<()>>,
     applied: watch::Sender<u64>,
-    decided: watch::Sender<AgentUpdates>,
+    agent_updates: watch::Sender<AgentUpdates>,
 }
 
 /// Changes that may concern agents. Not every entry does, and there are thousands of agents to wake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentUpdates {
-    /// Raised by every entry that may change the spec of an existing node.
+    /// Index of the last entry that may have changed the spec of an existing node.
+    // RENAME: index
     pub turn: u64,
     /// gRPC URLs of all members.
     pub members: Arc<[String]>,
-    /// The authorities whose certificates count, PEM.
+    /// The trusted certificate authorities, as PEM.
     pub trusted: Arc<str>,
 }
 
@@ -82,8 +157,8 @@ impl AgentUpdates {
         }
     }
 
-    /// Keeps what is the same, because thousands of sessions share it.
-    fn follow(&mut self, now: Self) {
+    /// Replaces only the values that changed, because thousands of sessions share each allocation.
+    fn update(&mut self, now: Self) {
         self.turn = now.turn;
         if self.members != now.members {
             self.members = now.members;
@@ -94,20 +169,22 @@ impl AgentUpdates {
     }
 }
 
-/// Applies a command. Also returns whether it may change the spec of an existing node.
-fn apply_one(
-    state: &mut ClusterState,
-    at: LogStamp,
-    who: Option<&str>,
-    command: Command,
-) -> (Outcome, bool) {
-    // A new node changes only its own spec.
-    let joins = matches!(command, Command::RegisterNode { .. });
-    let access = |s: &ClusterState| (s.access.authorities.len(), s.access.required);
-    let before = (state.generation, access(state));
-    let outcome = apply_by(state, at, who.unwrap_or(CONTROL_PLANE), command);
-    let concerns = !joins && (state.generation, access(state)) != before;
-    (outcome, concerns)
+/// A cheap summary of the state that agents are sent. A command that leaves it unchanged wakes no session.
+#[derive(PartialEq)]
+struct AgentInputs {
+    generation: u64,
+    authority_count: usize,
+    is_encrypted: bool,
+}
+
+impl AgentInputs {
+    fn of(state: &ClusterState) -> Self {
+        Self {
+            generation: state.generation,
+            authority_count: state.access.authorities.len(),
+            is_encrypted: state.access.required,
+        }
+    }
 }
 
 /// Reads the epoch of a machine without keeping the machine or its disk open, because a connection may outlive the
@@ -117,7 +194,7 @@ pub(super) struct EpochReader(Weak<RwLock<Machine>>);
 
 impl EpochReader {
     /// Like [`StateMachine::epoch`]; 0 if the machine was dropped.
-    pub(super) fn now(&self) -> u64 {
+    pub(super) fn get(&self) -> u64 {
         self.0.upgrade().map_or(0, |machine| epoch(&machine))
     }
 }
@@ -145,22 +222,22 @@ impl StateMachine {
     /// `STORE_CORRUPT`, `FEATURE_LEVEL`.
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
         let mut machine = Machine::default();
-        let newest = load(&*disk).map_err(|e| corrupt(path, e))?;
+        let newest = load_snapshot(&*disk).map_err(|e| corrupt(path, e))?;
         if let Some((head, body)) = newest {
             machine.state = ClusterState::decoded(&body).map_err(|e| unreadable(path, &e))?;
             machine.applied = head.meta.last_log_id;
             machine.membership = head.meta.last_membership;
         }
         let index = machine.applied.map_or(0, |id| id.index);
-        let decided = AgentUpdates::new(index, &machine.state, &machine.membership);
+        let agent_updates = AgentUpdates::new(index, &machine.state, &machine.membership);
         let applied = watch::Sender::new(index);
-        let decided = watch::Sender::new(decided);
+        let agent_updates = watch::Sender::new(agent_updates);
         Ok(Self {
             machine: Arc::new(RwLock::new(machine)),
             disk,
             snapshot: Arc::default(),
             applied,
-            decided,
+            agent_updates,
         })
     }
 
@@ -187,16 +264,16 @@ impl StateMachine {
         epoch(&self.machine)
     }
 
-    pub(super) fn epoch_only(&self) -> EpochReader {
+    pub(super) fn epoch_reader(&self) -> EpochReader {
         EpochReader(Arc::downgrade(&self.machine))
     }
 
     /// # Errors
     /// `MEMBER_REMOVED`.
-    pub(super) fn is_member(&self) -> Result<(), Fault> {
+    pub(super) fn ensure_not_removed(&self) -> Result<(), Fault> {
         let removed = self
             .disk
-            .scan(REMOVED)
+            .scan(REMOVED_KEY)
             .map_err(|e| corrupt(Path::new("state"), e))?;
         if removed.is_empty() {
             Ok(())
@@ -209,7 +286,7 @@ impl StateMachine {
     pub(super) fn mark_removed(&self) -> Fault {
         if let Err(error) = self
             .disk
-            .write(vec![DiskWrite::Put(REMOVED.to_vec(), vec![1])])
+            .write(vec![DiskWrite::Put(REMOVED_KEY.to_vec(), vec![1])])
         {
             tracing::warn!(%error, "cannot record that this member was removed; it will find out again after the next start");
         }
@@ -220,17 +297,18 @@ impl StateMachine {
         self.applied.subscribe()
     }
 
+    // RENAME: watch_agent_updates
     pub(super) fn watch_decided(&self) -> watch::Receiver<AgentUpdates> {
-        self.decided.subscribe()
+        self.agent_updates.subscribe()
     }
 
-    fn with<R>(&self, edit: impl FnOnce(&mut Machine) -> R) -> R {
+    fn with_machine<R>(&self, edit: impl FnOnce(&mut Machine) -> R) -> R {
         edit(&mut self.machine.write().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Replaces the stored snapshot, unless that is newer.
-    pub(super) fn save(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<()> {
-        let _one = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn save_snapshot(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<()> {
+        let _snapshot_lock = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         let before = load_head(&*self.disk)?;
         if before
             .as_ref()
@@ -245,41 +323,42 @@ impl StateMachine {
             checksum: crc32fast::hash(body),
             meta: meta.clone(),
         };
-        let stale = |slot: u8| -> io::Result<Vec<DiskWrite>> {
-            Ok(self
-                .disk
-                .scan(&prefix(slot))?
-                .into_iter()
-                .map(|(key, _)| DiskWrite::Delete(key))
-                .collect())
-        };
         // The new body is complete on disk before the head names it. The old one is deleted last.
-        let mut changes = stale(slot)?;
-        changes.extend(put_large(&prefix(slot), body));
+        let mut changes = self.list_deletions(slot)?;
+        changes.extend(put_large(&slot_prefix(slot), body));
         self.disk.write(changes)?;
         self.disk
-            .write(vec![DiskWrite::Put(HEAD.to_vec(), encode(&head)?)])?;
-        self.disk.write(stale(1 - slot)?)
+            .write(vec![DiskWrite::Put(HEAD_KEY.to_vec(), encode(&head)?)])?;
+        self.disk.write(self.list_deletions(1 - slot)?)
+    }
+
+    /// Lists the writes that empty a slot.
+    fn list_deletions(&self, slot: u8) -> io::Result<Vec<DiskWrite>> {
+        let records = self.disk.scan(&slot_prefix(slot))?;
+        Ok(records
+            .into_iter()
+            .map(|(key, _)| DiskWrite::Delete(key))
+            .collect())
     }
 }
 
-fn prefix(slot: u8) -> Vec<u8> {
-    [BODY, &[slot], b"/"].concat()
+fn slot_prefix(slot: u8) -> Vec<u8> {
+    [BODY_PREFIX, &[slot], b"/"].concat()
 }
 
 fn load_head(disk: &dyn Disk) -> io::Result<Option<SnapshotHead>> {
-    disk.scan(HEAD)?
+    disk.scan(HEAD_KEY)?
         .into_iter()
         .next()
         .map(|(_, value)| decode(&value))
         .transpose()
 }
 
-fn load(disk: &dyn Disk) -> io::Result<Option<(SnapshotHead, Vec<u8>)>> {
+fn load_snapshot(disk: &dyn Disk) -> io::Result<Option<(SnapshotHead, Vec<u8>)>> {
     let Some(head) = load_head(disk)? else {
         return Ok(None);
     };
-    let body = join_large(disk.scan(&prefix(head.slot))?);
+    let body = join_large(disk.scan(&slot_prefix(head.slot))?);
     if body.len() as u64 != head.bytes || crc32fast::hash(&body) != head.checksum {
         return Err(io::Error::other("the snapshot does not match its checksum"));
     }
@@ -291,7 +370,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok(self.with(|m| (m.applied, m.membership.clone())))
+        Ok(self.with_machine(|machine| (machine.applied, machine.membership.clone())))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
@@ -301,62 +380,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let index = entry.log_id.index;
-            let mut concerns = false;
-            let outcomes = self.with(|m| {
-                m.applied = Some(entry.log_id);
-                Ok::<_, io::Error>(match entry.payload {
-                    EntryPayload::Blank => Outcomes::default(),
-                    EntryPayload::Membership(membership) => {
-                        // Ignore joint configurations, which are intermediate steps.
-                        if membership.get_joint_config().len() == 1 {
-                            let nodes =
-                                membership.nodes().map(|(id, n)| (*id, n.clone())).collect();
-                            let at = LogStamp {
-                                index,
-                                offset: 0,
-                                proposed_at: m.state.clock,
-                            };
-                            configured(&mut m.state, at, &nodes, &membership.voter_ids().collect());
-                        }
-                        m.membership = StoredMembership::new(Some(entry.log_id), membership);
-                        concerns = true;
-                        Outcomes::default()
-                    }
-                    EntryPayload::Normal(batch) => {
-                        let batch = batch.take()?;
-                        let stamp = |offset| LogStamp {
-                            index,
-                            offset,
-                            proposed_at: batch.proposed_at,
-                        };
-                        let who = batch
-                            .by
-                            .into_iter()
-                            .map(Some)
-                            .chain(std::iter::repeat(None));
-                        let commands = batch.commands.into_iter().zip(who).zip(0..);
-                        let state = &mut m.state;
-                        Outcomes(
-                            commands
-                                .map(|((c, who), offset)| {
-                                    let (outcome, touches) =
-                                        apply_one(state, stamp(offset), who.as_deref(), c);
-                                    concerns |= touches;
-                                    outcome
-                                })
-                                .collect(),
-                        )
-                    }
-                })
-            })?;
+            let applied = self.with_machine(|machine| machine.apply_entry(entry))?;
 
             if let Some(responder) = responder {
-                responder.send(outcomes);
+                responder.send(applied.outcomes);
             }
             self.applied.send_replace(index);
-            if concerns {
-                let now = self.with(|m| AgentUpdates::new(index, &m.state, &m.membership));
-                self.decided.send_modify(|decided| decided.follow(now));
+            if applied.concerns_agents {
+                let now = self.with_machine(|machine| {
+                    AgentUpdates::new(index, &machine.state, &machine.membership)
+                });
+                self.agent_updates
+                    .send_modify(|agent_updates| agent_updates.update(now));
             }
         }
         Ok(())
@@ -372,9 +407,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Vec<u8>,
     ) -> Result<(), io::Error> {
         let state = ClusterState::decoded(&snapshot)?;
-        self.save(meta, &snapshot)?;
-        self.with(|m| {
-            *m = Machine {
+        self.save_snapshot(meta, &snapshot)?;
+        self.with_machine(|machine| {
+            *machine = Machine {
                 state,
                 applied: meta.last_log_id,
                 membership: meta.last_membership.clone(),
@@ -382,14 +417,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         });
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.applied.send_replace(index);
-        let now = self.with(|m| AgentUpdates::new(index, &m.state, &m.membership));
-        self.decided.send_replace(now);
+        let now = self
+            .with_machine(|machine| AgentUpdates::new(index, &machine.state, &machine.membership));
+        self.agent_updates.send_replace(now);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let _one = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(load(&*self.disk)?.map(|(head, body)| Snapshot {
+        let _snapshot_lock = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(load_snapshot(&*self.disk)?.map(|(head, body)| Snapshot {
             meta: head.meta,
             snapshot: body,
         }))
@@ -402,17 +438,17 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         // The copy shares most of its data with the original, and no lock is held while it is encoded and written.
         let (meta, state) = {
-            let m = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+            let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
             let meta = SnapshotMeta {
-                last_log_id: m.applied,
-                last_membership: m.membership.clone(),
+                last_log_id: machine.applied,
+                last_membership: machine.membership.clone(),
             };
-            (meta, m.state.clone())
+            (meta, machine.state.clone())
         };
         let this = self.clone();
         let built = spawn_blocking(move || {
             let body = state.encoded()?;
-            this.save(&meta, &body)?;
+            this.save_snapshot(&meta, &body)?;
             Ok(Snapshot {
                 meta,
                 snapshot: body,

@@ -18,17 +18,16 @@ impl Consensus {
     /// # Errors
     /// `MEMBERSHIP_CHANGE` if the change was not committed: not the leader, no quorum, or another change in progress.
     pub async fn add_learner(&self, id: u64, address: MemberAddress) -> Result<(), Fault> {
-        self.change(
-            ChangeMembers::AddNodes(BTreeMap::from([(id, address)])),
-            true,
-        )
-        .await
+        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, address)])))
+            .await
     }
 
+    /// Makes a learner a voter.
+    ///
     /// # Errors
     /// As [`Self::add_learner`].
     pub async fn promote(&self, id: u64) -> Result<(), Fault> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])))
             .await
     }
 
@@ -36,6 +35,7 @@ impl Consensus {
     ///
     /// # Errors
     /// As [`Self::add_learner`].
+    // RENAME: remove_member
     pub async fn take_out(&self, id: u64) -> Result<(), Fault> {
         let ids = BTreeSet::from([id]);
         let voter = self.members().get(&id).is_some_and(|m| m.voter);
@@ -44,14 +44,15 @@ impl Consensus {
         } else {
             ChangeMembers::RemoveNodes(ids)
         };
-        self.change(change, false).await
+        self.change(change).await
     }
 
-    async fn change(
-        &self,
-        change: ChangeMembers<u64, MemberAddress>,
-        retain: bool,
-    ) -> Result<(), Fault> {
+    async fn change(&self, change: ChangeMembers<u64, MemberAddress>) -> Result<(), Fault> {
+        // With `retain`, openraft would keep a removed voter as a learner.
+        let retain = !matches!(
+            change,
+            ChangeMembers::RemoveVoters(_) | ChangeMembers::RemoveNodes(_)
+        );
         let failed =
             |why: String| Fault::new(Code::MEMBERSHIP_CHANGE, why).hint("kctl cluster members");
         match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain))
@@ -67,20 +68,23 @@ impl Consensus {
     ///
     /// # Errors
     /// `INTERNAL` if consensus has ended on this member.
+    // RENAME: transfer_leadership
     pub async fn hand_over(&self, to: u64) -> Result<(), Fault> {
         let sent = self.raft.trigger().transfer_leader(to).await;
         sent.map_err(|e| Fault::new(Code::INTERNAL, format!("consensus has ended: {e}")))
     }
 
     /// Whether this member is still waiting to join a cluster.
+    // RENAME: is_waiting_to_join
     pub fn is_waiting(&self) -> bool {
         self.members().is_empty() && !self.roster.is_pending()
     }
 
     /// Returns once this member may not take part, with the fault with which it must end: `MEMBER_ID_REUSED` if it has lost
     /// the store that the other members know. Cancel-safe.
+    // RENAME: wait_until_rejected
     pub async fn rejected(&self) -> Fault {
-        self.roster.ended().await
+        self.roster.wait_until_ended().await
     }
 
     pub fn epoch(&self) -> u64 {

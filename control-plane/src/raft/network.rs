@@ -30,7 +30,7 @@ use super::roster::{Roster, StoreIds};
 use super::types::{FORMAT, MemberAddress, Snapshot, TypeConfig, Vote, decode, encode};
 
 /// Bytes in each message of a snapshot.
-const PIECE: usize = 256 * 1024;
+const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 /// Largest message with entries. Entries are small, see `max_payload_entries`.
 pub(super) const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// Timeouts between members: after a partition heals, a dead connection is detected and replaced within two seconds.
@@ -40,7 +40,7 @@ pub(crate) const PEER_TIMEOUTS: Timeouts = Timeouts {
 };
 
 /// Pause before the next attempt to open a stream to a peer.
-const REST: Duration = Duration::from_millis(100);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Time limit for an exchange of rosters, and for a read index.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -78,7 +78,7 @@ impl Network {
         });
         Peer {
             member,
-            calls_only: false,
+            lacks_streaming: false,
             client,
             machine: self.machine.clone(),
             roster: self.roster.clone(),
@@ -94,10 +94,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
+/// The connection to one other member.
 pub(super) struct Peer {
     member: u64,
     /// The peer runs an older version, which accepts entries only in single calls.
-    calls_only: bool,
+    lacks_streaming: bool,
     client: Result<RaftServiceClient<Channel>, Fault>,
     machine: StateMachine,
     roster: Arc<Roster>,
@@ -131,11 +132,14 @@ impl Peer {
         self.ask(MessageKind::Roster, stores).await
     }
 
-    /// An older leader cannot tell. Its followers answer from what they have, as its own build does.
+    /// Asks the leader for its read index. An older leader does not know the question: index 0 then
+    /// lets this member answer from what it has, as older followers do.
     pub(super) async fn read_index(&self) -> ReadIndex {
         Ok(self.ask(MessageKind::ReadIndex, &()).await?.unwrap_or(0))
     }
 
+    /// Sends one of kctl's own messages, which openraft knows nothing of.
+    ///
     /// `None`: the peer runs an older build, which does not know this kind of message.
     async fn ask<A: DeserializeOwned>(
         &self,
@@ -161,6 +165,7 @@ impl Peer {
         }
     }
 
+    /// Sends one of Raft's messages and waits up to `ttl` for the answer.
     async fn call<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         kind: MessageKind,
@@ -205,20 +210,20 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            if self.calls_only {
+            if self.lacks_streaming {
                 return stream_append_sequential(self, input, option).await;
             }
             let client = self.client()?;
-            let blank = self.envelope(MessageKind::Append, Vec::new());
-            match append::stream(client, blank, input, option.hard_ttl()).await {
+            let template = self.envelope(MessageKind::Append, Vec::new());
+            match append::stream(client, template, input, option.hard_ttl()).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    self.calls_only = true;
+                    self.lacks_streaming = true;
                     Err(unreachable(status))
                 }
                 Err(status) => {
                     // The library pauses only inside the stream of requests. Without a connection nothing reads that
                     // stream, so pause here.
-                    tokio::time::sleep(REST).await;
+                    tokio::time::sleep(RECONNECT_PAUSE).await;
                     Err(unreachable(status))
                 }
                 Ok(answers) => Ok(answers.map(|answer| answer.map_err(unreachable)).boxed()),
@@ -270,7 +275,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         pieces.extend(
             snapshot
                 .snapshot
-                .chunks(PIECE)
+                .chunks(SNAPSHOT_PIECE_BYTES)
                 .map(|c| self.envelope(MessageKind::Piece, c.to_vec())),
         );
         let sent = tokio::time::timeout(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kctl_shared::time::Timestamp;
 use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::Consensus;
 use super::machine::StateMachine;
@@ -34,12 +34,17 @@ pub enum ProposeError {
 
 type OutcomeSender = oneshot::Sender<Result<Vec<Outcome>, ProposeError>>;
 
-/// The commands of one caller, the caller's identity, and the channel for the outcomes.
-pub(super) type Proposal = (Vec<Command>, String, OutcomeSender);
+/// The commands of one caller.
+pub(super) struct Proposal {
+    commands: Vec<Command>,
+    /// The caller's name, for the audit log.
+    who: String,
+    reply: OutcomeSender,
+}
 
 pub(super) fn start(raft: Raft<TypeConfig, StateMachine>) -> mpsc::Sender<Proposal> {
     let (queue, waiting) = mpsc::channel(QUEUE);
-    tokio::spawn(gather(raft, waiting));
+    tokio::spawn(batch_proposals(raft, waiting));
     queue
 }
 
@@ -63,57 +68,77 @@ impl Consensus {
     ) -> Result<Vec<Outcome>, ProposeError> {
         let (tx, rx) = oneshot::channel();
         self.proposals
-            .send((commands, who, tx))
+            .send(Proposal {
+                commands,
+                who,
+                reply: tx,
+            })
             .await
             .map_err(|_| ProposeError::ShuttingDown)?;
         rx.await.map_err(|_| ProposeError::ShuttingDown)?
     }
 }
 
-async fn gather(raft: Raft<TypeConfig, StateMachine>, mut waiting: mpsc::Receiver<Proposal>) {
+/// Turns the queued proposals into entries, until the queue is closed.
+async fn batch_proposals(
+    raft: Raft<TypeConfig, StateMachine>,
+    mut waiting: mpsc::Receiver<Proposal>,
+) {
     let slots = Arc::new(Semaphore::new(IN_FLIGHT));
-    while let Some((mut commands, who, answer)) = waiting.recv().await {
+    while let Some(first) = waiting.recv().await {
+        // Proposals that arrive during this wait join the same entry.
         let Ok(slot) = slots.clone().acquire_owned().await else {
             return;
         };
 
-        let mut by = vec![who; commands.len()];
-        let mut answers = vec![(commands.len(), answer)];
-        while commands.len() < MAX_COMMANDS
-            && let Ok((more, who, answer)) = waiting.try_recv()
+        let mut entry = PendingEntry::default();
+        entry.add(first);
+        while entry.commands.len() < MAX_COMMANDS
+            && let Ok(next) = waiting.try_recv()
         {
-            by.extend(std::iter::repeat_n(who, more.len()));
-            answers.push((more.len(), answer));
-            commands.extend(more);
+            entry.add(next);
         }
+        tokio::spawn(entry.commit(raft.clone(), slot));
+    }
+}
 
-        let raft = raft.clone();
-        tokio::spawn(async move {
-            let result = write(
-                &raft,
-                Commands {
-                    proposed_at: Timestamp::now(),
-                    commands,
-                    by,
-                },
-            )
-            .await;
-            drop(slot);
-            match result {
-                Ok(outcomes) => {
-                    let mut outcomes = outcomes.into_iter();
-                    for (count, answer) in answers {
-                        // A caller that went away does not need its answer.
-                        drop(answer.send(Ok(outcomes.by_ref().take(count).collect())));
-                    }
-                }
-                Err(error) => {
-                    for (_, answer) in answers {
-                        drop(answer.send(Err(error.clone())));
-                    }
-                }
-            }
-        });
+/// The proposals that will share one log entry.
+#[derive(Default)]
+struct PendingEntry {
+    commands: Vec<Command>,
+    /// The caller of each command.
+    callers: Vec<String>,
+    /// For each proposal: the number of its commands, and where their outcomes go.
+    replies: Vec<(usize, OutcomeSender)>,
+}
+
+impl PendingEntry {
+    fn add(&mut self, proposal: Proposal) {
+        let count = proposal.commands.len();
+        self.commands.extend(proposal.commands);
+        self.callers
+            .extend(std::iter::repeat_n(proposal.who, count));
+        self.replies.push((count, proposal.reply));
+    }
+
+    /// Commits the entry, frees its `slot`, and gives each caller its own outcomes.
+    async fn commit(self, raft: Raft<TypeConfig, StateMachine>, slot: OwnedSemaphorePermit) {
+        let batch = Commands {
+            proposed_at: Timestamp::now(),
+            commands: self.commands,
+            by: self.callers,
+        };
+        let mut result = write(&raft, batch).await.map(Vec::into_iter);
+        drop(slot);
+
+        for (count, reply) in self.replies {
+            let answer = match &mut result {
+                Ok(outcomes) => Ok(outcomes.take(count).collect()),
+                Err(error) => Err(error.clone()),
+            };
+            // A caller that went away does not need its answer.
+            drop(reply.send(answer));
+        }
     }
 }
 
@@ -122,10 +147,15 @@ async fn write(
     batch: Commands,
 ) -> Result<Vec<Outcome>, ProposeError> {
     let batch = CommandBatch::new(batch).map_err(|e| ProposeError::Unknown(e.to_string()))?;
-    Ok(raft.client_write(batch).await.map_err(explain)?.data.0)
+    Ok(raft
+        .client_write(batch)
+        .await
+        .map_err(classify_error)?
+        .data
+        .0)
 }
 
-fn explain(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ProposeError {
+fn classify_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ProposeError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ProposeError::NotLeader,
         RaftError::APIError(other) => ProposeError::Unknown(other.to_string()),

@@ -1,7 +1,7 @@
-//! Lets concurrent reads share one question about the log.
+//! Lets concurrent linearizable reads share one *round*: one query for Raft's read index.
 //!
-//! A read joins only a round that starts after it arrived. An earlier one could miss a write that was acknowledged in
-//! between.
+//! A read joins only a round that starts after it arrived. An earlier round could miss a write that
+//! was acknowledged in between.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(super) struct ReadBarrier {
 
 impl ReadBarrier {
     /// For a leader: each round confirms that it leads, and waits until it has applied what is committed.
-    pub(super) fn of_leader(raft: Raft<TypeConfig, StateMachine>, machine: &StateMachine) -> Self {
+    pub(super) fn for_leader(raft: Raft<TypeConfig, StateMachine>, machine: &StateMachine) -> Self {
         let applied = machine.watch_applied();
         Self::start(Duration::ZERO, move || {
             let raft = raft.clone();
@@ -40,8 +40,8 @@ impl ReadBarrier {
         })
     }
 
-    /// Runs one `round` at a time while there are readers, and rests after each.
-    pub(super) fn start<F>(rest: Duration, round: impl Fn() -> F + Send + 'static) -> Self
+    /// Runs one `round` at a time while there are readers, with a `pause` after each.
+    pub(super) fn start<F>(pause: Duration, round: impl Fn() -> F + Send + 'static) -> Self
     where
         F: Future<Output = ReadIndex> + Send,
     {
@@ -54,15 +54,16 @@ impl ReadBarrier {
                     // A reader that went away does not need its answer.
                     drop(reader.send(index.clone()));
                 }
-                if !rest.is_zero() {
-                    tokio::time::sleep(rest).await;
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
                 }
             }
         });
         Self { queue }
     }
 
-    pub(super) async fn pass(&self) -> ReadIndex {
+    /// Joins the next round and returns its result.
+    pub(super) async fn wait_for_read_index(&self) -> ReadIndex {
         let ended = || unconfirmed("it is shutting down");
         let (reader, confirmed) = oneshot::channel();
         self.queue.send(reader).await.map_err(|_| ended())?;

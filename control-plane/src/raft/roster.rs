@@ -29,9 +29,10 @@ pub(super) type StoreIds = BTreeMap<u64, u64>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct RosterRecord {
+    /// The id of this store.
     own: u64,
     known: StoreIds,
-    /// The member never starts on this store again, not even while the members that know better are down.
+    /// The member never starts on this store again, not even while the members that rejected it are down.
     rejected: bool,
 }
 
@@ -85,7 +86,7 @@ impl Roster {
             }
         };
         if record.rejected {
-            return Err(reused(member));
+            return Err(reused_id_fault(member));
         }
 
         let participation = watch::Sender::new(Participation::Pending);
@@ -107,7 +108,7 @@ impl Roster {
         let mut record = self.record();
         let mut next = record.clone();
         change(&mut next);
-        if (&next.known, next.rejected) == (&record.known, record.rejected) {
+        if next.known == record.known && next.rejected == record.rejected {
             return Ok(());
         }
 
@@ -134,7 +135,7 @@ impl Roster {
     }
 
     /// Adds this member's own store, so that the others learn it.
-    pub(super) fn enrol(&self) -> Result<(), Fault> {
+    pub(super) fn add_own_store(&self) -> Result<(), Fault> {
         self.update(|record| {
             record.known.insert(self.member, record.own);
         })
@@ -157,7 +158,8 @@ impl Roster {
     /// `MEMBER_ID_REUSED`.
     pub(super) fn check_own(&self, expected: u64) -> Result<(), Fault> {
         // A store that has an id counts as unnamed if others first met it while an older build ran on it.
-        if expected == self.record().own || expected == UNNAMED && !self.is_new {
+        let is_known_as_unnamed = expected == UNNAMED && !self.is_new;
+        if expected == self.record().own || is_known_as_unnamed {
             return Ok(());
         }
         Err(self.reject())
@@ -170,7 +172,7 @@ impl Roster {
     pub(super) fn check_sender(&self, sender: &pb::MemberStore) -> Result<(), Fault> {
         match self.store_of(sender.member) {
             Some(known) if known.store != sender.store && known.store != UNNAMED => {
-                Err(reused(sender.member))
+                Err(reused_id_fault(sender.member))
             }
             _ => Ok(()),
         }
@@ -182,8 +184,8 @@ impl Roster {
         if let Err(fault) = self.update(|record| record.rejected = self.is_new) {
             tracing::warn!(%fault, "cannot record that this member was rejected");
         }
-        self.end(reused(self.member));
-        reused(self.member)
+        self.end(reused_id_fault(self.member));
+        reused_id_fault(self.member)
     }
 
     /// Rejects Raft's messages from now on.
@@ -203,8 +205,8 @@ impl Roster {
     /// Waits until this member may take part.
     ///
     /// # Errors
-    /// The fault of [`Self::ended`].
-    pub(super) async fn active(&self) -> Result<(), Fault> {
+    /// The fault of [`Self::wait_until_ended`].
+    pub(super) async fn wait_until_active(&self) -> Result<(), Fault> {
         drop(
             self.participation
                 .subscribe()
@@ -218,7 +220,7 @@ impl Roster {
     }
 
     /// Returns once this member must end, with the reason.
-    pub(super) async fn ended(&self) -> Fault {
+    pub(super) async fn wait_until_ended(&self) -> Fault {
         let mut participation = self.participation.subscribe();
         loop {
             if let Participation::Ended(fault) = &*participation.borrow_and_update() {
@@ -246,7 +248,7 @@ fn save(disk: &dyn Disk, record: &RosterRecord) -> Result<(), Fault> {
     })
 }
 
-fn reused(member: u64) -> Fault {
+fn reused_id_fault(member: u64) -> Fault {
     let message = format!(
         "member {member} has already run with another data directory; without its votes and its log, it cannot take part again"
     );

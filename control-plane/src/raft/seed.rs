@@ -18,6 +18,10 @@ use crate::state::ClusterState;
 /// Elections start after this term. All members must be seeded with the same term, or their logs would differ.
 const TERM: u64 = 1;
 
+fn seeding_fault(error: impl std::fmt::Display) -> Fault {
+    super::internal_fault("seeding a store", error)
+}
+
 /// Creates the store of member `id` in an empty directory. All `members` are voters.
 ///
 /// # Errors
@@ -29,36 +33,36 @@ pub fn seed(
     index: u64,
     state: &ClusterState,
 ) -> Result<(), Fault> {
-    let internal =
-        |e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("seeding a store: {e}"));
-    let first = *members
+    let first_member = *members
         .keys()
         .next()
         .ok_or_else(|| Fault::new(Code::CONFIG_INVALID, "the list of members is empty"))?;
     let log_id = LogId::new(
         LeaderId {
             term: TERM,
-            node_id: first,
+            node_id: first_member,
         },
         index,
     );
     let voters = vec![members.keys().copied().collect()];
-    let membership = Membership::new(voters, members.clone()).map_err(|e| internal(&e))?;
+    let membership = Membership::new(voters, members.clone()).map_err(seeding_fault)?;
     let last_membership = StoredMembership::new(Some(log_id), membership);
     let meta = SnapshotMeta {
         last_log_id: Some(log_id),
         last_membership,
     };
-    let log_dir = data_dir.join("raft-log");
-    let state_dir = data_dir.join("state");
+
+    let log_dir = data_dir.join(super::LOG_DIR);
+    let state_dir = data_dir.join(super::STATE_DIR);
     let state_disk: Arc<dyn Disk> = Arc::new(SledDisk::open(&state_dir)?);
-    super::claim(&*state_disk, &state_dir, id)?;
-    let body = state.encoded().map_err(|e| internal(&e))?;
+    super::claim_store(&*state_disk, &state_dir, id)?;
+    let body = state.encoded().map_err(seeding_fault)?;
     StateMachine::open(&state_dir, state_disk)?
-        .save(&meta, &body)
-        .map_err(|e| internal(&e))?;
-    let records = log::begin(log_id, Vote::new(TERM, first)).map_err(|e| internal(&e))?;
+        .save_snapshot(&meta, &body)
+        .map_err(seeding_fault)?;
+    let records =
+        log::initial_records(log_id, Vote::new(TERM, first_member)).map_err(seeding_fault)?;
     SledDisk::open(&log_dir)?
         .write(records)
-        .map_err(|e| internal(&e))
+        .map_err(seeding_fault)
 }

@@ -1,4 +1,7 @@
-//! The receiving side of [`super::network`].
+//! The gRPC service that receives the messages of other members; [`super::network`] sends them.
+//!
+//! A message reaches Raft only if it comes from the same cluster, and if both members still have
+//! the stores that the [`super::roster`] names.
 
 use std::sync::Arc;
 
@@ -31,31 +34,35 @@ pub struct RaftRpc {
     pub(super) epoch: EpochReader,
     pub(super) roster: Arc<Roster>,
     /// Notified when a stream of entries breaks.
-    pub(super) lost: Arc<Notify>,
+    pub(super) stream_ended: Arc<Notify>,
     /// Cancelled when the member shuts down. Otherwise a stream of entries would keep its stores open until the leader
     /// sends something.
-    pub(super) ended: CancellationToken,
+    pub(super) shutdown: CancellationToken,
 }
 
 impl RaftRpc {
     /// Checks a message for Raft, and holds it back until this member may take part.
     pub(super) async fn admit(&self, envelope: &pb::Envelope) -> Result<(), Status> {
-        self.same_cluster(envelope)?;
-        self.same_store(envelope)?;
+        self.check_epoch(envelope)?;
+        self.check_own_store(envelope)?;
         if let Some(sender) = &envelope.sender {
             self.roster.check_sender(sender)?;
         }
 
-        let active = self.ended.run_until_cancelled(self.roster.active()).await;
+        let active = self
+            .shutdown
+            .run_until_cancelled(self.roster.wait_until_active())
+            .await;
         active
-            .ok_or_else(|| failed("this member is shutting down"))?
+            .ok_or_else(|| unavailable("this member is shutting down"))?
             .map_err(|fault| fault.to_status(None))
     }
 
     /// Rejects this member if the sender knows it by another store.
-    fn same_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
-        // A sender without a cluster may have its roster from any cluster, and the address may have had another member.
-        let is_credible = envelope.epoch != 0 || self.epoch.now() == 0;
+    fn check_own_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
+        // Ending this member needs good evidence. A sender without a cluster (epoch 0) may have its
+        // roster from any cluster, and this address may have belonged to another member before.
+        let is_credible = envelope.epoch != 0 || self.epoch.get() == 0;
         match &envelope.receiver {
             Some(receiver) if is_credible && receiver.member == self.roster.member => {
                 Ok(self.roster.check_own(receiver.store)?)
@@ -66,22 +73,23 @@ impl RaftRpc {
 
     /// Learns the sender's roster and answers with this member's.
     fn exchange_rosters(&self, envelope: &pb::Envelope) -> Result<Response<pb::Envelope>, Status> {
-        self.same_cluster(envelope)?;
-        self.same_store(envelope)?;
-        self.roster.learn(open(envelope)?)?;
-        seal(MessageKind::Roster, &self.roster.known())
+        self.check_epoch(envelope)?;
+        self.check_own_store(envelope)?;
+        self.roster.learn(decode_payload(envelope)?)?;
+        encode_response(MessageKind::Roster, &self.roster.known())
     }
 
     /// Rejects messages from another cluster. A cluster that was restored from a backup may have the same addresses as
     /// the original one.
-    fn same_cluster(&self, envelope: &pb::Envelope) -> Result<(), Status> {
-        let theirs = envelope.epoch;
-        let ours = self.epoch.now();
-        if theirs == 0 || ours == 0 || theirs == ours {
+    fn check_epoch(&self, envelope: &pb::Envelope) -> Result<(), Status> {
+        let sender_epoch = envelope.epoch;
+        let own_epoch = self.epoch.get();
+        if sender_epoch == 0 || own_epoch == 0 || sender_epoch == own_epoch {
             return Ok(());
         }
-        let message =
-            format!("the sender's cluster has epoch {theirs}, this cluster has epoch {ours}");
+        let message = format!(
+            "the sender's cluster has epoch {sender_epoch}, this cluster has epoch {own_epoch}"
+        );
         Err(Fault::new(Code::CLUSTER_MISMATCH, message)
             .hint("stop the members of the cluster that was replaced")
             .to_status(None))
@@ -94,21 +102,21 @@ impl std::fmt::Debug for RaftRpc {
     }
 }
 
-fn open<T: DeserializeOwned>(envelope: &pb::Envelope) -> Result<T, Status> {
+fn decode_payload<T: DeserializeOwned>(envelope: &pb::Envelope) -> Result<T, Status> {
     decode(&envelope.payload)
         .map_err(|e| Status::invalid_argument(format!("{}: {e}", envelope.kind)))
 }
 
 /// Decodes entries, unless they have a feature level that this build does not support.
-pub(super) fn open_entries(
+pub(super) fn decode_entries(
     envelope: &pb::Envelope,
 ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
-    let request: AppendEntriesRequest<TypeConfig> = open(envelope)?;
+    let request: AppendEntriesRequest<TypeConfig> = decode_payload(envelope)?;
     request.entries.iter().try_for_each(check_level)?;
     Ok(request)
 }
 
-pub(super) fn seal<T: Serialize>(
+pub(super) fn encode_response<T: Serialize>(
     kind: MessageKind,
     answer: &T,
 ) -> Result<Response<pb::Envelope>, Status> {
@@ -121,46 +129,58 @@ pub(super) fn seal<T: Serialize>(
     }))
 }
 
-fn failed(error: impl std::fmt::Display) -> Status {
+fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
 #[tonic::async_trait]
 impl RaftService for RaftRpc {
-    async fn call(&self, r: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
-        let r = r.into_inner();
-        if r.kind == MessageKind::Roster {
-            return self.exchange_rosters(&r);
+    async fn call(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
+        let request = request.into_inner();
+        if request.kind == MessageKind::Roster {
+            return self.exchange_rosters(&request);
         }
 
-        self.admit(&r).await?;
-        match MessageKind::parse(&r.kind) {
-            Some(kind @ MessageKind::Append) => seal(
+        self.admit(&request).await?;
+        match MessageKind::parse(&request.kind) {
+            Some(kind @ MessageKind::Append) => encode_response(
                 kind,
                 &self
                     .raft
-                    .append_entries(open_entries(&r)?)
+                    .append_entries(decode_entries(&request)?)
                     .await
-                    .map_err(failed)?,
+                    .map_err(unavailable)?,
             ),
-            Some(kind @ MessageKind::Vote) => {
-                seal(kind, &self.raft.vote(open(&r)?).await.map_err(failed)?)
-            }
-            Some(kind @ MessageKind::PreVote) => {
-                seal(kind, &self.raft.pre_vote(open(&r)?).await.map_err(failed)?)
-            }
-            Some(kind @ MessageKind::Transfer) => seal(
+            Some(kind @ MessageKind::Vote) => encode_response(
                 kind,
                 &self
                     .raft
-                    .handle_transfer_leader(open(&r)?)
+                    .vote(decode_payload(&request)?)
                     .await
-                    .map_err(failed)?,
+                    .map_err(unavailable)?,
             ),
-            Some(kind @ MessageKind::ReadIndex) => seal(kind, &self.reads.pass().await?),
+            Some(kind @ MessageKind::PreVote) => encode_response(
+                kind,
+                &self
+                    .raft
+                    .pre_vote(decode_payload(&request)?)
+                    .await
+                    .map_err(unavailable)?,
+            ),
+            Some(kind @ MessageKind::Transfer) => encode_response(
+                kind,
+                &self
+                    .raft
+                    .handle_transfer_leader(decode_payload(&request)?)
+                    .await
+                    .map_err(unavailable)?,
+            ),
+            Some(kind @ MessageKind::ReadIndex) => {
+                encode_response(kind, &self.reads.wait_for_read_index().await?)
+            }
             _ => Err(Status::unimplemented(format!(
                 "this member does not know messages of kind {}",
-                r.kind
+                request.kind
             ))),
         }
     }
@@ -169,22 +189,25 @@ impl RaftService for RaftRpc {
 
     async fn append(
         &self,
-        r: Request<Streaming<pb::Envelope>>,
+        request: Request<Streaming<pb::Envelope>>,
     ) -> Result<Response<ResponseStream>, Status> {
-        Ok(Response::new(append::answers(self.clone(), r.into_inner())))
+        Ok(Response::new(append::answers(
+            self.clone(),
+            request.into_inner(),
+        )))
     }
 
     async fn snapshot(
         &self,
-        r: Request<Streaming<pb::Envelope>>,
+        request: Request<Streaming<pb::Envelope>>,
     ) -> Result<Response<pb::Envelope>, Status> {
-        let mut stream = r.into_inner();
+        let mut stream = request.into_inner();
         let head = stream
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))?;
         self.admit(&head).await?;
-        let (vote, meta): (Vote, SnapshotMeta) = open(&head)?;
+        let (vote, meta): (Vote, SnapshotMeta) = decode_payload(&head)?;
         let mut body = Vec::new();
         while let Some(piece) = stream.message().await? {
             if body.len() + piece.payload.len() > MAX_SNAPSHOT {
@@ -203,6 +226,6 @@ impl RaftService for RaftRpc {
                 },
             )
             .await;
-        seal(MessageKind::Snapshot, &installed.map_err(failed)?)
+        encode_response(MessageKind::Snapshot, &installed.map_err(unavailable)?)
     }
 }

@@ -1,4 +1,5 @@
-//! Our types for the consensus library.
+//! Binds openraft's generic types to ours: an entry holds a batch of commands, and applying it
+//! returns the outcome of each.
 
 use kctl_shared::fault::Fault;
 use openraft::EntryPayload;

@@ -23,7 +23,7 @@ impl Cluster {
         address
     }
 
-    async fn decide(&self, command: Command) -> Result<(), String> {
+    async fn commit(&self, command: Command) -> Result<(), String> {
         until("a decision", || async {
             let leader = self.leader().await;
             let outcome = self.running[&leader]
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     async fn admit(&self, id: u64, address: MemberAddress) -> Result<(), String> {
-        self.decide(Command::AdmitMember {
+        self.commit(Command::AdmitMember {
             id,
             address,
             reason: String::new(),
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     async fn dismiss(&self, id: u64) -> Result<(), String> {
-        self.decide(Command::DismissMember {
+        self.commit(Command::DismissMember {
             id,
             reason: String::new(),
         })
@@ -106,14 +106,14 @@ impl Cluster {
             fault.hint.contains(&format!("kctl cluster remove {id}")),
             "{fault}"
         );
-        assert_eq!(count(member), 0);
+        assert_eq!(count_nodes(member), 0);
     }
 
     async fn until_all_have(&self, nodes: usize) {
         let have = || {
             self.running
                 .values()
-                .all(|member| count(&member.consensus) == nodes)
+                .all(|member| count_nodes(&member.consensus) == nodes)
         };
         until("every member to catch up", || async {
             have().then_some(())
@@ -137,7 +137,7 @@ impl Cluster {
     }
 }
 
-fn standing(consensus: &Consensus, id: u64) -> Option<MemberState> {
+fn member_state(consensus: &Consensus, id: u64) -> Option<MemberState> {
     consensus.with_state(|s| s.members.get(&id).map(|m| m.standing))
 }
 
@@ -150,18 +150,25 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
     }
     let address = cluster.start_waiting(4).await;
     cluster.join(4, address).await;
-    let fresh = cluster.running[&4].consensus.clone();
+    let new_member = cluster.running[&4].consensus.clone();
     until("the state to be there", || async {
-        (count(&fresh) == 7).then_some(())
+        (count_nodes(&new_member) == 7).then_some(())
     })
     .await;
-    let old = cluster.leader().await;
-    cluster.take_out(old).await;
-    assert_ne!(cluster.leader().await, old, "leadership moved first");
-    cluster.stop(old).await;
+    let old_leader = cluster.leader().await;
+    cluster.take_out(old_leader).await;
+    assert_ne!(cluster.leader().await, old_leader, "leadership moved first");
+    cluster.stop(old_leader).await;
     cluster.write(8).await;
     let leader = cluster.running[&cluster.leader().await].consensus.clone();
-    assert_eq!(leader.members().keys().filter(|id| **id != old).count(), 3);
+    assert_eq!(
+        leader
+            .members()
+            .keys()
+            .filter(|id| **id != old_leader)
+            .count(),
+        3
+    );
     until("all to agree", || async {
         let all = cluster
             .running
@@ -172,8 +179,11 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
         all.all(|state| state == first).then_some(())
     })
     .await;
-    assert_eq!(standing(&fresh, 4), Some(MemberState::Voter));
-    assert_eq!(standing(&fresh, old), Some(MemberState::Removed));
+    assert_eq!(member_state(&new_member, 4), Some(MemberState::Voter));
+    assert_eq!(
+        member_state(&new_member, old_leader),
+        Some(MemberState::Removed)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -199,10 +209,9 @@ async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
     );
     cluster.dismiss(2).await.unwrap();
     // A member that was dismissed before it joined does not block its address.
-    let [raft, grpc] = ["http://127.0.0.1:1", "http://127.0.0.1:2"].map(str::to_owned);
     let elsewhere = MemberAddress {
-        raft,
-        grpc,
+        raft: "http://127.0.0.1:1".into(),
+        grpc: "http://127.0.0.1:2".into(),
         ..MemberAddress::default()
     };
     cluster.admit(7, elsewhere.clone()).await.unwrap();
@@ -219,15 +228,8 @@ async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
     assert_eq!(removed.mark_removed().code, Code::MEMBER_REMOVED);
     cluster.stop(2).await;
     drop(removed);
-    let refused = until("the store to be released", || async {
-        let config = ConsensusConfig::new(2, cluster.path(2), BTreeMap::new());
-        Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
-            .await
-            .err()
-            .filter(|f| f.code != Code::STORE_IN_USE)
-    })
-    .await;
-    assert_eq!(refused.code, Code::MEMBER_REMOVED);
+    let config = ConsensusConfig::new(2, cluster.path(2), BTreeMap::new());
+    assert_eq!(expect_open_to_fail(config).await, Code::MEMBER_REMOVED);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -271,13 +273,8 @@ async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
     // The rejection also holds while the member that objected is down.
     cluster.stop(1).await;
     cluster.stop(2).await;
-    let refused = until("the store to be released", || async {
-        let config = ConsensusConfig::new(2, cluster.path(2), cluster.members.clone());
-        let opened = Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await;
-        Some(opened.unwrap_err()).filter(|f| f.code != Code::STORE_IN_USE)
-    })
-    .await;
-    assert_eq!(refused.code, Code::MEMBER_ID_REUSED);
+    let config = ConsensusConfig::new(2, cluster.path(2), cluster.members.clone());
+    assert_eq!(expect_open_to_fail(config).await, Code::MEMBER_ID_REUSED);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -345,15 +342,20 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     restored(&mut state, at, 9, &only, captured.index);
     seed(&cluster.path(1), 1, &only, at.index, &state).unwrap();
     cluster.restart(1).await;
-    let alone = cluster.running[&1].consensus.clone();
+    let restored_member = cluster.running[&1].consensus.clone();
     until("it to lead itself", || async {
-        alone.watch_leadership().borrow().is_leader.then_some(())
+        restored_member
+            .watch_leadership()
+            .borrow()
+            .is_leader
+            .then_some(())
     })
     .await;
-    let outcome = alone.propose(vec![register(77)]).await.unwrap();
+    let outcome = restored_member.propose(vec![register(77)]).await.unwrap();
     assert!(outcome[0].is_ok());
-    assert!(alone.applied_index() > at.index);
-    assert!(alone.epoch() == 9);
+    assert!(restored_member.applied_index() > at.index);
+    assert_eq!(restored_member.epoch(), 9);
+
     // The others still have a majority, and neither cluster accepts anything from the other.
     for id in [2, 3] {
         cluster.running[&id]
@@ -370,12 +372,10 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     if let Some(other) = other {
         other.propose(vec![register(88)]).await.unwrap();
     }
-    assert!(
-        alone.with_state(|s| s.nodes.contains_key(&node(77)) && !s.nodes.contains_key(&node(88)))
-    );
-    assert!(
-        others
-            .iter()
-            .all(|c| c.with_state(|s| !s.nodes.contains_key(&node(77)) && s.epoch == 1))
-    );
+    assert!(restored_member.with_state(|state| state.nodes.contains_key(&node(77))));
+    assert!(!restored_member.with_state(|state| state.nodes.contains_key(&node(88))));
+    for other in &others {
+        assert!(!other.with_state(|state| state.nodes.contains_key(&node(77))));
+        assert_eq!(other.with_state(|state| state.epoch), 1);
+    }
 }

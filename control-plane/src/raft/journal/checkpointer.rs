@@ -20,7 +20,7 @@ struct Inner {
     thread: Option<JoinHandle<()>>,
 }
 
-fn ended() -> io::Error {
+fn thread_ended_error() -> io::Error {
     io::Error::other("the thread that copies the journal into the store has ended")
 }
 
@@ -33,10 +33,11 @@ impl Checkpointer {
         let thread = std::thread::Builder::new()
             .name("raft-journal".into())
             .spawn(move || {
-                let settled = work.into_iter().map(|changes| sled.write(changes));
-                settled
-                    .map_while(|outcome| done.send(outcome).ok())
-                    .for_each(drop);
+                for changes in work {
+                    if done.send(sled.write(changes)).is_err() {
+                        break;
+                    }
+                }
             })?;
         let inner = Inner {
             halves: Some(halves),
@@ -58,9 +59,9 @@ impl Checkpointer {
         inner
             .halves
             .as_ref()
-            .ok_or_else(ended)?
+            .ok_or_else(thread_ended_error)?
             .send(changes)
-            .map_err(|_| ended())?;
+            .map_err(|_| thread_ended_error())?;
         inner.is_busy = true;
         Ok(())
     }
@@ -69,12 +70,15 @@ impl Checkpointer {
     ///
     /// # Errors
     /// The reason why sled could not store it; reported once.
-    pub fn settled(&self) -> io::Result<()> {
+    pub fn wait_until_idle(&self) -> io::Result<()> {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         if !std::mem::take(&mut inner.is_busy) {
             return Ok(());
         }
-        inner.outcomes.recv().unwrap_or_else(|_| Err(ended()))
+        inner
+            .outcomes
+            .recv()
+            .unwrap_or_else(|_| Err(thread_ended_error()))
     }
 }
 
@@ -82,7 +86,7 @@ impl Drop for Checkpointer {
     fn drop(&mut self) {
         // The journal still has everything that sled did not store. Wait anyway: the next one to open the store needs
         // it released.
-        if let Err(error) = self.settled() {
+        if let Err(error) = self.wait_until_idle() {
             tracing::error!(%error, "cannot write the journal to sled; its records stay in the journal");
         }
         let inner = self.inner.get_mut().unwrap_or_else(PoisonError::into_inner);

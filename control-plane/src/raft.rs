@@ -27,6 +27,7 @@ mod roster;
 mod seed;
 mod service;
 mod types;
+mod wire;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,103 +1,121 @@
-//! Sends log entries on one stream per peer: the next entries leave while the peer still writes earlier ones to its
-//! disk.
-//!
-//! Peers without support for the stream get single calls.
+//! Sends log entries on one stream per peer: the next entries leave while the peer still writes
+//! earlier ones to its disk.
 
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::future::ready;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _};
 use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use super::network::MessageKind;
 use super::service::{RaftRpc, decode_entries, encode_response};
 use super::types::{TypeConfig, decode, encode};
+use super::wire;
 
 /// The result of one request.
-pub(super) type AppendResult = StreamAppendResult<TypeConfig>;
-pub(super) type ResponseStream = Pin<Box<dyn Stream<Item = Result<pb::Envelope, Status>> + Send>>;
+pub(super) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
+pub(super) type ResponseStream = BoxStream<'static, Result<pb::Envelope, Status>>;
 
-/// The sending side; `blank` is the envelope of every request. The connection's keep-alive detects a peer that vanished; the answers
-/// then end with an error.
-pub(super) async fn stream(
+/// The leader's side: sends each request in a copy of `template`, and returns the answers.
+///
+/// `timeout` only limits opening the stream. Later, the connection's keep-alive detects a peer that
+/// vanished, and the answers end with an error.
+pub(super) async fn send(
     mut client: RaftServiceClient<Channel>,
-    blank: pb::Envelope,
+    template: pb::Envelope,
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     timeout: Duration,
 ) -> Result<BoxStream<'static, Result<AppendResult, Status>>, Status> {
-    // A request that cannot be encoded ends the stream, because later ones must not be sent without it.
-    let sent = requests
-        .map(move |request| {
-            encode(&request).map(|payload| pb::Envelope {
-                payload,
-                ..blank.clone()
-            })
+    // A request that cannot be encoded ends the stream: later ones must not be sent without it.
+    let envelopes = tokio_stream::StreamExt::map_while(requests, move |request| {
+        let payload = encode(&wire::AppendRequest::from(request)).ok()?;
+        Some(pb::Envelope {
+            payload,
+            ..template.clone()
         })
-        .take_while(|sent| std::future::ready(sent.is_ok()))
-        .filter_map(|sent| std::future::ready(sent.ok()));
-    let opened = tokio::time::timeout(timeout, client.append(sent)).await;
-    let opened = opened
-        .map_err(|_| Status::deadline_exceeded("timed out opening a stream for log entries"))?;
-    let answers = opened?.into_inner().map(|answer| {
-        decode(&answer?.payload)
-            .map_err(|e| Status::internal(format!("cannot decode the answer: {e}")))
+    });
+    let Ok(response) = tokio::time::timeout(timeout, client.append(envelopes)).await else {
+        return Err(Status::deadline_exceeded(
+            "timed out opening a stream for log entries",
+        ));
+    };
+    let answers = response?.into_inner().map(|envelope| {
+        let answer: wire::AppendResponse = decode(&envelope?.payload)
+            .map_err(|error| Status::internal(format!("cannot decode the answer: {error}")))?;
+        Ok(answer.map_err(Into::into))
     });
     Ok(answers.boxed())
 }
 
-/// The receiving side.
-pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> ResponseStream {
-    // The reason why no more requests are accepted.
-    let refused: Arc<Mutex<Option<Status>>> = Arc::default();
+/// The follower's side: passes the requests to Raft, and returns its answers.
+pub(super) fn receive(rpc: RaftRpc, envelopes: Streaming<pb::Envelope>) -> ResponseStream {
     let raft = rpc.raft.clone();
-
-    let requests = stream::unfold(
-        (rpc, incoming, refused.clone()),
-        |(rpc, mut incoming, refused)| async {
-            // Both arms are cancel-safe. The stream is not read again after shutdown.
-            let message = tokio::select! {
-                () = rpc.shutdown.cancelled() => {
-                    // Send an error, so that the leader does not open the next stream at once.
-                    let ended = Status::unavailable("this member is shutting down");
-                    *refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(ended);
-                    return None;
-                }
-                message = incoming.message() => message.ok().flatten(),
-            };
-            let Some(message) = message else {
-                rpc.stream_ended.notify_one();
-                return None;
-            };
-            let request = rpc
-                .admit(&message)
-                .await
-                .and_then(|()| decode_entries(&message));
-            match request {
-                Ok(request) => Some((request, (rpc, incoming, refused))),
-                Err(status) => {
-                    *refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
-                    None
-                }
+    let rejection = Arc::new(OnceLock::new());
+    let incoming = IncomingRequests {
+        rpc,
+        envelopes,
+        rejection: rejection.clone(),
+    };
+    let requests = stream::unfold(incoming, |mut incoming| async {
+        match incoming.next().await {
+            Ok(request) => Some((request?, incoming)),
+            Err(status) => {
+                incoming.rejection.get_or_init(|| status);
+                None
             }
-        },
-    );
-
-    let answers = raft.stream_append(requests).map(|appended| {
-        let appended = appended.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        encode_response(MessageKind::Append, &appended).map(Response::into_inner)
+        }
     });
 
-    let last = stream::once(async move {
-        refused
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
+    let answers = raft.stream_append(requests).map(|result| {
+        let result = result.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        let answer: wire::AppendResponse = result.map_err(Into::into);
+        encode_response(MessageKind::Append, &answer).map(Response::into_inner)
     });
-    Box::pin(answers.chain(last.filter_map(|why| std::future::ready(why.map(Err)))))
+    // Raft's input cannot carry an error, so a rejection follows the answers to earlier requests.
+    let final_error = stream::once(async move { rejection.get().cloned().map(Err) });
+    answers.chain(final_error.filter_map(ready)).boxed()
+}
+
+/// The requests on one stream from the leader.
+struct IncomingRequests {
+    rpc: RaftRpc,
+    envelopes: Streaming<pb::Envelope>,
+    /// Why this member ended the stream, if it did.
+    rejection: Arc<OnceLock<Status>>,
+}
+
+impl IncomingRequests {
+    /// Returns `None` if the stream has ended or broken.
+    async fn next(&mut self) -> Result<Option<AppendEntriesRequest<TypeConfig>>, Status> {
+        let Some(received) = self
+            .rpc
+            .shutdown
+            .run_until_cancelled(self.envelopes.message())
+            .await
+        else {
+            // An error keeps the leader from opening the next stream at once.
+            return Err(Status::unavailable("this member is shutting down"));
+        };
+        let Ok(Some(envelope)) = received else {
+            return Ok(None);
+        };
+        self.rpc.admit(&envelope).await?;
+        decode_entries(&envelope).map(Some)
+    }
+}
+
+impl Drop for IncomingRequests {
+    /// Lets [`super::failover`] check the leader. When a connection breaks, Raft may drop the
+    /// requests without reading to their end, so `next` cannot do this.
+    fn drop(&mut self) {
+        if self.rejection.get().is_none() {
+            self.rpc.stream_ended.notify_one();
+        }
+    }
 }

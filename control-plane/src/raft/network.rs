@@ -1,4 +1,5 @@
-//! Sends the library's messages to other members, as opaque, versioned bytes over gRPC.
+//! Sends Raft's messages to other members. Each is a [`super::wire`] type, encoded into the payload
+//! of a gRPC envelope. The envelope also names the sender's cluster and the stores of both members.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
 use kctl_shared::word_enum;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
+use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, RaftNetworkV2};
 use serde::Serialize;
@@ -28,6 +29,7 @@ use super::machine::StateMachine;
 use super::read::ReadIndex;
 use super::roster::{Roster, StoreIds};
 use super::types::{FORMAT, MemberAddress, Snapshot, TypeConfig, Vote, decode, encode};
+use super::wire;
 
 /// Bytes in each message of a snapshot.
 const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
@@ -78,7 +80,6 @@ impl Network {
         });
         Peer {
             member,
-            lacks_streaming: false,
             client,
             machine: self.machine.clone(),
             roster: self.roster.clone(),
@@ -97,8 +98,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// The connection to one other member.
 pub(super) struct Peer {
     member: u64,
-    /// The peer runs an older version, which accepts entries only in single calls.
-    lacks_streaming: bool,
     client: Result<RaftServiceClient<Channel>, Fault>,
     machine: StateMachine,
     roster: Arc<Roster>,
@@ -193,9 +192,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(MessageKind::Append, &rpc, option.hard_ttl())
+    ) -> Result<AppendResult, RPCError<TypeConfig>> {
+        let mut answers = self.stream_append(tokio_stream::once(rpc), option).await?;
+        answers
+            .next()
             .await
+            .ok_or_else(|| unreachable("the peer did not answer"))?
     }
 
     fn stream_append<'s, S>(
@@ -210,16 +212,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            if self.lacks_streaming {
-                return stream_append_sequential(self, input, option).await;
-            }
             let client = self.client()?;
             let template = self.envelope(MessageKind::Append, Vec::new());
-            match append::stream(client, template, input, option.hard_ttl()).await {
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    self.lacks_streaming = true;
-                    Err(unreachable(status))
-                }
+            match append::send(client, template, input, option.hard_ttl()).await {
                 Err(status) => {
                     // The library pauses only inside the stream of requests. Without a connection nothing reads that
                     // stream, so pause here.
@@ -236,7 +231,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(MessageKind::Vote, &rpc, option.hard_ttl()).await
+        let request = wire::VoteRequest::from(rpc);
+        let response: wire::VoteResponse = self
+            .call(MessageKind::Vote, &request, option.hard_ttl())
+            .await?;
+        Ok(response.into())
     }
 
     async fn pre_vote(
@@ -244,8 +243,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(MessageKind::PreVote, &rpc, option.hard_ttl())
-            .await
+        let request = wire::VoteRequest::from(rpc);
+        let response: wire::VoteResponse = self
+            .call(MessageKind::PreVote, &request, option.hard_ttl())
+            .await?;
+        Ok(response.into())
     }
 
     async fn transfer_leader(
@@ -253,8 +255,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(MessageKind::Transfer, &rpc, option.hard_ttl())
-            .await
+        let request = wire::TransferRequest::from(rpc);
+        let response: wire::TransferResponse = self
+            .call(MessageKind::Transfer, &request, option.hard_ttl())
+            .await?;
+        Ok(response.map_err(Into::into))
     }
 
     async fn full_snapshot(
@@ -270,7 +275,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             .client
             .clone()
             .map_err(|fault| lost(fault.to_string()))?;
-        let head = encode(&(vote, snapshot.meta)).map_err(network)?;
+        let head = encode(&wire::SnapshotHead(vote, snapshot.meta)).map_err(network)?;
         let mut pieces = vec![self.envelope(MessageKind::Head, head)];
         pieces.extend(
             snapshot
@@ -283,13 +288,15 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             client.snapshot(tokio_stream::iter(pieces)),
         );
         // Dropping the call cancels the stream at the peer, which discards an incomplete snapshot.
-        tokio::select! {
-            closed = cancel => Err(closed.into()),
-            sent = sent => match sent {
-                Ok(Ok(answer)) => decode(&answer.into_inner().payload).map_err(network),
-                Ok(Err(status)) => Err(lost(status.to_string())),
-                Err(_) => Err(lost("the peer did not confirm the snapshot in time".into())),
-            },
-        }
+        let sent = tokio::select! {
+            closed = cancel => return Err(closed.into()),
+            sent = sent => sent,
+        };
+        let answer = sent
+            .map_err(|_| lost("the peer did not confirm the snapshot in time".into()))?
+            .map_err(|status| lost(status.to_string()))?;
+        let response: wire::SnapshotResponse =
+            decode(&answer.into_inner().payload).map_err(network)?;
+        Ok(SnapshotResponse::new(response.vote))
     }
 }

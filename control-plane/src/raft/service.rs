@@ -9,7 +9,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft::{self as pb, raft_service_server::RaftService};
 use openraft::Raft;
-use openraft::raft::AppendEntriesRequest;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
@@ -21,7 +22,8 @@ use super::machine::{EpochReader, StateMachine};
 use super::network::MessageKind;
 use super::read::ReadBarrier;
 use super::roster::Roster;
-use super::types::{FORMAT, Snapshot, SnapshotMeta, TypeConfig, Vote, check_level, decode, encode};
+use super::types::{FORMAT, Snapshot, TypeConfig, check_level, decode, encode};
+use super::wire;
 use crate::state::ClusterState;
 
 /// Largest snapshot that a member accepts, because it is held in memory.
@@ -79,6 +81,15 @@ impl RaftRpc {
         encode_response(MessageKind::Roster, &self.roster.known())
     }
 
+    fn decode_vote_request(
+        &self,
+        envelope: &pb::Envelope,
+    ) -> Result<VoteRequest<TypeConfig>, Status> {
+        let request: wire::VoteRequest = decode_payload(envelope)?;
+        let own_vote = self.raft.metrics().borrow_watched().vote;
+        Ok(request.into_openraft(own_vote))
+    }
+
     /// Rejects messages from another cluster. A cluster that was restored from a backup may have the same addresses as
     /// the original one.
     fn check_epoch(&self, envelope: &pb::Envelope) -> Result<(), Status> {
@@ -111,7 +122,7 @@ fn decode_payload<T: DeserializeOwned>(envelope: &pb::Envelope) -> Result<T, Sta
 pub(super) fn decode_entries(
     envelope: &pb::Envelope,
 ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
-    let request: AppendEntriesRequest<TypeConfig> = decode_payload(envelope)?;
+    let request = AppendEntriesRequest::from(decode_payload::<wire::AppendRequest>(envelope)?);
     request.entries.iter().try_for_each(check_level)?;
     Ok(request)
 }
@@ -143,38 +154,32 @@ impl RaftService for RaftRpc {
 
         self.admit(&request).await?;
         match MessageKind::parse(&request.kind) {
-            Some(kind @ MessageKind::Append) => encode_response(
-                kind,
-                &self
+            // Older leaders fall back to single calls if a stream is answered with `Unimplemented`.
+            Some(kind @ MessageKind::Append) => {
+                let result = self.raft.append_entries(decode_entries(&request)?).await;
+                let response = wire::UnaryAppendResponse::from(result.map_err(unavailable)?);
+                encode_response(kind, &response)
+            }
+            Some(kind @ MessageKind::Vote) => {
+                let result = self.raft.vote(self.decode_vote_request(&request)?).await;
+                let response = wire::VoteResponse::from(result.map_err(unavailable)?);
+                encode_response(kind, &response)
+            }
+            Some(kind @ MessageKind::PreVote) => {
+                let result = self
                     .raft
-                    .append_entries(decode_entries(&request)?)
-                    .await
-                    .map_err(unavailable)?,
-            ),
-            Some(kind @ MessageKind::Vote) => encode_response(
-                kind,
-                &self
-                    .raft
-                    .vote(decode_payload(&request)?)
-                    .await
-                    .map_err(unavailable)?,
-            ),
-            Some(kind @ MessageKind::PreVote) => encode_response(
-                kind,
-                &self
-                    .raft
-                    .pre_vote(decode_payload(&request)?)
-                    .await
-                    .map_err(unavailable)?,
-            ),
-            Some(kind @ MessageKind::Transfer) => encode_response(
-                kind,
-                &self
-                    .raft
-                    .handle_transfer_leader(decode_payload(&request)?)
-                    .await
-                    .map_err(unavailable)?,
-            ),
+                    .pre_vote(self.decode_vote_request(&request)?)
+                    .await;
+                let response = wire::VoteResponse::from(result.map_err(unavailable)?);
+                encode_response(kind, &response)
+            }
+            Some(kind @ MessageKind::Transfer) => {
+                let transfer: wire::TransferRequest = decode_payload(&request)?;
+                let result = self.raft.handle_transfer_leader(transfer.into()).await;
+                let response: wire::TransferResponse =
+                    result.map_err(unavailable)?.map_err(Into::into);
+                encode_response(kind, &response)
+            }
             Some(kind @ MessageKind::ReadIndex) => {
                 encode_response(kind, &self.reads.wait_for_read_index().await?)
             }
@@ -191,7 +196,7 @@ impl RaftService for RaftRpc {
         &self,
         request: Request<Streaming<pb::Envelope>>,
     ) -> Result<Response<ResponseStream>, Status> {
-        Ok(Response::new(append::answers(
+        Ok(Response::new(append::receive(
             self.clone(),
             request.into_inner(),
         )))
@@ -207,7 +212,7 @@ impl RaftService for RaftRpc {
             .await?
             .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))?;
         self.admit(&head).await?;
-        let (vote, meta): (Vote, SnapshotMeta) = decode_payload(&head)?;
+        let wire::SnapshotHead(vote, meta) = decode_payload(&head)?;
         let mut body = Vec::new();
         while let Some(piece) = stream.message().await? {
             if body.len() + piece.payload.len() > MAX_SNAPSHOT {
@@ -226,6 +231,7 @@ impl RaftService for RaftRpc {
                 },
             )
             .await;
-        encode_response(MessageKind::Snapshot, &installed.map_err(unavailable)?)
+        let vote = installed.map_err(unavailable)?.vote;
+        encode_response(MessageKind::Snapshot, &wire::SnapshotResponse { vote })
     }
 }

@@ -1,4 +1,4 @@
-"""The scenarios of tests/kubernetes. They run one after another, on one release of the members."""
+"""The scenarios of tests/scripts/kubernetes. They run one after another, on one release of the members."""
 
 import functools
 import sys

@@ -13,7 +13,7 @@ from typing import Any
 
 from commands import Failure, check, create, eventually, forwarded, query, run
 
-CHART = os.environ.get("KCTL_TEST_CHART") or "tests/k8s/kong"
+CHART = os.environ.get("KCTL_TEST_CHART") or "tests/scripts/k8s/kong"
 REAL_IMAGE = os.environ.get("KCTL_TEST_IMAGE")
 IMAGE = REAL_IMAGE or "kctl-test-stand-in:3.9.1"
 FORMER_IMAGE = os.environ.get("KCTL_TEST_FORMER_IMAGE") if REAL_IMAGE else "kctl-test-stand-in:3.4.2"

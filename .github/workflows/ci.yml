@@ -33,3 +33,22 @@ jobs:
           init-shell: none
       # Root has its own home, so that tests do not write into the runner's. Rust stays in the runner's.
       - run: sudo --set-home env "PATH=$PATH" "RUSTUP_HOME=$(rustup show home)" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" CI=true .ci/run
+
+  # `.ci/run` uses the stand-in. This job runs the container tests on Kong's own image.
+  kong-image:
+    # The executable runs in other images, whose C library must not be older than the runner's.
+    runs-on: ubuntu-22.04
+    timeout-minutes: 60
+    env:
+      KONG_IMAGE: kong:3.9.1
+      BASE: debian:bookworm-slim
+      BINARY: target/debug/kctl
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo build --locked --workspace --bin kctl
+      - run: docker pull "$BASE"
+      - run: tests/scripts/compose kong
+      - run: tests/scripts/image "$KONG_IMAGE"

@@ -1,4 +1,7 @@
-//! Holds the bytes of an artifact while it is received, checked and sent, in memory that does not grow with its size.
+//! Holds the bytes of an artifact while it is received, checked and sent.
+//!
+//! A [`Blob`] is in memory if it is small, and otherwise in a file, so that the memory of a transfer
+//! does not grow with the artifact. A [`Spool`] builds one from the pieces that arrive.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,9 +17,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::runtime::spawn_blocking;
 
 /// A larger blob is in a file.
-const IN_MEMORY: u64 = 1 << 20;
+const MAX_IN_MEMORY: u64 = 1 << 20;
 /// Bytes that one transfer reads from a file at once.
-const PIECE: u64 = 64 << 10;
+const PIECE_BYTES: u64 = 64 << 10;
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -33,12 +36,13 @@ impl<T: Into<Bytes>> From<T> for Blob {
 
 impl Blob {
     /// The content of a file that does not change any more. Blocks.
+    // RENAME: from_file
     pub fn of(file: File) -> io::Result<Self> {
         let blob = Self::File {
             size: file.metadata()?.len(),
             file: Arc::new(file),
         };
-        if blob.size() > IN_MEMORY {
+        if blob.size() > MAX_IN_MEMORY {
             Ok(blob)
         } else {
             blob.to_bytes().map(Self::Memory)
@@ -56,7 +60,7 @@ impl Blob {
     pub fn reader(&self) -> Box<dyn Read + Send> {
         match self.clone() {
             Self::Memory(bytes) => Box::new(bytes.reader()),
-            Self::File { file, .. } => Box::new(FileReader { file, at: 0 }),
+            Self::File { file, .. } => Box::new(FileReader { file, offset: 0 }),
         }
     }
 
@@ -73,11 +77,11 @@ impl Blob {
         match self.clone() {
             Self::Memory(bytes) => stream::iter(pieces(&bytes).map(Ok)).boxed(),
             Self::File { file, size } => {
-                let read = move |at| {
+                let read = move |offset| {
                     let file = file.clone();
-                    on_disk(move || read_at(&file, at, PIECE.min(size - at)))
+                    run_file_io(move || read_at(&file, offset, PIECE_BYTES.min(size - offset)))
                 };
-                stream::iter((0..size).step_by(PIECE as usize))
+                stream::iter((0..size).step_by(PIECE_BYTES as usize))
                     .then(read)
                     .boxed()
             }
@@ -85,22 +89,22 @@ impl Blob {
     }
 }
 
-fn read_at(file: &File, at: u64, size: u64) -> io::Result<Bytes> {
+fn read_at(file: &File, offset: u64, size: u64) -> io::Result<Bytes> {
     let mut bytes = vec![0; size as usize];
-    file.read_exact_at(&mut bytes, at)?;
+    file.read_exact_at(&mut bytes, offset)?;
     Ok(bytes.into())
 }
 
 /// Has a position of its own, because readers share the file.
 struct FileReader {
     file: Arc<File>,
-    at: u64,
+    offset: u64,
 }
 
 impl Read for FileReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(buffer, self.at)?;
-        self.at += read as u64;
+        let read = self.file.read_at(buffer, self.offset)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
@@ -142,7 +146,7 @@ impl Spool {
 
         self.size += piece.len() as u64;
         self.buffer.extend_from_slice(piece);
-        if self.buffer.len() as u64 > IN_MEMORY {
+        if self.buffer.len() as u64 > MAX_IN_MEMORY {
             self.flush().await.map(drop)
         } else {
             Ok(())
@@ -165,16 +169,19 @@ impl Spool {
         let dir = self.dir.clone();
         let file = self.file.clone();
         let bytes = std::mem::take(&mut self.buffer);
-        let at = self.size - bytes.len() as u64;
-        let written = on_disk(move || {
-            let file = file.map_or_else(|| tempfile::tempfile_in(dir).map(Arc::new), Ok)?;
-            file.write_all_at(&bytes, at).map(|()| file)
+        let offset = self.size - bytes.len() as u64;
+        let written = run_file_io(move || {
+            let file = match file {
+                Some(file) => file,
+                None => Arc::new(tempfile::tempfile_in(dir)?),
+            };
+            file.write_all_at(&bytes, offset).map(|()| file)
         });
         Ok(self.file.insert(written.await?).clone())
     }
 }
 
-async fn on_disk<T: Send + 'static>(
+async fn run_file_io<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Fault> {
     spawn_blocking(work)
@@ -200,8 +207,14 @@ mod tests {
     #[tokio::test]
     async fn a_blob_has_the_bytes_that_were_pushed() {
         let dir = tempfile::tempdir().unwrap();
-        for size in [0, 1, IN_MEMORY, IN_MEMORY + 1, 3 * IN_MEMORY + 7] {
-            let bytes: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
+        for size in [
+            0,
+            1,
+            MAX_IN_MEMORY,
+            MAX_IN_MEMORY + 1,
+            3 * MAX_IN_MEMORY + 7,
+        ] {
+            let bytes: Vec<u8> = (0..size).map(|offset| (offset % 251) as u8).collect();
             let mut spool = Spool::new(dir.path(), size);
             for piece in bytes.chunks(100_000) {
                 spool.push(piece).await.unwrap();
@@ -215,10 +228,11 @@ mod tests {
             let mut read = Vec::new();
             blob.reader().read_to_end(&mut read).unwrap();
             let sent: Vec<Bytes> = blob.pieces().try_collect().await.unwrap();
+            // Not `assert_eq!`, which would print megabytes.
             assert!(read == bytes, "{size}");
             assert!(sent.concat() == bytes, "{size}");
             assert!(blob.to_bytes().unwrap() == bytes, "{size}");
-            assert_eq!(matches!(blob, Blob::File { .. }), size > IN_MEMORY);
+            assert_eq!(matches!(blob, Blob::File { .. }), size > MAX_IN_MEMORY);
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         }
     }

@@ -5,6 +5,7 @@
 use reqwest::header::{COOKIE, HeaderMap};
 
 /// The values of all cookies with this name, in the order of the request.
+// RENAME: find_all
 pub fn named<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = headers
         .get_all(COOKIE)
@@ -25,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn foreign_cookies_hide_no_other() {
+    fn malformed_cookies_of_other_applications_are_skipped() {
         let lines: [&[u8]; 2] = [
             b"city=K\xf6ln; bare; own=1;own_too=2; q=\"",
             "name=Zoë; not_own=3;\town=a=b".as_bytes(),

@@ -1,4 +1,5 @@
-//! What all daemons share: the command line, one TOML file as configuration, a log on stderr, and shutdown by signal.
+//! The startup that members and agents share: the command line, the path of a TOML configuration,
+//! a log on stderr, and shutdown by signal.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -13,6 +14,9 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
 use crate::tls;
+
+/// `EX_USAGE` of sysexits.h.
+const EXIT_USAGE: u8 = 64;
 
 /// One daemon.
 #[derive(Clone, Copy, Debug)]
@@ -30,13 +34,14 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Runs until `life` ends or a signal cancels its token; the exit code is 0 after a signal, 1 after an error, 64
+    /// Runs until `serve` ends or a signal cancels its token; the exit code is 0 after a signal, 1 after an error, 64
     /// for wrong usage. `command` is [`Self::command`], or built from it.
+    // RENAME: run_main
     pub fn main_of<F>(
         self,
         command: Command,
         args: impl IntoIterator<Item = OsString>,
-        life: impl FnOnce(&ArgMatches, PathBuf, CancellationToken) -> F,
+        serve: impl FnOnce(&ArgMatches, PathBuf, CancellationToken) -> F,
     ) -> ExitCode
     where
         F: Future<Output = Result<(), Fault>>,
@@ -45,7 +50,8 @@ impl Daemon {
             Ok(args) => args,
             Err(e) => {
                 let _closed = e.print();
-                return ExitCode::from(if e.use_stderr() { 64 } else { 0 });
+                // `--help` and `--version` also arrive as errors.
+                return ExitCode::from(if e.use_stderr() { EXIT_USAGE } else { 0 });
             }
         };
         self.log_to_stderr(args.get_flag("log-json"));
@@ -56,7 +62,7 @@ impl Daemon {
             .get_one::<PathBuf>("config")
             .cloned()
             .unwrap_or_default();
-        match self.run(|shutdown| life(&args, config, shutdown)) {
+        match self.run(|shutdown| serve(&args, config, shutdown)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(fault) => {
                 eprintln!("{}: {fault}\n  {}", self.name, fault.hint);
@@ -111,7 +117,7 @@ impl Daemon {
         EnvFilter::try_from_env("KCTL_LOG").unwrap_or_else(|_| EnvFilter::new(self.log))
     }
 
-    fn run<F>(self, life: impl FnOnce(CancellationToken) -> F) -> Result<(), Fault>
+    fn run<F>(self, serve: impl FnOnce(CancellationToken) -> F) -> Result<(), Fault>
     where
         F: Future<Output = Result<(), Fault>>,
     {
@@ -132,15 +138,15 @@ impl Daemon {
             let shutdown = CancellationToken::new();
             let listen =
                 |kind| signal(kind).map_err(|e| internal("cannot install a signal handler", e));
-            let mut term = listen(SignalKind::terminate())?;
-            let mut int = listen(SignalKind::interrupt())?;
+            let mut sigterm = listen(SignalKind::terminate())?;
+            let mut sigint = listen(SignalKind::interrupt())?;
             let token = shutdown.clone();
             tokio::spawn(async move {
                 // The first signal ends the daemon; the other one is not needed.
-                tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
+                tokio::select! { _ = sigterm.recv() => {}, _ = sigint.recv() => {} }
                 token.cancel();
             });
-            life(shutdown).await
+            serve(shutdown).await
         })
     }
 }

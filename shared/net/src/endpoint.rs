@@ -8,30 +8,30 @@ use std::net::{IpAddr, SocketAddr};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-const ENCRYPTED: &str = "https://";
+const HTTPS: &str = "https://";
 
-fn refuse(what: &str, address: &str) -> Fault {
+fn insecure_address(action: &str, address: &str) -> Fault {
     Fault::new(
         Code::INSECURE_ADDRESS,
-        format!("{what} {address} is not on loopback and the connection is not encrypted"),
+        format!("{action} {address} is not on loopback and the connection is not encrypted"),
     )
     .hint("use https:// addresses; for a trusted network without encryption, add --insecure")
 }
 
 /// Whether `url` is the address of an encrypted endpoint.
 pub fn is_encrypted(url: &str) -> bool {
-    url.starts_with(ENCRYPTED)
+    url.starts_with(HTTPS)
 }
 
-/// Whether `address` may be listened on; `safe`: connections are encrypted, or the operator permits plain ones.
+/// Checks that `address` may be listened on. `allow_remote`: connections are encrypted, or the operator permits plain ones.
 ///
 /// # Errors
 /// `INSECURE_ADDRESS` for other addresses than those on loopback.
-pub fn check_bind(address: SocketAddr, safe: bool) -> Result<(), Fault> {
-    if safe || address.ip().is_loopback() {
+pub fn check_bind(address: SocketAddr, allow_remote: bool) -> Result<(), Fault> {
+    if allow_remote || address.ip().is_loopback() {
         Ok(())
     } else {
-        Err(refuse("listening on", &address.to_string()))
+        Err(insecure_address("listening on", &address.to_string()))
     }
 }
 
@@ -45,7 +45,7 @@ pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
     if insecure || loopback || is_encrypted(url) {
         Ok(())
     } else {
-        Err(refuse("dialling", url))
+        Err(insecure_address("dialling", url))
     }
 }
 
@@ -62,7 +62,7 @@ pub fn host_of(url: &str) -> Result<&str, Fault> {
         .hint("give the scheme, the host and the port")
     };
     let rest = url
-        .strip_prefix(ENCRYPTED)
+        .strip_prefix(HTTPS)
         .or_else(|| url.strip_prefix("http://"))
         .ok_or_else(invalid)?;
     let authority = rest.split(['/', '?', '#']).next().unwrap_or("");
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_loopback_without_insecure() {
+    fn plain_addresses_must_be_on_loopback_unless_insecure() {
         for (url, ok) in [
             ("http://127.0.0.1:1", true),
             ("http://[::1]:1", true),

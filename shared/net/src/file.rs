@@ -1,4 +1,6 @@
-//! Replaces files atomically. The agent's `durable` has its own steps, because tests interrupt them.
+//! Replaces files atomically and durably: write a temporary file, sync it, rename it, sync the directory.
+//!
+//! The agent's module `durable` has its own copy of these steps, because tests interrupt them.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -22,6 +24,7 @@ pub fn replace(
 }
 
 /// A temporary file in the directory of `path`. Its name ends with `.part`.
+// RENAME: create_temp_beside
 pub fn beside(path: &Path, mode: u32) -> io::Result<NamedTempFile> {
     tempfile::Builder::new()
         .suffix(".part")

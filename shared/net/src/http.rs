@@ -3,6 +3,7 @@
 use reqwest::{Client, ClientBuilder};
 
 /// A client that trusts the authorities of the operating system. It ignores the proxy variables.
+// RENAME: public_client
 pub fn public() -> ClientBuilder {
     // This fails only if an earlier call installed the provider.
     let _ = crate::tls::provider().install_default();
@@ -10,11 +11,13 @@ pub fn public() -> ClientBuilder {
 }
 
 /// A client that uses no proxy and trusts no authority, so it works on a machine without a certificate store.
+// RENAME: direct_client
 pub fn direct() -> ClientBuilder {
     public().tls_certs_only([])
 }
 
 /// Why a request failed. Only the innermost of reqwest's errors says it.
+// RENAME: failure_reason
 pub fn reason(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();

@@ -10,23 +10,24 @@ use tonic::transport::Uri;
 use crate::network::{Io, IoFuture, Listener, Network};
 
 /// Bytes that a connection buffers in each direction.
-const BUFFER: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
-/// Only one address has connections. They wait there until it has a listener.
+/// A network in which only `address` can be dialled. Its connections queue until they are accepted.
+/// Listening on any other address succeeds, but never yields a connection.
 #[derive(Clone)]
 pub struct InProcess {
     address: SocketAddr,
-    dialled: mpsc::UnboundedSender<Io>,
-    waiting: Arc<Mutex<mpsc::UnboundedReceiver<Io>>>,
+    backlog_sender: mpsc::UnboundedSender<Io>,
+    backlog: Arc<Mutex<mpsc::UnboundedReceiver<Io>>>,
 }
 
 impl InProcess {
     pub fn new(address: SocketAddr) -> Self {
-        let (dialled, waiting) = mpsc::unbounded_channel();
+        let (backlog_sender, backlog) = mpsc::unbounded_channel();
         Self {
             address,
-            dialled,
-            waiting: Arc::new(Mutex::new(waiting)),
+            backlog_sender,
+            backlog: Arc::new(Mutex::new(backlog)),
         }
     }
 }
@@ -39,12 +40,14 @@ impl std::fmt::Debug for InProcess {
 
 impl Network for InProcess {
     fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
-        let (near, far) = tokio::io::duplex(BUFFER);
-        let is_sent =
-            uri.port_u16() == Some(self.address.port()) && self.dialled.send(Box::new(far)).is_ok();
-        let connected = is_sent
-            .then(|| Box::new(near) as Io)
-            .ok_or(io::ErrorKind::ConnectionRefused.into());
+        let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
+        let is_queued = uri.port_u16() == Some(self.address.port())
+            && self.backlog_sender.send(Box::new(server_end)).is_ok();
+        let connected = if is_queued {
+            Ok(Box::new(client_end) as Io)
+        } else {
+            Err(io::ErrorKind::ConnectionRefused.into())
+        };
         Box::pin(std::future::ready(connected))
     }
 
@@ -63,7 +66,7 @@ impl Network for InProcess {
 impl Listener for InProcess {
     fn accept(&mut self) -> IoFuture<'_, (Io, SocketAddr)> {
         Box::pin(async {
-            let accepted = self.waiting.lock().await.recv().await;
+            let accepted = self.backlog.lock().await.recv().await;
             Ok((accepted.ok_or(io::ErrorKind::NotConnected)?, self.address))
         })
     }

@@ -1,6 +1,6 @@
 //! Connections between members, agents and clients, and the start of the daemons that make them.
 //!
-//! - [`network`]: the port to the network, which simulations replace.
+//! - [`network`]: the interface to the network, which simulations replace, and the dialer.
 //! - [`in_process`]: a network without sockets, for `--local`.
 //! - [`tls`]: certificates, encrypted connections, and the tokens of people and machines.
 //! - [`endpoint`]: which addresses may be bound or dialled.

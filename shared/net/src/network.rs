@@ -1,6 +1,7 @@
-//! The port to the network: opens and accepts connections.
+//! Opens and accepts connections.
 //!
-//! The daemons use [`Tcp`]. Simulations put their own network behind the same port and run the same code.
+//! All of them go through the trait [`Network`]. The daemons use [`Tcp`]; simulations supply their own
+//! network and run the same code. A [`Dialer`] adds address checks, timeouts, TLS and gRPC channels.
 
 use std::error::Error;
 use std::fmt;
@@ -47,7 +48,7 @@ impl Connected for Io {
     fn connect_info(&self) {}
 }
 
-/// The future that a port returns.
+/// The future that the methods of [`Network`] and [`Listener`] return.
 pub type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
 pub trait Network: fmt::Debug + Send + Sync + 'static {
@@ -83,19 +84,27 @@ impl Network for Tcp {
 
     fn listen(&self, address: SocketAddr) -> IoFuture<'static, Box<dyn Listener>> {
         Box::pin(async move {
-            let (socket, address) = match address.is_ipv6().then(TcpSocket::new_v6) {
-                None => (TcpSocket::new_v4()?, address),
-                // `[::]` means every address, also on a kernel without IPv6.
-                Some(Err(_)) if address.ip().is_unspecified() => (
-                    TcpSocket::new_v4()?,
-                    (Ipv4Addr::UNSPECIFIED, address.port()).into(),
-                ),
-                Some(socket) => (socket?, address),
-            };
+            let (socket, address) = new_socket(address)?;
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             Ok(Box::new(socket.listen(BACKLOG)?) as Box<dyn Listener>)
         })
+    }
+}
+
+/// Creates a socket for `address`, and returns it with the address to bind it to.
+fn new_socket(address: SocketAddr) -> io::Result<(TcpSocket, SocketAddr)> {
+    if address.is_ipv4() {
+        return Ok((TcpSocket::new_v4()?, address));
+    }
+    match TcpSocket::new_v6() {
+        Ok(socket) => Ok((socket, address)),
+        // `[::]` means every address, also on a kernel without IPv6.
+        Err(_) if address.ip().is_unspecified() => {
+            let any_v4 = (Ipv4Addr::UNSPECIFIED, address.port()).into();
+            Ok((TcpSocket::new_v4()?, any_v4))
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -164,17 +173,17 @@ impl Dialer {
         Ok(())
     }
 
-    /// Opens a plain connection, for protocols other than gRPC.
+    /// Opens a byte stream, for protocols other than gRPC.
     ///
     /// # Errors
     /// `UNREACHABLE`, and those of [`endpoint::check_dial`].
     pub async fn open(&self, url: &str, timeouts: Timeouts) -> Result<Io, Fault> {
         self.check(url)?;
-        let failed =
+        let unreachable =
             |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
-        let uri: Uri = url.parse().map_err(|e| failed(&e))?;
-        let connected = self.stream(uri, Alpn::Http, timeouts).await;
-        connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
+        let uri: Uri = url.parse().map_err(|e| unreachable(&e))?;
+        let connected = self.connect_stream(uri, Alpn::Http, timeouts).await;
+        connected.map_err(|e| cause(&e).unwrap_or_else(|| unreachable(&e)))
     }
 
     /// Whether the machine at `url` refuses connections: no process listens on that port.
@@ -227,7 +236,7 @@ impl Dialer {
     }
 
     /// Makes a connection, an encrypted one if the address or the keys ask for it.
-    fn stream(&self, uri: Uri, alpn: Alpn, timeouts: Timeouts) -> IoFuture<'static, Io> {
+    fn connect_stream(&self, uri: Uri, alpn: Alpn, timeouts: Timeouts) -> IoFuture<'static, Io> {
         let keys = self
             .keys
             .clone()
@@ -235,15 +244,15 @@ impl Dialer {
         let host = uri.host().unwrap_or_default().to_owned();
         let connecting = self.network.connect(uri);
         Box::pin(async move {
-            let late =
+            let timed_out =
                 |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("no {what} in time"));
             let io = timeout(timeouts.connect, connecting)
                 .await
-                .map_err(|_| late("connection"))??;
+                .map_err(|_| timed_out("connection"))??;
             match keys {
                 Some(keys) => timeout(timeouts.keepalive, keys.connect(&host, io, alpn))
                     .await
-                    .map_err(|_| late("TLS handshake"))?,
+                    .map_err(|_| timed_out("TLS handshake"))?,
                 None => Ok(io),
             }
         })
@@ -264,19 +273,22 @@ fn is_refusal(error: &io::Error) -> bool {
     })
 }
 
-/// The fault that is the cause of an error.
+/// The first [`Fault`] among the causes of an error.
+// RENAME: find_fault
 pub fn cause(error: &(dyn Error + 'static)) -> Option<Fault> {
     causes(error).find_map(|cause| {
-        let alpn = cause
+        // `io::Error::source` skips the error that it wraps.
+        let wrapped = cause
             .downcast_ref::<io::Error>()
             .and_then(io::Error::get_ref);
         cause
             .downcast_ref::<Fault>()
-            .or_else(|| alpn?.downcast_ref::<Fault>())
+            .or_else(|| wrapped?.downcast_ref::<Fault>())
             .cloned()
     })
 }
 
+/// Lets tonic open its connections through a [`Dialer`].
 struct Connector(Dialer, Timeouts);
 
 impl Service<Uri> for Connector {
@@ -289,7 +301,7 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.0.stream(uri, Alpn::Grpc, self.1);
+        let connecting = self.0.connect_stream(uri, Alpn::Grpc, self.1);
         Box::pin(async move { Ok(TokioIo::new(connecting.await?)) })
     }
 }

@@ -1,4 +1,8 @@
 //! The cluster's certificate authority, which issues the certificates of members and agents.
+//!
+//! A cluster creates its own authority, or uses one that the operator provides. At a rotation, the
+//! former authority *cross-signs* the new one, so that clients which trust only a former authority
+//! still accept new certificates.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -16,26 +20,29 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
 use super::signer::Signer;
-use super::{certificates, invalid, parse, validity, verify};
+use super::{invalid, parse, parse_pem, validity, verify};
 
 /// How long the certificate of a member or an agent is valid. It is renewed after half of that time.
+// RENAME: CERTIFICATE_LIFETIME
 pub const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 /// How long an authority is valid.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Certificates are valid from this long ago on, because clocks differ.
-const SKEW: Duration = Duration::from_secs(3_600);
+const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
 /// Most former authorities whose clients still accept the present one. Verifiers limit the length of a chain.
-const PREDECESSORS: usize = 4;
+const MAX_PREDECESSORS: usize = 4;
 /// A name that is in the certificate of every member, and in no other one. So a client knows a member even if it reaches it under
 /// an address that the member does not know.
+// RENAME: MEMBER_DNS_NAME
 pub const MEMBER: &str = "member.kctl.internal";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
     /// PEM.
     pub certificate: String,
-    /// PEM: this authority certified by the one before, that one's `cross`, and that one's certificate. With them, clients accept this
-    /// authority if they know a former one, or only its hash. Empty for the first.
+    /// The cross-signing chain as PEM; empty for the first authority. It has, in this order: this
+    /// authority signed by its predecessor, the predecessor's own `cross`, and the predecessor's
+    /// certificate. With it, clients accept this authority if they know a former one, or only its hash.
     pub cross: String,
     /// PEM.
     pub key: String,
@@ -47,11 +54,11 @@ impl fmt::Debug for Authority {
     }
 }
 
-fn params(name: String, valid: Duration) -> CertificateParams {
+fn base_params(name: String, lifetime: Duration) -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
-    params.not_before = (now - SKEW).into();
-    params.not_after = (now + valid).into();
+    params.not_before = (now - CLOCK_SKEW).into();
+    params.not_after = (now + lifetime).into();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.use_authority_key_identifier_extension = true;
@@ -59,25 +66,25 @@ fn params(name: String, valid: Duration) -> CertificateParams {
 }
 
 impl Authority {
-    /// Creates an authority. `before`: the one that it replaces.
+    /// Creates an authority. `predecessor`: the one that it replaces.
     ///
     /// # Errors
-    /// `CERTIFICATE_INVALID`, also if `before` may not certify another authority.
-    pub fn new(before: Option<&Self>) -> Result<Self, Fault> {
+    /// `CERTIFICATE_INVALID`, also if `predecessor` may not certify another authority.
+    pub fn new(predecessor: Option<&Self>) -> Result<Self, Fault> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid)?;
         // Authorities must not share a name. The hash of the key is as unique as the key.
-        let unique = Digest::of(key.public_key_raw());
-        let mut params = params(
-            format!("kctl cluster {}", &hex::encode(unique.0)[..8]),
+        let key_hash = Digest::of(key.public_key_raw());
+        let mut params = base_params(
+            format!("kctl cluster {}", &hex::encode(key_hash.0)[..8]),
             AUTHORITY_LIFETIME,
         );
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(invalid)?.pem();
-        let cross = match before {
-            Some(before) => {
-                before.check_can_vouch()?;
-                before.signer()?.certify(params, &key)? + &before.lineage()
+        let cross = match predecessor {
+            Some(predecessor) => {
+                predecessor.check_can_cross_sign()?;
+                predecessor.signer()?.certify(params, &key)? + &predecessor.chain_for_successor()
             }
             None => String::new(),
         };
@@ -88,15 +95,15 @@ impl Authority {
         })
     }
 
-    /// PEM: what a successor shows of this authority and its predecessors.
-    fn lineage(&self) -> String {
+    /// The end of a successor's [`Self::cross`], limited to [`MAX_PREDECESSORS`] authorities.
+    fn chain_for_successor(&self) -> String {
         let mut blocks: Vec<&str> = self
             .cross
             .split_inclusive("-----END CERTIFICATE-----\n")
             .collect();
-        if blocks.len() >= 2 * PREDECESSORS {
+        if blocks.len() >= 2 * MAX_PREDECESSORS {
             // The two certificates that lead to the oldest authority are in the middle.
-            blocks.drain(PREDECESSORS - 1..=blocks.len() - PREDECESSORS);
+            blocks.drain(MAX_PREDECESSORS - 1..=blocks.len() - MAX_PREDECESSORS);
         }
         format!(
             "{}{}\n",
@@ -105,10 +112,11 @@ impl Authority {
         )
     }
 
-    /// An operator's authority, if a cluster can work with it. `certificate`: its own, followed by those up to the root.
+    /// Validates an authority that the operator provides. `certificate` is its own, followed by those up to the root.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`, with the reason.
+    // RENAME: from_pem
     pub fn given(certificate: &str, key: String) -> Result<Self, Fault> {
         let certificate = format!("{}\n", certificate.replace('\r', "").trim());
         let authority = Self {
@@ -116,14 +124,14 @@ impl Authority {
             cross: String::new(),
             key,
         };
-        for certificate in certificates(&authority.certificate)? {
+        for certificate in parse_pem(&authority.certificate)? {
             check_usable(&certificate)?;
         }
 
-        // The trial finds everything else, such as constraints on names that no client understands.
-        let trial = authority.trial(&[])?;
-        for anchor in certificates(&authority.certificate)? {
-            verify::chain(&trial, anchor).map_err(|error| {
+        // Verifying a test certificate finds all other problems, such as name constraints that no client understands.
+        let test_chain = authority.issue_test_chain(&[])?;
+        for anchor in parse_pem(&authority.certificate)? {
+            verify::chain(&test_chain, anchor).map_err(|error| {
                 invalid(format!("clients would reject the certificates of this authority: {error}"))
                     .hint("list its certificate first, then those up to the root; or use another authority")
             })?;
@@ -136,18 +144,18 @@ impl Authority {
     /// # Errors
     /// `CERTIFICATE_INVALID`.
     pub fn check_successor(&self, next: &Self) -> Result<(), Fault> {
-        let root = certificates(&self.certificate)?
+        let root = parse_pem(&self.certificate)?
             .pop()
             .ok_or_else(no_certificate)?;
-        verify::chain(&next.trial(&[])?, root).map_err(|_| {
+        verify::chain(&next.issue_test_chain(&[])?, root).map_err(|_| {
             invalid("clients of the present authority would reject the new one: their files end with different roots")
                 .hint("add the common root to the file; or lock out absent nodes and all logins with --force")
         })
     }
 
     /// Checks that this authority may certify the ones that the cluster creates.
-    fn check_can_vouch(&self) -> Result<(), Fault> {
-        for (below, certificate) in certificates(&self.certificate)?.iter().enumerate() {
+    fn check_can_cross_sign(&self) -> Result<(), Fault> {
+        for (depth, certificate) in parse_pem(&self.certificate)?.iter().enumerate() {
             let certificate = parse(certificate)?;
             let length = certificate
                 .basic_constraints()
@@ -155,7 +163,7 @@ impl Authority {
                 .flatten()
                 .and_then(|c| c.value.path_len_constraint);
             let limit = match length {
-                Some(length) if (length as usize) < below + PREDECESSORS => {
+                Some(length) if (length as usize) < depth + MAX_PREDECESSORS => {
                     format!("a path length of {length}")
                 }
                 _ if certificate.name_constraints().is_ok_and(|c| c.is_some()) => {
@@ -176,28 +184,29 @@ impl Authority {
 
     fn signer(&self) -> Result<Signer, Fault> {
         Signer::new(
-            certificates(&self.certificate)?
+            parse_pem(&self.certificate)?
                 .first()
                 .ok_or_else(no_certificate)?,
             &self.key,
         )
     }
 
-    /// A member's certificate whose key is thrown away.
-    fn trial(&self, hosts: &[&str]) -> Result<Vec<CertificateDer<'static>>, Fault> {
+    /// Issues a member's certificate whose key is thrown away, to see whether clients would accept it.
+    fn issue_test_chain(&self, hosts: &[&str]) -> Result<Vec<CertificateDer<'static>>, Fault> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid)?;
-        certificates(&self.certify(&Subject::Member(0).into(), &key, hosts, LIFETIME)?)
+        parse_pem(&self.certify(&Subject::Member(0).into(), &key, hosts, LIFETIME)?)
     }
 
     /// The hosts that the name constraints of this authority permit.
-    fn permitted<'a>(&self, mut hosts: Vec<&'a str>) -> Result<Vec<&'a str>, Fault> {
-        let mut anchors = certificates(&self.certificate)?;
+    fn permitted_hosts<'a>(&self, mut hosts: Vec<&'a str>) -> Result<Vec<&'a str>, Fault> {
+        let mut anchors = parse_pem(&self.certificate)?;
         anchors.retain(|anchor| {
             parse(anchor).is_ok_and(|a| a.name_constraints().is_ok_and(|c| c.is_some()))
         });
         for anchor in anchors {
-            let is_accepted = |trial: Vec<_>| verify::chain(&trial, anchor.clone()).is_ok();
-            hosts.retain(|host| self.trial(&[host]).is_ok_and(is_accepted));
+            let is_accepted =
+                |test_chain: Vec<_>| verify::chain(&test_chain, anchor.clone()).is_ok();
+            hosts.retain(|host| self.issue_test_chain(&[host]).is_ok_and(is_accepted));
         }
         Ok(hosts)
     }
@@ -212,30 +221,31 @@ impl Authority {
         holder: &Holder,
         request: &[u8],
         hosts: &[String],
-        valid: Duration,
+        lifetime: Duration,
     ) -> Result<String, Fault> {
         let request =
             CertificateSigningRequestParams::from_der(&request.into()).map_err(invalid)?;
         let hosts = match holder.subject {
             Subject::Member(_) => {
-                self.permitted(hosts.iter().map(String::as_str).chain([MEMBER]).collect())?
+                self.permitted_hosts(hosts.iter().map(String::as_str).chain([MEMBER]).collect())?
             }
             Subject::Node(_) => Vec::new(),
         };
-        self.certify(holder, &request.public_key, &hosts, valid)
+        self.certify(holder, &request.public_key, &hosts, lifetime)
     }
 
     fn certify(
         &self,
-        Holder {
-            subject,
-            installation,
-        }: &Holder,
+        holder: &Holder,
         key: &impl PublicKeyData,
         hosts: &[&str],
-        valid: Duration,
+        lifetime: Duration,
     ) -> Result<String, Fault> {
-        let mut params = params(subject.to_string(), valid);
+        let Holder {
+            subject,
+            installation,
+        } = holder;
+        let mut params = base_params(subject.to_string(), lifetime);
         if let Some(installation) = installation {
             params
                 .distinguished_name
@@ -271,7 +281,7 @@ fn check_usable(certificate: &CertificateDer<'_>) -> Result<(), Fault> {
     let usage = certificate.key_usage().ok().flatten();
     let purposes = certificate.extended_key_usage().ok().flatten();
 
-    let why = if !certificate.is_ca() {
+    let problem = if !certificate.is_ca() {
         "is not a certificate authority".to_owned()
     } else if !(from..until).contains(&now) {
         format!("is valid from {from} until {until}, but the clock here says {now}")
@@ -282,7 +292,7 @@ fn check_usable(certificate: &CertificateDer<'_>) -> Result<(), Fault> {
     } else {
         return Ok(());
     };
-    Err(invalid(format!("{} {why}", certificate.subject())).hint("use another authority"))
+    Err(invalid(format!("{} {problem}", certificate.subject())).hint("use another authority"))
 }
 
 /// A new key, as PEM, and the request for its certificate. The key stays on this machine.
@@ -304,20 +314,21 @@ mod tests {
 
     async fn accepts(client: Material, member: &Keys) -> bool {
         let client = Keys::new(client).unwrap();
-        let (near, far) = tokio::io::duplex(1 << 16);
-        let connecting = client.connect("localhost", Box::new(near), Alpn::Grpc);
-        tokio::join!(connecting, member.accept(Box::new(far), Alpn::Grpc))
+        let (client_end, server_end) = tokio::io::duplex(1 << 16);
+        let connecting = client.connect("localhost", Box::new(client_end), Alpn::Grpc);
+        tokio::join!(connecting, member.accept(Box::new(server_end), Alpn::Grpc))
             .0
             .is_ok()
     }
 
     #[tokio::test]
     async fn clients_of_the_last_authorities_accept_the_newest_by_certificate_and_by_pin() {
-        let mut line = vec![Authority::new(None).unwrap()];
-        for _ in 0..PREDECESSORS + 2 {
-            line.insert(0, Authority::new(line.first()).unwrap());
+        // Newest first.
+        let mut authorities = vec![Authority::new(None).unwrap()];
+        for _ in 0..MAX_PREDECESSORS + 2 {
+            authorities.insert(0, Authority::new(authorities.first()).unwrap());
             let (key, request) = new_key().unwrap();
-            let chain = line[0]
+            let chain = authorities[0]
                 .issue(&Subject::Member(1).into(), &request, &[], LIFETIME)
                 .unwrap();
             let member = Keys::new(Material {
@@ -326,7 +337,7 @@ mod tests {
                 ..Material::default()
             })
             .unwrap();
-            for (age, Authority { certificate, .. }) in line.iter().enumerate() {
+            for (age, Authority { certificate, .. }) in authorities.iter().enumerate() {
                 let trusting = Material {
                     trusted: certificate.clone(),
                     ..Material::default()
@@ -338,9 +349,9 @@ mod tests {
                 for client in [trusting, pinning] {
                     assert_eq!(
                         accepts(client, &member).await,
-                        age <= PREDECESSORS,
+                        age <= MAX_PREDECESSORS,
                         "{age} of {}",
-                        line.len()
+                        authorities.len()
                     );
                 }
             }

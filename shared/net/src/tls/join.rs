@@ -1,4 +1,7 @@
-//! Gets the first certificate of a machine for a token.
+//! Exchanges a join token for the first certificate of a new member or agent.
+//!
+//! The token names the members to ask, and carries the fingerprint of their authority. So a machine
+//! can verify the cluster before it has any certificate.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,16 +19,18 @@ const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(2),
     keepalive: Duration::from_secs(5),
 };
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Environment variable with the token.
+// RENAME: JOIN_TOKEN_VAR
 pub const JOIN_TOKEN: &str = "KCTL_JOIN_TOKEN";
 
 /// The token from the command line or the environment.
-static GIVEN: OnceLock<String> = OnceLock::new();
+static STARTUP_TOKEN: OnceLock<String> = OnceLock::new();
 
 /// Remembers the token that this process was started with.
+// RENAME: set_join_token
 pub fn give_join_token(text: &str) {
-    let _first = GIVEN.set(text.to_owned());
+    let _ = STARTUP_TOKEN.set(text.to_owned());
 }
 
 /// The token with which this machine joins: the one that the process was started with, or that of its configuration.
@@ -33,7 +38,7 @@ pub fn give_join_token(text: &str) {
 /// # Errors
 /// `TOKEN_MISTYPED`.
 pub fn join_token(configured: Option<&str>) -> Result<Option<Token>, Fault> {
-    GIVEN
+    STARTUP_TOKEN
         .get()
         .map(String::as_str)
         .or(configured)
@@ -47,6 +52,7 @@ pub fn join_token(configured: Option<&str>) -> Result<Option<Token>, Fault> {
 ///
 /// # Errors
 /// Why the control plane refuses the token.
+// RENAME: request_certificate
 pub async fn certify(
     network: Arc<dyn Network>,
     token: &Token,
@@ -70,7 +76,7 @@ pub async fn certify(
 
     let mut members = token.members.iter().cycle();
     let mut leader = None;
-    let mut said = std::collections::BTreeSet::new();
+    let mut logged_failures = std::collections::BTreeSet::new();
     loop {
         let Some(url) = leader.take().or_else(|| members.next().cloned()) else {
             return Err(Fault::new(
@@ -80,25 +86,25 @@ pub async fn certify(
             .hint("nodes: kctl node token create; members: kctl cluster token create"));
         };
 
-        let asked = async {
+        let call = async {
             let mut client = AuthServiceClient::new(dialer.connect(&url, TIMEOUTS).await?);
-            let answer = client.certify(request.clone()).await;
-            answer.map_err(|status| {
-                let fault;
-                (fault, leader) = Fault::from_status(&status);
+            let response = client.certify(request.clone()).await;
+            response.map_err(|status| {
+                let (fault, leader_hint) = Fault::from_status(&status);
+                leader = leader_hint;
                 fault
             })
         };
 
-        match asked.await {
-            Ok(answer) => {
-                let answer = answer.into_inner();
+        match call.await {
+            Ok(response) => {
+                let response = response.into_inner();
                 tracing::info!(%url, %subject, "the control plane issued a certificate");
                 let members = token.members.clone();
                 return Ok(Material {
-                    chain: answer.chain,
+                    chain: response.chain,
                     key,
-                    trusted: answer.trusted,
+                    trusted: response.trusted,
                     members,
                     always: true,
                     ..Material::default()
@@ -112,10 +118,10 @@ pub async fn certify(
             {
                 if leader.is_none() {
                     // Once for each member and cause, because the members may be down for hours.
-                    if said.insert((url.clone(), fault.code.to_string())) {
+                    if logged_failures.insert((url.clone(), fault.code.to_string())) {
                         tracing::warn!(%url, %fault, "no certificate yet; retrying");
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
             Err(fault) => return Err(fault),

@@ -1,4 +1,6 @@
-//! What the certificate of a client proves.
+//! Verifies the certificate that a client presented, after the handshake.
+//!
+//! An expired certificate is told apart from an invalid one, because a node may still renew it.
 
 use kctl_shared::certificate::Holder;
 use kctl_shared::digest::Digest;
@@ -9,7 +11,8 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error};
 use serde::{Deserialize, Serialize};
 
-use super::{holder, invalid, parse, refusal, validity};
+use super::refusal::explain_rejection;
+use super::{invalid, parse, parse_holder, validity};
 
 /// A certificate of one of the cluster's authorities, whose key the client owns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,43 +36,46 @@ pub enum CertificateStatus {
 }
 
 impl CertificateStatus {
-    /// `clients` is absent without trusted authorities.
-    pub(super) fn of(
+    /// `verifier` is `None` if no authority is trusted.
+    pub(super) fn verify(
         chain: &[CertificateDer<'_>],
-        clients: Option<&dyn ClientCertVerifier>,
+        verifier: Option<&dyn ClientCertVerifier>,
     ) -> Result<Self, Fault> {
-        let (own, others) = chain
+        let (leaf, intermediates) = chain
             .split_first()
             .ok_or_else(|| invalid("the list of certificates is empty"))?;
         let shown = VerifiedCertificate {
-            holder: holder(own)?,
-            authority: Digest::of(others.last().unwrap_or(own)),
+            holder: parse_holder(leaf)?,
+            authority: Digest::of(intermediates.last().unwrap_or(leaf)),
         };
-        let whose = shown.holder.subject.to_string();
-        let verify = |time| match clients {
-            Some(clients) => clients.verify_client_cert(own, others, time).map(drop),
+        let subject = shown.holder.subject.to_string();
+        let verify_at = |time| match verifier {
+            Some(verifier) => verifier
+                .verify_client_cert(leaf, intermediates, time)
+                .map(drop),
             None => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
         };
 
-        let Err(error) = verify(UnixTime::now()) else {
+        let Err(error) = verify_at(UnixTime::now()) else {
             return Ok(Self::Valid(shown));
         };
-        let fault = refusal(&error, &whose);
-        let at = validity::of(&parse(own)?).until;
+        let fault = explain_rejection(&error, &subject);
+        let at = validity::of(&parse(leaf)?).until;
         if at >= Timestamp::now() {
             return Err(fault);
         }
 
-        // The verifier stops at the dates, so nothing is known about the signature yet.
+        // The verifier checks the dates before the signature. Check again at the last valid moment.
         let last_moment = UnixTime::since_unix_epoch(std::time::Duration::from_millis(at.0));
-        verify(last_moment).map_err(|error| refusal(&error, &whose))?;
+        verify_at(last_moment).map_err(|error| explain_rejection(&error, &subject))?;
         Ok(Self::Expired { shown, at, fault })
     }
 
-    /// The certificate if it counts now, or why it does not.
+    /// The certificate if it is valid now, or why it is not.
     ///
     /// # Errors
     /// `CERTIFICATE_EXPIRED`, `CERTIFICATE_FOREIGN` and the like.
+    // RENAME: into_valid
     pub fn valid(self) -> Result<VerifiedCertificate, Fault> {
         match self {
             Self::Valid(shown) => Ok(shown),

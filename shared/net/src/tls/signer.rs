@@ -27,7 +27,7 @@ const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
 ];
 /// Position of the issuer among the signed fields of a certificate (RFC 5280, section 4.1).
-const ISSUER: usize = 3;
+const ISSUER_FIELD: usize = 3;
 
 pub(super) struct Signer {
     key: Box<dyn rustls::sign::Signer>,
@@ -67,10 +67,9 @@ impl Signer {
                 "the key does not belong to the first certificate of the authority",
             ));
         }
-        let usable = |(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm));
         let (key, algorithm) = ALGORITHMS
             .into_iter()
-            .find_map(usable)
+            .find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm)))
             .ok_or_else(unsupported)?;
         let key_id = certificate.iter_extensions().find_map(|extension| {
             match extension.parsed_extension() {
@@ -88,31 +87,33 @@ impl Signer {
         })
     }
 
-    /// The certificate for `key`, as PEM.
+    /// Issues the certificate for `key`, as PEM. rcgen writes an unsigned draft; this replaces the
+    /// issuer's name in it and signs the result.
     pub(super) fn certify(
         &self,
         mut params: CertificateParams,
         key: &impl PublicKeyData,
     ) -> Result<String, Fault> {
-        let mut own = CertificateParams::default();
+        let mut issuer_params = CertificateParams::default();
         params.use_authority_key_identifier_extension = self.key_id.is_some();
-        own.key_identifier_method =
+        issuer_params.key_identifier_method =
             KeyIdMethod::PreSpecified(self.key_id.clone().unwrap_or_default());
         let draft = params
-            .signed_by(key, &Issuer::new(own, Unsigned(self)))
+            .signed_by(key, &Issuer::new(issuer_params, Unsigned(self)))
             .map_err(invalid)?;
 
-        let parts = fields(draft.der())?;
-        let mut signed = fields(&parts[0])?;
-        signed[ISSUER].clone_from(&self.name);
-        let signed = sequence(&signed);
+        // A certificate is a sequence of the signed fields, the signature's algorithm and the signature.
+        let parts = split_der_sequence(draft.der())?;
+        let mut to_be_signed = split_der_sequence(&parts[0])?;
+        to_be_signed[ISSUER_FIELD].clone_from(&self.name);
+        let to_be_signed = join_der_sequence(&to_be_signed);
 
-        let signature = self.key.sign(&signed).map_err(invalid)?;
+        let signature = self.key.sign(&to_be_signed).map_err(invalid)?;
         let signature =
             yasna::construct_der(|out| out.write_bitvec_bytes(&signature, signature.len() * 8));
         let certificate = pem::Pem::new(
             "CERTIFICATE",
-            sequence(&[signed, parts[1].clone(), signature]),
+            join_der_sequence(&[to_be_signed, parts[1].clone(), signature]),
         );
         Ok(pem::encode_config(
             &certificate,
@@ -121,14 +122,14 @@ impl Signer {
     }
 }
 
-fn fields(sequence: &[u8]) -> Result<Vec<Vec<u8>>, Fault> {
+fn split_der_sequence(sequence: &[u8]) -> Result<Vec<Vec<u8>>, Fault> {
     yasna::parse_der(sequence, |reader| {
         reader.collect_sequence_of(|field| field.read_der())
     })
     .map_err(invalid)
 }
 
-fn sequence(fields: &[Vec<u8>]) -> Vec<u8> {
+fn join_der_sequence(fields: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|out| {
         out.write_sequence(|out| fields.iter().for_each(|field| out.next().write_der(field)))
     })

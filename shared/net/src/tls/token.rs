@@ -1,4 +1,4 @@
-//! Secrets that people, scripts and new machines present.
+//! The format of the tokens that people, scripts and joining machines present.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,30 +10,34 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
 const PREFIX: &str = "kctl_";
-const ID: usize = 6;
-const SECRET: usize = 24;
-const PIN: usize = 32;
-const CHECKSUM: usize = 4;
+const ID_LEN: usize = 6;
+const SECRET_LEN: usize = 24;
+const PIN_LEN: usize = 32;
+const CHECKSUM_LEN: usize = 4;
 
-/// A token. Its text is `kctl_` and the Base64 of id, secret, pin, addresses and a checksum, so that a mistyped token is told
-/// from an unknown one without asking anybody.
+/// A token. Its text is `kctl_` and the Base64 of id, secret, pin, addresses and a checksum. The
+/// checksum detects a mistyped token without asking a member.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    id: [u8; ID],
-    secret: [u8; SECRET],
+    id: [u8; ID_LEN],
+    secret: [u8; SECRET_LEN],
     /// Hash of the certificate authority that issued the members' certificates; zero: none.
-    pin: [u8; PIN],
+    pin: [u8; PIN_LEN],
     /// gRPC URLs of members; only in tokens for joining.
     pub members: Vec<String>,
 }
 
 impl Token {
     /// `random` must come from a cryptographic generator.
-    pub fn new(random: [u8; ID + SECRET], authority: Option<Digest>, members: Vec<String>) -> Self {
-        let mut id = [0; ID];
-        let mut secret = [0; SECRET];
-        id.copy_from_slice(&random[..ID]);
-        secret.copy_from_slice(&random[ID..]);
+    pub fn new(
+        random: [u8; ID_LEN + SECRET_LEN],
+        authority: Option<Digest>,
+        members: Vec<String>,
+    ) -> Self {
+        let mut id = [0; ID_LEN];
+        let mut secret = [0; SECRET_LEN];
+        id.copy_from_slice(&random[..ID_LEN]);
+        secret.copy_from_slice(&random[ID_LEN..]);
         Self {
             id,
             secret,
@@ -53,7 +57,7 @@ impl Token {
     }
 
     pub fn pin(&self) -> Option<Digest> {
-        (self.pin != [0; PIN]).then_some(Digest(self.pin))
+        (self.pin != [0; PIN_LEN]).then_some(Digest(self.pin))
     }
 }
 
@@ -79,7 +83,7 @@ impl fmt::Display for Token {
     }
 }
 
-fn checksum(bytes: &[u8]) -> [u8; CHECKSUM] {
+fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_LEN] {
     let [a, b, c, d, ..] = Digest::of(bytes).0;
     [a, b, c, d]
 }
@@ -97,13 +101,17 @@ impl FromStr for Token {
             .strip_prefix(PREFIX)
             .and_then(|rest| BASE64.decode(rest).ok());
         let bytes = bytes.ok_or_else(mistyped)?;
-        let (body, sum) = bytes.split_last_chunk::<CHECKSUM>().ok_or_else(mistyped)?;
+        let (body, sum) = bytes
+            .split_last_chunk::<CHECKSUM_LEN>()
+            .ok_or_else(mistyped)?;
         if checksum(body) != *sum {
             return Err(mistyped());
         }
-        let (id, rest) = body.split_first_chunk::<ID>().ok_or_else(mistyped)?;
-        let (secret, rest) = rest.split_first_chunk::<SECRET>().ok_or_else(mistyped)?;
-        let (pin, members) = rest.split_first_chunk::<PIN>().ok_or_else(mistyped)?;
+        let (id, rest) = body.split_first_chunk::<ID_LEN>().ok_or_else(mistyped)?;
+        let (secret, rest) = rest
+            .split_first_chunk::<SECRET_LEN>()
+            .ok_or_else(mistyped)?;
+        let (pin, members) = rest.split_first_chunk::<PIN_LEN>().ok_or_else(mistyped)?;
         let members = std::str::from_utf8(members).map_err(|_| mistyped())?;
         let members = members
             .split(',')
@@ -124,21 +132,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_back_and_a_mistyped_one_is_told_apart() {
+    fn a_token_round_trips_and_any_typo_is_detected() {
         let members = vec![
             "https://10.0.0.1:7101".to_owned(),
             "https://[::1]:7101".to_owned(),
         ];
-        let token = Token::new([7; ID + SECRET], Some(Digest([9; 32])), members);
+        let token = Token::new([7; ID_LEN + SECRET_LEN], Some(Digest([9; 32])), members);
         let text = token.to_string();
         assert_eq!(text.parse::<Token>().unwrap(), token);
-        assert_eq!(Token::new([7; ID + SECRET], None, Vec::new()).pin(), None);
+        assert_eq!(
+            Token::new([7; ID_LEN + SECRET_LEN], None, Vec::new()).pin(),
+            None
+        );
         for position in 0..text.len() {
             let mut wrong = text.clone().into_bytes();
             wrong[position] = if wrong[position] == b'A' { b'B' } else { b'A' };
             let read = String::from_utf8(wrong).unwrap().parse::<Token>();
             assert_eq!(read.unwrap_err().code, Code::TOKEN_MISTYPED, "{position}");
         }
+        // "BwcH" is the Base64 of the secret's bytes.
         assert!(!format!("{token:?}").contains("BwcH"));
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the time in which a certificate or its authorities count.
+//! Reads the validity period of a certificate, or of the authorities in its chain.
 
 use kctl_shared::certificate::Validity;
 use kctl_shared::time::Timestamp;
@@ -8,34 +8,49 @@ use x509_parser::certificate::X509Certificate;
 use super::parse;
 
 pub(super) fn of(certificate: &X509Certificate<'_>) -> Validity {
-    let at = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000));
+    let to_timestamp =
+        |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000));
     let validity = certificate.validity();
     Validity {
-        from: at(validity.not_before.timestamp()),
-        until: at(validity.not_after.timestamp()),
+        from: to_timestamp(validity.not_before.timestamp()),
+        until: to_timestamp(validity.not_after.timestamp()),
     }
 }
 
-/// Of the first authority to expire on the way from the first certificate of `chain` to its root.
+/// The validity period of the authority that expires first, on the path from the first certificate
+/// of `chain` to its root.
 pub(super) fn of_authorities(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
 ) -> Option<Validity> {
     // The newest trusted ones first: the chain also has a copy of the present authority that a former one certified.
-    let known: Vec<_> = trusted
+    let authorities: Vec<_> = trusted
         .iter()
         .rev()
         .chain(chain.get(1..)?)
         .filter_map(|c| parse(c).ok())
         .collect();
-    let own = parse(chain.first()?).ok()?;
-    let issuer_of = |below: &X509Certificate<'_>| {
-        let is_root = below.subject().as_raw() == below.issuer().as_raw();
-        known
-            .iter()
-            .find(|above| !is_root && above.subject().as_raw() == below.issuer().as_raw())
-    };
+    let leaf = parse(chain.first()?).ok()?;
 
-    let path = std::iter::successors(issuer_of(&own), |below| issuer_of(below)).take(known.len());
-    path.map(of).min_by_key(|validity| validity.until)
+    // The limit ends the walk if authorities have signed each other.
+    std::iter::successors(find_issuer(&leaf, &authorities), |certificate| {
+        find_issuer(certificate, &authorities)
+    })
+    .take(authorities.len())
+    .map(of)
+    .min_by_key(|validity| validity.until)
+}
+
+/// `None` for a root, which is its own issuer.
+fn find_issuer<'a, 'der>(
+    certificate: &X509Certificate<'_>,
+    authorities: &'a [X509Certificate<'der>],
+) -> Option<&'a X509Certificate<'der>> {
+    let issuer_name = certificate.issuer().as_raw();
+    if certificate.subject().as_raw() == issuer_name {
+        return None;
+    }
+    authorities
+        .iter()
+        .find(|authority| authority.subject().as_raw() == issuer_name)
 }

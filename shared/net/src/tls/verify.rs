@@ -1,4 +1,4 @@
-//! Decides which certificates are accepted.
+//! The certificate verifiers that rustls calls during a handshake: one for clients, one for members.
 
 use std::sync::Arc;
 
@@ -43,14 +43,14 @@ macro_rules! check_signatures {
 /// A client's check of a member: it has a certificate of a trusted authority, for the address that was dialled or for members in
 /// general.
 #[derive(Debug)]
-pub(super) struct MemberCheck {
+pub(super) struct MemberVerifier {
     pub roots: Arc<RootCertStore>,
     /// Authorities that are trusted although only their hash is known. Members send them along.
     pub pins: Vec<Digest>,
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for MemberCheck {
+impl ServerCertVerifier for MemberVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -86,24 +86,31 @@ impl ServerCertVerifier for MemberCheck {
 
 /// Checks a member's chain, without its names, as a client that trusts only `anchor`.
 pub(super) fn chain(chain: &[CertificateDer<'_>], anchor: CertificateDer<'_>) -> Result<(), Error> {
-    let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let mut roots = RootCertStore::empty();
     roots.add(anchor)?;
     let algorithms = super::provider().signature_verification_algorithms.all;
-    let own = ParsedCertificate::try_from(own)?;
-    verify_server_cert_signed_by_trust_anchor(&own, &roots, others, UnixTime::now(), algorithms)
+    let leaf = ParsedCertificate::try_from(leaf)?;
+    verify_server_cert_signed_by_trust_anchor(
+        &leaf,
+        &roots,
+        intermediates,
+        UnixTime::now(),
+        algorithms,
+    )
 }
 
-/// A member's check of its clients during the handshake: only that they own the key of the certificate that they show. Whom it
-/// identifies, and whether that counts, is decided afterwards, so that the client gets a proper error.
+/// A member's check of its clients during the handshake: only that they own the key of their
+/// certificate. [`super::CertificateStatus`] verifies the certificate itself afterwards, so that a
+/// rejected client gets a proper error.
 #[derive(Debug)]
-pub(super) struct KeyCheck {
+pub(super) struct KeyOwnershipVerifier {
     /// Names of the trusted authorities. Browsers ask their user for a certificate only if they have one of these.
     pub hints: Vec<DistinguishedName>,
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientCertVerifier for KeyCheck {
+impl ClientCertVerifier for KeyOwnershipVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -1,0 +1,278 @@
+//! Runs TLS handshakes, as a client or as a member.
+//!
+//! [`Keys`] holds the rustls configurations that were built from a process's [`Material`]. A renewal
+//! replaces them for new connections; open connections are not affected.
+
+use std::fmt;
+use std::io;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use kctl_shared::certificate::{CertificateReport, Holder, Validity};
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::time::Timestamp;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+
+use super::refusal::{explain_client_alert, explain_rejection, with_explanation};
+use super::{
+    Alpn, CertificateStatus, Material, fingerprint, invalid, parse, parse_holder, parse_pem,
+    provider, validity, verify,
+};
+use crate::network::Io;
+
+/// The certificates that a process shows and trusts. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Keys {
+    loaded: Arc<RwLock<Arc<LoadedKeys>>>,
+    /// Why the latest renewal failed.
+    failure: Arc<RwLock<Option<String>>>,
+}
+
+struct LoadedKeys {
+    material: Material,
+    client: ClientConfig,
+    /// Absent without a certificate.
+    server: Option<ServerConfig>,
+    /// Absent without trusted authorities.
+    client_verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// The validity period of the process's certificate.
+    validity: Option<Validity>,
+    /// See [`Keys::authority_validity`].
+    authority: Option<Validity>,
+}
+
+impl fmt::Debug for LoadedKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Held")
+    }
+}
+
+impl LoadedKeys {
+    fn new(material: Material) -> Result<Self, Fault> {
+        let provider = Arc::new(provider());
+        let algorithms = provider.signature_verification_algorithms;
+
+        let mut roots = RootCertStore::empty();
+        for certificate in parse_pem(&material.trusted)? {
+            roots.add(certificate).map_err(invalid)?;
+        }
+        let roots = Arc::new(roots);
+
+        let verifier = verify::MemberVerifier {
+            roots: roots.clone(),
+            pins: material.pins.clone(),
+            algorithms,
+        };
+        // Given the choice, rustls takes P-384, which costs more than all the rest of a connection. Members accept it from others.
+        let mut client_provider = CryptoProvider::clone(&provider);
+        client_provider
+            .kx_groups
+            .retain(|group| group.name() == rustls::NamedGroup::X25519);
+        let client = ClientConfig::builder_with_provider(Arc::new(client_provider))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(invalid)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+
+        // A person's client has no certificate, and so cannot accept connections either.
+        if material.chain.is_empty() {
+            let client = client.with_no_client_auth();
+            return Ok(Self {
+                material,
+                client,
+                server: None,
+                client_verifier: None,
+                validity: None,
+                authority: None,
+            });
+        }
+
+        let chain = parse_pem(&material.chain)?;
+        let key = || PrivateKeyDer::from_pem_slice(material.key.as_bytes()).map_err(invalid);
+        let client = client
+            .with_client_auth_cert(chain.clone(), key()?)
+            .map_err(invalid)?;
+
+        let verifier = verify::KeyOwnershipVerifier {
+            hints: roots.subjects(),
+            algorithms,
+        };
+        // Some proxies and health checks speak only TLS 1.2.
+        let mut server = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13, &TLS12])
+            .map_err(invalid)?
+            .with_client_cert_verifier(Arc::new(verifier))
+            .with_single_cert(chain.clone(), key()?)
+            .map_err(invalid)?;
+        // Agents open several connections. With a ticket, the later ones take half of the work, and the member stores nothing.
+        server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
+
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
+            .build()
+            .ok();
+        let validity = chain
+            .first()
+            .map(parse)
+            .transpose()?
+            .as_ref()
+            .map(validity::of);
+        let authority = validity::of_authorities(&chain, &parse_pem(&material.trusted)?);
+        Ok(Self {
+            material,
+            client,
+            server: Some(server),
+            client_verifier,
+            validity,
+            authority,
+        })
+    }
+}
+
+impl Keys {
+    /// # Errors
+    /// `CERTIFICATE_INVALID`.
+    pub fn new(material: Material) -> Result<Self, Fault> {
+        Ok(Self {
+            loaded: Arc::new(RwLock::new(Arc::new(LoadedKeys::new(material)?))),
+            failure: Arc::default(),
+        })
+    }
+
+    fn loaded(&self) -> Arc<LoadedKeys> {
+        self.loaded
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// New connections use `material` from now on. If it is the present one, session tickets stay valid.
+    ///
+    /// # Errors
+    /// `CERTIFICATE_INVALID`; nothing changes then.
+    pub fn replace(&self, material: Material) -> Result<(), Fault> {
+        if self.loaded().material == material {
+            return Ok(());
+        }
+        let loaded = Arc::new(LoadedKeys::new(material)?);
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
+        Ok(())
+    }
+
+    /// Whether this process has a certificate, which it needs to accept encrypted connections.
+    pub fn can_serve(&self) -> bool {
+        self.loaded().server.is_some()
+    }
+
+    /// When this process's certificate expired; `None` while it has not.
+    pub fn expired_at(&self) -> Option<Timestamp> {
+        self.loaded()
+            .validity
+            .map(|validity| validity.until)
+            .filter(|until| Timestamp::now() > *until)
+    }
+
+    /// Remembers how an attempt to renew this process's certificate ended, for [`Self::report`].
+    pub fn record_renewal<T>(&self, outcome: &Result<T, Fault>) {
+        *self.failure.write().unwrap_or_else(PoisonError::into_inner) =
+            outcome.as_ref().err().map(Fault::to_string);
+    }
+
+    /// The state of this process's certificate; `None` without one.
+    pub fn report(&self) -> Option<CertificateReport> {
+        let failure = self
+            .failure
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        Some(CertificateReport {
+            validity: self.loaded().validity?,
+            failure,
+        })
+    }
+
+    /// The validity period of the authority that expires first, among those above this process's certificate.
+    pub fn authority_validity(&self) -> Option<Validity> {
+        self.loaded().authority
+    }
+
+    /// Whom this process's certificate identifies.
+    pub fn holder(&self) -> Option<Holder> {
+        parse_holder(parse_pem(&self.loaded().material.chain).ok()?.first()?).ok()
+    }
+
+    /// See [`Material::always`].
+    // RENAME: always_encrypts
+    pub fn always(&self) -> bool {
+        self.loaded().material.always
+    }
+
+    pub fn material(&self) -> Material {
+        self.loaded().material.clone()
+    }
+
+    /// The [`fingerprint`] of the authority that issued this process's certificate; `None` without one.
+    pub fn issuer(&self) -> Option<Digest> {
+        fingerprint(&self.loaded().material.chain).ok()
+    }
+
+    /// Whether this process's certificate should be renewed: half of its time is over, or it is from the future.
+    // RENAME: needs_renewal
+    pub fn are_old(&self) -> bool {
+        let Some(validity) = self.loaded().validity else {
+            return false;
+        };
+        let half_life = validity.from.plus_ms(validity.length_ms() / 2);
+        !(validity.from..half_life).contains(&Timestamp::now())
+    }
+
+    /// Encrypts a connection to the member at `host`.
+    ///
+    /// # Errors
+    /// The source of the error is a [`Fault`]: `CERTIFICATE_EXPIRED`, `CERTIFICATE_NOT_YET_VALID`, `CERTIFICATE_FOREIGN`,
+    /// `NOT_ENCRYPTED`, …
+    pub async fn connect(&self, host: &str, io: Io, alpn: Alpn) -> io::Result<Io> {
+        let host = host
+            .strip_prefix('[')
+            .and_then(|h| h.strip_suffix(']'))
+            .unwrap_or(host);
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let mut config = self.loaded().client.clone();
+        config.alpn_protocols = alpn.names();
+        let connected = tokio_rustls::TlsConnector::from(Arc::new(config))
+            .connect(name, io)
+            .await;
+        let explain = |error: &_| Some(explain_rejection(error, &format!("the member at {host}")));
+        Ok(Box::new(
+            connected.map_err(|e| with_explanation(e, explain))?,
+        ))
+    }
+
+    /// Encrypts a connection that a client opened. The second value is the client's certificate, if it shows one.
+    ///
+    /// # Errors
+    /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
+    pub async fn accept(&self, io: Io, alpn: Alpn) -> io::Result<(Io, Option<CertificateStatus>)> {
+        let loaded = self.loaded();
+        let mut config = loaded
+            .server
+            .clone()
+            .ok_or_else(|| io::Error::other("there is no certificate yet"))?;
+        config.alpn_protocols = alpn.names();
+        let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config))
+            .accept(io)
+            .await;
+        let stream = stream.map_err(|e| with_explanation(e, explain_client_alert))?;
+        let (_, session) = stream.get_ref();
+        let certificate = session.peer_certificates().map(|chain| {
+            CertificateStatus::verify(chain, loaded.client_verifier.as_deref())
+                .unwrap_or_else(CertificateStatus::Rejected)
+        });
+        Ok((Box::new(stream), certificate))
+    }
+}

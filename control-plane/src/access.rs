@@ -1,9 +1,12 @@
-//! Who may do what on a member.
+//! Authentication and authorization on a member.
 //!
-//! Each connection enters through an [`Acceptor`], which encrypts it and reads the client's certificate. Each request
-//! passes the [`Authorizer`], which finds out who calls and looks up in the [`table`] whether the caller may.
-//! [`AuthorizedService`] does that for gRPC, the HTTP side for its routes. On a follower, the [`Forwarder`] then passes
-//! it to the leader. [`identity`] gets and renews the certificates of this member.
+//! 1. Each connection enters through an [`Acceptor`], which runs the TLS handshake and reads the
+//!    client's certificate.
+//! 2. Each request passes the [`Authorizer`], which identifies the caller and checks the rule in the
+//!    [`table`]. [`AuthorizedService`] calls it for gRPC, and the HTTP server for its routes.
+//! 3. On a follower, the [`Forwarder`] then passes the request to the leader.
+//!
+//! [`identity`] obtains and renews the certificates of this member.
 
 mod acceptor;
 mod authorizer;
@@ -21,11 +24,11 @@ pub mod table;
 pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
 pub use authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
 pub use caller::{
-    Caller, Privilege, caller, may_read_artifact, may_touch, may_use, no_caller, require,
+    Caller, Privilege, caller, ensure_artifact_allowed, may_touch, may_use, no_caller, require,
     speaks_for,
 };
 pub use connection_limits::ANONYMOUS;
 pub use forward::{FORWARDED, Forwarder};
 pub use grpc_auth::AuthorizedService;
 pub use names::CertificateNames;
-pub use new_tokens::learn_token;
+pub use new_tokens::wait_for_token;

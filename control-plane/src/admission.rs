@@ -43,11 +43,12 @@ pub(crate) enum Decision {
     Satisfied,
 }
 
-/// The checked fields of a request, from which [`OperationRequest::operation`] makes an operation.
+/// The validated fields of a request, from which [`OperationRequest::into_operation`] makes an operation.
 struct OperationRequest {
     kind: OperationKind,
     id: OperationId,
-    body: String,
+    /// Tells a retry from another request with the same id.
+    body_hash: String,
     plugin: PluginName,
     group: GroupName,
     target: Target,
@@ -61,14 +62,14 @@ macro_rules! operation_request {
         $crate::admission::OperationRequest {
             kind: $kind,
             id: kctl_shared::operation_id::OperationId::new(
-                $crate::admission::request::request_id(&$request.request_id)?,
+                $crate::admission::request::parse_request_id(&$request.request_id)?,
             ),
-            body: $crate::admission::request::body_hash($request),
-            plugin: $crate::admission::request::plugin(&$request.plugin)?,
-            group: $crate::admission::request::group(&$request.group)?,
-            target: $crate::admission::request::target($request.target.clone())?,
-            policy: $crate::admission::policy::checked($request.policy.clone())?,
-            reason: $crate::admission::request::reason(&$request.reason)?,
+            body_hash: $crate::admission::request::body_hash($request),
+            plugin: $crate::admission::request::parse_plugin(&$request.plugin)?,
+            group: $crate::admission::request::parse_group(&$request.group)?,
+            target: $crate::admission::request::parse_target($request.target.clone())?,
+            policy: $crate::admission::policy::validate($request.policy.clone())?,
+            reason: $crate::admission::request::parse_reason(&$request.reason)?,
         }
     };
 }
@@ -76,32 +77,36 @@ macro_rules! operation_request {
 use operation_request;
 
 impl OperationRequest {
-    fn operation(
+    /// Builds the operation that installs or removes `subject`. `previous` is the release that it
+    /// replaces. `plan_steps` gets the target nodes and the sizes of the waves.
+    fn into_operation(
         self,
-        s: ViewSources<'_>,
+        sources: ViewSources<'_>,
         version: String,
         subject: InstalledRelease<'_>,
-        before: Option<InstalledRelease<'_>>,
-        plan: impl FnOnce(&[NodeId], &[String]) -> Result<Vec<Step>, Fault>,
+        previous: Option<InstalledRelease<'_>>,
+        plan_steps: impl FnOnce(&[NodeId], &[String]) -> Result<Vec<Step>, Fault>,
     ) -> Result<Box<Operation>, Fault> {
-        let nodes = request::resolve(s.state, &self.group, &self.target)?;
-        let policy = policy::policy(self.kind, self.policy, nodes.len())?;
+        let nodes = request::resolve_target(sources.state, &self.group, &self.target)?;
+        let policy = policy::resolve(self.kind, self.policy, nodes.len())?;
         // Older members would drop the check from the operation. Its result then says that there was none.
-        let needed = if self.kind == OperationKind::Remove {
+        let traffic_check_level = if self.kind == OperationKind::Remove {
             Level::FOUR
         } else {
             Level::THREE
         };
-        let traffic = if s.state.feature_level < needed {
+        let traffic = if sources.state.feature_level < traffic_check_level {
             TrafficCheck::Off
         } else {
             policy.traffic
         };
         let policy = Policy { traffic, ..policy };
-        let steps = plan(&nodes, &policy.waves)?;
+        let steps = plan_steps(&nodes, &policy.waves)?;
 
-        let version_of =
-            |i: InstalledRelease<'_>| s.state.releases.get(&i.release).map(|r| r.version.clone());
+        let previous_version = previous
+            .and_then(|previous| sources.state.releases.get(&previous.release))
+            .map(|release| release.version.clone())
+            .unwrap_or_default();
         Ok(Box::new(Operation {
             id: self.id.clone(),
             kind: self.kind,
@@ -110,13 +115,13 @@ impl OperationRequest {
             target: self.target,
             release: subject.release,
             version,
-            previous_version: before.and_then(version_of).unwrap_or_default(),
-            previous: before.map(|b| b.release),
+            previous_version,
+            previous: previous.map(|previous| previous.release),
             policy,
             request_id: self.id.into(),
-            request_body: self.body,
+            request_body: self.body_hash,
             reason: self.reason,
-            created_at: s.now,
+            created_at: sources.now,
             finished_at: None,
             phase: Phase::Pending,
             error: None,
@@ -126,10 +131,12 @@ impl OperationRequest {
             entities: Default::default(),
             rerecorded: 0,
             method: subject.method.clone(),
-            previous_method: before.map(|b| b.method.clone()).unwrap_or_default(),
+            previous_method: previous
+                .map(|previous| previous.method.clone())
+                .unwrap_or_default(),
             adopt: false,
             set_nginx: subject.set_nginx,
-            previous_set_nginx: before.is_some_and(|b| b.set_nginx),
+            previous_set_nginx: previous.is_some_and(|previous| previous.set_nginx),
             interventions: Default::default(),
             saved: Vec::new(),
             refused: Default::default(),
@@ -141,20 +148,21 @@ impl OperationRequest {
         }))
     }
 
-    fn busy(&self, state: &ClusterState) -> Result<(), Fault> {
+    /// Enforces I6: a plugin has at most one running operation in a group.
+    fn ensure_not_busy(&self, state: &ClusterState) -> Result<(), Fault> {
         match state.operation_on(&self.group, &self.plugin) {
             None => Ok(()),
-            Some(live) => {
+            Some(running) => {
                 let message = format!(
                     "operation {} ({}) is changing {} in group {}",
-                    live.id,
-                    live.kind.as_str(),
+                    running.id,
+                    running.kind.as_str(),
                     self.plugin,
                     self.group
                 );
-                let mut hint = format!("kctl operation status {} -w", live.id);
-                if live.phase != Phase::RollingBack {
-                    hint += &format!("; to take it back: kctl operation abort {}", live.id);
+                let mut hint = format!("kctl operation status {} -w", running.id);
+                if running.phase != Phase::RollingBack {
+                    hint += &format!("; to take it back: kctl operation abort {}", running.id);
                 }
                 Err(Fault::new(Code::PLUGIN_BUSY, message).hint(hint))
             }
@@ -163,11 +171,15 @@ impl OperationRequest {
 }
 
 /// The decision of the first request with this id, if this one is a retry. Fails if the two requests differ.
-fn known(state: &ClusterState, id: &str, body: &str) -> Result<Option<Decision>, Fault> {
+fn recognize_retry(
+    state: &ClusterState,
+    id: &str,
+    body_hash: &str,
+) -> Result<Option<Decision>, Fault> {
     let Some(record) = state.requests.get(id) else {
         return Ok(None);
     };
-    if record.body == body {
+    if record.body == body_hash {
         return Ok(Some(Decision::Known(record.operation.clone())));
     }
     Err(Fault::new(

@@ -1,6 +1,9 @@
 //! gRPC services. Each translates a request, asks [`crate::admission`] or the core for a decision, and translates the answer.
 //!
 //! They fail with a [`Fault`]. [`crate::access::AuthorizedService`] adds the leader's URL to `NOT_LEADER`.
+//!
+//! All services are implemented on [`Api`]. This file has the steps that they share: a handler first
+//! confirms that this member leads, and then proposes commands or tries them in a dry run.
 
 mod agent;
 mod auth;
@@ -80,7 +83,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 impl Api {
     /// The present addresses of this member.
     fn own_address(&self) -> MemberAddress {
-        let is_encrypted = self.consensus.with_state(|s| s.access.required);
+        let is_encrypted = self.consensus.with_state(|state| state.access.required);
         if is_encrypted {
             self.address.clone().encrypted()
         } else {
@@ -103,7 +106,7 @@ impl Api {
     }
 
     /// Waits until the local state includes every acknowledged write. Fails on followers.
-    async fn as_leader(&self) -> Result<(), Fault> {
+    async fn confirm_leadership(&self) -> Result<(), Fault> {
         if !self.publisher.leads() {
             return Err(self.not_leader());
         }
@@ -118,9 +121,9 @@ impl Api {
         }
     }
 
-    /// The message of a request that only the leader answers. See [`Self::as_leader`].
-    async fn on_leader<T>(&self, request: Request<T>) -> Result<T, Fault> {
-        self.as_leader().await?;
+    /// Confirms leadership as [`Self::confirm_leadership`] does, and unwraps the request's message.
+    async fn accept_as_leader<T>(&self, request: Request<T>) -> Result<T, Fault> {
+        self.confirm_leadership().await?;
         Ok(request.into_inner())
     }
 
@@ -131,7 +134,8 @@ impl Api {
         read: impl FnOnce(ViewSources<'_>) -> R,
     ) -> Result<R, Fault> {
         for command in &commands {
-            self.consensus.with_state(|s| may_touch(s, command))?;
+            self.consensus
+                .with_state(|state| may_touch(state, command))?;
             self.levels.require(command.level()).await?;
         }
 
@@ -144,28 +148,32 @@ impl Api {
         for command in commands {
             apply(&mut state, at, command)?;
         }
-        Ok(self
-            .publisher
-            .view(|s| read(ViewSources { state: &state, ..s })))
+        Ok(self.publisher.view(|sources| {
+            read(ViewSources {
+                state: &state,
+                ..sources
+            })
+        }))
     }
 
-    /// Sends a request to an agent for the caller. What an agent knows belongs to its group.
-    fn ask_agent(&self, node: &NodeId, ask: AgentRequest) -> Result<(), Fault> {
+    /// Sends a request to an agent, if the caller has access to the node's group.
+    fn ask_agent(&self, node: &NodeId, request: AgentRequest) -> Result<(), Fault> {
         let group = self
             .consensus
-            .with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
+            .with_state(|state| state.nodes.get(node).map(|node| node.group.clone()));
         may_use(&group.ok_or_else(|| unknown(node))?)?;
-        self.inventory.ask(node, ask)
+        self.inventory.ask(node, request)
     }
 
     /// Commits a change in the name of the request's caller.
     async fn propose(&self, command: Command) -> Result<Vec<Event>, Fault> {
-        self.consensus.with_state(|s| may_touch(s, &command))?;
+        self.consensus
+            .with_state(|state| may_touch(state, &command))?;
         self.commit_by(caller()?.name, command).await
     }
 
-    /// Commits the commands one by one, or only tries them out. Then reads the result.
-    async fn propose_or_try<R>(
+    /// Commits the commands one by one, or tries them in a dry run. Then reads the resulting state.
+    async fn propose_or_dry_run<R>(
         &self,
         commands: Vec<Command>,
         dry_run: bool,

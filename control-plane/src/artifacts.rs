@@ -2,13 +2,15 @@
 //!
 //! An artifact counts as stored once the file and its directory are synced. A release is committed only after a
 //! majority of the voters has its artifact. A member that lacks an artifact of the catalogue fetches it from a peer.
+//!
+//! The service that transfers artifacts also carries each member's report about itself, its
+//! [`Holdings`].
 
 mod peer;
 mod read_cache;
 pub(crate) mod sealed;
 mod store;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +29,7 @@ use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::{Holdings, levels};
+use crate::membership::{Holdings, HoldingsByMember, levels};
 use crate::raft::{Consensus, MemberInfo};
 pub use peer::MemberKeys;
 pub use read_cache::CachedArtifact;
@@ -36,19 +38,26 @@ use store::FileStore;
 pub(crate) use store::{check, file_name, outline};
 
 /// How often a member looks for missing artifacts of the catalogue.
-const REPAIR: Duration = Duration::from_secs(5);
-/// How long sealed entities are kept before an entry in the log names them. After that none ever will.
-const UNNAMED: Duration = Duration::from_secs(3_600);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+/// Sealed entities that no log entry refers to are kept this long. After that none ever will.
+const UNREFERENCED_GRACE: Duration = Duration::from_secs(3_600);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether a member counts its missing artifacts for a report, which checks every file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CountMissing {
+    Yes,
+    No,
+}
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Artifacts {
     store: Arc<FileStore>,
-    lent: Arc<ReadCache>,
+    read_cache: Arc<ReadCache>,
     consensus: Consensus,
     dialer: Dialer,
-    own: MemberKeys,
+    member_keys: MemberKeys,
 }
 
 impl Artifacts {
@@ -58,15 +67,15 @@ impl Artifacts {
         data_dir: &Path,
         consensus: Consensus,
         dialer: Dialer,
-        own: MemberKeys,
+        member_keys: MemberKeys,
     ) -> Result<Self, Fault> {
         let store = Arc::new(FileStore::open(&data_dir.join("artifacts"))?);
         Ok(Self {
             store,
-            lent: Arc::default(),
+            read_cache: Arc::default(),
             consensus,
             dialer,
-            own,
+            member_keys,
         })
     }
 
@@ -75,7 +84,7 @@ impl Artifacts {
     /// # Errors
     /// `ARTIFACT_NOT_FOUND`, also for saved entities, which only the node that re-creates them may read;
     /// `ARTIFACT_STORE`.
-    pub async fn lend(&self, digest: &Digest) -> Result<CachedArtifact, Fault> {
+    pub async fn open_release(&self, digest: &Digest) -> Result<CachedArtifact, Fault> {
         let read = async {
             self.ensure(digest).await?;
             let blob = self.get(digest).await?;
@@ -88,7 +97,7 @@ impl Artifacts {
             }
             Ok(blob)
         };
-        self.lent.lend(digest, read).await
+        self.read_cache.get_or_read(digest, read).await
     }
 
     fn peers(&self) -> Vec<(u64, MemberInfo)> {
@@ -101,70 +110,63 @@ impl Artifacts {
     }
 
     /// Returns what each member has stored, including this member. Omits members that do not answer.
-    pub async fn holdings(&self) -> BTreeMap<u64, Holdings> {
+    pub async fn holdings(&self) -> HoldingsByMember {
         let members = &self.consensus.members();
-        let complete = |id: u64, answer: HoldingsResponse| async move {
-            let (version, level) = match Level::reported(answer.feature_level) {
-                Some(level) => (answer.version, level),
-                None => {
-                    let probed = levels::probe(&self.dialer, &members.get(&id)?.address.grpc);
-                    (
-                        levels::UNREPORTED.to_owned(),
-                        tokio::time::timeout(ASK_TIMEOUT, probed).await.ok()??,
-                    )
-                }
-            };
-            let HoldingsResponse {
-                applied_index,
-                artifacts_missing,
-                sealing_keys,
-                ..
-            } = answer;
-            let certificate = CertificateReport::read(
+        let mut answers = self.ask_peers(CountMissing::Yes).await;
+        answers.push((self.consensus.id(), self.report(CountMissing::Yes)));
+
+        let holdings = answers.into_iter().map(|(id, answer)| async move {
+            Some((id, self.parse_holdings(answer, members.get(&id)).await?))
+        });
+        join_all(holdings).await.into_iter().flatten().collect()
+    }
+
+    /// Probes a member that is too old to report its feature level; `None` if that fails.
+    async fn parse_holdings(
+        &self,
+        answer: HoldingsResponse,
+        member: Option<&MemberInfo>,
+    ) -> Option<Holdings> {
+        let (version, level) = match Level::reported(answer.feature_level) {
+            Some(level) => (answer.version, level),
+            None => {
+                let probe = levels::probe(&self.dialer, &member?.address.grpc);
+                let level = tokio::time::timeout(ASK_TIMEOUT, probe).await.ok()??;
+                (levels::UNREPORTED_VERSION.to_owned(), level)
+            }
+        };
+        Some(Holdings {
+            applied_index: answer.applied_index,
+            artifacts_missing: answer.artifacts_missing,
+            version,
+            level,
+            certificate: CertificateReport::read(
                 answer.valid_from_ms,
                 answer.valid_until_ms,
                 answer.renewal_failure,
-            );
-            Some((
-                id,
-                Holdings {
-                    applied_index,
-                    artifacts_missing,
-                    version,
-                    level,
-                    certificate,
-                    sealing_keys,
-                },
-            ))
-        };
-
-        let mut answers = self.ask_peers(true).await;
-        answers.push((self.consensus.id(), self.report(true)));
-        join_all(answers.into_iter().map(|(id, answer)| complete(id, answer)))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+            ),
+            sealing_keys: answer.sealing_keys,
+        })
     }
 
     /// Asks every other member whether this one was removed from the cluster.
     pub async fn is_removed(&self) -> bool {
         let epoch = self.consensus.epoch();
-        self.ask_peers(false)
+        self.ask_peers(CountMissing::No)
             .await
             .iter()
             .any(|(_, answer)| answer.removed && answer.epoch == epoch)
     }
 
     /// The answers of the other members that come in time.
-    async fn ask_peers(&self, artifacts: bool) -> Vec<(u64, HoldingsResponse)> {
+    async fn ask_peers(&self, count_missing: CountMissing) -> Vec<(u64, HoldingsResponse)> {
         let question = HoldingsRequest {
             member: self.consensus.id(),
-            artifacts,
+            artifacts: count_missing == CountMissing::Yes,
         };
-        let answers = self.peers().into_iter().map(|(id, p)| async move {
-            let asked = peer::holdings(&p.address.raft, &self.dialer, question);
-            let answer = tokio::time::timeout(ASK_TIMEOUT, asked).await.ok()?;
+        let answers = self.peers().into_iter().map(|(id, member)| async move {
+            let call = peer::holdings(&member.address.raft, &self.dialer, question);
+            let answer = tokio::time::timeout(ASK_TIMEOUT, call).await.ok()?;
             Some((id, answer.ok()?))
         });
         join_all(answers).await.into_iter().flatten().collect()
@@ -177,21 +179,25 @@ impl Artifacts {
     /// `NO_QUORUM` if a majority did not confirm.
     pub async fn replicate(&self, digest: &Digest) -> Result<usize, Fault> {
         let blob = &self.get(digest).await?;
-        let others: Vec<_> = self.peers().into_iter().filter(|(_, p)| p.voter).collect();
-        let voters = 1 + others.len();
+        let other_voters: Vec<_> = self
+            .peers()
+            .into_iter()
+            .filter(|(_, member)| member.voter)
+            .collect();
+        let voters = 1 + other_voters.len();
         let majority = voters / 2 + 1;
         let mut copies = 1;
 
-        let send = |(id, p): (u64, MemberInfo)| async move {
-            let sent = peer::send(&p.address.raft, &self.dialer, *digest, blob).await;
+        let send = |(id, member): (u64, MemberInfo)| async move {
+            let sent = peer::send(&member.address.raft, &self.dialer, *digest, blob).await;
             sent.map_err(
                 |fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"),
             )
         };
-        let mut sending: FuturesUnordered<_> = others.into_iter().map(send).collect();
+        let mut transfers: FuturesUnordered<_> = other_voters.into_iter().map(send).collect();
 
         while copies < majority {
-            match sending.next().await {
+            match transfers.next().await {
                 Some(Ok(())) => copies += 1,
                 Some(Err(())) => {}
                 None => {
@@ -213,12 +219,13 @@ impl Artifacts {
     ///
     /// # Errors
     /// `ARTIFACT_NOT_FOUND` if no reachable member has it.
+    // RENAME: fetch_if_missing
     pub async fn ensure(&self, digest: &Digest) -> Result<(), Fault> {
         if self.store.has(digest) {
             return Ok(());
         }
-        for (id, p) in self.peers() {
-            match peer::fetch(&p.address.raft, &self.dialer, digest, self.spool()).await {
+        for (id, member) in self.peers() {
+            match peer::fetch(&member.address.raft, &self.dialer, digest, self.spool()).await {
                 Ok(blob) => match self.put(digest, blob).await {
                     Ok(()) => return Ok(()),
                     Err(fault) => {
@@ -239,16 +246,18 @@ impl Artifacts {
 
     /// Fetches missing artifacts and deletes unneeded sealed entities until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let wanted = self.consensus.with_state(|s| s.artifacts());
+            let referenced = self.consensus.with_state(|state| state.artifacts());
             // After a start, the member may not have applied the entries that name them yet.
-            if begun.elapsed() > UNNAMED
-                && let Err(fault) = self.forget_sealed(wanted.clone(), UNNAMED).await
+            if started_at.elapsed() > UNREFERENCED_GRACE
+                && let Err(fault) = self
+                    .delete_unreferenced_sealed(referenced.clone(), UNREFERENCED_GRACE)
+                    .await
             {
                 tracing::warn!(%fault, "cannot delete saved configurations that are no longer needed");
             }
-            for digest in wanted.iter().filter(|d| !self.store.has(d)) {
+            for digest in referenced.iter().filter(|d| !self.store.has(d)) {
                 if let Err(fault) = self.ensure(digest).await {
                     tracing::warn!(%fault, "cannot fetch a missing artifact; retrying");
                 }
@@ -256,7 +265,7 @@ impl Artifacts {
             // Cancel-safe: no work is under way here.
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(REPAIR) => {}
+                () = tokio::time::sleep(REPAIR_INTERVAL) => {}
             }
         }
     }

@@ -25,11 +25,11 @@ use serde::{Deserialize, Serialize};
 /// Format version. Raise it on an incompatible change of the file or of the state in it.
 pub const FORMAT: u32 = 1;
 
-const MARK: &str = "kctl-backup.json";
-const STATE: &str = "state";
-const ARTIFACTS: &str = "artifacts/";
-const MANIFEST: &str = "manifest.json";
-const SEAL: &str = "manifest.sha256";
+const MARKER_ENTRY: &str = "kctl-backup.json";
+const STATE_ENTRY: &str = "state";
+const ARTIFACTS_PREFIX: &str = "artifacts/";
+const MANIFEST_ENTRY: &str = "manifest.json";
+const CHECKSUM_ENTRY: &str = "manifest.sha256";
 
 /// The first entry of the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,6 +59,7 @@ pub struct Manifest {
     pub parts: Vec<Part>,
 }
 
+/// A plugin that was installed when the backup was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginPart {
     pub name: String,
@@ -67,6 +68,7 @@ pub struct PluginPart {
     pub digest: String,
 }
 
+/// One entry of the tar file: the state or an artifact.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     pub name: String,
@@ -76,25 +78,26 @@ pub struct Part {
 }
 
 impl Manifest {
-    fn of(state: &crate::state::ClusterState, index: u64, at: Timestamp) -> Self {
-        let plugins = state.groups.iter().flat_map(|(group, g)| {
-            g.plugins.iter().filter_map(move |(name, p)| {
-                let digest = p.release?;
-                let version = state
-                    .releases
-                    .get(&digest)
-                    .map(|r| r.version.clone())
-                    .unwrap_or_default();
-                let name = name.to_string();
-                let group = group.to_string();
-                Some(PluginPart {
-                    name,
-                    version,
-                    group,
+    /// Describes the state. The writer adds the parts as it writes them.
+    fn new(state: &crate::state::ClusterState, index: u64, at: Timestamp) -> Self {
+        let mut plugins = Vec::new();
+        for (group_name, group) in &state.groups {
+            for (name, plugin) in &group.plugins {
+                let Some(digest) = plugin.release else {
+                    continue;
+                };
+                let release = state.releases.get(&digest);
+                plugins.push(PluginPart {
+                    name: name.to_string(),
+                    version: release
+                        .map(|release| release.version.clone())
+                        .unwrap_or_default(),
+                    group: group_name.to_string(),
                     digest: digest.to_string(),
-                })
-            })
-        });
+                });
+            }
+        }
+
         Self {
             format: FORMAT,
             kctl: env!("CARGO_PKG_VERSION").into(),
@@ -102,7 +105,7 @@ impl Manifest {
             epoch: state.epoch,
             index,
             generation: state.generation,
-            plugins: plugins.collect(),
+            plugins,
             nodes: state.nodes.len(),
             releases: state.releases.len(),
             live_operations: state.live_operations().map(|o| o.id.clone()).collect(),

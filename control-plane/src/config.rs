@@ -1,4 +1,4 @@
-//! Configuration of one member.
+//! Reads and validates a member's TOML configuration. `deploy/member.example.toml` is an example.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -80,19 +80,19 @@ pub(crate) fn invalid(message: impl Into<String>) -> Fault {
 }
 
 /// Names the line without quoting it, because it may hold a token or the webhook's URL.
-fn malformed(path: &Path, text: &str, mut error: toml::de::Error) -> Fault {
+fn syntax_error(path: &Path, text: &str, mut error: toml::de::Error) -> Fault {
     let before = error
         .span()
         .and_then(|span| text.get(..span.start))
         .unwrap_or_default();
     let line = before.matches('\n').count() + 1;
     error.set_input(None);
-    let why = error
+    let cause = error
         .to_string()
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ");
-    invalid(format!("{}, line {line}: {why}", path.display()))
+    invalid(format!("{}, line {line}: {cause}", path.display()))
 }
 
 impl Config {
@@ -103,7 +103,7 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, Fault> {
         let text = std::fs::read_to_string(path)
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
-        let mut config: Self = toml::from_str(&text).map_err(|e| malformed(path, &text, e))?;
+        let mut config: Self = toml::from_str(&text).map_err(|e| syntax_error(path, &text, e))?;
         if let Some(token) = join_token(config.join_token.as_deref())?
             && config.members.len() == 1
         {
@@ -119,20 +119,28 @@ impl Config {
         }
 
         let members = self.members()?;
-        let urls = || {
-            members
-                .values()
-                .flat_map(|m| [&m.grpc, &m.http, &m.raft])
-                .chain(self.join.iter().flatten())
-        };
-        if urls().any(|url| endpoint::is_encrypted(url))
-            != urls().all(|url| endpoint::is_encrypted(url))
-        {
+        let urls: Vec<&String> = members
+            .values()
+            .flat_map(|member| [&member.grpc, &member.http, &member.raft])
+            .chain(self.join.iter().flatten())
+            .collect();
+        let has_https = urls.iter().any(|url| endpoint::is_encrypted(url));
+        let has_only_https = urls.iter().all(|url| endpoint::is_encrypted(url));
+        if has_https != has_only_https {
             return Err(invalid(
                 "some addresses start with https:// and some with http://; use one of them for all",
             ));
         }
 
+        self.check_tls()?;
+        self.check_members(&members)?;
+        for url in urls {
+            endpoint::check_dial(url, self.insecure)?;
+        }
+        Ok(())
+    }
+
+    fn check_tls(&self) -> Result<(), Fault> {
         if self.tls.cert_file.is_some() != self.tls.key_file.is_some() {
             return Err(invalid(
                 "[tls] needs both cert_file and key_file, or none of them",
@@ -148,7 +156,10 @@ impl Config {
                 "[tls] names: {name:?} is neither a host name nor an IP address"
             )));
         }
+        Ok(())
+    }
 
+    fn check_members(&self, members: &BTreeMap<u64, MemberAddress>) -> Result<(), Fault> {
         if !members.contains_key(&self.id) {
             return Err(invalid(format!(
                 "`members` has no entry for this member's id, {}",
@@ -165,15 +176,6 @@ impl Config {
                 "a cluster starts with 1, 3 or 5 members, not {}",
                 members.len()
             )));
-        }
-
-        for member in members.values() {
-            for url in [&member.grpc, &member.http, &member.raft] {
-                endpoint::check_dial(url, self.insecure)?;
-            }
-        }
-        for url in self.join.iter().flatten() {
-            endpoint::check_dial(url, self.insecure)?;
         }
         Ok(())
     }
@@ -193,24 +195,26 @@ impl Config {
         let Some(path) = &self.sealing_key_file else {
             return Ok(Vec::new());
         };
-        let failed = |why: String| invalid(format!("sealing_key_file {}: {why}", path.display()));
-        let file = std::fs::metadata(path).map_err(|e| failed(e.to_string()))?;
+        let key_file_error =
+            |cause: String| invalid(format!("sealing_key_file {}: {cause}", path.display()));
+        let file = std::fs::metadata(path).map_err(|e| key_file_error(e.to_string()))?;
         // Kubernetes mounts a Secret for root, and lets the pod read it through a group.
         let is_mounted = file.uid() == 0 && file.gid() != 0;
-        if file.mode() & if is_mounted { 0o037 } else { 0o077 } != 0 {
-            return Err(failed(
+        let forbidden_bits = if is_mounted { 0o037 } else { 0o077 };
+        if file.mode() & forbidden_bits != 0 {
+            return Err(key_file_error(
                 "users other than its owner can read it; run chmod 600".into(),
             ));
         }
-        let text = std::fs::read_to_string(path).map_err(|e| failed(e.to_string()))?;
-        let read = |line: &str| hex::decode(line).ok()?.try_into().ok().map(SealingKey);
+
+        let text = std::fs::read_to_string(path).map_err(|e| key_file_error(e.to_string()))?;
         let keys: Option<Vec<_>> = text
             .trim_start_matches('\u{feff}')
             .split_whitespace()
-            .map(read)
+            .map(|line| hex::decode(line).ok()?.try_into().ok().map(SealingKey))
             .collect();
         keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
-            failed(
+            key_file_error(
                 "each line must have 64 hex digits; create them with: openssl rand -hex 32".into(),
             )
         })
@@ -221,26 +225,25 @@ impl Config {
     /// # Errors
     /// `CONFIG_INVALID`.
     pub fn address(&self) -> Result<MemberAddress, Fault> {
-        let missing = || {
+        self.members()?.remove(&self.id).ok_or_else(|| {
             invalid(format!(
                 "`members` has no entry for this member's id, {}",
                 self.id
             ))
-        };
-        self.members()?.remove(&self.id).ok_or_else(missing)
+        })
     }
 
     /// # Errors
     /// `CONFIG_INVALID` for an id that is not a positive number.
     pub fn members(&self) -> Result<BTreeMap<u64, MemberAddress>, Fault> {
-        let parse = |id: &str| id.parse::<u64>().ok().filter(|id| *id > 0);
-        let entry = |(id, address): (&String, &MemberAddress)| {
-            Ok((
-                parse(id)
-                    .ok_or_else(|| invalid(format!("member id {id:?} is not a positive number")))?,
-                address.clone(),
-            ))
-        };
-        self.members.iter().map(entry).collect()
+        self.members
+            .iter()
+            .map(|(id, address)| match id.parse::<u64>() {
+                Ok(number) if number > 0 => Ok((number, address.clone())),
+                _ => Err(invalid(format!(
+                    "member id {id:?} is not a positive number"
+                ))),
+            })
+            .collect()
     }
 }

@@ -1,6 +1,7 @@
-//! A member's data directory: private, and marked with the cluster's feature level.
+//! Creates a member's data directory, and records the cluster's feature level in a file there.
 //!
-//! Opening a store changes its files. The mark lets an older build leave them alone.
+//! Opening a store changes its files. An older build reads the level first, and so can refuse to
+//! start without touching a store that it does not understand.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,9 +14,9 @@ use kctl_shared::level::Level;
 
 use crate::raft::Consensus;
 
-const MARK: &str = "feature-level";
+const LEVEL_FILE: &str = "feature-level";
 
-fn failed(path: &Path, error: &std::io::Error) -> Fault {
+fn io_fault(path: &Path, error: &std::io::Error) -> Fault {
     Fault::new(
         Code::STORE_UNREADABLE,
         format!("{}: {error}", path.display()),
@@ -23,9 +24,9 @@ fn failed(path: &Path, error: &std::io::Error) -> Fault {
     .hint("check the data directory")
 }
 
-/// Without a readable mark, snapshot and log still tell their level.
-fn marked(dir: &Path) -> Level {
-    let text = fs::read_to_string(dir.join(MARK)).unwrap_or_default();
+/// An unreadable file is not an error, because the snapshot and the log also carry their level.
+fn read_level(dir: &Path) -> Level {
+    let text = fs::read_to_string(dir.join(LEVEL_FILE)).unwrap_or_default();
     text.trim().parse().map(Level).unwrap_or_default()
 }
 
@@ -34,8 +35,8 @@ fn marked(dir: &Path) -> Level {
 /// # Errors
 /// `FEATURE_LEVEL` if a later build used it, `STORE_UNREADABLE`.
 pub fn prepare(dir: &Path) -> Result<(), Fault> {
-    marked(dir).check_supported(format_args!("the store in {}", dir.display()))?;
-    fs::create_dir_all(dir).map_err(|error| failed(dir, &error))?;
+    read_level(dir).check_supported(format_args!("the store in {}", dir.display()))?;
+    fs::create_dir_all(dir).map_err(|error| io_fault(dir, &error))?;
 
     // The root of a mounted volume may belong to another user, and a member that ran there must still start.
     if let Err(error) = fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
@@ -44,18 +45,25 @@ pub fn prepare(dir: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Marks the directory with each level that the cluster reaches.
+/// Rewrites the file whenever the cluster reaches a higher level. Returns only with an error.
 ///
 /// # Errors
 /// `STORE_UNREADABLE`.
-pub async fn keep_marked(dir: &Path, consensus: &Consensus) -> Result<(), Fault> {
+pub async fn record_feature_levels(dir: &Path, consensus: &Consensus) -> Result<(), Fault> {
     let mut applied = consensus.watch_applied();
-    let level = || consensus.with_state(|s| s.feature_level);
-    let mut mark = marked(dir);
-    while applied.wait_for(|_| level() > mark).await.is_ok() {
-        mark = level();
-        write_private(&dir.join(MARK), format!("{mark}\n").as_bytes())
-            .map_err(|error| failed(dir, &error))?;
+    let cluster_level = || consensus.with_state(|state| state.feature_level);
+    let mut recorded_level = read_level(dir);
+    while applied
+        .wait_for(|_| cluster_level() > recorded_level)
+        .await
+        .is_ok()
+    {
+        recorded_level = cluster_level();
+        write_private(
+            &dir.join(LEVEL_FILE),
+            format!("{recorded_level}\n").as_bytes(),
+        )
+        .map_err(|error| io_fault(dir, &error))?;
     }
     std::future::pending().await
 }

@@ -45,7 +45,7 @@ use crate::metrics::Counters;
 use crate::vault::Vault;
 
 /// Largest body of a request: a form with a token and a reason.
-const MAX_FORM: usize = 16 << 10;
+const MAX_FORM_BYTES: usize = 16 << 10;
 
 /// Whether this member can answer reads. The fault says what is missing; `/readyz` returns it.
 pub type Readiness = Result<(), Fault>;
@@ -55,6 +55,7 @@ pub type Readiness = Result<(), Fault>;
 pub struct Gauges {
     pub term: u64,
     /// Whether this member leads.
+    // RENAME: is_leader
     pub leads: bool,
     pub applied_index: u64,
 }
@@ -67,9 +68,11 @@ pub trait MemberReads: Send + Sync {
     fn gauges(&self) -> Gauges;
 
     /// At most `limit` ended operations of a group (`None`: all groups), newest first.
+    // RENAME: ended_operations
     fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView>;
 
     /// The newest operations, running or ended, of a node (`None`: all). Their steps name no other node.
+    // RENAME: operation_outlines
     fn outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView>;
 
     /// An operation, running or ended.
@@ -78,7 +81,7 @@ pub trait MemberReads: Send + Sync {
     /// The revisions of a plugin in a group (`None`: all groups), oldest first.
     fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView>;
 
-    fn audit(&self, asked: &AuditRequest) -> AuditResponse;
+    fn audit(&self, request: &AuditRequest) -> AuditResponse;
 
     /// Reads the artifact of a release for a caller. Without one, it fails.
     async fn artifact(
@@ -126,6 +129,7 @@ struct HandlerState {
     streams: Arc<Semaphore>,
 }
 
+/// The extractor with which a handler gets the shared state.
 type Context = State<Arc<HandlerState>>;
 
 /// All routes of a member.
@@ -143,42 +147,43 @@ pub fn router(state: HttpState) -> Router {
         .route("/events", get(events::stream))
         .route("/assets/{name}", get(assets::serve))
         .route("/artifacts/{digest}", get(artifacts::serve))
-        .route("/healthz", get(alive))
-        .route("/readyz", get(ready))
+        .route("/healthz", get(healthz))
+        .route("/readyz", get(readyz))
         .route("/metrics", get(exposition::show))
         .nest("/api/v1", rest::routes())
-        .layer(DefaultBodyLimit::max(MAX_FORM))
+        .layer(DefaultBodyLimit::max(MAX_FORM_BYTES))
         .fallback(no_such_path)
         .method_not_allowed_fallback(no_such_method)
         .layer(middleware::from_fn_with_state(
             shared.clone(),
             session::admit,
         ))
-        // After the layer above: the rows of the gRPC methods decide, and no cookie counts.
+        // Merged after the session layer, so that these routes accept no cookie. The access rules of
+        // their gRPC methods apply instead.
         .merge(rpc::routes())
         .layer(middleware::from_fn_with_state(
             shared.clone(),
             guard::check_host,
         ))
-        .layer(middleware::map_response(guard::harden))
+        .layer(middleware::map_response(guard::add_security_headers))
         .with_state(shared)
 }
 
-async fn alive() -> Response {
+async fn healthz() -> Response {
     Json(serde_json::json!({ "status": "alive" })).into_response()
 }
 
-async fn ready(State(shared): Context) -> Response {
+async fn readyz(State(shared): Context) -> Response {
     match shared.state.reads.readiness() {
         Ok(()) => Json(serde_json::json!({ "status": "ready" })).into_response(),
-        Err(fault) => refuse(StatusCode::SERVICE_UNAVAILABLE, &fault),
+        Err(fault) => fault_response(StatusCode::SERVICE_UNAVAILABLE, &fault),
     }
 }
 
 async fn no_such_path() -> Response {
     let fault =
         Fault::new(Code::NOT_FOUND, "this path does not exist").hint("GET / or GET /api/v1/status");
-    refuse(StatusCode::NOT_FOUND, &fault)
+    fault_response(StatusCode::NOT_FOUND, &fault)
 }
 
 async fn no_such_method() -> Response {
@@ -187,11 +192,11 @@ async fn no_such_method() -> Response {
         "this path does not support the method",
     )
     .hint("GET /api/v1/openapi.json lists the paths and their methods");
-    refuse(StatusCode::METHOD_NOT_ALLOWED, &fault)
+    fault_response(StatusCode::METHOD_NOT_ALLOWED, &fault)
 }
 
-/// A fault as an answer: `{"code","message","hint"}`.
-fn refuse(status: StatusCode, fault: &Fault) -> Response {
+/// Responds with the fault as JSON: `{"code","message","hint"}`.
+fn fault_response(status: StatusCode, fault: &Fault) -> Response {
     let challenge =
         (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
     (status, challenge, Json(fault)).into_response()

@@ -1,6 +1,8 @@
-//! The agents' reports to this leader. This is soft state: never replicated, rebuilt by every new leader.
+//! The leader's table of connected agents and their latest reports.
 //!
-//! Equal reports of different nodes are stored once.
+//! This is soft state: it is never replicated, and every new leader rebuilds it as agents reconnect.
+//! Each agent's stream holds a [`SessionHandle`]. Once a newer stream replaces it, its reports are
+//! ignored. Equal reports of different nodes are stored once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,13 +22,15 @@ use tokio_util::sync::CancellationToken;
 use crate::rollout::clones;
 use crate::rollout::detach::LEASE_MS;
 use crate::rollout::failed_starts::FailedStart;
-use crate::rollout::fleet::{AgentBuild, Fleet, RejectedAgent, ReportInterner};
+use crate::rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
 use crate::state::ClusterState;
 
 /// Requests queued for one agent.
-const ASKS: usize = 4;
+const REQUEST_QUEUE_CAPACITY: usize = 4;
 /// Limit for the names of one Kong's rocks and modules. Those of Kong 3.9 take about 50 KiB.
 const MAX_SHIPPED_BYTES: usize = 512 << 10;
+/// The detach barrier needs this many complete scans in a row that find no entity.
+const REQUIRED_EMPTY_SCANS: u64 = 2;
 
 #[derive(Debug)]
 pub struct Inventory {
@@ -41,10 +45,10 @@ struct Inner {
     /// The authority of the certificate that each agent showed last.
     certified: BTreeMap<NodeId, Digest>,
     /// What agents were asked to upload.
-    collected: BTreeSet<(NodeId, Digest)>,
+    expected_uploads: BTreeSet<(NodeId, Digest)>,
     /// One shared copy of values that thousands of nodes report alike.
-    known: Interners,
-    next: u64,
+    interners: Interners,
+    last_session_id: u64,
 }
 
 #[derive(Debug, Default)]
@@ -55,9 +59,9 @@ struct Interners {
 }
 
 impl Interners {
-    fn version(&mut self, version: &str) -> Arc<str> {
-        if let Some(known) = self.versions.get(version) {
-            return known.clone();
+    fn intern_version(&mut self, version: &str) -> Arc<str> {
+        if let Some(interned) = self.versions.get(version) {
+            return interned.clone();
         }
         let new: Arc<str> = version.into();
         self.versions.insert(new.clone());
@@ -66,7 +70,8 @@ impl Interners {
 }
 
 impl Inner {
-    fn present(&self, handle: &SessionHandle) -> Option<&SessionEntry> {
+    /// The session of `handle`, unless it has ended or was replaced.
+    fn current_session(&self, handle: &SessionHandle) -> Option<&SessionEntry> {
         self.sessions
             .get(&handle.node)
             .filter(|session| session.id == handle.id)
@@ -76,11 +81,13 @@ impl Inner {
 #[derive(Debug)]
 struct SessionEntry {
     id: u64,
+    /// Counts the starts of the agent.
     boot: u64,
+    /// Identifies the agent's process.
     instance: u64,
     ended: CancellationToken,
     /// Boxed, because the channel of each of thousands of agents has room for dozens of requests.
-    asks: mpsc::Sender<Box<AgentRequest>>,
+    requests: mpsc::Sender<Box<AgentRequest>>,
 }
 
 /// A request to an agent, besides its spec.
@@ -126,7 +133,7 @@ impl Inventory {
         self.changed.subscribe()
     }
 
-    fn bump(&self) {
+    fn notify_watchers(&self) {
         self.changed.send_modify(|n| *n += 1);
     }
 
@@ -140,11 +147,12 @@ impl Inventory {
             leader_since: now,
             ..Fleet::default()
         };
-        inner.known = Interners::default();
+        inner.interners = Interners::default();
         drop(inner);
-        self.bump();
+        self.notify_watchers();
     }
 
+    // RENAME: with_fleet
     pub fn with<R>(&self, read: impl FnOnce(&Fleet) -> R) -> R {
         read(&self.lock().fleet)
     }
@@ -162,10 +170,10 @@ impl Inventory {
         instance: u64,
         now: Timestamp,
     ) -> Result<(), Fault> {
-        let is_other = |present: &SessionEntry| {
-            present.boot > boot || (present.boot == boot && present.instance != instance)
-        };
-        if !self.lock().sessions.get(node).is_some_and(is_other) {
+        let has_other_agent = self.lock().sessions.get(node).is_some_and(|session| {
+            session.boot > boot || (session.boot == boot && session.instance != instance)
+        });
+        if !has_other_agent {
             return Ok(());
         }
         self.found_clone(node, now);
@@ -173,9 +181,10 @@ impl Inventory {
     }
 
     /// Records that a second agent runs under the name of a connected one.
+    // RENAME: record_clone
     pub fn found_clone(&self, node: &NodeId, now: Timestamp) {
         self.lock().fleet.clones.insert(node.clone(), now);
-        self.bump();
+        self.notify_watchers();
     }
 
     /// The node's agent has ended, so another one may take over its tasks at once.
@@ -183,7 +192,7 @@ impl Inventory {
         if let Some(report) = self.lock().fleet.reports.get_mut(node) {
             report.lease_until = Timestamp::default();
         }
-        self.bump();
+        self.notify_watchers();
     }
 
     /// Drops what is known about nodes that have left the cluster.
@@ -191,13 +200,13 @@ impl Inventory {
         let Inner {
             fleet,
             certified,
-            collected,
+            expected_uploads,
             ..
         } = &mut *self.lock();
         fleet.prune(state, now);
         certified
             .retain(|node, _| fleet.reports.contains_key(node) || state.nodes.contains_key(node));
-        collected.retain(|(node, _)| state.nodes.contains_key(node));
+        expected_uploads.retain(|(node, _)| state.nodes.contains_key(node));
     }
 
     /// Opens a node's stream and ends its previous one.
@@ -213,20 +222,21 @@ impl Inventory {
         now: Timestamp,
     ) -> Result<(SessionHandle, mpsc::Receiver<Box<AgentRequest>>), Fault> {
         let mut inner = self.lock();
-        if let Some(present) = inner.sessions.get(&node) {
-            if present.boot > boot && !Mutant::NoIncarnationCheck.is_planted() {
+        if let Some(session) = inner.sessions.get(&node) {
+            if session.boot > boot && !Mutant::NoIncarnationCheck.is_planted() {
                 return Err(Fault::new(
                     Code::SUPERSEDED,
                     format!("a newer start of node {node}'s agent is connected"),
                 )
                 .hint("stop the older copy of the agent"));
             }
-            present.ended.cancel();
+            session.ended.cancel();
         }
-        inner.next += 1;
-        let id = inner.next;
+
+        inner.last_session_id += 1;
+        let id = inner.last_session_id;
         let replaced = CancellationToken::new();
-        let (asks, asked) = mpsc::channel(ASKS);
+        let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         inner.sessions.insert(
             node.clone(),
             SessionEntry {
@@ -234,22 +244,26 @@ impl Inventory {
                 boot,
                 instance,
                 ended: replaced.clone(),
-                asks,
+                requests,
             },
         );
+
         let build = AgentBuild {
-            version: inner.known.version(&build.version),
+            version: inner.interners.intern_version(&build.version),
             ..build
         };
         let report = inner.fleet.reports.entry(node.clone()).or_default();
-        (report.last_seen, report.build, report.closed_at) = (now, build, None);
+        report.last_seen = now;
+        report.build = build;
+        report.closed_at = None;
         inner.fleet.refused.remove(&node);
         drop(inner);
-        self.bump();
-        Ok((SessionHandle { node, id, replaced }, asked))
+        self.notify_watchers();
+        Ok((SessionHandle { node, id, replaced }, receiver))
     }
 
     /// Records the authority of the certificate that the node's agent showed, if it showed one.
+    // RENAME: record_authority
     pub fn certify(&self, node: &NodeId, authority: Option<Digest>) {
         match authority {
             Some(authority) => self.lock().certified.insert(node.clone(), authority),
@@ -264,7 +278,7 @@ impl Inventory {
         certificate: Option<CertificateReport>,
     ) {
         let mut inner = self.lock();
-        if inner.present(handle).is_some() {
+        if inner.current_session(handle).is_some() {
             inner
                 .fleet
                 .reports
@@ -278,8 +292,8 @@ impl Inventory {
     pub fn report_shipped(&self, handle: &SessionHandle, shipped: Shipped) {
         let is_plausible = shipped.size() <= MAX_SHIPPED_BYTES;
         let mut inner = self.lock();
-        if inner.present(handle).is_some() {
-            let shipped = is_plausible.then(|| inner.known.shipped.share(shipped.into()));
+        if inner.current_session(handle).is_some() {
+            let shipped = is_plausible.then(|| inner.interners.shipped.share(shipped.into()));
             inner
                 .fleet
                 .reports
@@ -289,11 +303,13 @@ impl Inventory {
         }
     }
 
+    // RENAME: authorities_by_node
     pub fn certified(&self) -> BTreeMap<NodeId, Digest> {
         self.lock().certified.clone()
     }
 
     /// Number of connected agents.
+    // RENAME: session_count
     pub fn sessions(&self) -> usize {
         self.lock().sessions.len()
     }
@@ -302,15 +318,16 @@ impl Inventory {
     ///
     /// # Errors
     /// `AGENT_UNREACHABLE` if the agent is not connected or its queue is full.
-    pub fn ask(&self, node: &NodeId, ask: AgentRequest) -> Result<(), Fault> {
+    // RENAME: send_request
+    pub fn ask(&self, node: &NodeId, request: AgentRequest) -> Result<(), Fault> {
         let mut inner = self.lock();
-        if let AgentRequest::Collect { digest, .. } = &ask {
-            inner.collected.insert((node.clone(), *digest));
+        if let AgentRequest::Collect { digest, .. } = &request {
+            inner.expected_uploads.insert((node.clone(), *digest));
         }
         let sent = inner
             .sessions
             .get(node)
-            .is_some_and(|session| session.asks.try_send(Box::new(ask)).is_ok());
+            .is_some_and(|session| session.requests.try_send(Box::new(request)).is_ok());
         if sent {
             return Ok(());
         }
@@ -322,8 +339,11 @@ impl Inventory {
     }
 
     /// Whether the node's agent was asked to upload this.
+    // RENAME: is_upload_expected
     pub fn collects(&self, node: &NodeId, digest: &Digest) -> bool {
-        self.lock().collected.contains(&(node.clone(), *digest))
+        self.lock()
+            .expected_uploads
+            .contains(&(node.clone(), *digest))
     }
 
     /// Whether the node's agent is connected to this member.
@@ -332,6 +352,7 @@ impl Inventory {
     }
 
     /// The newest generation that the node reported; 0 if it never reported.
+    // RENAME: observed_generation
     pub fn followed(&self, node: &NodeId) -> u64 {
         self.lock()
             .fleet
@@ -340,13 +361,15 @@ impl Inventory {
     }
 
     /// A person approved the rejected node. Its agent connects again by itself.
+    // RENAME: clear_rejection
     pub fn admit(&self, node: &NodeId) {
         self.lock().fleet.refused.remove(node);
         self.lock().fleet.clones.remove(node);
-        self.bump();
+        self.notify_watchers();
     }
 
     /// Records that the node's agent was rejected.
+    // RENAME: record_rejection
     pub fn refuse(&self, node: &NodeId, refused: RejectedAgent) {
         let mut inner = self.lock();
         // The connected copy of a cloned agent has stopped. Its last report says nothing about the one that remains.
@@ -357,18 +380,18 @@ impl Inventory {
         drop(inner);
 
         if before.is_none() {
-            self.bump();
+            self.notify_watchers();
         }
     }
 
     pub fn report_failed_start(&self, node: NodeId, start: FailedStart, now: Timestamp) {
         self.lock().fleet.failed_starts.record(node, start, now);
-        self.bump();
+        self.notify_watchers();
     }
 
     pub fn close(&self, handle: &SessionHandle, now: Timestamp) {
         let mut inner = self.lock();
-        if inner.present(handle).is_some() {
+        if inner.current_session(handle).is_some() {
             inner.sessions.remove(&handle.node);
             inner
                 .fleet
@@ -379,51 +402,68 @@ impl Inventory {
     }
 
     /// Handles a heartbeat: the node is alive, and its lease is renewed once the acknowledgement arrives.
+    // RENAME: record_heartbeat
     pub fn heard(&self, handle: &SessionHandle, now: Timestamp) {
         let mut inner = self.lock();
-        if inner.present(handle).is_none() {
+        if inner.current_session(handle).is_none() {
             return;
         }
         if let Some(report) = inner.fleet.reports.get_mut(&handle.node) {
             // Show at once that a suspected node is back.
-            let missed = now.since(report.last_seen) >= crate::rollout::fleet::SUSPECT_MS;
+            let was_suspect = now.since(report.last_seen) >= crate::rollout::fleet::SUSPECT_MS;
             report.last_seen = now;
             report.lease_until = now.plus_ms(LEASE_MS);
-            if missed {
+            if was_suspect {
                 drop(inner);
-                self.bump();
+                self.notify_watchers();
             }
         }
     }
 
+    /// Stores an agent's status as its node's latest report.
     pub fn ingest(&self, handle: &SessionHandle, mut status: NodeStatus, now: Timestamp) {
         let mut guard = self.lock();
         let inner = &mut *guard;
-        status.plugins = inner.known.plugins.share(status.plugins);
+        status.plugins = inner.interners.plugins.share(status.plugins);
         // A replaced stream may deliver reports that are older than those of its successor.
-        let Some(boot) = inner.present(handle).map(|session| session.boot) else {
+        let Some(boot) = inner.current_session(handle).map(|session| session.boot) else {
             return;
         };
         if status.kong.state == KongState::Running {
             inner.fleet.failed_starts.clear(&handle.node);
         }
         let report = inner.fleet.reports.entry(handle.node.clone()).or_default();
-        (report.boot, report.last_seen) = (boot, now);
-        match (&report.status.task, &status.task) {
-            (before, Some(task)) => {
-                let same = before.as_ref().is_some_and(|b| b.is_of_same(task));
-                let empty = task.entities.is_empty() && task.empty_in_a_row >= 2;
-                report.empty_since =
-                    empty.then(|| report.empty_since.filter(|_| same).unwrap_or(now));
-            }
-            (_, None) => report.empty_since = None,
-        }
+        report.boot = boot;
+        report.last_seen = now;
+        report.empty_since = scans_empty_since(report, &status, now);
+
         let changed = report.status != status;
         report.set_status(status, now);
         drop(guard);
         if changed {
-            self.bump();
+            self.notify_watchers();
         }
+    }
+}
+
+/// Since when the scans of the node's current task have found no entity; `None` if they still do.
+fn scans_empty_since(
+    previous: &AgentReport,
+    status: &NodeStatus,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let task = status.task.as_ref()?;
+    if !task.entities.is_empty() || task.empty_in_a_row < REQUIRED_EMPTY_SCANS {
+        return None;
+    }
+    let is_same_task = previous
+        .status
+        .task
+        .as_ref()
+        .is_some_and(|previous_task| previous_task.is_of_same(task));
+    match previous.empty_since {
+        Some(since) if is_same_task => Some(since),
+        _ => Some(now),
     }
 }
 
@@ -452,7 +492,8 @@ mod tests {
         inventory.heard(&old, Timestamp(4));
         inventory.with(|fleet| {
             let report = &fleet.reports[&node];
-            assert_eq!((report.boot, report.status.observed_generation), (2, 7));
+            assert_eq!(report.boot, 2);
+            assert_eq!(report.status.observed_generation, 7);
             assert_eq!(report.last_seen, Timestamp(2));
         });
     }
@@ -465,7 +506,7 @@ mod tests {
             .open(node.clone(), 1, 0, AgentBuild::default(), Timestamp(1))
             .unwrap()
             .0;
-        for (reported, known) in [
+        for (reported, expected) in [
             ("", ""),
             ("3.4.2", "3.4.2"),
             ("", "3.4.2"),
@@ -475,7 +516,7 @@ mod tests {
             let mut status = NodeStatus::default();
             status.kong.version = reported.into();
             inventory.ingest(&session, status, Timestamp(2));
-            inventory.with(|fleet| assert_eq!(fleet.reports[&node].kong_version(), known));
+            inventory.with(|fleet| assert_eq!(fleet.reports[&node].kong_version(), expected));
         }
     }
 }

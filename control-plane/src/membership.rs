@@ -24,7 +24,7 @@ use crate::state::ClusterState;
 use crate::state::members::{Member, MemberAddress, MemberState};
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
-pub const CAUGHT_UP: u64 = 100;
+pub const MAX_LEARNER_LAG: u64 = 100;
 
 /// What a member has stored, by its last report to the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +40,9 @@ pub struct Holdings {
     pub sealing_keys: Vec<String>,
 }
 
+/// The reports of the members that answered, by member id.
+pub type HoldingsByMember = BTreeMap<u64, Holdings>;
+
 /// The inputs of every decision here.
 #[derive(Clone, Copy, Debug)]
 pub struct MembershipView<'a> {
@@ -48,9 +51,23 @@ pub struct MembershipView<'a> {
     pub applied_index: u64,
     /// The cluster's feature level.
     pub level: Level,
+    /// The members in the replicated state.
     pub wanted: &'a BTreeMap<u64, Member>,
+    /// The members in Raft's configuration.
     pub actual: &'a BTreeMap<u64, MemberInfo>,
-    pub holdings: &'a BTreeMap<u64, Holdings>,
+    pub holdings: &'a HoldingsByMember,
+}
+
+impl MembershipView<'_> {
+    fn is_leaving(&self, id: u64) -> bool {
+        self.wanted
+            .get(&id)
+            .is_some_and(|member| !member.is_wanted())
+    }
+
+    fn is_caught_up(&self, index: u64) -> bool {
+        index + MAX_LEARNER_LAG >= self.applied_index
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,42 +76,48 @@ pub enum MembershipChange {
     Promote(u64),
     /// This member is leaving but leads, so another one must take over first.
     HandOver(u64),
+    /// Remove the member from Raft's configuration.
     TakeOut(u64),
 }
 
 /// The next change, if one is due. Consensus makes one change at a time.
-pub fn next(view: MembershipView<'_>) -> Option<MembershipChange> {
-    let leaving = |id: &u64| view.wanted.get(id).is_some_and(|m| !m.is_wanted());
-    if let Some(id) = view.actual.keys().find(|id| **id != view.me && leaving(id)) {
+pub fn next_change(view: MembershipView<'_>) -> Option<MembershipChange> {
+    if let Some(id) = view
+        .actual
+        .keys()
+        .find(|id| **id != view.me && view.is_leaving(**id))
+    {
         return Some(MembershipChange::TakeOut(*id));
     }
-    if leaving(&view.me) && view.actual.contains_key(&view.me) {
+    if view.is_leaving(view.me) && view.actual.contains_key(&view.me) {
         return successor(view).map(MembershipChange::HandOver);
     }
-    let joining = || {
-        view.wanted
-            .iter()
-            .filter(|(_, m)| m.standing == MemberState::Joining)
-    };
-    if let Some((id, member)) = joining().find(|(id, _)| !view.actual.contains_key(id)) {
+
+    let mut joining = view
+        .wanted
+        .iter()
+        .filter(|(_, member)| member.standing == MemberState::Joining);
+    if let Some((id, member)) = joining
+        .clone()
+        .find(|(id, _)| !view.actual.contains_key(id))
+    {
         return Some(MembershipChange::AddLearner(*id, member.address.clone()));
     }
-    joining()
-        .find(|(id, _)| is_ready(view, **id))
+    joining
+        .find(|(id, _)| can_promote(view, **id))
         .map(|(id, _)| MembershipChange::Promote(*id))
 }
 
 /// Whether a learner has the log and every artifact in the catalogue, and can follow the log from here on.
-fn is_ready(view: MembershipView<'_>, id: u64) -> bool {
-    let near = |index: u64| index + CAUGHT_UP >= view.applied_index;
-    let log = view
-        .actual
-        .get(&id)
-        .and_then(|m| m.matched)
-        .is_some_and(near);
-    let is_complete =
-        |h: &Holdings| near(h.applied_index) && h.artifacts_missing == 0 && h.level >= view.level;
-    log && view.holdings.get(&id).is_some_and(is_complete)
+fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
+    let matched_index = view.actual.get(&id).and_then(|member| member.matched);
+    let Some(holdings) = view.holdings.get(&id) else {
+        return false;
+    };
+    matched_index.is_some_and(|index| view.is_caught_up(index))
+        && view.is_caught_up(holdings.applied_index)
+        && holdings.artifacts_missing == 0
+        && holdings.level >= view.level
 }
 
 /// Checks that every member supports the level `needed`. A member that does not answer may be of any version. Only in a new
@@ -102,9 +125,9 @@ fn is_ready(view: MembershipView<'_>, id: u64) -> bool {
 ///
 /// # Errors
 /// `FEATURE_LEVEL`, for the first member that is in the way.
-pub fn supports(
+pub fn ensure_all_support(
     state: &ClusterState,
-    holdings: &BTreeMap<u64, Holdings>,
+    holdings: &HoldingsByMember,
     needed: Level,
 ) -> Result<(), Fault> {
     let members = state
@@ -112,7 +135,7 @@ pub fn supports(
         .iter()
         .filter(|(_, member)| member.standing != MemberState::Removed);
     for (id, _) in members {
-        let (why, hint) = match holdings.get(id) {
+        let (problem, hint) = match holdings.get(id) {
             Some(Holdings { version, level, .. }) if *level < needed => (
                 format!("runs kctl {version} with level {level}"),
                 format!("upgrade member {id}"),
@@ -124,7 +147,7 @@ pub fn supports(
             _ => continue,
         };
         let message =
-            format!("this needs feature level {needed} on all members, but member {id} {why}");
+            format!("this needs feature level {needed} on all members, but member {id} {problem}");
         return Err(Fault::new(Code::FEATURE_LEVEL, message).hint(hint));
     }
     Ok(())
@@ -132,19 +155,20 @@ pub fn supports(
 
 /// The highest level above the cluster's that this build and all members support. Members below level 3 cannot decode the
 /// command that raises it.
-pub fn next_level(state: &ClusterState, holdings: &BTreeMap<u64, Holdings>) -> Option<Level> {
+pub fn next_level(state: &ClusterState, holdings: &HoldingsByMember) -> Option<Level> {
     let mut levels = (Level::THREE.0..=Level::SUPPORTED.0).rev().map(Level);
-    levels.find(|level| *level > state.feature_level && supports(state, holdings, *level).is_ok())
+    levels.find(|level| {
+        *level > state.feature_level && ensure_all_support(state, holdings, *level).is_ok()
+    })
 }
 
 /// The reachable voter with the longest log that is not leaving.
 pub fn successor(view: MembershipView<'_>) -> Option<u64> {
-    let stays = |id: &u64| view.wanted.get(id).is_none_or(Member::is_wanted);
-    let fit = view
-        .actual
+    view.actual
         .iter()
-        .filter(|(id, m)| **id != view.me && m.voter && m.reachable == Some(true) && stays(id));
-    fit.max_by_key(|(id, m)| (m.matched, std::cmp::Reverse(**id)))
+        .filter(|(id, _)| **id != view.me && !view.is_leaving(**id))
+        .filter(|(_, member)| member.voter && member.reachable == Some(true))
+        .max_by_key(|(id, member)| (member.matched, std::cmp::Reverse(**id)))
         .map(|(id, _)| *id)
 }
 
@@ -153,23 +177,22 @@ pub fn successor(view: MembershipView<'_>) -> Option<u64> {
 ///
 /// # Errors
 /// `MEMBER_QUORUM` if too few of the remaining voters are reachable.
-pub fn keeps_quorum(view: MembershipView<'_>, without: u64) -> Result<(), Fault> {
-    let stays = |id: &u64| *id != without && view.wanted.get(id).is_none_or(Member::is_wanted);
-    let left: Vec<_> = view
+pub fn ensure_quorum_without(view: MembershipView<'_>, removed_id: u64) -> Result<(), Fault> {
+    let remaining_voters: Vec<_> = view
         .actual
         .iter()
-        .filter(|(id, m)| m.voter && stays(id))
+        .filter(|(id, member)| member.voter && **id != removed_id && !view.is_leaving(**id))
         .collect();
-    let reached = left
+    let reachable = remaining_voters
         .iter()
-        .filter(|(id, m)| **id == view.me || m.reachable == Some(true))
+        .filter(|(id, member)| **id == view.me || member.reachable == Some(true))
         .count();
-    if reached > left.len() / 2 || left.is_empty() {
+    if reachable > remaining_voters.len() / 2 || remaining_voters.is_empty() {
         return Ok(());
     }
     let message = format!(
-        "without member {without}, only {reached} of {} would be reachable, which is not a majority",
-        plural::count(left.len(), "voter")
+        "without member {removed_id}, only {reachable} of {} would be reachable, which is not a majority",
+        plural::count(remaining_voters.len(), "voter")
     );
     Err(Fault::new(Code::MEMBER_QUORUM, message)
         .hint("start the members that are down, or add a member first: kctl cluster join URL"))

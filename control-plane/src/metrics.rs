@@ -31,6 +31,7 @@ pub struct Counters {
 }
 
 impl Counters {
+    // RENAME: new
     pub fn of(consensus: &Consensus) -> Self {
         Self {
             catch_ups: consensus.catch_ups(),
@@ -84,6 +85,7 @@ impl WebhookCounters {
 impl Default for WebhookCounters {
     fn default() -> Self {
         let counters = Self(Family::default());
+        // Create both series, so that they are exported from the start.
         counters.delivered();
         counters.dropped();
         counters

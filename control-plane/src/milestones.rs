@@ -1,4 +1,5 @@
-//! Follows the operations in the replicated state, and reports each of their milestones once.
+//! Follows the operations in the replicated state, and reports each of their milestones once: the end
+//! of a step, the start of a rollback, and the end. The metrics and the webhook consume them.
 //!
 //! Only milestones that are reached while this member runs count. A member that replays its log, joins, or catches up
 //! after a restart reports nothing of the past.
@@ -14,7 +15,7 @@ use crate::state::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepPhase};
 
 /// Log entries closer together than this are examined together.
-const GATHER: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Milestone<'a> {
@@ -25,16 +26,16 @@ pub enum Milestone<'a> {
 
 /// The milestones of an operation that were seen.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct SeenMilestones {
     steps: usize,
     rollback: bool,
-    end: bool,
+    has_ended: bool,
 }
 
 /// Calls `report` for each milestone, until the member shuts down. `report` runs while the state is locked, so it must not
 /// read the state again.
 pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Milestone<'_>)) {
-    let started = Timestamp::now();
+    let member_started_at = Timestamp::now();
     let mut applied = consensus.watch_applied();
     let mut seen = BTreeMap::new();
 
@@ -45,24 +46,24 @@ pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Mi
     while applied.changed().await.is_ok() {
         consensus.with_state(|state| {
             advance(&mut seen, state, |operation, milestone, at| {
-                if at.is_some_and(|at| at >= started) {
+                if at.is_some_and(|at| at >= member_started_at) {
                     report(operation, milestone);
                 }
             });
         });
-        tokio::time::sleep(GATHER).await;
+        tokio::time::sleep(DEBOUNCE).await;
     }
 }
 
-/// Brings `seen` up to date, and calls `reached` with each new milestone and its time.
+/// Brings `seen` up to date, and calls `on_milestone` with each new milestone and its time.
 fn advance(
-    seen: &mut BTreeMap<OperationId, Seen>,
+    seen: &mut BTreeMap<OperationId, SeenMilestones>,
     state: &ClusterState,
-    mut reached: impl FnMut(&Operation, Milestone<'_>, Option<Timestamp>),
+    mut on_milestone: impl FnMut(&Operation, Milestone<'_>, Option<Timestamp>),
 ) {
     for (id, operation) in &state.operations {
         let before = seen.get(id).copied().unwrap_or_default();
-        if before.end {
+        if before.has_ended {
             continue;
         }
 
@@ -72,22 +73,22 @@ fn advance(
             .take(operation.cursor)
             .skip(before.steps)
         {
-            reached(operation, Milestone::StepOver(step), step.finished_at);
+            on_milestone(operation, Milestone::StepOver(step), step.finished_at);
         }
-        let rollback = rollback_began(operation);
+        let rollback = rollback_started_at(operation);
         if rollback.is_some() && !before.rollback {
-            reached(operation, Milestone::RollbackBegan, rollback);
+            on_milestone(operation, Milestone::RollbackBegan, rollback);
         }
-        let end = operation.phase.has_ended();
-        if end {
-            reached(operation, Milestone::Ended, operation.finished_at);
+        let has_ended = operation.phase.has_ended();
+        if has_ended {
+            on_milestone(operation, Milestone::Ended, operation.finished_at);
         }
         seen.insert(
             id.clone(),
-            Seen {
+            SeenMilestones {
                 steps: operation.cursor,
                 rollback: rollback.is_some(),
-                end,
+                has_ended,
             },
         );
     }
@@ -98,16 +99,19 @@ fn advance(
 }
 
 /// When the operation began to roll back, if it did. That is the end of the step that the rollback interrupted.
-pub fn rollback_began(operation: &Operation) -> Option<Timestamp> {
+pub fn rollback_started_at(operation: &Operation) -> Option<Timestamp> {
     let rolls_back = match operation.phase {
         Phase::RollingBack | Phase::Failed | Phase::Compensated => true,
         // An aborted removal had nothing to restore.
         Phase::Aborted => operation.kind != OperationKind::Remove,
         Phase::Pending | Phase::Progressing | Phase::Paused | Phase::Succeeded => false,
     };
-    let interrupted = operation
+    if !rolls_back {
+        return None;
+    }
+    let interrupted_step = operation
         .steps
         .iter()
-        .rfind(|step| step.phase == StepPhase::Failed);
-    interrupted.filter(|_| rolls_back)?.finished_at
+        .rfind(|step| step.phase == StepPhase::Failed)?;
+    interrupted_step.finished_at
 }

@@ -11,18 +11,20 @@ use tokio::time::Instant;
 use crate::inventory::Inventory;
 use crate::raft::Consensus;
 use crate::rollout::{self, Plan, WaitingReport};
-use crate::state::command::Command;
+use crate::state::command::{Command, Event, Rejection};
 
 /// Deadlines and liveness change without an event that wakes the loop.
 const TICK: Duration = Duration::from_millis(500);
 /// How often the reports of nodes that have left are dropped.
-const PRUNE: Duration = Duration::from_secs(10);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 /// Longest pause after a round. The pause is as long as the round took, so small fleets see no delay.
-const GATHER: Duration = Duration::from_millis(50);
+const MAX_ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// The pause after the second rejected round in a row. It doubles with each further one.
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 /// Other operations wait this long too, so it stays short.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// The pause after a quorum has failed to confirm a new leader.
+const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs until it is dropped; idle while this member does not lead.
 pub async fn run(
@@ -34,7 +36,7 @@ pub async fn run(
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
         // Apply everything that earlier leaders acknowledged before deciding anything.
         if consensus.linearizable().await.is_err() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(CONFIRMATION_RETRY_DELAY).await;
             continue;
         }
         inventory.reset(Timestamp::now());
@@ -43,8 +45,11 @@ pub async fn run(
             term = consensus.term(),
             "this member is the leader"
         );
-        let plan =
-            || consensus.with_state(|s| inventory.with(|f| rollout::plan(s, f, Timestamp::now())));
+        let plan = || {
+            consensus.with_state(|state| {
+                inventory.with(|fleet| rollout::plan(state, fleet, Timestamp::now()))
+            })
+        };
         tokio::select! {
             () = lead(&consensus, &inventory, &report, plan) => {}
             () = consensus.deposed() => tracing::info!("this member is no longer the leader"),
@@ -53,6 +58,8 @@ pub async fn run(
     }
 }
 
+/// Plans and proposes in rounds. After a commit it plans again; otherwise it waits for a change.
+///
 /// Cancel-safe: if a proposal is dropped midway, the next leader finds it applied or not.
 async fn lead(
     consensus: &Consensus,
@@ -61,18 +68,18 @@ async fn lead(
     mut next_plan: impl FnMut() -> Plan,
 ) {
     let mut applied = consensus.watch_applied();
-    let mut heard = inventory.watch();
-    let mut pruned = Instant::now();
+    let mut reports_changed = inventory.watch();
+    let mut pruned_at = Instant::now();
     let mut rejected_rounds: u32 = 0;
     loop {
-        if pruned.elapsed() > PRUNE {
-            consensus.with_state(|s| inventory.prune(s, Timestamp::now()));
-            pruned = Instant::now();
+        if pruned_at.elapsed() > PRUNE_INTERVAL {
+            consensus.with_state(|state| inventory.prune(state, Timestamp::now()));
+            pruned_at = Instant::now();
         }
         applied.mark_unchanged();
-        heard.mark_unchanged();
+        reports_changed.mark_unchanged();
 
-        let begun = Instant::now();
+        let round_start = Instant::now();
         let plan = next_plan();
         report.send_if_modified(|old| {
             let changed = **old != plan.report;
@@ -82,8 +89,8 @@ async fn lead(
             changed
         });
 
-        let thought = begun.elapsed();
-        let answers = plan
+        let planning_time = round_start.elapsed();
+        let has_verdicts = plan
             .commands
             .iter()
             .any(|c| matches!(c, Command::Settle { .. }));
@@ -98,26 +105,16 @@ async fn lead(
                     } else {
                         rejected_rounds.saturating_add(1)
                     };
-                    let pause = backoff(rejected_rounds);
-                    for outcome in outcomes {
-                        match outcome {
-                            Ok(events) => tracing::info!(?events, "applied"),
-                            Err(rejection) if pause == Some(MAX_BACKOFF) => {
-                                tracing::warn!(%rejection, rejected_rounds, "the leader's commands are rejected again and again");
-                            }
-                            Err(rejection) => {
-                                tracing::info!(%rejection, "command rejected: an earlier log entry changed the state")
-                            }
-                        }
-                    }
+                    log_outcomes(outcomes, rejected_rounds);
+
                     // No event ends this pause: a rejected command is a log entry too, and would wake the loop.
-                    if let Some(pause) = pause {
+                    if let Some(pause) = backoff(rejected_rounds) {
                         tokio::time::sleep(pause).await;
                     }
-                    if answers {
+                    if has_verdicts {
                         // Thousands of agents may answer at the same moment. The pause lets one round handle many
                         // answers.
-                        tokio::time::sleep(begun.elapsed().min(GATHER)).await;
+                        tokio::time::sleep(round_start.elapsed().min(MAX_ROUND_PAUSE)).await;
                     }
                     continue;
                 }
@@ -127,11 +124,25 @@ async fn lead(
 
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
-            changed = heard.changed() => if changed.is_err() { return },
+            changed = reports_changed.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(TICK) => {}
         }
         // Every report wakes this loop. The pause avoids planning a large fleet anew for each of its nodes.
-        tokio::time::sleep(thought.min(GATHER)).await;
+        tokio::time::sleep(planning_time.min(MAX_ROUND_PAUSE)).await;
+    }
+}
+
+fn log_outcomes(outcomes: Vec<Result<Vec<Event>, Rejection>>, rejected_rounds: u32) {
+    for outcome in outcomes {
+        match outcome {
+            Ok(events) => tracing::info!(?events, "applied"),
+            Err(rejection) if backoff(rejected_rounds) == Some(MAX_BACKOFF) => {
+                tracing::warn!(%rejection, rejected_rounds, "the leader's commands are rejected again and again");
+            }
+            Err(rejection) => {
+                tracing::info!(%rejection, "command rejected: an earlier log entry changed the state")
+            }
+        }
     }
 }
 
@@ -190,15 +201,15 @@ mod tests {
                 .unwrap(),
         );
 
-        let (planned, mut rounds) = tokio::sync::mpsc::unbounded_channel();
+        let (round_sender, mut rounds) = tokio::sync::mpsc::unbounded_channel();
         let rejected_plan = || {
-            planned.send(Instant::now()).unwrap();
+            round_sender.send(Instant::now()).unwrap();
             Plan {
                 commands: vec![Command::RaiseFeatureLevel { level: Level::ONE }],
                 ..Plan::default()
             }
         };
-        let watched = async {
+        let check_pauses = async {
             let mut before = rounds.recv().await.unwrap();
             for rejected_rounds in 1..=7 {
                 let now = rounds.recv().await.unwrap();
@@ -213,7 +224,7 @@ mod tests {
         let report = watch::Sender::new(Arc::default());
         tokio::select! {
             () = lead(&consensus, &inventory, &report, rejected_plan) => panic!("the loop ended"),
-            () = watched => {}
+            () = check_pauses => {}
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Plugin configurations as messages of the API, and back.
+//! Converts between a plugin configuration ([`Entry`]) and its protobuf message.
+//!
+//! In the message, an empty string means an absent value, and `config` and `ordering` are JSON text.
 
 use kctl_kong_config::{Entry, Scope};
 use kctl_shared::codes::Code;
@@ -6,8 +8,8 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginConfig;
 use serde_json::{Map, Value};
 
+// RENAME: to_message
 pub fn message(entry: &Entry) -> PluginConfig {
-    let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let Scope {
         service,
         route,
@@ -15,13 +17,13 @@ pub fn message(entry: &Entry) -> PluginConfig {
         consumer_group,
     } = &entry.scope;
     PluginConfig {
-        id: text(&entry.id),
+        id: or_empty(&entry.id),
         plugin: entry.name.clone(),
-        service: text(service),
-        route: text(route),
-        consumer: text(consumer),
-        consumer_group: text(consumer_group),
-        instance_name: text(&entry.instance_name),
+        service: or_empty(service),
+        route: or_empty(route),
+        consumer: or_empty(consumer),
+        consumer_group: or_empty(consumer_group),
+        instance_name: or_empty(&entry.instance_name),
         config: entry.config.to_value().to_string(),
         enabled: Some(entry.enabled),
         protocols: entry.protocols.iter().flatten().cloned().collect(),
@@ -36,28 +38,28 @@ pub fn message(entry: &Entry) -> PluginConfig {
 
 /// # Errors
 /// `INVALID_REQUEST` when `config` or `ordering` is not JSON.
+// RENAME: parse_entry
 pub fn entry(config: &PluginConfig) -> Result<Entry, Fault> {
-    let text = |text: &String| (!text.is_empty()).then(|| text.clone());
     let invalid = |field: &str, why: &dyn std::fmt::Display| {
         let message = format!("{field} of a configuration of {}: {why}", config.plugin);
         Fault::new(Code::INVALID_REQUEST, message).hint("send a JSON object")
     };
-    let json = |field: &str, text: &str| match text {
+    let parse_json = |field: &str, text: &str| match text {
         "" => Ok(Value::Null),
         text => serde_json::from_str::<Value>(text).map_err(|e| invalid(field, &e)),
     };
 
     Ok(Entry {
         name: config.plugin.clone(),
-        id: text(&config.id),
+        id: non_empty(&config.id),
         scope: Scope {
-            service: text(&config.service),
-            route: text(&config.route),
-            consumer: text(&config.consumer),
-            consumer_group: text(&config.consumer_group),
+            service: non_empty(&config.service),
+            route: non_empty(&config.route),
+            consumer: non_empty(&config.consumer),
+            consumer_group: non_empty(&config.consumer_group),
         },
-        instance_name: text(&config.instance_name),
-        config: match json("config", &config.config)? {
+        instance_name: non_empty(&config.instance_name),
+        config: match parse_json("config", &config.config)? {
             Value::Null => Map::new().into(),
             Value::Array(list) if list.is_empty() => Map::new().into(),
             Value::Object(fields) => fields.into(),
@@ -67,8 +69,16 @@ pub fn entry(config: &PluginConfig) -> Result<Entry, Fault> {
         protocols: (!config.protocols.is_empty())
             .then(|| config.protocols.iter().cloned().collect()),
         tags: config.tags.iter().cloned().collect(),
-        ordering: Some(json("ordering", &config.ordering)?).filter(|value| !value.is_null()),
+        ordering: Some(parse_json("ordering", &config.ordering)?).filter(|value| !value.is_null()),
     })
+}
+
+fn or_empty(text: &Option<String>) -> String {
+    text.clone().unwrap_or_default()
+}
+
+fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
 }
 
 #[cfg(test)]
@@ -78,13 +88,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_survives_the_way_through_a_message() {
+    fn an_entry_round_trips_through_a_message() {
         let entry: Entry = serde_json::from_value(json!({
             "name": "cors", "id": "x", "scope": {"route": "r"}, "config": {"a": [1, null]}, "enabled": false,
             "protocols": ["http"], "tags": ["t"], "ordering": {"before": {}},
         }))
         .unwrap();
         assert_eq!(super::entry(&message(&entry)).unwrap(), entry);
+    }
+
+    #[test]
+    fn a_config_that_is_not_an_object_is_rejected() {
         let broken = PluginConfig {
             config: "[1]".into(),
             ..PluginConfig::default()

@@ -1,24 +1,35 @@
 //! The composition root: creates all parts of a member and connects them.
+//!
+//! [`run`] binds the ports, opens the store, starts the background tasks, and then the three servers:
+//! gRPC for other members, gRPC for clients and agents, and HTTP. If any task ends, the member stops.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, stream};
-use kctl_net::network::{Listener, MAX_MESSAGE, Network, dialer};
+use kctl_net::network::{Dialer, Listener, MAX_MESSAGE, Network, dialer};
 use kctl_net::tls::{Alpn, Keys};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::proto;
+use kctl_shared::proto::agent::agent_service_server::AgentServiceServer;
 use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
-use kctl_shared::proto::{self, agent, v1};
+use kctl_shared::proto::v1::{
+    StatusView, artifact_service_server::ArtifactServiceServer,
+    auth_service_server::AuthServiceServer, cluster_service_server::ClusterServiceServer,
+    config_service_server::ConfigServiceServer, group_service_server::GroupServiceServer,
+    node_service_server::NodeServiceServer, operation_service_server::OperationServiceServer,
+    plugin_service_server::PluginServiceServer,
+};
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
+use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 
 use crate::access::identity::{self, MemberIdentity};
@@ -31,10 +42,12 @@ use crate::config::Config;
 use crate::http::{self, HttpState};
 use crate::inventory::Inventory;
 use crate::membership::levels::Levels;
-use crate::membership::{controller, departure, join};
+use crate::membership::{HoldingsByMember, controller, departure, join};
 use crate::metrics::Counters;
 use crate::ports::Ports;
 use crate::raft::{Consensus, ConsensusConfig, Leadership};
+use crate::rollout::WaitingReport;
+use crate::state::SealingKey;
 use crate::status_publisher::StatusPublisher;
 use crate::vault::{self, Vault};
 use crate::webhook::Webhook;
@@ -44,24 +57,29 @@ use crate::{data_dir, orchestrator};
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// Most streams on one connection, which carries all watches and calls of a client.
 const MAX_STREAMS: u32 = 1_024;
+/// How long tasks may take to finish at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a member until `shutdown`.
 ///
 /// # Errors
 /// The reason why it could not start (`STORE_CORRUPT`, `ADDRESS_IN_USE`, …), or the first task that ended by itself.
 pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
-    let grpc = bind(&*ports.network, config.listen.grpc).await?;
-    let web = bind(&*ports.network, config.listen.http).await?;
-    let raft = bind(&*ports.network, config.listen.raft).await?;
+    let grpc_listener = bind(&*ports.network, config.listen.grpc).await?;
+    let http_listener = bind(&*ports.network, config.listen.http).await?;
+    let raft_listener = bind(&*ports.network, config.listen.raft).await?;
     let sealing_keys = config.sealing_keys()?;
     let webhook = config.webhook.as_ref().map(Webhook::open).transpose()?;
     data_dir::prepare(&config.data_dir)?;
+
+    // A joining member needs its certificate before it can talk to the others.
     let config = Arc::new(config);
     let keys = Keys::new(identity::stored(&config)?)?;
     tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
         ready = identity::begin(&config, &keys, ports.network.clone()) => ready?,
     }
+
     let dialer = dialer(ports.network, config.insecure).with_keys(keys.clone());
     let founders = if config.join.is_some() {
         BTreeMap::new()
@@ -71,13 +89,83 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let consensus_config = ConsensusConfig::new(config.id, config.data_dir.clone(), founders);
     let (consensus, raft_service) =
         Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
-    let own = MemberKeys {
+    let (api, senders) =
+        build_api(&config, &consensus, &keys, sealing_keys, dialer, &shutdown).await?;
+
+    let authorizer = Authorizer::new(consensus.clone(), &config);
+    if !authorizer.is_closed() {
+        tracing::warn!(
+            "connections are not encrypted and need no credentials; to change that: kctl cluster encrypt"
+        );
+    }
+
+    let mut tasks = Tasks {
+        running: JoinSet::new(),
+        shutdown: shutdown.clone(),
+    };
+    let counters = Counters::of(&consensus);
+    spawn_graceful_tasks(&mut tasks, &api, &counters, webhook);
+    spawn_cancellable_tasks(&mut tasks, &config, &api, &counters, senders);
+    let (health, health_service) = tonic_health::server::health_reporter();
+    tasks.spawn_cancellable(report_health(health, consensus.watch_leadership()));
+
+    let auth = AuthLayer {
+        authorizer: Arc::new(authorizer.clone()),
+        forwarder: Arc::new(Forwarder {
+            publisher: api.publisher.clone(),
+            shutdown: shutdown.clone(),
+        }),
+    };
+    let peer_router = server()
+        .add_service(auth.wrap(raft_service))
+        .add_service(auth.wrap(PeerServiceServer::new(api.artifacts.clone())));
+    let acceptor = new_acceptor(raft_listener, Alpn::Grpc, &keys, &authorizer);
+    tasks.spawn(serve(peer_router, acceptor, shutdown.clone()));
+
+    let public_routes = public_routes(&api, &auth, health_service)?;
+    let public_router = server().add_routes(public_routes.clone());
+    let acceptor = new_acceptor(grpc_listener, Alpn::Grpc, &keys, &authorizer);
+    tasks.spawn(serve(public_router, acceptor, shutdown.clone()));
+
+    let acceptor = new_acceptor(http_listener, Alpn::Http, &keys, &authorizer);
+    let http_router = http_router(&config, api, public_routes, counters, authorizer);
+    tasks.spawn(http::serve(http_router, acceptor, shutdown.clone()).map(Ok));
+    tracing::info!(member = config.id, grpc = %config.listen.grpc, http = %config.listen.http, started = %Timestamp::now(), "member is up");
+
+    let outcome = tasks.run_until_stopped().await;
+    consensus.shutdown().await;
+    outcome
+}
+
+/// The sending ends of the watches that [`Api`] reads. Each goes to the task that produces its value.
+struct Senders {
+    report: watch::Sender<Arc<WaitingReport>>,
+    views: watch::Sender<Arc<StatusView>>,
+    holdings: watch::Sender<HoldingsByMember>,
+}
+
+/// Creates the parts above Raft, and checks that this member has a usable sealing key and certificate.
+async fn build_api(
+    config: &Arc<Config>,
+    consensus: &Consensus,
+    keys: &Keys,
+    sealing_keys: Vec<SealingKey>,
+    dialer: Dialer,
+    shutdown: &CancellationToken,
+) -> Result<(Api, Senders), Fault> {
+    let member_keys = MemberKeys {
         keys: keys.clone(),
         sealing_keys: vault::ids(&sealing_keys),
     };
-    let artifacts = Artifacts::open(&config.data_dir, consensus.clone(), dialer.clone(), own)?;
+    let artifacts = Artifacts::open(
+        &config.data_dir,
+        consensus.clone(),
+        dialer.clone(),
+        member_keys,
+    )?;
     let vault = Vault::new(sealing_keys, artifacts.clone(), consensus.clone());
     vault.check().await?;
+
     let levels = Levels {
         consensus: consensus.clone(),
         artifacts: artifacts.clone(),
@@ -90,207 +178,228 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         keys: keys.clone(),
     };
     identity.catch_up()?;
-    let authorizer = Authorizer::new(consensus.clone(), &config);
-    if !authorizer.is_closed() {
-        tracing::warn!(
-            "connections are not encrypted and need no credentials; to change that: kctl cluster encrypt"
-        );
-    }
-    let open = authorizer.clone();
-    let takes_plain: Arc<dyn Fn() -> bool + Send + Sync> = Arc::new(move || !open.is_closed());
-    let acceptor =
-        |listener, alpn| Acceptor::new(listener, keys.clone(), alpn, takes_plain.clone());
 
     let inventory = Arc::new(Inventory::default());
-    let (report, reported) = watch::channel(Arc::default());
-    let (views, viewed) = watch::channel(Arc::default());
-    let (holdings, held) = watch::channel(BTreeMap::new());
+    let senders = Senders {
+        report: watch::Sender::default(),
+        views: watch::Sender::default(),
+        holdings: watch::Sender::default(),
+    };
     let publisher = StatusPublisher {
         consensus: consensus.clone(),
         inventory: inventory.clone(),
-        report: reported,
-        holdings: held,
-        dialer: dialer.clone(),
+        report: senders.report.subscribe(),
+        holdings: senders.holdings.subscribe(),
+        dialer,
         keys: keys.clone(),
     };
     let api = Api {
         consensus: consensus.clone(),
-        inventory: inventory.clone(),
-        publisher: publisher.clone(),
-        artifacts: artifacts.clone(),
-        vault: vault.clone(),
+        inventory,
+        publisher,
+        artifacts,
+        vault,
         levels,
-        identity: identity.clone(),
-        views: viewed,
+        identity,
+        views: senders.views.subscribe(),
         comparisons: Arc::default(),
         address: config.address()?,
         shutdown: shutdown.clone(),
     };
+    Ok((api, senders))
+}
 
-    // These tasks finish their work before they stop.
-    let mut tasks = JoinSet::new();
-    tasks.spawn(identity.keep(shutdown.clone()).map(Ok));
-    tasks.spawn(artifacts.clone().run(shutdown.clone()).map(Ok));
-    let sealer = vault.clone();
-    let token = shutdown.clone();
-    tasks.spawn(async move { sealer.keep_stored(&token).await });
-    let counters = Counters::of(&consensus);
+/// All tasks of a member.
+struct Tasks {
+    running: JoinSet<Result<(), Fault>>,
+    shutdown: CancellationToken,
+}
+
+impl Tasks {
+    /// Spawns a task that watches for the shutdown itself.
+    fn spawn(&mut self, task: impl Future<Output = Result<(), Fault>> + Send + 'static) {
+        self.running.spawn(task);
+    }
+
+    /// Spawns a task that is dropped at shutdown.
+    fn spawn_cancellable(
+        &mut self,
+        task: impl Future<Output = Result<(), Fault>> + Send + 'static,
+    ) {
+        let task = self
+            .shutdown
+            .clone()
+            .run_until_cancelled_owned(task.boxed());
+        self.spawn(task.map(|result| result.unwrap_or(Ok(()))));
+    }
+
+    /// Waits for the shutdown or for the first task that ends, and then stops the others.
+    async fn run_until_stopped(&mut self) -> Result<(), Fault> {
+        let outcome = tokio::select! {
+            () = self.shutdown.cancelled() => Ok(()),
+            Some(joined) = self.running.join_next() => joined.unwrap_or_else(|e| {
+                Err(Fault::new(Code::INTERNAL, format!("a task failed: {e}")))
+            }),
+        };
+        self.shutdown.cancel();
+
+        // Open streams end with the token. Tasks that outlast the timeout are dropped.
+        let all_ended = async { while self.running.join_next().await.is_some() {} };
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, all_ended).await;
+        outcome
+    }
+}
+
+/// Spawns the tasks that finish their work before they stop.
+fn spawn_graceful_tasks(
+    tasks: &mut Tasks,
+    api: &Api,
+    counters: &Counters,
+    webhook: Option<Webhook>,
+) {
+    tasks.spawn(api.identity.clone().keep(api.shutdown.clone()).map(Ok));
+    tasks.spawn(api.artifacts.clone().run(api.shutdown.clone()).map(Ok));
+
+    let vault = api.vault.clone();
+    let shutdown = api.shutdown.clone();
+    tasks.spawn(async move { vault.snapshot_after_rotations(&shutdown).await });
+
     if let Some(webhook) = webhook {
-        let reporting = webhook.run(
-            publisher.clone(),
+        let task = webhook.run(
+            api.publisher.clone(),
             api.views.clone(),
             counters.webhook.clone(),
-            shutdown.clone(),
+            api.shutdown.clone(),
         );
-        tasks.spawn(reporting.map(Ok));
+        tasks.spawn(task.map(Ok));
     }
+}
 
-    // These can be dropped at any point.
-    let mut spawn = |task: BoxFuture<'static, Result<(), Fault>>| {
-        tasks.spawn(
-            shutdown
-                .clone()
-                .run_until_cancelled_owned(task)
-                .map(|ended| ended.unwrap_or(Ok(()))),
-        );
-    };
-    let dir = config.data_dir.clone();
-    let marked = consensus.clone();
-    let member = consensus.clone();
-    spawn(async move { data_dir::keep_marked(&dir, &marked).await }.boxed());
-    spawn(async move { Err(member.rejected().await) }.boxed());
-    spawn(
-        controller::run(
-            consensus.clone(),
-            artifacts.clone(),
-            vault.clone(),
-            holdings,
-        )
-        .map(Ok)
-        .boxed(),
+/// Spawns the tasks that can be dropped at any point.
+fn spawn_cancellable_tasks(
+    tasks: &mut Tasks,
+    config: &Config,
+    api: &Api,
+    counters: &Counters,
+    senders: Senders,
+) {
+    let Api {
+        consensus,
+        artifacts,
+        publisher,
+        ..
+    } = api;
+    tasks.spawn_cancellable({
+        let dir = config.data_dir.clone();
+        let consensus = consensus.clone();
+        async move { data_dir::record_feature_levels(&dir, &consensus).await }
+    });
+
+    // Membership.
+    tasks.spawn_cancellable({
+        let consensus = consensus.clone();
+        async move { Err(consensus.rejected().await) }
+    });
+    let controller = controller::run(
+        consensus.clone(),
+        artifacts.clone(),
+        api.vault.clone(),
+        senders.holdings,
     );
-    spawn(departure::watch(consensus.clone(), artifacts.clone()).boxed());
+    tasks.spawn_cancellable(controller.map(Ok));
+    tasks.spawn_cancellable(departure::watch(consensus.clone(), artifacts.clone()));
     if let Some(members) = config.join.clone() {
-        spawn(join::run(consensus.clone(), config.address()?.grpc, members, dialer).boxed());
+        let own_url = api.address.grpc.clone();
+        let dialer = publisher.dialer.clone();
+        tasks.spawn_cancellable(join::run(consensus.clone(), own_url, members, dialer));
     }
-    spawn(
-        orchestrator::run(consensus.clone(), inventory, report)
-            .map(Ok)
-            .boxed(),
-    );
-    spawn(publisher.clone().run(views).map(Ok).boxed());
-    spawn(api.clone().undo_harmful_revisions().map(Ok).boxed());
-    spawn(
-        counters
-            .clone()
-            .run(consensus.clone(), api.views.clone())
-            .map(Ok)
-            .boxed(),
-    );
-    let (health, health_service) = tonic_health::server::health_reporter();
-    spawn(report_health(health, consensus.watch_leadership()).boxed());
 
-    let forwarder = Forwarder {
-        publisher: publisher.clone(),
-        shutdown: shutdown.clone(),
-    };
-    let guarded = AuthLayer(Arc::new(authorizer.clone()), Arc::new(forwarder));
-    let peers = server()
-        .add_service(guarded.of(raft_service))
-        .add_service(guarded.of(PeerServiceServer::new(artifacts.clone())));
-    tasks.spawn(serve(peers, acceptor(raft, Alpn::Grpc), shutdown.clone()));
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let unreflected = |e| Fault::new(Code::INTERNAL, format!("reflection: {e}"));
-    let public = Routes::default()
-        .add_service(
-            guarded.of(v1::plugin_service_server::PluginServiceServer::new(
-                api.clone(),
-            )),
-        )
-        .add_service(
-            guarded.of(v1::operation_service_server::OperationServiceServer::new(
-                api.clone(),
-            )),
-        )
-        .add_service(guarded.of(v1::node_service_server::NodeServiceServer::new(api.clone())))
-        .add_service(
-            guarded.of(v1::group_service_server::GroupServiceServer::new(
-                api.clone(),
-            )),
-        )
-        .add_service(
-            guarded.of(
-                v1::cluster_service_server::ClusterServiceServer::new(api.clone())
-                    .max_decoding_message_size(MAX_ANONYMOUS_MESSAGE),
-            ),
-        )
-        .add_service(
-            guarded.of(
-                v1::config_service_server::ConfigServiceServer::new(api.clone())
-                    .max_decoding_message_size(MAX_MESSAGE),
-            ),
-        )
-        .add_service(
-            guarded.of(
-                v1::artifact_service_server::ArtifactServiceServer::new(api.clone())
-                    .max_decoding_message_size(MAX_IMPORT_MESSAGE),
-            ),
-        )
-        .add_service(
-            guarded.of(v1::auth_service_server::AuthServiceServer::new(api.clone())
-                .max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)),
-        )
-        .add_service(
-            guarded.of(
-                agent::agent_service_server::AgentServiceServer::new(AgentApi(api.clone().into()))
-                    .max_decoding_message_size(MAX_MESSAGE),
-            ),
-        )
-        .add_service(guarded.of(health_service.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)))
-        .add_service(guarded.of(reflection().build_v1().map_err(unreflected)?))
+    // Rollouts and their status.
+    let orchestrator = orchestrator::run(consensus.clone(), api.inventory.clone(), senders.report);
+    tasks.spawn_cancellable(orchestrator.map(Ok));
+    tasks.spawn_cancellable(publisher.clone().run(senders.views).map(Ok));
+    tasks.spawn_cancellable(api.clone().undo_harmful_revisions().map(Ok));
+    let metrics = counters.clone().run(consensus.clone(), api.views.clone());
+    tasks.spawn_cancellable(metrics.map(Ok));
+}
+
+/// The gRPC services for clients and agents. REST calls the same ones.
+fn public_routes(
+    api: &Api,
+    auth: &AuthLayer,
+    health: HealthServer<impl Health>,
+) -> Result<Routes, Fault> {
+    // Anonymous callers can reach these services, so they accept only small messages.
+    let cluster =
+        ClusterServiceServer::new(api.clone()).max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
+    let credentials =
+        AuthServiceServer::new(api.clone()).max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
+    let health = health.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
+
+    let configs = ConfigServiceServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
+    let artifacts =
+        ArtifactServiceServer::new(api.clone()).max_decoding_message_size(MAX_IMPORT_MESSAGE);
+    let agents = AgentServiceServer::new(AgentApi(api.clone().into()))
+        .max_decoding_message_size(MAX_MESSAGE);
+
+    let reflection_error = |e| Fault::new(Code::INTERNAL, format!("reflection: {e}"));
+    Ok(Routes::default()
+        .add_service(auth.wrap(PluginServiceServer::new(api.clone())))
+        .add_service(auth.wrap(OperationServiceServer::new(api.clone())))
+        .add_service(auth.wrap(NodeServiceServer::new(api.clone())))
+        .add_service(auth.wrap(GroupServiceServer::new(api.clone())))
+        .add_service(auth.wrap(cluster))
+        .add_service(auth.wrap(configs))
+        .add_service(auth.wrap(artifacts))
+        .add_service(auth.wrap(credentials))
+        .add_service(auth.wrap(agents))
+        .add_service(auth.wrap(health))
+        .add_service(auth.wrap(reflection().build_v1().map_err(reflection_error)?))
         // Most tools still use this version.
-        .add_service(guarded.of(reflection().build_v1alpha().map_err(unreflected)?))
-        .prepare();
-    tasks.spawn(serve(
-        server().add_routes(public.clone()),
-        acceptor(grpc, Alpn::Grpc),
-        shutdown.clone(),
-    ));
+        .add_service(auth.wrap(reflection().build_v1alpha().map_err(reflection_error)?))
+        .prepare())
+}
 
-    let own_names = CertificateNames::of(&config)
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+}
+
+fn http_router(
+    config: &Config,
+    api: Api,
+    grpc: Routes,
+    counters: Counters,
+    authorizer: Authorizer,
+) -> axum::Router {
+    let own_names = CertificateNames::of(config)
         .into_iter()
         .flat_map(|names| names.configured);
-    let router = http::router(HttpState {
+    http::router(HttpState {
         views: api.views.clone(),
-        grpc: public,
+        grpc,
         member: config.id,
         version: env!("CARGO_PKG_VERSION"),
-        reads: Arc::new(api),
         counters,
         authorizer: Some(authorizer),
-        vault: Some(vault),
+        vault: Some(api.vault.clone()),
         allowed_hosts: http::hosts_for(config.listen.http, own_names),
-        shutdown: shutdown.clone(),
-    });
-    tasks.spawn(http::serve(router, acceptor(web, Alpn::Http), shutdown.clone()).map(Ok));
-    tracing::info!(member = config.id, grpc = %config.listen.grpc, http = %config.listen.http, started = %Timestamp::now(), "member is up");
-
-    let outcome = tokio::select! {
-        () = shutdown.cancelled() => Ok(()),
-        Some(ended) = tasks.join_next() => ended.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, format!("a task failed: {e}")))),
-    };
-    shutdown.cancel();
-    // Open streams end with the token. Tasks that are still running after that are dropped with the runtime.
-    let _late = tokio::time::timeout(Duration::from_secs(3), async {
-        while tasks.join_next().await.is_some() {}
+        shutdown: api.shutdown.clone(),
+        reads: Arc::new(api),
     })
-    .await;
-    publisher.consensus.shutdown().await;
-    outcome
+}
+
+/// The acceptor asks the authorizer for each connection, because a running cluster can be encrypted.
+fn new_acceptor(
+    listener: Box<dyn Listener>,
+    alpn: Alpn,
+    keys: &Keys,
+    authorizer: &Authorizer,
+) -> Acceptor {
+    let authorizer = authorizer.clone();
+    let accepts_plain = Arc::new(move || !authorizer.is_closed());
+    Acceptor::new(listener, keys.clone(), alpn, accepts_plain)
 }
 
 fn server() -> tonic::transport::Server {
@@ -319,14 +428,17 @@ async fn report_health(
 }
 
 /// Wraps services so that their callers pass the authorizer.
-struct AuthLayer(Arc<Authorizer>, Arc<Forwarder>);
+struct AuthLayer {
+    authorizer: Arc<Authorizer>,
+    forwarder: Arc<Forwarder>,
+}
 
 impl AuthLayer {
-    fn of<S>(&self, service: S) -> AuthorizedService<S> {
+    fn wrap<S>(&self, service: S) -> AuthorizedService<S> {
         AuthorizedService {
             service,
-            authorizer: self.0.clone(),
-            forwarder: self.1.clone(),
+            authorizer: self.authorizer.clone(),
+            forwarder: self.forwarder.clone(),
         }
     }
 }
@@ -337,8 +449,8 @@ async fn serve(
     shutdown: CancellationToken,
 ) -> Result<(), Fault> {
     let incoming = stream::unfold(acceptor, |mut acceptor| async {
-        let served = acceptor.next().await;
-        Some((Ok::<_, std::io::Error>(served), acceptor))
+        let connection = acceptor.next().await;
+        Some((Ok::<_, std::io::Error>(connection), acceptor))
     });
     router
         .serve_with_incoming_shutdown(incoming, async move { shutdown.cancelled().await })

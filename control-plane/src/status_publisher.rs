@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use crate::access::expiry;
 use crate::inventory::Inventory;
-use crate::membership::controller::HoldingsByMember;
-use crate::raft::{Consensus, PEER_TIMEOUTS};
+use crate::membership::HoldingsByMember;
+use crate::raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
 use crate::rollout::WaitingReport;
 use crate::rollout::fleet::Fleet;
 use crate::state::members::MemberAddress;
@@ -25,9 +25,9 @@ use crate::vault;
 use crate::views::ViewSources;
 
 /// Changes closer together than this are combined.
-const MERGE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// A view of thousands of nodes takes long to make. The pause after it is this many times as long.
-const SHARE: u32 = 10;
+const PAUSE_FACTOR: u32 = 10;
 /// Interval of updates without an event: a node becomes suspect without one.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -45,8 +45,8 @@ impl StatusPublisher {
     /// The status as this member knows it. Only the leader knows the state of nodes.
     pub fn status(&self) -> StatusView {
         let report = self.report.borrow().clone();
-        let leads = self.leads();
-        let none = Fleet {
+        let is_leader = self.leads();
+        let empty_fleet = Fleet {
             leader_since: Timestamp::now(),
             ..Fleet::default()
         };
@@ -54,7 +54,7 @@ impl StatusPublisher {
         let cluster = self.cluster();
         self.consensus.with_state(|state| {
             self.inventory.with(|fleet| {
-                let fleet = if leads { fleet } else { &none };
+                let fleet = if is_leader { fleet } else { &empty_fleet };
                 ViewSources {
                     state,
                     fleet,
@@ -66,6 +66,7 @@ impl StatusPublisher {
         })
     }
 
+    // RENAME: is_leader
     pub fn leads(&self) -> bool {
         self.consensus.watch_leadership().borrow().is_leader
     }
@@ -85,31 +86,29 @@ impl StatusPublisher {
         })
     }
 
+    /// The members and their health. Only the leader adds expiries and warnings.
     pub fn cluster(&self) -> ClusterView {
         let leadership = self.consensus.watch_leadership().borrow().clone();
         let me = self.consensus.id();
         let applied = self.consensus.applied_index();
-        let decided = self.consensus.with_state(|s| s.members.clone());
+        let wanted = self.consensus.with_state(|state| state.members.clone());
         let holdings = self.holdings.borrow().clone();
         let actual = self.consensus.members();
-        let coming = decided
+
+        let joining = wanted
             .iter()
-            .filter(|(id, m)| m.is_wanted() && !actual.contains_key(id));
-        let coming: Vec<_> = coming.map(|(id, m)| joining(*id, &m.address)).collect();
-        let members = actual.into_iter().map(|(id, m)| {
-            let state = match (Some(id) == leadership.leader, m.reachable) {
-                (true, _) => MemberState::Leader,
-                (false, Some(false)) if id != me => MemberState::Unreachable,
-                (false, _) if id == me && leadership.leader.is_none() => MemberState::Candidate,
-                (false, None) if id != me => MemberState::Unknown,
-                _ => MemberState::Follower,
-            };
+            .filter(|(id, member)| member.is_wanted() && !actual.contains_key(id));
+        let joining: Vec<_> = joining
+            .map(|(id, member)| joining_member_view(*id, &member.address))
+            .collect();
+        let members = actual.into_iter().map(|(id, member)| {
+            let state = member_state(id, &member, me, leadership.leader);
             MemberView {
                 id,
-                address: m.address.grpc,
-                role: match decided.get(&id) {
-                    Some(known) if !known.is_wanted() => MemberRole::Leaving,
-                    _ if m.voter => MemberRole::Voter,
+                address: member.address.grpc,
+                role: match wanted.get(&id) {
+                    Some(record) if !record.is_wanted() => MemberRole::Leaving,
+                    _ if member.voter => MemberRole::Voter,
                     _ => MemberRole::Learner,
                 }
                 .into(),
@@ -117,35 +116,36 @@ impl StatusPublisher {
                 applied_index: if id == me {
                     applied
                 } else {
-                    m.matched.unwrap_or(0)
+                    member.matched.unwrap_or(0)
                 },
-                http: m.address.http,
-                raft: m.address.raft,
-                artifacts_missing: holdings.get(&id).map(|h| h.artifacts_missing),
+                http: member.address.http,
+                raft: member.address.raft,
+                artifacts_missing: holdings.get(&id).map(|report| report.artifacts_missing),
                 version: holdings
                     .get(&id)
-                    .map(|h| h.version.clone())
+                    .map(|report| report.version.clone())
                     .unwrap_or_default(),
-                feature_level: holdings.get(&id).map_or(0, |h| h.level.0),
+                feature_level: holdings.get(&id).map_or(0, |report| report.level.0),
             }
         });
         let mut view = ClusterView {
             leader: leadership.leader,
             term: leadership.term,
-            members: members.chain(coming).collect(),
+            members: members.chain(joining).collect(),
             epoch: self.consensus.epoch(),
-            feature_level: self.consensus.with_state(|s| s.level().0),
+            feature_level: self.consensus.with_state(|state| state.level().0),
             ..ClusterView::default()
         };
 
         if leadership.is_leader {
             let authority = self.keys.authority_validity();
             let now = Timestamp::now();
-            self.consensus
-                .with_state(|s| expiry::describe(&mut view, &s.access, authority, &holdings, now));
+            self.consensus.with_state(|state| {
+                expiry::describe(&mut view, &state.access, authority, &holdings, now)
+            });
             view.conditions.extend(
                 self.consensus
-                    .with_state(|s| vault::keys::conditions(s, &holdings)),
+                    .with_state(|state| vault::keys::conditions(state, &holdings)),
             );
         }
         view
@@ -157,41 +157,48 @@ impl StatusPublisher {
         self.consensus
             .members()
             .get(&leader)
-            .map(|m| m.address.grpc.clone())
+            .map(|member| member.address.grpc.clone())
     }
 
     /// Keeps `views` up to date.
     pub async fn run(self, views: watch::Sender<Arc<StatusView>>) {
         loop {
             let mut leadership = self.consensus.watch_leadership();
-            let led = leadership.borrow_and_update().is_leader;
+            let is_leader = leadership.borrow_and_update().is_leader;
             // Cancel-safe: a view that was not published is made again.
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = async { if led { self.make(&views).await } else { self.follow(&views).await } } => {}
+                () = async {
+                    if is_leader {
+                        self.publish_own_views(&views).await
+                    } else {
+                        self.relay_leader_views(&views).await
+                    }
+                } => {}
             }
         }
     }
 
-    async fn make(&self, views: &watch::Sender<Arc<StatusView>>) {
+    /// On the leader, publishes a new view after each change.
+    async fn publish_own_views(&self, views: &watch::Sender<Arc<StatusView>>) {
         let mut applied = self.consensus.watch_applied();
-        let mut heard = self.inventory.watch();
+        let mut inventory = self.inventory.watch();
         let mut report = self.report.clone();
         let mut holdings = self.holdings.clone();
         loop {
             applied.mark_unchanged();
-            heard.mark_unchanged();
+            inventory.mark_unchanged();
             report.mark_unchanged();
             holdings.mark_unchanged();
-            let begun = Instant::now();
+            let started_at = Instant::now();
             publish(views, self.status());
-            let pause = MERGE.max(begun.elapsed() * SHARE);
+            let pause = DEBOUNCE.max(started_at.elapsed() * PAUSE_FACTOR);
 
             // The pause comes first, so that a change after a quiet time shows at once.
             tokio::time::sleep(pause).await;
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
-                changed = heard.changed() => if changed.is_err() { return },
+                changed = inventory.changed() => if changed.is_err() { return },
                 changed = report.changed() => if changed.is_err() { return },
                 changed = holdings.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(TICK.max(pause)) => {}
@@ -200,7 +207,7 @@ impl StatusPublisher {
     }
 
     /// Follows the leader's view. While no leader can be reached, it publishes what this member knows.
-    async fn follow(&self, views: &watch::Sender<Arc<StatusView>>) {
+    async fn relay_leader_views(&self, views: &watch::Sender<Arc<StatusView>>) {
         loop {
             if let Some(url) = self.leader_url()
                 && let Ok(channel) = self.dialer.connect(&url, PEER_TIMEOUTS).await
@@ -219,8 +226,26 @@ impl StatusPublisher {
     }
 }
 
+/// The state of member `id`, as member `me` sees it.
+fn member_state(id: u64, member: &MemberInfo, me: u64, leader: Option<u64>) -> MemberState {
+    if leader == Some(id) {
+        return MemberState::Leader;
+    }
+    if id == me {
+        return match leader {
+            Some(_) => MemberState::Follower,
+            None => MemberState::Candidate,
+        };
+    }
+    match member.reachable {
+        Some(true) => MemberState::Follower,
+        Some(false) => MemberState::Unreachable,
+        None => MemberState::Unknown,
+    }
+}
+
 /// A member that was accepted but is not in the consensus configuration yet.
-fn joining(id: u64, address: &MemberAddress) -> MemberView {
+fn joining_member_view(id: u64, address: &MemberAddress) -> MemberView {
     MemberView {
         id,
         address: address.grpc.clone(),

@@ -1,5 +1,11 @@
-//! Seals the cluster's secrets: plugin configurations, which a majority of members stores beside the artifacts, and short ones such
-//! as the key of the authority.
+//! Encrypts (*seals*) the cluster's secrets.
+//!
+//! Sealed plugin configurations are stored beside the artifacts, on a majority of members. Short
+//! secrets, such as the key of the certificate authority, go into the replicated state.
+//!
+//! The key comes from the members' `sealing_key_file`. Without that file, the cluster creates
+//! (*mints*) a key and keeps it in its state. A rotation re-encrypts no data: the former keys are
+//! sealed with the new one and kept in the state.
 
 pub mod keys;
 
@@ -10,20 +16,20 @@ use kctl_shared::fault::Fault;
 use tokio_util::sync::CancellationToken;
 
 use crate::artifacts::Artifacts;
-use crate::artifacts::sealed::{self, id_of, lacks_key, sealed_with};
-use crate::membership::controller::HoldingsByMember;
+use crate::artifacts::sealed::{self, id_of, missing_key_error, sealed_with};
+use crate::membership::HoldingsByMember;
 use crate::raft::Consensus;
 use crate::state::sealing::Sealing;
 use crate::state::{ClusterState, Command, SealingKey};
 
 /// Keeps former keys apart from other sealed data.
-const FORMER: &str = "former sealing key";
+const FORMER_KEY_CONTEXT: &str = "former sealing key";
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Vault {
     /// The keys of the member's `sealing_key_file`. The member wants the cluster to use the first key.
-    own: Vec<SealingKey>,
+    file_keys: Vec<SealingKey>,
     artifacts: Artifacts,
     consensus: Consensus,
 }
@@ -34,9 +40,9 @@ pub fn ids(keys: &[SealingKey]) -> Vec<String> {
 }
 
 impl Vault {
-    pub fn new(own: Vec<SealingKey>, artifacts: Artifacts, consensus: Consensus) -> Self {
+    pub fn new(file_keys: Vec<SealingKey>, artifacts: Artifacts, consensus: Consensus) -> Self {
         Self {
-            own,
+            file_keys,
             artifacts,
             consensus,
         }
@@ -44,7 +50,7 @@ impl Vault {
 
     /// The ids of the keys in this member's file.
     pub fn own_ids(&self) -> Vec<String> {
-        ids(&self.own)
+        ids(&self.file_keys)
     }
 
     /// Checks that this member can open the cluster's secrets.
@@ -53,11 +59,11 @@ impl Vault {
     /// `SEALING_KEY_WRONG`.
     pub async fn check(&self) -> Result<(), Fault> {
         if self.consensus.with_state(keys::in_use).is_some() {
-            return self.key().await.map(drop);
+            return self.current_key().await.map(drop);
         }
 
         // Only the stored data tells which key the members had.
-        let mut lacking = Ok(());
+        let mut result = Ok(());
         for digest in self.consensus.with_state(ClusterState::sealed_artifacts) {
             let Some(id) = self
                 .artifacts
@@ -68,61 +74,69 @@ impl Vault {
             else {
                 continue;
             };
-            lacking = self.find(&id).map(drop);
-            if lacking.is_ok() {
+            result = self.find(&id).map(drop);
+            if result.is_ok() {
                 break;
             }
         }
-        lacking
+        result
     }
 
-    /// Checks that a new member with the keys `theirs` could open the cluster's secrets.
+    /// Checks that a new member with the keys `key_ids` could open the cluster's secrets.
     ///
     /// # Errors
     /// `SEALING_KEY_WRONG`.
-    pub fn check_joiner(&self, member: u64, theirs: &[String]) -> Result<(), Fault> {
-        let needed = self.consensus.with_state(|s| match keys::in_use(s) {
-            Some(_) => keys::needed(s),
-            None => self.own.first().map(id_of),
-        });
-        keys::check(needed.as_deref(), &format!("member {member}"), theirs)
+    pub fn check_joiner(&self, member: u64, key_ids: &[String]) -> Result<(), Fault> {
+        let needed = self
+            .consensus
+            .with_state(|state| match keys::in_use(state) {
+                Some(_) => keys::needed(state),
+                None => self.file_keys.first().map(id_of),
+            });
+        keys::check(needed.as_deref(), &format!("member {member}"), key_ids)
     }
 
     /// Changes to this member's first key once all members have it. Only the leader calls this.
     ///
     /// # Errors
     /// `SEALING_KEY_WRONG`, `NO_QUORUM`.
-    pub async fn follow(&self, members: &HoldingsByMember) -> Result<(), Fault> {
-        let Some(new) = self.own.first() else {
+    pub async fn rotate_key_if_due(&self, members: &HoldingsByMember) -> Result<(), Fault> {
+        let Some(new_key) = self.file_keys.first() else {
             return Ok(());
         };
-        let key = id_of(new);
-        let change = |s: &ClusterState| -> Result<Command, Fault> {
-            let ring = self.ring(s);
-            keys::check(keys::in_use(s).as_deref(), "this member", &ids(&ring))?;
-            let former = ring
-                .iter()
-                .filter(|old| *old != new)
-                .map(|old| sealed::seal(new, FORMER, &old.0));
-            let sealing = Sealing {
-                key: key.clone(),
-                former: former.collect::<Result<_, _>>()?,
-            };
-            let replaces = s.sealing.as_ref().map(|sealing| sealing.key.clone());
-            Ok(Command::ChangeSealingKey {
-                sealing,
-                replaces,
-                minted: s.sealing_key.is_some(),
-            })
-        };
+        let key = id_of(new_key);
+        let command = self.consensus.with_state(|state| {
+            keys::is_due(state, members, &key).then(|| self.build_rotation(state, new_key))
+        });
+        match command {
+            Some(command) => self.propose(command?).await,
+            None => Ok(()),
+        }
+    }
 
-        let Some(command) = self
-            .consensus
-            .with_state(|s| keys::is_due(s, members, &key).then(|| change(s)))
-        else {
-            return Ok(());
-        };
-        self.propose(command?).await
+    /// Builds the command that changes to `new_key`, with every other key sealed by it.
+    fn build_rotation(&self, state: &ClusterState, new_key: &SealingKey) -> Result<Command, Fault> {
+        let key_ring = self.key_ring(state);
+        // Without the current key in the ring, the existing secrets would become unreadable.
+        keys::check(
+            keys::in_use(state).as_deref(),
+            "this member",
+            &ids(&key_ring),
+        )?;
+
+        let former = key_ring
+            .iter()
+            .filter(|key| *key != new_key)
+            .map(|key| sealed::seal(new_key, FORMER_KEY_CONTEXT, &key.0))
+            .collect::<Result<_, _>>()?;
+        Ok(Command::ChangeSealingKey {
+            sealing: Sealing {
+                key: id_of(new_key),
+                former,
+            },
+            replaces: state.sealing.as_ref().map(|sealing| sealing.key.clone()),
+            minted: state.sealing_key.is_some(),
+        })
     }
 
     /// Writes a snapshot after each change of the key, until `shutdown`. Without it, the next start could find the state from
@@ -130,60 +144,71 @@ impl Vault {
     ///
     /// # Errors
     /// `INTERNAL`.
-    pub async fn keep_stored(&self, shutdown: &CancellationToken) -> Result<(), Fault> {
-        let recorded = || {
+    pub async fn snapshot_after_rotations(
+        &self,
+        shutdown: &CancellationToken,
+    ) -> Result<(), Fault> {
+        let recorded_key = || {
             self.consensus
-                .with_state(|s| s.sealing.as_ref().map(|sealing| sealing.key.clone()))
+                .with_state(|state| state.sealing.as_ref().map(|sealing| sealing.key.clone()))
         };
         let mut applied = self.consensus.watch_applied();
-        let mut stored = recorded();
+        let mut key_in_snapshot = recorded_key();
         while let Some(Ok(())) = shutdown.run_until_cancelled(applied.changed()).await {
-            let key = recorded();
-            if key != stored {
+            let key = recorded_key();
+            if key != key_in_snapshot {
                 self.consensus.snapshot().await?;
                 tracing::info!(key, "the cluster has changed its sealing key");
-                stored = key;
+                key_in_snapshot = key;
             }
         }
         Ok(())
     }
 
-    /// Seals and stores `plain`; returns once a majority of members has it. [`Self::open`] needs the same `about`.
+    /// Seals and stores `plaintext`; returns once a majority of members has it. [`Self::open`] needs the same `context`.
     ///
     /// # Errors
     /// `NO_QUORUM`, `ARTIFACT_STORE`.
-    pub async fn keep(&self, about: &str, plain: &[u8]) -> Result<Digest, Fault> {
-        let bytes = Bytes::from(sealed::seal(&self.key().await?, about, plain)?);
+    // RENAME: seal_and_store
+    pub async fn keep(&self, context: &str, plaintext: &[u8]) -> Result<Digest, Fault> {
+        let bytes = Bytes::from(sealed::seal(
+            &self.current_key().await?,
+            context,
+            plaintext,
+        )?);
         let digest = Digest::of(&bytes);
         self.artifacts.put(&digest, bytes.into()).await?;
         self.artifacts.replicate(&digest).await?;
         Ok(digest)
     }
 
+    /// Reads and unseals stored data, which it fetches from a peer if necessary.
+    ///
     /// # Errors
     /// `ARTIFACT_NOT_FOUND`, `SEALING_KEY_WRONG`, `ARTIFACT_STORE`.
-    pub async fn open(&self, about: &str, digest: &Digest) -> Result<Vec<u8>, Fault> {
+    // RENAME: load_and_unseal
+    pub async fn open(&self, context: &str, digest: &Digest) -> Result<Vec<u8>, Fault> {
         self.artifacts.ensure(digest).await?;
         let bytes = self.artifacts.get_sealed(digest).await?;
-        self.unseal(about, &bytes)
+        self.unseal(context, &bytes)
     }
 
     /// Seals a short secret, to be stored with the replicated state.
     ///
     /// # Errors
     /// `NO_QUORUM`, `INTERNAL`.
-    pub async fn seal(&self, about: &str, plain: &[u8]) -> Result<Vec<u8>, Fault> {
-        sealed::seal(&self.key().await?, about, plain)
+    pub async fn seal(&self, context: &str, plaintext: &[u8]) -> Result<Vec<u8>, Fault> {
+        sealed::seal(&self.current_key().await?, context, plaintext)
     }
 
     /// Opens what [`Self::seal`] sealed.
     ///
     /// # Errors
     /// `SEALING_KEY_WRONG`.
-    pub fn unseal(&self, about: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
+    pub fn unseal(&self, context: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
         sealed::open(
             &self.find(&sealed_with(bytes).unwrap_or_default())?,
-            about,
+            context,
             bytes,
         )
     }
@@ -192,48 +217,49 @@ impl Vault {
     ///
     /// # Errors
     /// `NO_QUORUM`, `SEALING_KEY_WRONG`.
+    // RENAME: ensure_key
     pub async fn prepare(&self) -> Result<(), Fault> {
-        self.key().await.map(drop)
+        self.current_key().await.map(drop)
     }
 
     /// Every key that this member has or can open, each once.
-    fn ring(&self, state: &ClusterState) -> Vec<SealingKey> {
+    fn key_ring(&self, state: &ClusterState) -> Vec<SealingKey> {
         let wrapped = state.sealing.iter().flat_map(|sealing| &sealing.former);
         let former = wrapped.filter_map(|bytes| {
             let opened = self
-                .own
+                .file_keys
                 .iter()
-                .find_map(|key| sealed::open(key, FORMER, bytes).ok())?;
+                .find_map(|key| sealed::open(key, FORMER_KEY_CONTEXT, bytes).ok())?;
             opened.try_into().ok().map(SealingKey)
         });
 
-        let mut ring: Vec<_> = self
-            .own
+        let mut key_ring: Vec<_> = self
+            .file_keys
             .iter()
             .chain(&state.sealing_key)
             .cloned()
             .chain(former)
             .collect();
-        ring.sort_by_key(|key| key.0);
-        ring.dedup();
-        ring
+        key_ring.sort_by_key(|key| key.0);
+        key_ring.dedup();
+        key_ring
     }
 
     fn find(&self, id: &str) -> Result<SealingKey, Fault> {
         let found = self
             .consensus
-            .with_state(|s| self.ring(s))
+            .with_state(|state| self.key_ring(state))
             .into_iter()
             .find(|key| id_of(key) == id);
-        found.ok_or_else(|| lacks_key("this member", id))
+        found.ok_or_else(|| missing_key_error("this member", id))
     }
 
-    /// The key that seals.
-    async fn key(&self) -> Result<SealingKey, Fault> {
+    /// The key for sealing new data. Mints one if neither the cluster nor this member has any.
+    async fn current_key(&self) -> Result<SealingKey, Fault> {
         let in_use = || {
             self.consensus
                 .with_state(keys::in_use)
-                .or_else(|| self.own.first().map(id_of))
+                .or_else(|| self.file_keys.first().map(id_of))
         };
         if in_use().is_none() {
             self.propose(Command::MintSealingKey {
@@ -241,11 +267,11 @@ impl Vault {
             })
             .await?;
         }
-        let none = || {
+        let id = in_use().ok_or_else(|| {
             Fault::new(Code::NO_QUORUM, "the cluster has no sealing key yet")
                 .hint("kctl cluster status")
-        };
-        self.find(&in_use().ok_or_else(none)?)
+        })?;
+        self.find(&id)
     }
 
     /// A rejection means that another command about the key was committed first.

@@ -30,7 +30,7 @@ use event::Event;
 use stalls::Stalls;
 
 /// Most events that wait for delivery.
-const QUEUE: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 /// Interval of the search for stalled operations.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -60,17 +60,18 @@ impl Webhook {
         counters: WebhookCounters,
         shutdown: CancellationToken,
     ) {
-        let (queue, mut queued) = mpsc::channel(QUEUE);
-        let dropped = |event: &Event, why: &str| {
+        let (queue, mut events) = mpsc::channel(QUEUE_CAPACITY);
+        let record_drop = |event: &Event, why: &str| {
             tracing::warn!(event = event.id, why, "the webhook did not get an event");
             counters.dropped().inc();
         };
 
-        let watching = async {
+        let produce_events = async {
+            // Owning the sender closes the queue when this block ends, which lets delivery finish.
             let queue = queue;
             let enqueue = |event| {
                 if let Err(full) = queue.try_send(event) {
-                    dropped(&full.into_inner(), "too many events are waiting");
+                    record_drop(&full.into_inner(), "too many events are waiting");
                 }
             };
             tokio::select! {
@@ -79,15 +80,15 @@ impl Webhook {
                 () = self.watch_stalls(&publisher.consensus, &views, enqueue) => {}
             }
         };
-        let delivering = async {
-            while let Some(event) = queued.recv().await {
+        let deliver_events = async {
+            while let Some(event) = events.recv().await {
                 match self.receiver.deliver(&event).await {
                     Ok(()) => _ = counters.delivered().inc(),
-                    Err(why) => dropped(&event, &why),
+                    Err(why) => record_drop(&event, &why),
                 }
             }
         };
-        tokio::join!(watching, delivering);
+        tokio::join!(produce_events, deliver_events);
     }
 
     async fn watch_stalls(
@@ -122,11 +123,12 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
     let reporting = async {
         while let Some(id) = ids.recv().await {
             if is_elected(&publisher.consensus)
-                && let Some(view) = publisher.view(|s| {
-                    s.state
+                && let Some(view) = publisher.view(|sources| {
+                    sources
+                        .state
                         .operations
                         .get(&id)
-                        .map(|o| s.operation_outline(o, None))
+                        .map(|o| sources.operation_outline(o, None))
                 })
             {
                 enqueue(Event::ended(&view));

@@ -1,7 +1,8 @@
-//! Accepts connections and encrypts them.
+//! Accepts connections and runs their TLS handshakes.
 //!
-//! A cluster without encryption also accepts plain connections. The handshake checks only that a client owns its key.
-//! If the certificate does not count, the request then fails with a proper error.
+//! The first byte tells TLS from plain text, which a cluster without encryption also accepts. The
+//! handshake checks only that a client owns its key. An invalid certificate fails the request
+//! instead of the handshake, so that the client gets a proper error.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,13 +25,14 @@ use tonic::transport::server::Connected;
 use super::connection_limits::{ConnectionLimiter, ConnectionPermit};
 
 /// Pause while there is no room for another connection.
-const PAUSE: Duration = Duration::from_millis(10);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Time limit for the first byte and the handshake. A slow connection needs a second.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most warnings in one period, so that callers cannot fill the log.
-const WARNINGS: (usize, Duration) = (32, Duration::from_secs(60));
+/// Limits the warnings in one [`WARNING_PERIOD`], so that callers cannot fill the log.
+const MAX_WARNINGS: usize = 32;
+const WARNING_PERIOD: Duration = Duration::from_secs(60);
 /// First byte of a TLS connection.
-const HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 const PLAIN_REFUSED: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
                                This port speaks TLS: use an https:// address.\n";
@@ -48,11 +50,12 @@ pub struct Acceptor {
     keys: Keys,
     alpn: Alpn,
     /// Whether plain connections are accepted now.
-    takes_plain: Arc<dyn Fn() -> bool + Send + Sync>,
+    accepts_plain: Arc<dyn Fn() -> bool + Send + Sync>,
     handshakes: JoinSet<(IpAddr, io::Result<AcceptedConnection>)>,
     limiter: ConnectionLimiter,
-    /// What was logged in the period that began at this time.
-    warned: (Instant, BTreeSet<String>),
+    warning_period_start: Instant,
+    /// The warnings that were logged in the current period.
+    logged_warnings: BTreeSet<String>,
 }
 
 impl Acceptor {
@@ -60,17 +63,17 @@ impl Acceptor {
         listener: Box<dyn Listener>,
         keys: Keys,
         alpn: Alpn,
-        takes_plain: Arc<dyn Fn() -> bool + Send + Sync>,
+        accepts_plain: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Self {
-        let (handshakes, limiter) = Default::default();
         Self {
             listener,
             keys,
             alpn,
-            takes_plain,
-            handshakes,
-            limiter,
-            warned: (Instant::now(), BTreeSet::new()),
+            accepts_plain,
+            handshakes: JoinSet::new(),
+            limiter: ConnectionLimiter::default(),
+            warning_period_start: Instant::now(),
+            logged_warnings: BTreeSet::new(),
         }
     }
 
@@ -79,13 +82,22 @@ impl Acceptor {
         loop {
             let has_room = self.limiter.make_room();
             tokio::select! {
-                () = tokio::time::sleep(PAUSE), if !has_room => {}
+                () = tokio::time::sleep(ACCEPT_RETRY_DELAY), if !has_room => {}
                 accepted = self.listener.accept(), if has_room => match accepted {
-                    Ok((io, address)) => if let Some(served) = self.enter(io, address.ip()) { return served },
-                    Err(error) => self.recover(&error).await,
+                    Ok((io, address)) => {
+                        if let Some(connection) = self.begin_handshake(io, address.ip()) {
+                            return connection;
+                        }
+                    }
+                    Err(error) => self.recover_from_accept_error(&error).await,
                 },
                 Some(ready) = self.handshakes.join_next() => match ready {
-                    Ok((address, greeted)) => if let Some(served) = self.review(address, greeted) { return served },
+                    Ok((address, result)) => {
+                        self.log_rejection(address, &result);
+                        if let Ok(connection) = result {
+                            return connection;
+                        }
+                    }
                     Err(error) => tracing::error!(%error, "a handshake failed"),
                 },
             }
@@ -93,10 +105,10 @@ impl Acceptor {
     }
 
     /// Begins the handshake. Returns the connection if it needs none.
-    fn enter(&mut self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
-        let connection = Arc::new(self.limiter.enter(address)?);
+    fn begin_handshake(&mut self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
+        let connection = Arc::new(self.limiter.register(address)?);
         let socket = AcceptedConnection {
-            first: None,
+            first_byte: None,
             io,
             peer: ConnectionPeer {
                 connection,
@@ -106,34 +118,33 @@ impl Acceptor {
         if !self.keys.can_serve() {
             return Some(socket);
         }
-        let greeting = greet(socket, self.keys.clone(), self.alpn, (self.takes_plain)());
+        let handshake = run_handshake(socket, self.keys.clone(), self.alpn, (self.accepts_plain)());
         self.handshakes.spawn(async move {
-            let greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting).await;
-            (address, greeted.unwrap_or_else(|late| Err(late.into())))
+            let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
+            (
+                address,
+                result.unwrap_or_else(|elapsed| Err(elapsed.into())),
+            )
         });
         None
     }
 
     /// The usual cause of a failed accept is a lack of file descriptors, which ends only when a connection closes.
-    async fn recover(&mut self, error: &io::Error) {
-        if self.is_news(error.to_string()) {
+    async fn recover_from_accept_error(&mut self, error: &io::Error) {
+        if self.should_log(error.to_string()) {
             tracing::warn!(%error, "cannot accept a connection");
         }
         if self.limiter.evict() {
             tokio::task::yield_now().await;
         } else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
         }
     }
 
-    /// Logs why either side rejected the other.
-    fn review(
-        &mut self,
-        address: IpAddr,
-        greeted: io::Result<AcceptedConnection>,
-    ) -> Option<AcceptedConnection> {
-        let fault = match &greeted {
-            Ok(served) => served
+    /// If either side of a handshake rejected the other, logs why.
+    fn log_rejection(&mut self, address: IpAddr, result: &io::Result<AcceptedConnection>) {
+        let fault = match &result {
+            Ok(connection) => connection
                 .peer
                 .certificate
                 .clone()
@@ -143,18 +154,20 @@ impl Acceptor {
                 cause(error)
             }
         };
-        if let Some(fault) = fault.filter(|fault| self.is_news(format!("{address} {}", fault.code)))
+        if let Some(fault) = fault
+            && self.should_log(format!("{address} {}", fault.code))
         {
             tracing::warn!(%address, %fault, hint = fault.hint, "a connection was rejected");
         }
-        greeted.ok()
     }
 
-    fn is_news(&mut self, warning: String) -> bool {
-        if self.warned.0.elapsed() > WARNINGS.1 {
-            self.warned = (Instant::now(), BTreeSet::new());
+    /// Records a warning. Returns false if it repeats one of this period, or exceeds the limit.
+    fn should_log(&mut self, warning: String) -> bool {
+        if self.warning_period_start.elapsed() > WARNING_PERIOD {
+            self.warning_period_start = Instant::now();
+            self.logged_warnings.clear();
         }
-        self.warned.1.len() < WARNINGS.0 && self.warned.1.insert(warning)
+        self.logged_warnings.len() < MAX_WARNINGS && self.logged_warnings.insert(warning)
     }
 }
 
@@ -166,15 +179,16 @@ impl fmt::Debug for Acceptor {
     }
 }
 
-async fn greet(
+/// Detects whether the client speaks TLS, and if so runs the handshake.
+async fn run_handshake(
     mut io: AcceptedConnection,
     keys: Keys,
     alpn: Alpn,
-    takes_plain: bool,
+    accepts_plain: bool,
 ) -> io::Result<AcceptedConnection> {
-    let first = io.read_u8().await?;
-    let is_plain = first != HANDSHAKE;
-    if is_plain && !takes_plain {
+    let first_byte = io.read_u8().await?;
+    let is_plain = first_byte != TLS_HANDSHAKE_BYTE;
+    if is_plain && !accepts_plain {
         io.write_all(PLAIN_REFUSED).await?;
         io.shutdown().await?;
         let fault = Fault::new(Code::NOT_ENCRYPTED, "a client did not use TLS").hint(
@@ -182,9 +196,11 @@ async fn greet(
         );
         return Err(io::Error::other(fault));
     }
+
+    // Put the first byte back, because it belongs to the handshake or to the request.
     let connection = io.peer.connection.clone();
     let io: Io = Box::new(AcceptedConnection {
-        first: Some(first),
+        first_byte: Some(first_byte),
         ..io
     });
     let (io, certificate) = if is_plain {
@@ -193,10 +209,10 @@ async fn greet(
         keys.accept(io, alpn).await?
     };
     if matches!(certificate, Some(CertificateStatus::Valid(_))) {
-        connection.recognise();
+        connection.mark_authenticated();
     }
     Ok(AcceptedConnection {
-        first: None,
+        first_byte: None,
         io,
         peer: ConnectionPeer {
             connection,
@@ -208,7 +224,7 @@ async fn greet(
 /// A connection, below or above TLS. It fails once it is evicted.
 pub struct AcceptedConnection {
     /// The first byte, if it was read already.
-    first: Option<u8>,
+    first_byte: Option<u8>,
     io: Io,
     pub peer: ConnectionPeer,
 }
@@ -232,9 +248,9 @@ impl AsyncRead for AcceptedConnection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if buf.remaining() > 0
-            && let Some(first) = self.first.take()
+            && let Some(first_byte) = self.first_byte.take()
         {
-            buf.put_slice(&[first]);
+            buf.put_slice(&[first_byte]);
             return Poll::Ready(Ok(()));
         }
         self.io(cx)?.poll_read(cx, buf)

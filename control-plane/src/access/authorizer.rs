@@ -1,4 +1,8 @@
-//! Finds out who calls, and whether the caller may.
+//! Identifies the caller of a request, and decides whether the request is allowed.
+//!
+//! People and scripts present a token; agents and members present a certificate. The caller must
+//! satisfy the [`AccessRule`] of the method or route, and then gets a [`Permit`], which counts
+//! against its limit of concurrent requests. A cluster that needs no credentials allows everything.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,44 +19,45 @@ use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 
 use super::acceptor::ConnectionPeer;
-use super::caller::{Caller, Privilege, anonymous, outside, too_low};
+use super::caller::{Caller, Privilege, credentials_required, group_not_allowed, role_too_low};
 use super::forward::{self, FORWARDED};
-use super::new_tokens::learn_token;
+use super::new_tokens::wait_for_token;
 use super::table::AccessRule;
 use crate::config::Config;
 use crate::raft::Consensus;
+use crate::state::CONTROL_PLANE;
 use crate::state::access::{Role, TokenPurpose, check_holder};
-use crate::state::{CONTROL_PLANE, ClusterState};
 
 /// Characters of the name that a client gives itself; longer ones are truncated.
-const NAME: usize = 200;
+const MAX_CLIENT_NAME_CHARS: usize = 200;
 /// Most requests of one caller at the same time, streams included. A dashboard or a pipeline needs a few.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_REQUESTS: usize = 256;
 /// The same for one connection without credentials. Health checks and joining need one.
-const ANONYMOUS_AT_ONCE: usize = 4;
+const MAX_CONCURRENT_ANONYMOUS_REQUESTS: usize = 4;
 /// Largest message of a caller without credentials. A request for a certificate has some 500 bytes.
 pub const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
 /// The methods that accept a revoked certificate, because they tell its holder what happened.
 ///
 /// The answer to a removed member names the cluster's epoch, so that it does not take a restored copy of its cluster for its own. A
 /// rejected agent is listed for `kctl node approve`.
-const TELL_THE_REVOKED: [&str; 2] = [
+const METHODS_ACCEPTING_REVOKED: [&str; 2] = [
     "kctl.raft.v1.PeerService/Holdings",
     "kctl.agent.v1.AgentService/Session",
 ];
-/// The methods that check the certificate of an ephemeral node themselves, because its name may still be that of another one.
-const BOOT: [&str; 3] = [
+/// The methods that check the certificate of an ephemeral node themselves, because another node may
+/// still be registered under its name.
+const BOOT_METHODS: [&str; 3] = [
     "kctl.agent.v1.AgentService/BootSpec",
     "kctl.agent.v1.AgentService/BootArtifact",
     "kctl.agent.v1.AgentService/ReportFailedStart",
 ];
 /// The methods that accept a token for one login. Such a token is printed, so it may be in a journal.
-const LOGIN: [&str; 2] = ["kctl.v1.AuthService/Login", "kctl.v1.AuthService/WhoAmI"];
+const LOGIN_METHODS: [&str; 2] = ["kctl.v1.AuthService/Login", "kctl.v1.AuthService/WhoAmI"];
 /// The method that accepts the expired certificate of a node.
-const RENEW: &str = "kctl.v1.AuthService/Renew";
+const RENEW_METHOD: &str = "kctl.v1.AuthService/Renew";
 const RENEW_EXPIRED_DAYS: u32 = 90;
-/// How often an open stream checks whether its token still counts.
-const CHECK: Duration = Duration::from_secs(1);
+/// How often an open stream checks whether its token is still valid.
+const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -60,9 +65,9 @@ pub struct Authorizer {
     consensus: Consensus,
     /// The configuration asks for encryption, even if the replicated state does not say so yet.
     encrypted: bool,
-    /// For how long after its end a node's certificate is good for a renewal.
+    /// For how long after its expiry a node's certificate can still be renewed.
     renew_expired_ms: u64,
-    callers: RequestCounts,
+    request_counts: RequestCounts,
 }
 
 impl Authorizer {
@@ -73,130 +78,119 @@ impl Authorizer {
             consensus,
             encrypted: config.is_encrypted(),
             renew_expired_ms,
-            callers: RequestCounts::default(),
+            request_counts: RequestCounts::default(),
         }
     }
 
     /// Whether requests need credentials.
+    // RENAME: requires_credentials
     pub fn is_closed(&self) -> bool {
-        self.encrypted || self.consensus.with_state(|s| s.access.required)
+        self.encrypted || self.consensus.with_state(|state| state.access.required)
     }
 
-    /// Lets a request in, or explains why not. `token`: where the caller has none in the headers.
+    /// Authenticates and authorizes a request. `fallback_token` is used if the headers have no token.
     ///
     /// # Errors
     /// `CREDENTIALS_REQUIRED`, `ROLE_TOO_LOW`, `NOT_ALLOWED`, `TOO_MANY_REQUESTS`, `NO_QUORUM`, and those of tokens and certificates.
     pub async fn admit(
         &self,
-        row: &AccessRule,
+        rule: &AccessRule,
         peer: Option<&ConnectionPeer>,
         headers: &HeaderMap,
-        token: Option<&str>,
+        fallback_token: Option<&str>,
     ) -> Result<(Caller, Option<Permit>), Fault> {
-        let certificate = self.certificate(peer, headers)?;
-        let recognise = || peer.iter().for_each(|peer| peer.connection.recognise());
+        let certificate = self.caller_certificate(peer, headers)?;
 
         if !self.is_closed() {
-            recognise();
+            mark_authenticated(peer);
             let right = match certificate {
                 Some(CertificateStatus::Valid(shown)) => Privilege::Machine(shown),
                 _ => Privilege::All,
             };
-            return Ok((
-                Caller {
-                    name: claimed(headers),
-                    right,
-                },
-                None,
-            ));
+            let name = claimed_name(headers);
+            return Ok((Caller { name, right }, None));
         }
 
-        let header = headers
-            .get(AUTHORIZATION)
-            .and_then(|value| value.to_str().ok());
-        let bearer = header.and_then(|value| {
-            let (scheme, token) = value.split_once(' ')?;
-            scheme
-                .eq_ignore_ascii_case("bearer")
-                .then_some(token.trim())
-        });
-        let known = match (bearer.or(token), certificate) {
-            (Some(token), _) => self
-                .person(row, token)
-                .await
-                .and_then(|caller| check(row, caller)),
-            (None, Some(certificate)) => self
-                .machine(row, certificate)
-                .and_then(|caller| check(row, caller)),
-            (None, None) => Err(anonymous()),
+        let authenticated = match (bearer_token(headers).or(fallback_token), certificate) {
+            (Some(token), _) => self.authenticate_token(rule, token).await,
+            (None, Some(certificate)) => self.authenticate_certificate(rule, certificate),
+            (None, None) => Err(credentials_required()),
         };
-
-        let caller = match known {
-            Err(_) if row.open => Caller {
-                name: claimed(headers),
+        let caller = match authenticated.and_then(|caller| authorize(rule, caller)) {
+            Err(_) if rule.open => Caller {
+                name: claimed_name(headers),
                 right: Privilege::Open,
             },
-            known => known?,
+            result => result?,
         };
 
+        // The name of an anonymous caller is not verified, so its requests count by connection.
         let permit = match (&caller.right, peer) {
-            (Privilege::Open, Some(ConnectionPeer { connection, .. })) => self.callers.enter(
-                format!(
-                    "connection {} from {}",
-                    connection.number, connection.address
-                ),
-                ANONYMOUS_AT_ONCE,
-            )?,
+            (Privilege::Open, Some(ConnectionPeer { connection, .. })) => {
+                self.request_counts.acquire(
+                    format!(
+                        "connection {} from {}",
+                        connection.number, connection.address
+                    ),
+                    MAX_CONCURRENT_ANONYMOUS_REQUESTS,
+                )?
+            }
             _ => {
-                recognise();
-                self.callers.enter(caller.name.clone(), AT_ONCE)?
+                mark_authenticated(peer);
+                self.request_counts
+                    .acquire(caller.name.clone(), MAX_CONCURRENT_REQUESTS)?
             }
         };
         Ok((caller, Some(permit)))
     }
 
     /// The caller's certificate. It comes from the connection, or from a header if a member forwards the request.
-    fn certificate(
+    fn caller_certificate(
         &self,
         peer: Option<&ConnectionPeer>,
         headers: &HeaderMap,
     ) -> Result<Option<CertificateStatus>, Fault> {
-        let own = peer.and_then(|peer| peer.certificate.clone());
+        let peer_certificate = peer.and_then(|peer| peer.certificate.clone());
         let Some(forwarded) = headers.get(FORWARDED) else {
-            return Ok(own);
+            return Ok(peer_certificate);
         };
         if self.is_closed() {
-            let holder = own
-                .and_then(|own| own.valid().ok())
+            let holder = peer_certificate
+                .and_then(|peer_certificate| peer_certificate.valid().ok())
                 .map(|shown| shown.holder);
             let member = holder.filter(|holder| matches!(holder.subject, Subject::Member(_)));
             let member = member
                 .ok_or_else(|| Fault::new(Code::NOT_ALLOWED, "only members forward requests"))?;
-            self.consensus.with_state(|s| check_holder(s, &member))?;
+            self.consensus
+                .with_state(|state| check_holder(state, &member))?;
         }
-        forward::presented(forwarded)
+        forward::decode_forwarded_certificate(forwarded)
     }
 
-    async fn person(&self, row: &AccessRule, token: &str) -> Result<Caller, Fault> {
+    async fn authenticate_token(&self, rule: &AccessRule, token: &str) -> Result<Caller, Fault> {
         let token: Token = token.parse()?;
         let id = token.id();
         let hash = token.hash();
         // A health check must not wait for a leader.
-        if !row.open {
-            learn_token(&self.consensus, &token).await?;
+        if !rule.open {
+            wait_for_token(&self.consensus, &token).await?;
         }
 
-        self.consensus.with_state(|s| {
-            let found = s.access.find(&id, &hash, Timestamp::now())?;
-            match &found.purpose {
-                TokenPurpose::Requests { once: true, .. } if !LOGIN.contains(&row.what) => Err(Fault::new(
-                    Code::TOKEN_WRONG_PURPOSE,
-                    format!("the token {id} is only for one login"),
-                )
-                .hint("kctl auth login URL --token TOKEN; then make others: kctl auth token create")),
+        self.consensus.with_state(|state| {
+            let record = state.access.find(&id, &hash, Timestamp::now())?;
+            match &record.purpose {
+                TokenPurpose::Requests { once: true, .. }
+                    if !LOGIN_METHODS.contains(&rule.what) =>
+                {
+                    Err(only_for_login(&id))
+                }
                 TokenPurpose::Requests { role, group, .. } => Ok(Caller {
-                    name: format!("{} ({id})", found.name),
-                    right: Privilege::Person { role: *role, group: group.clone(), token: (id, hash) },
+                    name: format!("{} ({id})", record.name),
+                    right: Privilege::Person {
+                        role: *role,
+                        group: group.clone(),
+                        token: (id, hash),
+                    },
                 }),
                 TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => Err(Fault::new(
                     Code::TOKEN_WRONG_PURPOSE,
@@ -207,10 +201,14 @@ impl Authorizer {
         })
     }
 
-    fn machine(&self, row: &AccessRule, certificate: CertificateStatus) -> Result<Caller, Fault> {
+    fn authenticate_certificate(
+        &self,
+        rule: &AccessRule,
+        certificate: CertificateStatus,
+    ) -> Result<Caller, Fault> {
         let shown = match certificate {
             CertificateStatus::Expired { shown, at, .. }
-                if row.what == RENEW
+                if rule.what == RENEW_METHOD
                     && matches!(shown.holder.subject, Subject::Node(_))
                     && Timestamp::now().since(at) < self.renew_expired_ms =>
             {
@@ -218,9 +216,9 @@ impl Authorizer {
             }
             other => other.valid()?,
         };
-        if !TELL_THE_REVOKED.contains(&row.what) && !BOOT.contains(&row.what) {
+        if !METHODS_ACCEPTING_REVOKED.contains(&rule.what) && !BOOT_METHODS.contains(&rule.what) {
             self.consensus
-                .with_state(|s| check_holder(s, &shown.holder))?;
+                .with_state(|state| check_holder(state, &shown.holder))?;
         }
         Ok(Caller {
             name: shown.holder.subject.to_string(),
@@ -228,7 +226,8 @@ impl Authorizer {
         })
     }
 
-    /// Returns once the caller's token does not count any more.
+    /// Returns once the caller's token is revoked or has expired. Never returns for other callers.
+    // RENAME: wait_for_revocation
     pub async fn revoked(&self, caller: &Caller) -> Fault {
         let Privilege::Person {
             token: (id, hash), ..
@@ -237,17 +236,40 @@ impl Authorizer {
             return std::future::pending().await;
         };
         loop {
-            tokio::time::sleep(CHECK).await;
-            let found = |s: &ClusterState| s.access.find(id, hash, Timestamp::now()).err();
-            if let Some(fault) = self.consensus.with_state(found) {
+            tokio::time::sleep(REVOCATION_CHECK_INTERVAL).await;
+            let rejection = self
+                .consensus
+                .with_state(|state| state.access.find(id, hash, Timestamp::now()).err());
+            if let Some(fault) = rejection {
                 return fault;
             }
         }
     }
 }
 
+fn only_for_login(id: &str) -> Fault {
+    let message = format!("the token {id} is only for one login");
+    Fault::new(Code::TOKEN_WRONG_PURPOSE, message)
+        .hint("kctl auth login URL --token TOKEN; then make others: kctl auth token create")
+}
+
+/// Exempts the connection from the limit on anonymous connections.
+fn mark_authenticated(peer: Option<&ConnectionPeer>) {
+    if let Some(peer) = peer {
+        peer.connection.mark_authenticated();
+    }
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = header.split_once(' ')?;
+    scheme
+        .eq_ignore_ascii_case("bearer")
+        .then_some(token.trim())
+}
+
 /// The name that a client gives itself in a cluster without credentials. Nothing verifies it.
-fn claimed(headers: &HeaderMap) -> String {
+fn claimed_name(headers: &HeaderMap) -> String {
     let claim = headers
         .get(CLIENT)
         .and_then(|value| value.to_str().ok())
@@ -256,34 +278,35 @@ fn claimed(headers: &HeaderMap) -> String {
     if claim.is_empty() || claim == CONTROL_PLANE || claim.starts_with("node/") {
         return "unknown".into();
     }
-    claim.chars().take(NAME).collect()
+    claim.chars().take(MAX_CLIENT_NAME_CHARS).collect()
 }
 
-fn check(row: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
-    let what = row.what.rsplit('.').next().unwrap_or_default();
+/// Returns the caller if it satisfies `rule`.
+fn authorize(rule: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
+    let method = rule.what.rsplit('.').next().unwrap_or_default();
     let is_allowed = match &caller.right {
-        Privilege::Person { role, group, .. } => match (row.role, group) {
+        Privilege::Person { role, group, .. } => match (rule.role, group) {
             (Some(needed), _) if *role < needed => {
-                return Err(too_low(&caller.name, *role, needed, what));
+                return Err(role_too_low(&caller.name, *role, needed, method));
             }
-            // What needs an administrator concerns the whole cluster: a backup has the secrets of all groups.
-            (Some(Role::Admin), Some(group)) => return Err(outside(&caller.name, group)),
+            // An administrator's methods concern the whole cluster: a backup has the secrets of all groups.
+            (Some(Role::Admin), Some(group)) => return Err(group_not_allowed(&caller.name, group)),
             (needed, _) => needed.is_some(),
         },
-        Privilege::Machine(_) if caller.node().is_some() => row.nodes,
-        Privilege::Machine(_) => row.members,
+        Privilege::Machine(_) if caller.node().is_some() => rule.nodes,
+        Privilege::Machine(_) => rule.members,
         Privilege::All | Privilege::Open => false,
     };
-    if is_allowed || row.open {
+    if is_allowed || rule.open {
         return Ok(caller);
     }
     Err(Fault::new(
         Code::NOT_ALLOWED,
-        format!("{} may not call {what}", caller.name),
+        format!("{} may not call {method}", caller.name),
     )
     .hint(format!(
         "people need a token with the role {}",
-        row.role.unwrap_or(Role::Admin)
+        rule.role.unwrap_or(Role::Admin)
     )))
 }
 
@@ -291,20 +314,20 @@ fn check(row: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
 #[derive(Clone, Debug, Default)]
 struct RequestCounts(Arc<Mutex<BTreeMap<String, usize>>>);
 
-/// Lets one request run; ends with the answer.
+/// Counts as one running request of a caller until it is dropped.
 #[derive(Debug)]
 pub struct Permit {
-    who: String,
-    callers: RequestCounts,
+    caller_name: String,
+    request_counts: RequestCounts,
 }
 
 impl RequestCounts {
-    fn enter(&self, who: String, limit: usize) -> Result<Permit, Fault> {
+    fn acquire(&self, caller_name: String, limit: usize) -> Result<Permit, Fault> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = counts.entry(who.clone()).or_default();
+        let count = counts.entry(caller_name.clone()).or_default();
         if *count >= limit {
             let message = format!(
-                "{who} already has {} at the same time, the limit",
+                "{caller_name} already has {} at the same time, the limit",
                 plural::count(limit, "request")
             );
             return Err(
@@ -313,8 +336,8 @@ impl RequestCounts {
         }
         *count += 1;
         Ok(Permit {
-            who,
-            callers: self.clone(),
+            caller_name,
+            request_counts: self.clone(),
         })
     }
 }
@@ -322,14 +345,14 @@ impl RequestCounts {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self
-            .callers
+            .request_counts
             .0
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = counts.get_mut(&self.who) {
+        if let Some(count) = counts.get_mut(&self.caller_name) {
             *count -= 1;
             if *count == 0 {
-                counts.remove(&self.who);
+                counts.remove(&self.caller_name);
             }
         }
     }

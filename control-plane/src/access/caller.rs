@@ -25,6 +25,7 @@ tokio::task_local! {
 pub struct Caller {
     /// The author in the audit log.
     pub name: String,
+    // RENAME: privilege
     pub right: Privilege,
 }
 
@@ -40,7 +41,8 @@ pub enum Privilege {
         token: (String, Digest),
     },
     Machine(VerifiedCertificate),
-    /// What needs no credentials.
+    /// A caller without valid credentials, who may use only the open methods.
+    // RENAME: Anonymous
     Open,
 }
 
@@ -48,7 +50,7 @@ impl Caller {
     /// The certificate that the caller showed.
     pub fn certificate(&self) -> Option<&VerifiedCertificate> {
         match &self.right {
-            Privilege::Machine(shown) => Some(shown),
+            Privilege::Machine(certificate) => Some(certificate),
             _ => None,
         }
     }
@@ -84,7 +86,7 @@ pub fn no_caller() -> Fault {
     .hint("this is a bug in kctl; report it with the command that you ran")
 }
 
-pub(super) fn anonymous() -> Fault {
+pub(super) fn credentials_required() -> Fault {
     Fault::new(
         Code::CREDENTIALS_REQUIRED,
         "this cluster answers only with credentials",
@@ -96,19 +98,22 @@ pub(super) fn anonymous() -> Fault {
 ///
 /// # Errors
 /// `ROLE_TOO_LOW`, `CREDENTIALS_REQUIRED`, and as [`caller`].
-pub fn require(needed: Role, what: &str) -> Result<(), Fault> {
+// RENAME: ensure_role
+pub fn require(needed: Role, action: &str) -> Result<(), Fault> {
     let Caller { name, right } = caller()?;
     match right {
-        Privilege::Person { role, .. } if role < needed => Err(too_low(&name, role, needed, what)),
+        Privilege::Person { role, .. } if role < needed => {
+            Err(role_too_low(&name, role, needed, action))
+        }
         Privilege::Person { .. } | Privilege::Machine(_) | Privilege::All => Ok(()),
-        Privilege::Open => Err(anonymous()),
+        Privilege::Open => Err(credentials_required()),
     }
 }
 
-pub(super) fn too_low(name: &str, role: Role, needed: Role, what: &str) -> Fault {
+pub(super) fn role_too_low(name: &str, role: Role, needed: Role, action: &str) -> Fault {
     Fault::new(
         Code::ROLE_TOO_LOW,
-        format!("{name} has the role {role}, but {what} needs the role {needed}"),
+        format!("{name} has the role {role}, but {action} needs the role {needed}"),
     )
     .hint(format!(
         "ask an administrator for: kctl auth token create --role {needed}"
@@ -119,6 +124,7 @@ pub(super) fn too_low(name: &str, role: Role, needed: Role, what: &str) -> Fault
 ///
 /// # Errors
 /// `NODE_MISMATCH`.
+// RENAME: ensure_own_node
 pub fn speaks_for(caller: &Caller, node: &str) -> Result<(), Fault> {
     match caller.node() {
         Some(own) if own.as_str() != node => {
@@ -133,15 +139,15 @@ pub fn speaks_for(caller: &Caller, node: &str) -> Result<(), Fault> {
     }
 }
 
-/// A person may always log out.
-fn revokes(command: &Command, token: &str) -> bool {
+/// Whether `command` revokes the token with this id.
+fn is_revocation_of(command: &Command, token: &str) -> bool {
     let Command::ChangeAccess { change, .. } = command else {
         return false;
     };
     matches!(&**change, AccessChange::RevokeToken { id } if id == token)
 }
 
-pub(super) fn outside(name: &str, group: &GroupName) -> Fault {
+pub(super) fn group_not_allowed(name: &str, group: &GroupName) -> Fault {
     Fault::new(
         Code::GROUP_NOT_ALLOWED,
         format!("{name} is limited to group {group}"),
@@ -153,21 +159,22 @@ pub(super) fn outside(name: &str, group: &GroupName) -> Fault {
 ///
 /// # Errors
 /// `GROUP_NOT_ALLOWED`, and as [`caller`].
+// RENAME: ensure_command_allowed
 pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
-    match caller()? {
-        Caller {
-            name,
-            right:
-                Privilege::Person {
-                    group: Some(group),
-                    token: (own, _),
-                    ..
-                },
-        } if !is_within(state, command, &group) && !revokes(command, &own) => {
-            Err(outside(&name, &group))
-        }
-        _ => Ok(()),
+    let Caller { name, right } = caller()?;
+    let Privilege::Person {
+        group: Some(group),
+        token: (token_id, _),
+        ..
+    } = right
+    else {
+        return Ok(());
+    };
+    // A person may always log out.
+    if is_within(state, command, &group) || is_revocation_of(command, &token_id) {
+        return Ok(());
     }
+    Err(group_not_allowed(&name, &group))
 }
 
 /// Rejects a caller that belongs to another group than a resource. It applies to reads as to writes, because even a
@@ -175,14 +182,15 @@ pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
 ///
 /// # Errors
 /// `GROUP_NOT_ALLOWED`, `CREDENTIALS_REQUIRED`, and as [`caller`].
+// RENAME: ensure_group_allowed
 pub fn may_use(group: &GroupName) -> Result<(), Fault> {
     let Caller { name, right } = caller()?;
     match right {
         Privilege::Person {
             group: Some(own), ..
-        } if own != *group => Err(outside(&name, &own)),
+        } if own != *group => Err(group_not_allowed(&name, &own)),
         Privilege::Person { .. } | Privilege::Machine(_) | Privilege::All => Ok(()),
-        Privilege::Open => Err(anonymous()),
+        Privilege::Open => Err(credentials_required()),
     }
 }
 
@@ -190,7 +198,7 @@ pub fn may_use(group: &GroupName) -> Result<(), Fault> {
 ///
 /// # Errors
 /// `ARTIFACT_NOT_FOUND`, as if it did not exist.
-pub fn may_read_artifact(
+pub fn ensure_artifact_allowed(
     caller: &Caller,
     state: &ClusterState,
     digest: &Digest,
@@ -198,15 +206,7 @@ pub fn may_read_artifact(
     let Some(node) = caller.node() else {
         return Ok(());
     };
-    let wants = || {
-        let spec = node_spec(state, node);
-        let mut releases = spec
-            .plugins
-            .values()
-            .flat_map(|plugin| plugin.staged.iter().chain(&plugin.preflight));
-        releases.any(|release| release.digest == *digest)
-    };
-    if state.nodes.contains_key(node) && wants() {
+    if state.nodes.contains_key(node) && is_in_spec(state, node, digest) {
         return Ok(());
     }
     Err(Fault::new(
@@ -214,4 +214,13 @@ pub fn may_read_artifact(
         format!("node {node} does not need {digest}"),
     )
     .hint("kctl plugin list"))
+}
+
+/// Whether the node's spec stages the release, or asks for its preflight.
+fn is_in_spec(state: &ClusterState, node: &NodeId, digest: &Digest) -> bool {
+    node_spec(state, node)
+        .plugins
+        .values()
+        .flat_map(|plugin| plugin.staged.iter().chain(&plugin.preflight))
+        .any(|release| release.digest == *digest)
 }

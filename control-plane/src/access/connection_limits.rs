@@ -3,6 +3,7 @@
 //! A connection is anonymous until it shows valid credentials. Anonymous connections share a fixed number of slots. A new one
 //! takes the slot of the oldest one from the address that has the most, so a flood closes its own connections first.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,18 +15,20 @@ use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
 /// Most connections. The largest supported cluster has 10,000 agents with up to three each.
-const CONNECTIONS: usize = 65_536;
+const MAX_CONNECTIONS: usize = 65_536;
 /// Most connections from one address, so that a single machine cannot take all. Thousands of agents may share the address of a
 /// gateway.
-const FROM_ONE_ADDRESS: usize = CONNECTIONS / 2;
+const MAX_CONNECTIONS_PER_ADDRESS: usize = MAX_CONNECTIONS / 2;
 /// Most anonymous connections. This bounds the memory that callers without credentials can occupy.
+// RENAME: MAX_ANONYMOUS_CONNECTIONS
 pub const ANONYMOUS: usize = 1_024;
-/// How long an anonymous connection keeps its place for certain: enough for a handshake between continents. During a flood, a
+/// A younger anonymous connection is never evicted. This is enough for a handshake between continents. During a flood, a
 /// listener accepts [`ANONYMOUS`] connections in this time.
 const GRACE: Duration = Duration::from_millis(400);
-/// While this many connections show credentials within this time, agents are reconnecting, and the slots become free by
-/// themselves. To close handshakes then would waste the work on them.
-const RUSH: (usize, Duration) = (32, Duration::from_millis(500));
+/// If this many connections authenticate within [`BURST_WINDOW`], agents are reconnecting, and the
+/// slots become free by themselves. Evicting handshakes then would waste the work on them.
+const BURST_CONNECTIONS: usize = 32;
+const BURST_WINDOW: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConnectionLimiter(Arc<Mutex<ConnectionTable>>);
@@ -35,12 +38,12 @@ struct ConnectionTable {
     /// The number of the next connection.
     next: u64,
     open: usize,
-    open_from: BTreeMap<IpAddr, usize>,
+    open_by_address: BTreeMap<IpAddr, usize>,
     anonymous: usize,
     /// By address and number, so the oldest connection of an address comes first.
-    places: BTreeMap<IpAddr, BTreeMap<u64, AnonymousSlot>>,
+    slots: BTreeMap<IpAddr, BTreeMap<u64, AnonymousSlot>>,
     /// When the latest connections showed credentials, oldest first.
-    recognised: VecDeque<Instant>,
+    authentication_times: VecDeque<Instant>,
 }
 
 #[derive(Debug)]
@@ -49,6 +52,7 @@ struct AnonymousSlot {
     eviction: Arc<Eviction>,
 }
 
+/// Signals the task that serves a connection to close it.
 #[derive(Debug, Default)]
 struct Eviction {
     happened: AtomicBool,
@@ -66,80 +70,80 @@ pub(super) struct ConnectionPermit {
 }
 
 impl ConnectionTable {
-    fn is_rush(&self) -> bool {
-        self.recognised.len() == RUSH.0
+    fn is_reconnect_burst(&self) -> bool {
+        self.authentication_times.len() == BURST_CONNECTIONS
             && self
-                .recognised
+                .authentication_times
                 .front()
-                .is_some_and(|at| at.elapsed() < RUSH.1)
+                .is_some_and(|at| at.elapsed() < BURST_WINDOW)
     }
 
-    fn vacate(&mut self, address: IpAddr, number: u64) -> Option<AnonymousSlot> {
-        let places = self.places.get_mut(&address)?;
-        let place = places.remove(&number)?;
-        if places.is_empty() {
-            self.places.remove(&address);
+    /// Frees the oldest slot of the address that has the most, if it may be evicted now.
+    fn take_slot_to_evict(&mut self) -> Option<AnonymousSlot> {
+        let (&address, slots) = self.slots.iter().min_by_key(|&(_, slots)| {
+            let oldest_number = slots.keys().next();
+            (Reverse(slots.len()), oldest_number)
+        })?;
+        let (&number, oldest) = slots.first_key_value()?;
+        if oldest.since.elapsed() < GRACE || self.is_reconnect_burst() {
+            return None;
+        }
+        self.free_slot(address, number)
+    }
+
+    fn free_slot(&mut self, address: IpAddr, number: u64) -> Option<AnonymousSlot> {
+        let slots = self.slots.get_mut(&address)?;
+        let slot = slots.remove(&number)?;
+        if slots.is_empty() {
+            self.slots.remove(&address);
         }
         self.anonymous -= 1;
-        Some(place)
+        Some(slot)
     }
 }
 
 impl ConnectionLimiter {
-    fn book(&self) -> MutexGuard<'_, ConnectionTable> {
+    fn table(&self) -> MutexGuard<'_, ConnectionTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Frees a place if all are taken. Returns whether there is one now.
+    /// Frees a slot if all are taken. Returns whether one is free now.
     pub fn make_room(&self) -> bool {
-        let has_room = self.book().anonymous < ANONYMOUS;
+        let has_room = self.table().anonymous < ANONYMOUS;
         has_room || self.evict()
     }
 
-    /// Closes one anonymous connection, unless it is too young or there is a [`RUSH`]. Returns whether it did.
+    /// Closes one anonymous connection, unless it is too young or agents are reconnecting in a burst.
+    /// Returns whether it did.
     pub fn evict(&self) -> bool {
-        let mut book = self.book();
-        let oldest = book.places.iter().filter_map(|(address, places)| {
-            let (number, place) = places.first_key_value()?;
-            Some((
-                std::cmp::Reverse(places.len()),
-                *number,
-                *address,
-                place.since,
-            ))
-        });
-        let chosen = oldest
-            .min()
-            .filter(|(.., since)| since.elapsed() >= GRACE && !book.is_rush());
-        let Some(place) = chosen.and_then(|(_, number, address, _)| book.vacate(address, number))
-        else {
+        let mut table = self.table();
+        let Some(slot) = table.take_slot_to_evict() else {
             return false;
         };
-        place.eviction.happened.store(true, Ordering::Release);
-        place.eviction.task.wake();
+        slot.eviction.happened.store(true, Ordering::Release);
+        slot.eviction.task.wake();
         true
     }
 
     /// Registers a new, anonymous connection; `None` if there are too many connections.
-    pub fn enter(&self, address: IpAddr) -> Option<ConnectionPermit> {
-        let mut book = self.book();
-        if book.open >= CONNECTIONS || book.open_from.get(&address) >= Some(&FROM_ONE_ADDRESS) {
+    pub fn register(&self, address: IpAddr) -> Option<ConnectionPermit> {
+        let mut table = self.table();
+        if table.open >= MAX_CONNECTIONS
+            || table.open_by_address.get(&address) >= Some(&MAX_CONNECTIONS_PER_ADDRESS)
+        {
             return None;
         }
-        let number = book.next;
+        let number = table.next;
         let eviction = Arc::<Eviction>::default();
-        book.next += 1;
-        book.open += 1;
-        book.anonymous += 1;
-        *book.open_from.entry(address).or_default() += 1;
-        let place = AnonymousSlot {
+        table.next += 1;
+        table.open += 1;
+        table.anonymous += 1;
+        *table.open_by_address.entry(address).or_default() += 1;
+        let slot = AnonymousSlot {
             since: Instant::now(),
             eviction: eviction.clone(),
         };
-        book.places
-            .entry(address)
-            .or_default()
-            .insert(number, place);
+        table.slots.entry(address).or_default().insert(number, slot);
         Some(ConnectionPermit {
             address,
             number,
@@ -151,17 +155,17 @@ impl ConnectionLimiter {
 
 impl ConnectionPermit {
     /// Records that the connection showed valid credentials. No other connection displaces it from now on.
-    pub fn recognise(&self) {
-        let mut book = self.limiter.book();
-        if book.vacate(self.address, self.number).is_some() {
-            if book.recognised.len() == RUSH.0 {
-                book.recognised.pop_front();
+    pub fn mark_authenticated(&self) {
+        let mut table = self.limiter.table();
+        if table.free_slot(self.address, self.number).is_some() {
+            if table.authentication_times.len() == BURST_CONNECTIONS {
+                table.authentication_times.pop_front();
             }
-            book.recognised.push_back(Instant::now());
+            table.authentication_times.push_back(Instant::now());
         }
     }
 
-    /// Whether the connection lost its place. If that happens later, `task` is woken.
+    /// Whether the connection lost its slot. If that happens later, `task` is woken.
     pub fn is_evicted(&self, task: &Waker) -> bool {
         self.eviction.task.register(task);
         self.eviction.happened.load(Ordering::Acquire)
@@ -170,11 +174,13 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut book = self.limiter.book();
-        book.vacate(self.address, self.number);
-        book.open -= 1;
-        if let Some(left @ 1..) = book.open_from.remove(&self.address).map(|count| count - 1) {
-            book.open_from.insert(self.address, left);
+        let mut table = self.limiter.table();
+        table.free_slot(self.address, self.number);
+        table.open -= 1;
+        if let Some(count) = table.open_by_address.remove(&self.address)
+            && count > 1
+        {
+            table.open_by_address.insert(self.address, count - 1);
         }
     }
 }
@@ -186,43 +192,39 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_handshakes_keep_their_places_while_many_succeed() {
         let limiter = ConnectionLimiter::default();
-        let enter = |_| limiter.enter([10, 0, 0, 1].into()).unwrap();
-        let agents: Vec<ConnectionPermit> = (0..ANONYMOUS + RUSH.0).map(enter).collect();
+        let agents: Vec<ConnectionPermit> = (0..ANONYMOUS + BURST_CONNECTIONS)
+            .map(|_| limiter.register([10, 0, 0, 1].into()).unwrap())
+            .collect();
         tokio::time::advance(GRACE).await;
-        agents[..RUSH.0]
+        agents[..BURST_CONNECTIONS]
             .iter()
-            .for_each(ConnectionPermit::recognise);
+            .for_each(ConnectionPermit::mark_authenticated);
         assert!(!limiter.make_room());
-        tokio::time::advance(RUSH.1).await;
+        tokio::time::advance(BURST_WINDOW).await;
         assert!(limiter.make_room());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_displaces_only_its_own_anonymous_connections() {
         let limiter = ConnectionLimiter::default();
-        let enter = |host: u8| limiter.enter([10, 0, 0, host].into()).unwrap();
-        let elsewhere = enter(1);
-        let known = enter(2);
-        known.recognise();
-        let flood: Vec<ConnectionPermit> = (1..ANONYMOUS).map(|_| enter(2)).collect();
+        let register = |host: u8| limiter.register([10, 0, 0, host].into()).unwrap();
+        let other_host = register(1);
+        let authenticated = register(2);
+        authenticated.mark_authenticated();
+        let flood: Vec<ConnectionPermit> = (1..ANONYMOUS).map(|_| register(2)).collect();
         assert!(!limiter.make_room(), "all are too young");
         tokio::time::advance(GRACE).await;
         assert!(limiter.make_room());
         assert!(limiter.make_room());
-        let evicted = [&elsewhere, &known, &flood[0], &flood[1]]
+        let evicted = [&other_host, &authenticated, &flood[0], &flood[1]]
             .map(|connection| connection.is_evicted(Waker::noop()));
         assert_eq!(evicted, [false, false, true, false]);
 
-        drop((elsewhere, known, flood));
-        let book = limiter.book();
-        assert_eq!(
-            (
-                book.open,
-                book.anonymous,
-                book.open_from.len(),
-                book.places.len()
-            ),
-            (0, 0, 0, 0)
-        );
+        drop((other_host, authenticated, flood));
+        let table = limiter.table();
+        assert_eq!(table.open, 0);
+        assert_eq!(table.anonymous, 0);
+        assert_eq!(table.open_by_address.len(), 0);
+        assert_eq!(table.slots.len(), 0);
     }
 }

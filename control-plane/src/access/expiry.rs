@@ -1,4 +1,5 @@
-//! When the authority, the members' certificates and tokens expire, and the warnings before that.
+//! Reports when the certificate authority, the members' certificates and tokens expire, and warns
+//! ahead of time.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::certificate::{DAY_MS, Validity};
@@ -6,7 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_shared::time::Timestamp;
 
-use crate::membership::controller::HoldingsByMember;
+use crate::membership::HoldingsByMember;
 use crate::state::access::{Access, TokenPurpose, TokenRecord};
 
 /// A company may take weeks to issue an authority.
@@ -15,9 +16,10 @@ const TOKEN_NOTICE_MS: u64 = 14 * DAY_MS;
 /// Shorter tokens are meant to expire.
 const LONG_LIVED_MS: u64 = 7 * DAY_MS;
 /// Most tokens in a view.
-const TOKENS: usize = 20;
+const MAX_TOKENS: usize = 20;
 
 /// Adds the expiries and their warnings to the leader's view.
+// RENAME: add_expiries
 pub fn describe(
     view: &mut ClusterView,
     access: &Access,
@@ -25,51 +27,57 @@ pub fn describe(
     members: &HoldingsByMember,
     now: Timestamp,
 ) {
-    let mut add = |kind: &str, subject: String, validity: Validity, warning: Option<Condition>| {
-        view.expiries.push(ExpiryView {
-            kind: kind.into(),
-            subject,
-            expires_at: Some(validity.until.to_proto()),
-        });
-        view.conditions.extend(warning);
-    };
-    let warn = |code: Code, what: &str, validity: Validity, notice_ms| {
-        let condition = || Condition {
-            code: code.into(),
-            message: format!("{what} {}", validity.ending(now)),
-        };
-        validity.is_ending(now, notice_ms).then(condition)
-    };
-
     if let Some(validity) = authority {
-        let warning = warn(
-            Code::AUTHORITY_EXPIRING,
-            "the certificate authority",
-            validity,
-            AUTHORITY_NOTICE_MS,
-        );
-        add("authority", String::new(), validity, warning);
+        view.expiries
+            .push(expiry_view("authority", String::new(), validity));
+        if validity.is_ending(now, AUTHORITY_NOTICE_MS) {
+            view.conditions.push(expiry_warning(
+                Code::AUTHORITY_EXPIRING,
+                "the certificate authority",
+                validity,
+                now,
+            ));
+        }
     }
-    for (id, report) in members
-        .iter()
-        .filter_map(|(id, member)| Some((id, member.certificate.as_ref()?)))
-    {
-        add(
-            "member",
-            id.to_string(),
-            report.validity,
-            report.condition(&format!("the certificate of member {id}"), now),
-        );
+
+    for (id, member) in members {
+        let Some(report) = &member.certificate else {
+            continue;
+        };
+        view.expiries
+            .push(expiry_view("member", id.to_string(), report.validity));
+        view.conditions
+            .extend(report.condition(&format!("the certificate of member {id}"), now));
     }
-    for (id, token) in next_tokens(access, now) {
-        let what = format!("the token {id} ({})", token.name);
+
+    for (id, token) in tokens_expiring_next(access, now) {
         let validity = validity(token);
-        add(
-            "token",
-            id.clone(),
-            validity,
-            warn(Code::TOKEN_EXPIRING, &what, validity, TOKEN_NOTICE_MS),
-        );
+        view.expiries
+            .push(expiry_view("token", id.clone(), validity));
+        if validity.is_ending(now, TOKEN_NOTICE_MS) {
+            let subject = format!("the token {id} ({})", token.name);
+            view.conditions.push(expiry_warning(
+                Code::TOKEN_EXPIRING,
+                &subject,
+                validity,
+                now,
+            ));
+        }
+    }
+}
+
+fn expiry_view(kind: &str, subject: String, validity: Validity) -> ExpiryView {
+    ExpiryView {
+        kind: kind.into(),
+        subject,
+        expires_at: Some(validity.until.to_proto()),
+    }
+}
+
+fn expiry_warning(code: Code, subject: &str, validity: Validity, now: Timestamp) -> Condition {
+    Condition {
+        code: code.into(),
+        message: format!("{subject} {}", validity.ending(now)),
     }
 }
 
@@ -81,17 +89,15 @@ fn validity(token: &TokenRecord) -> Validity {
 }
 
 /// The long-lived tokens of people and scripts that expire next.
-fn next_tokens(access: &Access, now: Timestamp) -> Vec<(&String, &TokenRecord)> {
-    let is_long_lived = |token: &TokenRecord| {
-        matches!(token.purpose, TokenPurpose::Requests { .. })
-            && validity(token).length_ms() >= LONG_LIVED_MS
-    };
+fn tokens_expiring_next(access: &Access, now: Timestamp) -> Vec<(&String, &TokenRecord)> {
     let mut tokens: Vec<_> = access
         .tokens
         .iter()
-        .filter(|(_, t)| t.is_valid(now) && is_long_lived(t))
+        .filter(|(_, token)| token.is_valid(now))
+        .filter(|(_, token)| matches!(token.purpose, TokenPurpose::Requests { .. }))
+        .filter(|(_, token)| validity(token).length_ms() >= LONG_LIVED_MS)
         .collect();
     tokens.sort_by_key(|(_, token)| token.expires_at);
-    tokens.truncate(TOKENS);
+    tokens.truncate(MAX_TOKENS);
     tokens
 }

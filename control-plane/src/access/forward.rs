@@ -21,7 +21,7 @@ use super::{Caller, ConnectionPeer};
 use crate::raft::PEER_TIMEOUTS;
 use crate::status_publisher::StatusPublisher;
 
-/// The header of a forwarded request: Base64 of the JSON of `Option<Presented>`.
+/// The header of a forwarded request: Base64 of the JSON of `Option<CertificateStatus>`.
 pub const FORWARDED: &str = "kctl-forwarded";
 /// A busy leader may answer pings late. Clients and agents wait as long.
 const TIMEOUTS: Timeouts = Timeouts {
@@ -40,29 +40,30 @@ impl Forwarder {
     /// The leader's URL, if the request should go there.
     pub(super) fn target(
         &self,
-        row: &AccessRule,
+        rule: &AccessRule,
         caller: &Caller,
         headers: &HeaderMap,
     ) -> Option<String> {
-        // Members reach each other, and a request that is forwarded only once cannot circle.
+        // Members can call the leader directly. Forwarding at most once prevents loops.
         let is_member = caller.certificate().is_some() && caller.node().is_none();
-        if row.local || self.publisher.leads() || is_member || headers.contains_key(FORWARDED) {
+        if rule.local || self.publisher.leads() || is_member || headers.contains_key(FORWARDED) {
             return None;
         }
         // An older leader would take the request for this member's own.
         if self
             .publisher
             .consensus
-            .with_state(|s| s.feature_level < Level::THREE)
+            .with_state(|state| state.feature_level < Level::THREE)
         {
             return None;
         }
 
         let leader = self.publisher.leader_url()?;
-        headers
-            .get(REDIRECT_UNLESS)
-            .is_none_or(|unreachable| unreachable == leader.as_str())
-            .then_some(leader)
+        match headers.get(REDIRECT_UNLESS) {
+            // The client prefers a redirect, unless it cannot reach this leader itself.
+            Some(unreachable) if unreachable != leader.as_str() => None,
+            _ => Some(leader),
+        }
     }
 
     /// Each request gets a connection of its own: thousands of agents' streams would exceed the limits of a shared one.
@@ -74,23 +75,26 @@ impl Forwarder {
     }
 }
 
-/// Sends the request to the leader, and returns its answer as it begins.
-pub(super) async fn pass(mut leader: Channel, mut request: Request<Body>) -> Response<Body> {
-    let presented = request
+/// Sends the request to the leader. Returns once the response headers have arrived.
+pub(super) async fn send_to_leader(
+    mut leader: Channel,
+    mut request: Request<Body>,
+) -> Response<Body> {
+    let certificate = request
         .extensions()
         .get::<ConnectionPeer>()
         .and_then(|peer| peer.certificate.as_ref());
-    let text = BASE64.encode(serde_json::to_vec(&presented).unwrap_or_default());
+    let text = BASE64.encode(serde_json::to_vec(&certificate).unwrap_or_default());
     request.headers_mut().insert(
         FORWARDED,
         HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("")),
     );
 
-    let answer = async {
+    let response = async {
         std::future::poll_fn(|context| leader.poll_ready(context)).await?;
         leader.call(request).await
     };
-    answer.await.unwrap_or_else(|error| {
+    response.await.unwrap_or_else(|error| {
         let message = format!(
             "the connection to the leader broke ({error}); the change may or may not have taken effect"
         );
@@ -102,12 +106,14 @@ pub(super) async fn pass(mut leader: Channel, mut request: Request<Body>) -> Res
 }
 
 /// The certificate that the original caller presented.
-pub(super) fn presented(header: &HeaderValue) -> Result<Option<CertificateStatus>, Fault> {
-    let read = BASE64
+pub(super) fn decode_forwarded_certificate(
+    header: &HeaderValue,
+) -> Result<Option<CertificateStatus>, Fault> {
+    let decoded = BASE64
         .decode(header)
         .ok()
         .and_then(|json| serde_json::from_slice(&json).ok());
-    read.ok_or_else(|| {
+    decoded.ok_or_else(|| {
         Fault::new(
             Code::NOT_ALLOWED,
             format!("the header {FORWARDED} is not valid"),

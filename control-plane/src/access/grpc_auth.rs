@@ -1,4 +1,7 @@
-//! Authorizes gRPC requests.
+//! The middleware in front of every gRPC service.
+//!
+//! It authorizes each request, then forwards it to the leader or runs the local handler. A streamed
+//! response ends early if the caller's token is revoked.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -24,7 +27,10 @@ use super::authorizer::{Authorizer, Permit};
 use super::forward::{self, Forwarder};
 use super::table;
 
-/// A service that only callers with the right to do so can use. Its handlers learn who calls from [`super::caller`].
+/// The size of the pieces that [`split_into_pieces`] makes.
+const SESSION_PIECE_BYTES: usize = 256;
+
+/// Wraps a service with authorization. Its handlers get the caller from [`super::caller`].
 #[derive(Clone, Debug)]
 pub struct AuthorizedService<S> {
     pub service: S,
@@ -56,7 +62,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> ResponseFuture {
-        Box::pin(self.clone().answer(request))
+        Box::pin(self.clone().handle(request))
     }
 }
 
@@ -64,28 +70,29 @@ impl<S> AuthorizedService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
-    async fn answer(mut self, request: Request<Body>) -> Result<Response<Body>, Infallible> {
-        let Some(row) = table::find(request.uri().path().trim_start_matches('/')) else {
+    async fn handle(mut self, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+        let Some(rule) = table::find(request.uri().path().trim_start_matches('/')) else {
             let unlisted = Fault::new(Code::NOT_ALLOWED, "the control plane offers no such method");
             return Ok(unlisted.to_status(None).into_http());
         };
         let peer = request.extensions().get::<ConnectionPeer>();
         let headers = request.headers();
-        let (caller, permit) = match self.authorizer.admit(row, peer, headers, None).await {
+        let (caller, permit) = match self.authorizer.admit(rule, peer, headers, None).await {
             Ok(admitted) => admitted,
             Err(fault) => return Ok(fault.to_status(None).into_http()),
         };
 
-        if let Some(leader) = self.forwarder.target(row, &caller, request.headers()) {
+        if let Some(leader) = self.forwarder.target(rule, &caller, request.headers()) {
             return self.forward(leader, request, caller, permit).await;
         }
+        // There is no permit if the cluster needs no credentials, and so no token to watch.
         if permit.is_none() {
             return self.serve(request, caller).await;
         }
-        let answer = self.serve(request, caller.clone()).await?;
+        let response = self.serve(request, caller.clone()).await?;
         let authorizer = self.authorizer;
-        Ok(supervised(
-            answer,
+        Ok(make_revocable(
+            response,
             async move { authorizer.revoked(&caller).await },
             permit,
         ))
@@ -98,22 +105,23 @@ where
         caller: Caller,
     ) -> Result<Response<Body>, Infallible> {
         let request = if request.uri().path().ends_with("/Session") {
-            request.map(in_pieces)
+            request.map(split_into_pieces)
         } else {
             request
         };
-        let answer = caller.scope(self.service.call(request)).await?;
+        let response = caller.scope(self.service.call(request)).await?;
         let fault =
-            Status::from_header_map(answer.headers()).map(|status| Fault::from_status(&status).0);
+            Status::from_header_map(response.headers()).map(|status| Fault::from_status(&status).0);
         Ok(match fault.filter(|fault| fault.code == Code::NOT_LEADER) {
             Some(fault) => fault
                 .to_status(self.forwarder.publisher.leader_url().as_deref())
                 .into_http(),
-            None => answer,
+            None => response,
         })
     }
 
-    /// Without a connection to the leader, this member answers: it names the leader, or serves an artifact itself.
+    /// Forwards the request. If the leader is unreachable, the local handler answers: it names the
+    /// leader, or serves an artifact itself.
     async fn forward(
         mut self,
         leader: String,
@@ -121,8 +129,8 @@ where
         caller: Caller,
         permit: Option<Permit>,
     ) -> Result<Response<Body>, Infallible> {
-        let answer = match self.forwarder.connect(&leader).await {
-            Some(channel) => forward::pass(channel, request).await,
+        let response = match self.forwarder.connect(&leader).await {
+            Some(channel) => forward::send_to_leader(channel, request).await,
             None => self.serve(request, caller.clone()).await?,
         };
 
@@ -131,7 +139,7 @@ where
             forwarder,
             ..
         } = self;
-        let ended = async move {
+        let interruption = async move {
             let revoked = forwarder
                 .shutdown
                 .run_until_cancelled(authorizer.revoked(&caller))
@@ -139,19 +147,20 @@ where
             revoked
                 .unwrap_or_else(|| Fault::new(Code::SHUTTING_DOWN, "this member is shutting down"))
         };
-        Ok(supervised(answer, ended, permit))
+        Ok(make_revocable(response, interruption, permit))
     }
 }
 
-fn supervised(
-    answer: Response<Body>,
-    ended: impl Future<Output = Fault> + Send + 'static,
+/// Ends the response with the fault that `interruption` yields. Holds `permit` while the body lives.
+fn make_revocable(
+    response: Response<Body>,
+    interruption: impl Future<Output = Fault> + Send + 'static,
     permit: Option<Permit>,
 ) -> Response<Body> {
-    answer.map(|body| {
+    response.map(|body| {
         Body::new(RevocableBody {
             body,
-            revoked: Some(Box::pin(ended)),
+            revoked: Some(Box::pin(interruption)),
             _permit: permit,
         })
     })
@@ -160,7 +169,7 @@ fn supervised(
 /// The body of an answer. It ends early if the caller's token is revoked, or the member that forwards it shuts down.
 struct RevocableBody {
     body: Body,
-    /// Absent after the end.
+    /// `None` once the body has ended early.
     revoked: Option<Pin<Box<dyn Future<Output = Fault> + Send>>>,
     _permit: Option<Permit>,
 }
@@ -195,10 +204,17 @@ impl hyper::body::Body for RevocableBody {
     }
 }
 
-/// For the stream of an agent, whose one large message must not leave a large buffer ([`kctl_shared::codec::ShrinkingDecoder`]).
-/// tonic reserves a message's size on top of what has arrived of it, so after small pieces little room is left to fill.
-fn in_pieces(body: Body) -> Body {
-    let split = |data| stream::iter(pieces_of(256, data).map(Frame::data).map(Ok::<_, Status>));
+/// Splits the stream of an agent into small frames, so that one large message does not leave a large
+/// buffer behind ([`kctl_shared::codec::ShrinkingDecoder`]). tonic reserves a message's size on top
+/// of the part that has arrived, so small frames keep the excess small.
+fn split_into_pieces(body: Body) -> Body {
+    let split = |data| {
+        stream::iter(
+            pieces_of(SESSION_PIECE_BYTES, data)
+                .map(Frame::data)
+                .map(Ok::<_, Status>),
+        )
+    };
     Body::new(StreamBody::new(
         body.into_data_stream().map_ok(split).try_flatten(),
     ))

@@ -8,6 +8,7 @@
 //! | knows the cluster's authority | itself |
 //!
 //! Every member has the sealed key of the authority in its replicated state, so it renews its certificate by itself.
+//! The same background task creates the first administrator's token and those of `[node_tokens]`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use kctl_net::network::Network;
 use kctl_net::tls::{
     self, Authority, Keys, Material, Token, fingerprint, join_token, read, write_private,
 };
-use kctl_shared::certificate::Subject;
+use kctl_shared::certificate::{DAY_MS, Subject};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -30,25 +31,24 @@ use crate::config::{Config, TlsFiles};
 use crate::membership::levels::Levels;
 use crate::raft::Consensus;
 use crate::state::Command;
-use crate::state::access::{
-    AccessChange, Role, SealedAuthority, TokenPurpose, TokenRecord as Record,
-};
+use crate::state::access::{AccessChange, Role, SealedAuthority, TokenPurpose, TokenRecord};
 use crate::vault::Vault;
 
 /// In the data directory: the member's certificate and key.
-const CERTIFICATES: &str = "certificates";
+const CERTIFICATES_FILE: &str = "certificates";
 /// In the data directory: a new authority, until the cluster has stored it.
-const FOUNDING: &str = "authority";
+const NEW_AUTHORITY_FILE: &str = "authority";
 /// In the data directory: the first administrator's token, until it was used. An empty file asks the leader for a new one.
-const ADMIN_TOKEN: &str = "admin-token";
+const ADMIN_TOKEN_FILE: &str = "admin-token";
 /// How often a member checks whether something has to be renewed.
+// RENAME: RENEWAL_CHECK_INTERVAL
 pub const CHECK: Duration = Duration::from_secs(2);
 /// How long the first administrator may take to log in. Afterwards there is another token.
-const FIRST_LOGIN_MS: u64 = 86_400_000;
-/// How long a token counts that the operator chose in a file.
-const CHOSEN_MS: u64 = 365 * 86_400_000;
+const FIRST_LOGIN_MS: u64 = DAY_MS;
+/// The lifetime of a token from `admin_token_file`.
+const CONFIGURED_TOKEN_MS: u64 = 365 * DAY_MS;
 /// Keeps the key of the authority apart from other sealed data.
-const ABOUT: &str = "certificate authority";
+const SEALING_CONTEXT: &str = "certificate authority";
 
 #[derive(Clone, Debug)]
 pub struct MemberIdentity {
@@ -63,10 +63,11 @@ pub struct MemberIdentity {
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`.
+// RENAME: load_certificates
 pub fn stored(config: &Config) -> Result<Material, Fault> {
     match &config.tls.cert_file {
-        Some(_) => configured(config),
-        None => Ok(Material::load(&config.data_dir.join(CERTIFICATES))?.unwrap_or_default()),
+        Some(_) => load_configured_certificates(config),
+        None => Ok(Material::load(&config.data_dir.join(CERTIFICATES_FILE))?.unwrap_or_default()),
     }
 }
 
@@ -74,8 +75,9 @@ pub fn stored(config: &Config) -> Result<Material, Fault> {
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`.
+// RENAME: save_certificates
 pub fn store(config: &Config, material: &Material) -> Result<(), Fault> {
-    material.save(&config.data_dir.join(CERTIFICATES))
+    material.save(&config.data_dir.join(CERTIFICATES_FILE))
 }
 
 /// Whether the member has run before.
@@ -83,7 +85,7 @@ pub fn has_store(config: &Config) -> bool {
     config.data_dir.join("state").exists()
 }
 
-fn configured(config: &Config) -> Result<Material, Fault> {
+fn load_configured_certificates(config: &Config) -> Result<Material, Fault> {
     let TlsFiles {
         cert_file,
         key_file,
@@ -101,17 +103,18 @@ fn configured(config: &Config) -> Result<Material, Fault> {
 ///
 /// # Errors
 /// `JOIN_TOKEN_REQUIRED`, why the cluster refuses a token, `CERTIFICATE_INVALID`.
+// RENAME: obtain_first_certificate
 pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> Result<(), Fault> {
     if keys.can_serve() || !config.is_encrypted() || has_store(config) {
         return Ok(());
     }
     let material = if config.join.is_none() {
-        let authority = founding(config)?;
-        let own = CertificateNames::of(config)?.certify(config.id, &authority)?;
+        let authority = load_or_create_authority(config)?;
+        let issued = CertificateNames::of(config)?.certify(config.id, &authority)?;
         Material {
             trusted: authority.certificate,
             always: true,
-            ..own
+            ..issued
         }
     } else {
         let Some(token) = join_token(config.join_token.as_deref())? else {
@@ -139,13 +142,14 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
     store(config, &material)
 }
 
-/// The authority of a new cluster.
-fn founding(config: &Config) -> Result<Authority, Fault> {
+/// Returns the authority of a new cluster: the configured one, the one that an earlier start
+/// saved, or a new one.
+fn load_or_create_authority(config: &Config) -> Result<Authority, Fault> {
     let files = &config.tls;
     if let (Some(certificate), Some(key)) = (&files.ca_file, &files.ca_key_file) {
         return Authority::given(&read(certificate)?, read(key)?);
     }
-    let path = config.data_dir.join(FOUNDING);
+    let path = config.data_dir.join(NEW_AUTHORITY_FILE);
     if let Some(authority) = std::fs::read(&path)
         .ok()
         .and_then(|text| serde_json::from_slice(&text).ok())
@@ -172,36 +176,49 @@ fn founding(config: &Config) -> Result<Authority, Fault> {
     Ok(authority)
 }
 
+fn is_cluster_admin(token: &TokenRecord) -> bool {
+    matches!(
+        token.purpose,
+        TokenPurpose::Requests {
+            role: Role::Admin,
+            group: None,
+            ..
+        }
+    )
+}
+
 impl MemberIdentity {
     fn file(&self, name: &str) -> PathBuf {
         self.config.data_dir.join(name)
     }
 
+    /// Uses the certificates from now on, and saves them for the next start.
     fn adopt(&self, material: Material) -> Result<(), Fault> {
         self.keys.replace(material.clone())?;
-        material.save(&self.file(CERTIFICATES))
+        material.save(&self.file(CERTIFICATES_FILE))
     }
 
     /// Adopts a certificate for a new key of this member, issued by itself.
-    fn certify_itself(&self, authority: &Authority, trusted: String) -> Result<(), Fault> {
-        let own = CertificateNames::of(&self.config)?.certify(self.config.id, authority)?;
+    fn issue_own_certificate(&self, authority: &Authority, trusted: String) -> Result<(), Fault> {
+        let issued = CertificateNames::of(&self.config)?.certify(self.config.id, authority)?;
         self.adopt(Material {
             trusted,
             always: self.needs_tls(),
-            ..own
+            ..issued
         })
     }
 
     /// Whether to dial `http://` addresses with TLS too. Before credentials are required, some members may not speak it yet.
     fn needs_tls(&self) -> bool {
-        self.config.is_encrypted() || self.consensus.with_state(|s| s.access.required)
+        self.config.is_encrypted() || self.consensus.with_state(|state| state.access.required)
     }
 
-    /// Issues this member's certificate, if it has none that counts but knows the cluster's authority: after a restore, if the
+    /// Issues this member's certificate, if it has no valid one but knows the cluster's authority: after a restore, if the
     /// member was off for long, or if its names have changed.
     ///
     /// # Errors
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`, `CERTIFICATE_INVALID`.
+    // RENAME: reissue_if_unusable
     pub fn catch_up(&self) -> Result<(), Fault> {
         let has_names = self.config.tls.cert_file.is_some()
             || CertificateNames::of(&self.config)?.fit(&self.keys.material());
@@ -209,9 +226,9 @@ impl MemberIdentity {
             return Ok(());
         }
         match self.authority()? {
-            Some(authority) => self.certify_itself(
+            Some(authority) => self.issue_own_certificate(
                 &authority,
-                self.consensus.with_state(|s| s.access.trusted()),
+                self.consensus.with_state(|state| state.access.trusted()),
             ),
             None if self.config.is_encrypted() && !self.keys.can_serve() => {
                 let message = "the configuration has https:// addresses, but this member's cluster is not encrypted";
@@ -230,11 +247,11 @@ impl MemberIdentity {
     pub fn authority(&self) -> Result<Option<Authority>, Fault> {
         let Some(sealed) = self
             .consensus
-            .with_state(|s| s.access.authorities.last().cloned())
+            .with_state(|state| state.access.authorities.last().cloned())
         else {
             return Ok(None);
         };
-        let key = self.vault.unseal(ABOUT, &sealed.key)?;
+        let key = self.vault.unseal(SEALING_CONTEXT, &sealed.key)?;
         let key = String::from_utf8(key).unwrap_or_default();
         Ok(Some(Authority {
             certificate: sealed.certificate,
@@ -243,10 +260,15 @@ impl MemberIdentity {
         }))
     }
 
+    /// Encrypts the authority's key for the replicated state.
+    ///
     /// # Errors
     /// `NO_QUORUM`, `INTERNAL`.
     pub async fn seal(&self, authority: Authority) -> Result<SealedAuthority, Fault> {
-        let key = self.vault.seal(ABOUT, authority.key.as_bytes()).await?;
+        let key = self
+            .vault
+            .seal(SEALING_CONTEXT, authority.key.as_bytes())
+            .await?;
         let Authority {
             certificate, cross, ..
         } = authority;
@@ -258,10 +280,11 @@ impl MemberIdentity {
         })
     }
 
-    /// Renews what is old, until `shutdown`.
+    /// Keeps the tokens and this member's certificate up to date, until `shutdown`.
+    // RENAME: run
     pub async fn keep(self, shutdown: CancellationToken) {
         loop {
-            if let Err(fault) = self.keep_administrator().await {
+            if let Err(fault) = self.ensure_admin_access().await {
                 tracing::warn!(%fault, "cannot make a token for the administrator; retrying");
             }
             if let Err(fault) = self.adopt_node_tokens().await {
@@ -282,125 +305,132 @@ impl MemberIdentity {
     /// Hash of the authority that issues certificates now.
     pub fn issuer(&self) -> Result<Option<Digest>, Fault> {
         self.consensus
-            .with_state(|s| s.access.issuer().map(fingerprint).transpose())
+            .with_state(|state| state.access.issuer().map(fingerprint).transpose())
     }
 
-    async fn keep_administrator(&self) -> Result<(), Fault> {
+    pub(super) fn is_leader(&self) -> bool {
+        self.consensus.watch_leadership().borrow().is_leader
+    }
+
+    /// Makes sure that an administrator can log in to an encrypted cluster.
+    async fn ensure_admin_access(&self) -> Result<(), Fault> {
         let now = Timestamp::now();
-        let (is_required, has_admin) = self.consensus.with_state(|s| {
-            let is_admin = |token: &Record| {
-                let admin = matches!(
-                    token.purpose,
-                    TokenPurpose::Requests {
-                        role: Role::Admin,
-                        group: None,
-                        ..
-                    }
-                );
-                admin && token.is_valid(now)
-            };
-            (s.access.required, s.access.tokens.values().any(is_admin))
+        let (requires_credentials, has_admin) = self.consensus.with_state(|state| {
+            let has_admin = state
+                .access
+                .tokens
+                .values()
+                .any(|token| is_cluster_admin(token) && token.is_valid(now));
+            (state.access.required, has_admin)
         });
-        let is_secured = self.consensus.with_state(|s| s.access.is_secured());
-        let is_asked = is_secured
+        let is_secured = self.consensus.with_state(|state| state.access.is_secured());
+        let is_token_requested = is_secured
             && self
-                .file(ADMIN_TOKEN)
+                .file(ADMIN_TOKEN_FILE)
                 .metadata()
                 .is_ok_and(|file| file.len() == 0);
-        if (is_asked || self.needs_tls() && !has_admin)
-            && self.consensus.watch_leadership().borrow().is_leader
-        {
-            self.appoint(is_secured).await?;
+        let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
+        if needs_token && self.is_leader() {
+            self.create_admin_token(is_secured).await?;
         }
-        if is_required {
-            self.tidy();
-        }
-        // Followers seal the dashboard's sessions, but cannot create the key.
-        if is_required && self.consensus.watch_leadership().borrow().is_leader {
-            self.vault.prepare().await?;
+
+        if requires_credentials {
+            self.delete_used_admin_token();
+            // Followers seal the dashboard's sessions, but cannot create the key.
+            if self.is_leader() {
+                self.vault.prepare().await?;
+            }
         }
         Ok(())
     }
 
+    /// Replaces this member's certificate if it is old, or if the issuer or the names have changed.
+    /// Certificates from the configuration are only read again.
     fn renew(&self) -> Result<(), Fault> {
         if self.config.tls.cert_file.is_some() {
-            return self.keys.replace(configured(&self.config)?);
+            return self
+                .keys
+                .replace(load_configured_certificates(&self.config)?);
         }
-        let trusted = self.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.consensus.with_state(|state| state.access.trusted());
         if trusted.is_empty() {
             return Ok(());
         }
 
-        let now = self.keys.material();
-        let is_current = self.consensus.with_state(|s| {
-            s.access
+        let material = self.keys.material();
+        let has_current_issuer = self.consensus.with_state(|state| {
+            state
+                .access
                 .issuer()
-                .is_some_and(|own| now.chain.ends_with(own))
+                .is_some_and(|issuer| material.chain.ends_with(issuer))
         });
-        if !is_current || self.keys.are_old() || !CertificateNames::of(&self.config)?.fit(&now) {
+        if !has_current_issuer
+            || self.keys.are_old()
+            || !CertificateNames::of(&self.config)?.fit(&material)
+        {
             if let Some(authority) = self.authority()? {
-                self.certify_itself(&authority, trusted)?;
+                self.issue_own_certificate(&authority, trusted)?;
                 tracing::info!("renewed this member's certificate");
             }
             return Ok(());
         }
         let always = self.needs_tls();
-        if now.trusted != trusted || now.always != always {
+        if material.trusted != trusted || material.always != always {
             self.adopt(Material {
                 trusted,
                 always,
-                ..now
+                ..material
             })?;
         }
         Ok(())
     }
 
     /// Creates a token for the first administrator. In a new cluster, also makes credentials necessary.
-    async fn appoint(&self, is_secured: bool) -> Result<(), Fault> {
+    async fn create_admin_token(&self, is_secured: bool) -> Result<(), Fault> {
         self.levels.require(Level::TWO).await?;
-        let founding = if is_secured || self.config.tls.cert_file.is_some() {
+        let new_authority = if is_secured || self.config.tls.cert_file.is_some() {
             None
         } else {
-            Some(founding(&self.config)?)
+            Some(load_or_create_authority(&self.config)?)
         };
-        let pin = match &founding {
+        let pin = match &new_authority {
             Some(authority) => Some(fingerprint(&authority.certificate)?),
             None => self.issuer()?,
         };
 
-        let chosen = self
-            .config
-            .tls
-            .admin_token_file
-            .as_deref()
-            .filter(|_| !is_secured);
-        let token: Token = match chosen {
+        let configured_token_file = if is_secured {
+            None
+        } else {
+            self.config.tls.admin_token_file.as_deref()
+        };
+        let token: Token = match configured_token_file {
             Some(path) => read(path)?.parse()?,
             None => Token::new(rand::random(), pin, Vec::new()),
         };
-        let (once, lasts) = if chosen.is_some() {
-            (false, CHOSEN_MS)
+        let once = configured_token_file.is_none();
+        let lifetime_ms = if once {
+            FIRST_LOGIN_MS
         } else {
-            (true, FIRST_LOGIN_MS)
+            CONFIGURED_TOKEN_MS
         };
         let purpose = TokenPurpose::Requests {
             role: Role::Admin,
             group: None,
             once,
         };
-        let record = Record::new(
+        let record = TokenRecord::new(
             token.hash(),
             purpose,
             "first administrator".into(),
             Timestamp::now(),
-            lasts,
+            lifetime_ms,
         );
 
         let id = token.id();
         let change = if is_secured {
             AccessChange::CreateToken { id, token: record }
         } else {
-            let authority = match founding {
+            let authority = match new_authority {
                 Some(authority) => Some(self.seal(authority).await?),
                 None => None,
             };
@@ -412,9 +442,12 @@ impl MemberIdentity {
             }
         };
 
-        if chosen.is_none() {
-            // First, so that a crash cannot lose it.
-            let written = write_private(&self.file(ADMIN_TOKEN), format!("{token}\n").as_bytes());
+        if configured_token_file.is_none() {
+            // Write the token before the commit, so that a crash cannot lose it.
+            let written = write_private(
+                &self.file(ADMIN_TOKEN_FILE),
+                format!("{token}\n").as_bytes(),
+            );
             written.map_err(|e| {
                 Fault::new(
                     Code::IO,
@@ -424,19 +457,25 @@ impl MemberIdentity {
         }
 
         self.commit(change).await?;
-        drop(std::fs::remove_file(self.file(FOUNDING)));
+        drop(std::fs::remove_file(self.file(NEW_AUTHORITY_FILE)));
 
-        if chosen.is_none() {
-            let url = self.config.address()?.encrypted().grpc;
-            let ca_file = self.config.tls.ca_file.as_ref().filter(|_| pin.is_none());
-            let ca = ca_file
-                .map(|path| format!(" --ca-file {}", path.display()))
-                .unwrap_or_default();
-            // Not in the log, which others may read.
-            println!(
-                "To administer the cluster, log in once within a day:\n  kctl auth login {url}{ca} --token {token}"
-            );
+        if configured_token_file.is_none() {
+            self.print_login_command(&token, pin)?;
         }
+        Ok(())
+    }
+
+    /// `pin` is the fingerprint of the authority in the token. Without one, the client needs a CA file.
+    fn print_login_command(&self, token: &Token, pin: Option<Digest>) -> Result<(), Fault> {
+        let url = self.config.address()?.encrypted().grpc;
+        let ca = match &self.config.tls.ca_file {
+            Some(path) if pin.is_none() => format!(" --ca-file {}", path.display()),
+            _ => String::new(),
+        };
+        // The token stays out of the log, which others may read.
+        println!(
+            "To administer the cluster, log in once within a day:\n  kctl auth login {url}{ca} --token {token}"
+        );
         Ok(())
     }
 
@@ -454,20 +493,21 @@ impl MemberIdentity {
     }
 
     /// Deletes the file with the first administrator's token once it was used.
-    fn tidy(&self) {
-        let path = self.file(ADMIN_TOKEN);
+    fn delete_used_admin_token(&self) {
+        let path = self.file(ADMIN_TOKEN_FILE);
         let Some(token) = std::fs::read_to_string(&path)
             .ok()
             .and_then(|text| text.parse::<Token>().ok())
         else {
             return;
         };
-        let counts = |s: &crate::state::ClusterState| {
-            s.access
+        let is_valid = self.consensus.with_state(|state| {
+            state
+                .access
                 .find(&token.id(), &token.hash(), Timestamp::now())
                 .is_ok()
-        };
-        if !self.consensus.with_state(counts) {
+        });
+        if !is_valid {
             drop(std::fs::remove_file(path));
         }
     }

@@ -1,4 +1,4 @@
-//! The names and addresses in a member's certificate.
+//! The host names and IP addresses that a member's certificate must cover.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,14 +14,14 @@ use crate::raft::MemberAddress;
 
 #[derive(Clone, Debug)]
 pub struct CertificateNames {
-    /// Those of its addresses and of `names` in `[tls]`. Clients use them.
+    /// The hosts of the member's URLs, and `names` in `[tls]`. Clients use them.
     pub configured: BTreeSet<String>,
     /// Loopback and the addresses that it listens on. An authority with name constraints may leave them out.
     implied: BTreeSet<String>,
 }
 
-/// A host as certificates have it.
-fn canonical(host: &str) -> String {
+/// Normalizes a host to the spelling that certificates use.
+fn normalize_host(host: &str) -> String {
     host.parse::<IpAddr>()
         .map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
 }
@@ -31,9 +31,10 @@ impl CertificateNames {
     ///
     /// # Errors
     /// `ADDRESS_INVALID`.
+    // RENAME: from_address
     pub fn at(address: &MemberAddress) -> Result<Self, Fault> {
-        let hosts =
-            [&address.grpc, &address.http, &address.raft].map(|url| host_of(url).map(canonical));
+        let hosts = [&address.grpc, &address.http, &address.raft]
+            .map(|url| host_of(url).map(normalize_host));
         Ok(Self {
             configured: hosts.into_iter().collect::<Result<_, _>>()?,
             implied: BTreeSet::new(),
@@ -42,17 +43,18 @@ impl CertificateNames {
 
     /// # Errors
     /// `CONFIG_INVALID`, `ADDRESS_INVALID`.
+    // RENAME: from_config
     pub fn of(config: &Config) -> Result<Self, Fault> {
         let mut configured = Self::at(&config.address()?)?.configured;
-        configured.extend(config.tls.names.iter().map(|name| canonical(name)));
+        configured.extend(config.tls.names.iter().map(|name| normalize_host(name)));
 
         let listen = &config.listen;
-        let bound = [listen.grpc, listen.http, listen.raft].map(|address| address.ip());
-        let bound = bound
+        let listen_ips = [listen.grpc, listen.http, listen.raft].map(|address| address.ip());
+        let listen_ips = listen_ips
             .iter()
             .filter(|ip| !ip.is_unspecified())
             .map(ToString::to_string);
-        let implied = bound
+        let implied = listen_ips
             .chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned))
             .collect();
         Ok(Self {
@@ -66,6 +68,7 @@ impl CertificateNames {
     }
 
     /// Whether the certificate has every configured name, and none that was taken out of the configuration.
+    // RENAME: match_certificate
     pub fn fit(&self, material: &Material) -> bool {
         let hosts = material.hosts();
         let is_wanted = |host: &String| host == MEMBER || self.implied.contains(host);

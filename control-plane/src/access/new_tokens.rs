@@ -1,4 +1,7 @@
-//! A token counts on every member from the moment that its creator has it.
+//! Makes a new token work on every member at once.
+//!
+//! A client may present a token to a follower that has not applied its creation yet. The follower
+//! therefore catches up with the leader before it rejects an unknown token.
 
 use std::time::Duration;
 
@@ -9,29 +12,30 @@ use kctl_shared::fault::Fault;
 use crate::raft::Consensus;
 
 /// Longer than an election, and shorter than clients wait for one member.
-const CATCH_UP: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns when this member can judge the token: it has the token, or all that the leader has.
+/// Waits until this member knows the token, or has caught up with the leader.
 ///
 /// # Errors
 /// `NO_QUORUM`, `SHUTTING_DOWN`.
-pub async fn learn_token(consensus: &Consensus, token: &Token) -> Result<(), Fault> {
+pub async fn wait_for_token(consensus: &Consensus, token: &Token) -> Result<(), Fault> {
     let id = token.id();
-    let is_known = || consensus.with_state(|s| s.access.tokens.contains_key(&id));
+    let is_known = || consensus.with_state(|state| state.access.tokens.contains_key(&id));
     if is_known() {
         return Ok(());
     }
 
-    // A real token usually arrives before the leader's answer, so strangers who wait for one cannot delay it.
-    let arrived = async {
+    // A real token is usually replicated before the catch-up ends. Watching for it means that callers
+    // with unknown tokens, who also wait for catch-ups, cannot delay this one.
+    let token_replicated = async {
         let mut applied = consensus.watch_applied();
         while !is_known() && applied.changed().await.is_ok() {}
     };
     tokio::select! {
         biased;
-        () = arrived => Ok(()),
+        () = token_replicated => Ok(()),
         caught_up = consensus.catch_up() => caught_up,
-        () = tokio::time::sleep(CATCH_UP) => {
+        () = tokio::time::sleep(CATCH_UP_TIMEOUT) => {
             let message = format!("this member does not know the token {id}, and cannot catch up with a leader");
             Err(Fault::new(Code::NO_QUORUM, message).hint("try another member, or start members until a majority runs"))
         }

@@ -9,13 +9,12 @@ use super::identity::MemberIdentity;
 use crate::state::access::{AccessChange, TokenPurpose, TokenRecord};
 
 /// Nothing renews such a token, so it lasts as long as a new authority.
-const LASTS_MS: u64 = 10 * 365 * DAY_MS;
+const LIFETIME_MS: u64 = 10 * 365 * DAY_MS;
 
 impl MemberIdentity {
     /// On the leader, creates the tokens of `[node_tokens]` that the cluster does not know. A revoked one stays revoked.
     pub(super) async fn adopt_node_tokens(&self) -> Result<(), Fault> {
-        let leads = self.consensus.watch_leadership().borrow().is_leader;
-        if !leads || !self.consensus.with_state(|s| s.access.is_secured()) {
+        if !self.is_leader() || !self.consensus.with_state(|state| state.access.is_secured()) {
             return Ok(());
         }
 
@@ -23,7 +22,7 @@ impl MemberIdentity {
             let token: Token = read(path)?.parse()?;
             if self
                 .consensus
-                .with_state(|s| s.access.tokens.contains_key(&token.id()))
+                .with_state(|state| state.access.tokens.contains_key(&token.id()))
             {
                 continue;
             }
@@ -32,7 +31,8 @@ impl MemberIdentity {
                 uses: UNLIMITED_USES,
             };
             let name = purpose.to_string();
-            let record = TokenRecord::new(token.hash(), purpose, name, Timestamp::now(), LASTS_MS);
+            let record =
+                TokenRecord::new(token.hash(), purpose, name, Timestamp::now(), LIFETIME_MS);
             self.commit(AccessChange::CreateToken {
                 id: token.id(),
                 token: record,

@@ -1,4 +1,4 @@
-//! Who may call each method and route. What is not listed is denied.
+//! The access rule of each gRPC method and HTTP route. A request without a rule is denied.
 //!
 //! A gRPC method without a row does not compile.
 
@@ -10,6 +10,7 @@ use crate::state::access::Role;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessRule {
     /// `package.Service/Method`, or HTTP method and route.
+    // RENAME: endpoint
     pub what: &'static str,
     /// Needs no credentials.
     pub open: bool,
@@ -276,6 +277,7 @@ const fn is_listed(method: &str) -> bool {
     false
 }
 
+/// Compares by hand, because `==` on slices is not `const`.
 const fn is_same(one: &[u8], other: &[u8]) -> bool {
     let mut at = one.len();
     if at != other.len() {

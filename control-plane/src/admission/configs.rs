@@ -1,15 +1,15 @@
-//! Plugin configurations: which plugins may be configured in a group now.
+//! Checks whether kctl may change a group's plugin configurations now.
 
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{KongState, Stage};
 
 use crate::state::configs::is_suspended;
-use crate::state::model::Node;
+use crate::state::model::{Node, Plugin};
 use crate::state::rejections::unknown_group;
 use crate::views::ViewSources;
 
@@ -20,12 +20,13 @@ const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in 
 ///
 /// # Errors
 /// `CONFIG_PLUGIN_NOT_EVERYWHERE`, `GROUP_NOT_FOUND`.
+// RENAME: ensure_loaded_everywhere
 pub(crate) fn check(
-    s: ViewSources<'_>,
+    sources: ViewSources<'_>,
     group: &GroupName,
     plugins: &BTreeSet<String>,
 ) -> Result<(), Fault> {
-    let record = s
+    let record = sources
         .state
         .groups
         .get(group)
@@ -35,31 +36,21 @@ pub(crate) fn check(
         .iter()
         .filter(|(name, _)| plugins.contains(name.as_str()))
     {
-        let lacks = |(id, node): &(&NodeId, &Node)| {
-            let status = s
-                .fleet
-                .status(id)
-                .and_then(|status| status.plugins.get(plugin));
-            // An ephemeral node that arrived after the install gets the plugin before its Kong starts.
-            let starts_with_it = installed.release.is_some()
-                && installed.target.includes(id)
-                && node.arrived() > Some(installed.grant)
-                && s.fleet
-                    .status(id)
-                    .is_some_and(|status| status.kong.state == KongState::Down);
-            !starts_with_it && status.is_none_or(|status| status.stage != Stage::Enabled)
-        };
-        let lacking: Vec<&str> = s
+        let nodes_without_plugin: Vec<&str> = sources
             .state
             .staying_in(group)
-            .filter(lacks)
+            .filter(|(id, node)| {
+                !is_enabled_on(sources, id, plugin)
+                    && !will_start_with(sources, id, node, installed)
+            })
             .map(|(id, _)| id.as_str())
             .collect();
-        if !lacking.is_empty() || is_suspended(s.state, record, plugin.as_str()) {
-            let nodes = if lacking.is_empty() {
+        if !nodes_without_plugin.is_empty() || is_suspended(sources.state, record, plugin.as_str())
+        {
+            let nodes = if nodes_without_plugin.is_empty() {
                 "its nodes".to_owned()
             } else {
-                lacking.join(", ")
+                nodes_without_plugin.join(", ")
             };
             let message = format!(
                 "{plugin} is not loaded on {nodes}, so it cannot be configured in group {group}"
@@ -75,15 +66,34 @@ pub(crate) fn check(
     Ok(())
 }
 
+fn is_enabled_on(sources: ViewSources<'_>, node: &NodeId, plugin: &PluginName) -> bool {
+    sources
+        .fleet
+        .status(node)
+        .and_then(|status| status.plugins.get(plugin))
+        .is_some_and(|status| status.stage == Stage::Enabled)
+}
+
+/// An ephemeral node that arrived after the install gets the plugin before its Kong starts.
+fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &Plugin) -> bool {
+    plugin.release.is_some()
+        && plugin.target.includes(id)
+        && node.arrived() > Some(plugin.grant)
+        && sources
+            .fleet
+            .status(id)
+            .is_some_and(|status| status.kong.state == KongState::Down)
+}
+
 /// Rejects a group whose configuration is posted to its nodes.
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
-pub(crate) fn not_posted(s: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
-    let mut reports = s
+pub(crate) fn ensure_not_posted(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+    let mut reports = sources
         .state
         .staying_in(group)
-        .filter_map(|(node, _)| s.fleet.status(node))
+        .filter_map(|(node, _)| sources.fleet.status(node))
         .peekable();
     if reports.peek().is_none() || reports.any(|status| status.kong.posted.is_none()) {
         return Ok(());
@@ -99,14 +109,15 @@ pub(crate) fn not_posted(s: ViewSources<'_>, group: &GroupName) -> Result<(), Fa
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
-pub(crate) fn can_write(s: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
-    not_posted(s, group)?;
+// RENAME: ensure_writable
+pub(crate) fn can_write(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+    ensure_not_posted(sources, group)?;
 
-    let in_files = s.state.configures_files(group);
-    let mut nodes = s.state.staying_in(group).peekable();
+    let may_write_files = sources.state.configures_files(group);
+    let mut nodes = sources.state.staying_in(group).peekable();
     let without_database =
         nodes.peek().is_some() && nodes.all(|(_, node)| node.facts.datastore.is_empty());
-    if !without_database || in_files {
+    if !without_database || may_write_files {
         return Ok(());
     }
     let message = format!(
@@ -122,15 +133,19 @@ pub(crate) fn can_write(s: ViewSources<'_>, group: &GroupName) -> Result<(), Fau
 ///
 /// # Errors
 /// `PLUGIN_BUSY`.
-pub(crate) fn not_busy<'a>(
-    s: ViewSources<'_>,
+pub(crate) fn ensure_not_busy<'a>(
+    sources: ViewSources<'_>,
     group: &GroupName,
     plugins: impl Iterator<Item = &'a str>,
 ) -> Result<(), Fault> {
-    let record = s.state.groups.get(group);
+    let record = sources.state.groups.get(group);
     for name in plugins {
-        let plugin =
-            record.and_then(|g| g.plugins.iter().find(|(known, _)| known.as_str() == name));
+        let plugin = record.and_then(|record| {
+            record
+                .plugins
+                .iter()
+                .find(|(known, _)| known.as_str() == name)
+        });
         if let Some(operation) = plugin.and_then(|(_, plugin)| plugin.operation.as_ref()) {
             let message =
                 format!("operation {operation} changes {name}, so its configurations have to wait");

@@ -1,4 +1,4 @@
-//! A release in Go is installed only where it can run.
+//! Checks that every target node can run the executables of a release in Go.
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -11,14 +11,14 @@ use crate::state::operation::Operation;
 use crate::views::ViewSources;
 
 /// The architectures of the release's executables; none for a release in Lua.
-pub(super) fn of(
+pub(super) fn architectures_of(
     state: &ClusterState,
     digest: &Digest,
-    r: &v1::InstallRequest,
+    request: &v1::InstallRequest,
 ) -> Vec<Architecture> {
     match state.releases.get(digest) {
         Some(release) => Architecture::all_in(&release.plugin, &release.files),
-        None => r
+        None => request
             .architectures
             .iter()
             .filter_map(|name| Architecture::parse(name))
@@ -26,14 +26,16 @@ pub(super) fn of(
     }
 }
 
+/// Rejects an install if a node cannot run any of `architectures`, which is empty for Lua.
+///
 /// A node that has not reported yet checks this itself, in its preflight.
 ///
 /// # Errors
 /// `METHOD_INVALID`, `FEATURE_LEVEL`, `ARCHITECTURE_MISSING`.
-pub(super) fn check(
-    s: ViewSources<'_>,
+pub(super) fn ensure_runnable(
+    sources: ViewSources<'_>,
     operation: &Operation,
-    built: &[Architecture],
+    architectures: &[Architecture],
 ) -> Result<(), Fault> {
     let Operation {
         plugin,
@@ -41,7 +43,7 @@ pub(super) fn check(
         method,
         ..
     } = operation;
-    if built.is_empty() {
+    if architectures.is_empty() {
         return Ok(());
     }
     if !method.is_store() {
@@ -53,20 +55,26 @@ pub(super) fn check(
     }
 
     for node in operation.nodes() {
-        let Some(kong) = s.fleet.status(&node).map(|status| &status.kong) else {
+        let Some(kong) = sources.fleet.status(&node).map(|status| &status.kong) else {
             continue;
         };
-        let needed = kong.architecture.as_str();
-        if needed.is_empty() {
+        let node_architecture = kong.architecture.as_str();
+        if node_architecture.is_empty() {
             let message = format!("the agent of node {node} is too old for plugins in Go");
             return Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade kctl on that node"));
         }
         // A control plane runs no plugin server.
-        if kong.role != KongRole::ControlPlane && built.iter().all(|built| built.as_str() != needed)
+        if kong.role != KongRole::ControlPlane
+            && architectures
+                .iter()
+                .all(|architecture| architecture.as_str() != node_architecture)
         {
-            let command = Architecture::build_command(needed, &format!("{plugin}-linux-{needed}"));
+            let command = Architecture::build_command(
+                node_architecture,
+                &format!("{plugin}-linux-{node_architecture}"),
+            );
             let message = format!(
-                "node {node} needs an executable for {needed}, and {plugin} {version} has none"
+                "node {node} needs an executable for {node_architecture}, and {plugin} {version} has none"
             );
             return Err(
                 Fault::new(Code::ARCHITECTURE_MISSING, message).hint(format!(

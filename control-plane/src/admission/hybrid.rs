@@ -1,4 +1,7 @@
 //! Finds who holds the plugin configurations of a group, and decides whether a removal can be sure that they are gone.
+//!
+//! In Kong's hybrid mode, data planes get their configuration from a Kong control plane, which may
+//! be in another group or have no agent at all. "Control plane" means Kong's in this file.
 
 use std::collections::BTreeSet;
 
@@ -26,22 +29,23 @@ pub(crate) enum ConfigOwner {
 }
 
 impl ConfigOwner {
-    pub(crate) fn of(s: &ViewSources<'_>, group: &GroupName) -> Self {
-        if s.state
+    pub(crate) fn of(sources: &ViewSources<'_>, group: &GroupName) -> Self {
+        if sources
+            .state
             .nodes_of(group)
             .any(|(_, node)| node.facts.has_admin_api)
         {
             return Self::Group;
         }
-        let control = others(s, group, &KongRole::ControlPlane);
-        if !control.is_empty() {
-            return Self::OtherGroups(control);
+        let control_plane_groups = others(sources, group, &KongRole::ControlPlane);
+        if !control_plane_groups.is_empty() {
+            return Self::OtherGroups(control_plane_groups);
         }
 
-        let mut reports = s
+        let mut reports = sources
             .state
             .nodes_of(group)
-            .filter_map(|(node, _)| s.fleet.status(node))
+            .filter_map(|(node, _)| sources.fleet.status(node))
             .peekable();
         let are_data_planes = reports.peek().is_some()
             && reports.all(|status| status.kong.role == KongRole::DataPlane);
@@ -54,36 +58,44 @@ impl ConfigOwner {
 }
 
 /// Other groups with nodes of `role` in the hybrid cluster of `group`.
+// RENAME: peer_groups_with_role
 pub(crate) fn others(
-    s: &ViewSources<'_>,
+    sources: &ViewSources<'_>,
     group: &GroupName,
     role: &KongRole,
 ) -> BTreeSet<GroupName> {
-    let kong = |node| s.fleet.status(node).map(|status| &status.kong);
-    let own = s.state.nodes_of(group).filter_map(|(node, _)| kong(node));
-    let clusters: BTreeSet<&str> = own
-        .map(|kong| kong.cluster.as_str())
-        .filter(|c| !c.is_empty())
-        .collect();
-    let theirs = s
+    let clusters: BTreeSet<&str> = sources
         .state
-        .nodes
-        .iter()
-        .filter(|(_, record)| &record.group != group);
-    let theirs = theirs.filter(|(node, _)| {
-        kong(node)
-            .is_some_and(|kong| kong.role == *role && clusters.contains(kong.cluster.as_str()))
-    });
-    theirs.map(|(_, record)| record.group.clone()).collect()
+        .nodes_of(group)
+        .filter_map(|(node, _)| sources.fleet.status(node))
+        .map(|status| status.kong.cluster.as_str())
+        .filter(|cluster| !cluster.is_empty())
+        .collect();
+
+    let mut groups = BTreeSet::new();
+    for (node, record) in &sources.state.nodes {
+        if &record.group != group
+            && let Some(status) = sources.fleet.status(node)
+            && status.kong.role == *role
+            && clusters.contains(status.kong.cluster.as_str())
+        {
+            groups.insert(record.group.clone());
+        }
+    }
+    groups
 }
 
 /// How to remove the plugin from the group, as the hint of an error.
-pub(super) fn how_to_remove(s: &ViewSources<'_>, group: &GroupName, plugin: &PluginName) -> String {
+pub(super) fn removal_hint(
+    sources: &ViewSources<'_>,
+    group: &GroupName,
+    plugin: &PluginName,
+) -> String {
     let command = format!(
         "kctl plugin remove {plugin} --all-nodes{}",
         group_flag(group.as_str())
     );
-    match ConfigOwner::of(s, group) {
+    match ConfigOwner::of(sources, group) {
         ConfigOwner::Unmanaged => {
             format!(
                 "delete every configuration of {plugin} on the control plane, then: {command} --configs-gone"
@@ -93,26 +105,30 @@ pub(super) fn how_to_remove(s: &ViewSources<'_>, group: &GroupName, plugin: &Plu
     }
 }
 
-/// Checks that the removal can delete the plugin's configurations, or that they are gone already. A person's word counts
+/// Checks that the removal can delete the plugin's configurations, or that they are gone already. `--configs-gone` is accepted
 /// only where kctl cannot look, and only if no data plane contradicts it.
 ///
 /// # Errors
 /// `NO_ADMIN_API`, `CONTROL_PLANE_FIRST`, `DATA_PLANE_BEHIND`, `INVALID_OPERATION`.
-pub(crate) fn can_detach(s: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault> {
+pub(crate) fn ensure_can_detach(
+    sources: &ViewSources<'_>,
+    removal: &Operation,
+) -> Result<(), Fault> {
     let Operation {
         plugin,
         group,
         policy,
         ..
     } = removal;
-    let owner = ConfigOwner::of(s, group);
+    let owner = ConfigOwner::of(sources, group);
     let has_plugin = |group: &&GroupName| {
-        s.state
+        sources
+            .state
             .plugin(group, plugin)
             .is_some_and(|p| p.release.is_some())
     };
-    if let ConfigOwner::OtherGroups(control) = &owner
-        && let Some(first) = control.iter().find(has_plugin)
+    if let ConfigOwner::OtherGroups(control_plane_groups) = &owner
+        && let Some(first) = control_plane_groups.iter().find(has_plugin)
     {
         let message = format!(
             "the data planes of group {group} get their configuration from group {first}, which still has {plugin}"
@@ -141,42 +157,44 @@ pub(crate) fn can_detach(s: &ViewSources<'_>, removal: &Operation) -> Result<(),
                 "group {group} has only data planes, and their control plane has no agent (as with Konnect), so kctl can neither \
                  delete the configurations of {plugin} nor check that they are gone"
             );
-            Err(Fault::new(Code::NO_ADMIN_API, message).hint(instead(s, removal)))
+            Err(Fault::new(Code::NO_ADMIN_API, message).hint(configs_gone_hint(sources, removal)))
         }
-        (ConfigOwner::Unmanaged, true) => is_in_no_cache(s, removal),
+        (ConfigOwner::Unmanaged, true) => ensure_not_cached(sources, removal),
     }
 }
 
 /// The command that the caller meant, with `--configs-gone`.
-fn instead(s: &ViewSources<'_>, removal: &Operation) -> String {
+fn configs_gone_hint(sources: &ViewSources<'_>, removal: &Operation) -> String {
     let step = removal
         .policy
         .stop_after
         .map(|step| format!(" --step {}", step.as_str()));
-    how_to_remove(s, &removal.group, &removal.plugin) + &step.unwrap_or_default()
+    removal_hint(sources, &removal.group, &removal.plugin) + &step.unwrap_or_default()
 }
 
-fn is_in_no_cache(s: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault> {
+/// Rejects the removal if a live data plane still has the plugin in its cached configuration.
+fn ensure_not_cached(sources: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault> {
     let Operation { plugin, group, .. } = removal;
-    let live = s
+    let live_nodes = sources
         .state
         .staying_in(group)
         .map(|(node, _)| node)
-        .filter(|node| s.fleet.liveness(node, s.now) == Liveness::Live);
-    let using = live.filter(|node| {
-        s.fleet
+        .filter(|node| sources.fleet.liveness(node, sources.now) == Liveness::Live);
+    let nodes_using_plugin = live_nodes.filter(|node| {
+        sources
+            .fleet
             .status(node)
-            .is_some_and(|s| s.kong.in_use.contains(plugin.as_str()))
+            .is_some_and(|status| status.kong.in_use.contains(plugin.as_str()))
     });
-    let using: Vec<&str> = using.map(|node| node.as_str()).collect();
-    if using.is_empty() {
+    let nodes_using_plugin: Vec<&str> = nodes_using_plugin.map(|node| node.as_str()).collect();
+    if nodes_using_plugin.is_empty() {
         return Ok(());
     }
 
     let message = format!(
         "{plugin} is still in the cached configuration of {}: the control plane still configures it, or the deletion has not \
          arrived there yet",
-        names(&using)
+        names(&nodes_using_plugin)
     );
-    Err(Fault::new(Code::DATA_PLANE_BEHIND, message).hint(instead(s, removal)))
+    Err(Fault::new(Code::DATA_PLANE_BEHIND, message).hint(configs_gone_hint(sources, removal)))
 }

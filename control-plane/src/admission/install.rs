@@ -1,4 +1,4 @@
-//! Installs and upgrades.
+//! Validates a request to install or upgrade a plugin, and builds its operation.
 
 use std::cmp::Ordering;
 
@@ -11,8 +11,8 @@ use kctl_shared::proto::v1;
 use kctl_shared::version;
 
 use super::{
-    Decision, OperationRequest, executables, known, operation_request, order, ownership, purpose,
-    request,
+    Decision, OperationRequest, executables, operation_request, order, ownership, purpose,
+    recognize_retry, request,
 };
 use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
@@ -21,70 +21,96 @@ use crate::state::operation::OperationKind;
 use crate::state::{is_signed, not_pinned, same_content};
 use crate::views::ViewSources;
 
-pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Decision, Fault> {
-    install_revision(s, r, None)
+pub(crate) fn install(
+    sources: ViewSources<'_>,
+    request: &v1::InstallRequest,
+) -> Result<Decision, Fault> {
+    install_revision(sources, request, None)
 }
 
-/// `undo_to`: the revision that an undo brings back.
+/// Decides on an install. If it is an undo, `undo_to` is the revision that it brings back.
 pub(super) fn install_revision(
-    s: ViewSources<'_>,
-    r: &v1::InstallRequest,
+    sources: ViewSources<'_>,
+    request: &v1::InstallRequest,
     undo_to: Option<u32>,
 ) -> Result<Decision, Fault> {
-    let state = s.state;
-    let mut requested = operation_request!(OperationKind::Install, r);
+    let state = sources.state;
+    let mut change = operation_request!(OperationKind::Install, request);
 
     // Recognize a retry first: the operation that it started would make the plugin look busy.
-    if let Some(known) = known(state, requested.id.as_str(), &requested.body)? {
-        return Ok(known);
+    if let Some(decision) = recognize_retry(state, change.id.as_str(), &change.body_hash)? {
+        return Ok(decision);
     }
 
-    let digest = request::digest(&r.digest)?;
-    let version = version_of(state, &requested, &digest, r)?;
-    requested.busy(state)?;
-    let new = if r.dry_run { r.signature.as_str() } else { "" };
-    is_signed(state, &requested.group, &requested.plugin, &digest, new)?;
-    not_pinned(state, &requested.group, &requested.plugin, &version)?;
+    let digest = request::parse_digest(&request.digest)?;
+    let version = version_of(state, &change, &digest, request)?;
+    change.ensure_not_busy(state)?;
+    // A dry run uploads nothing, so its signature is only in the request.
+    let new_signature = if request.dry_run {
+        request.signature.as_str()
+    } else {
+        ""
+    };
+    is_signed(state, &change.group, &change.plugin, &digest, new_signature)?;
+    not_pinned(state, &change.group, &change.plugin, &version)?;
 
-    let present = state.plugin(&requested.group, &requested.plugin);
-    let before = present.and_then(Plugin::installed);
-    let built = executables::of(state, &digest, r);
-    let method = method(r, before.filter(|_| built.is_empty()), &digest)?;
-    let set_nginx = r.set_nginx.unwrap_or(before.is_some_and(|b| b.set_nginx));
+    let plugin_record = state.plugin(&change.group, &change.plugin);
+    let previous = plugin_record.and_then(Plugin::installed);
+    let architectures = executables::architectures_of(state, &digest, request);
+    let is_lua = architectures.is_empty();
+    // Only `store` places a release in Go, so such a release inherits no method.
+    let inherit_from = if is_lua { previous } else { None };
+    let method = choose_method(request, inherit_from, &digest)?;
+    let set_nginx = request
+        .set_nginx
+        .unwrap_or(previous.is_some_and(|previous| previous.set_nginx));
     let wanted = InstalledRelease {
         release: digest,
         method: &method,
         set_nginx,
     };
 
-    if before == Some(wanted) && present.is_some_and(|p| p.target == requested.target) {
-        request::resolve(state, &requested.group, &requested.target)?;
+    if previous == Some(wanted)
+        && plugin_record.is_some_and(|plugin| plugin.target == change.target)
+    {
+        // An invalid target is an error even if nothing would change.
+        request::resolve_target(state, &change.group, &change.target)?;
         return Ok(Decision::Satisfied);
     }
 
-    if let (Some(present), Some(installed)) =
-        (present, before.and_then(|b| state.releases.get(&b.release)))
+    // Installing over another release is an upgrade.
+    if let Some(plugin_record) = plugin_record
+        && let Some(previous) = previous
+        && let Some(installed) = state.releases.get(&previous.release)
     {
-        requested.kind = OperationKind::Upgrade;
-        if !r.allow_downgrade {
-            no_downgrade(&requested.plugin, &installed.version, &version)?;
+        change.kind = OperationKind::Upgrade;
+        if !request.allow_downgrade {
+            ensure_no_downgrade(&change.plugin, &installed.version, &version)?;
         }
-        not_partial(state, &requested, present)?;
+        ensure_not_partial(state, &change, plugin_record)?;
     }
 
-    let mut operation = requested.operation(s, version, wanted, before, |nodes, waves| {
-        runbook::install(state, &order::canaries_first(s, nodes), waves)
-    })?;
-    operation.adopt = r.adopt;
-    operation.allow_downgrade = r.allow_downgrade;
-    operation.force_config = r.force_config;
+    let mut operation =
+        change.into_operation(sources, version, wanted, previous, |nodes, waves| {
+            runbook::install(state, &order::canaries_first(sources, nodes), waves)
+        })?;
+    operation.adopt = request.adopt;
+    operation.allow_downgrade = request.allow_downgrade;
+    operation.force_config = request.force_config;
     operation.undo_to = undo_to;
-    purpose::assign(s, &mut operation, &r.policy.clone().unwrap_or_default())?;
+    purpose::assign(
+        sources,
+        &mut operation,
+        &request.policy.clone().unwrap_or_default(),
+    )?;
 
-    executables::check(s, &operation, &built)?;
-    ownership::check(s, &operation, built.is_empty())?;
-    if let Some(release) = state.releases.get(&digest).filter(|_| !r.allow_shadow) {
-        ownership::check_modules(s, &operation, release)?;
+    // These checks use the agents' reports about the operation's nodes.
+    executables::ensure_runnable(sources, &operation, &architectures)?;
+    ownership::ensure_no_foreign_copy(sources, &operation, is_lua)?;
+    if !request.allow_shadow
+        && let Some(release) = state.releases.get(&digest)
+    {
+        ownership::ensure_no_shadowed_modules(sources, &operation, release)?;
     }
     Ok(Decision::Start(operation))
 }
@@ -92,22 +118,22 @@ pub(super) fn install_revision(
 /// The version of the release to install. A dry run may name a release that is not uploaded yet.
 fn version_of(
     state: &ClusterState,
-    requested: &OperationRequest,
+    change: &OperationRequest,
     digest: &Digest,
-    r: &v1::InstallRequest,
+    request: &v1::InstallRequest,
 ) -> Result<String, Fault> {
     match state
         .releases
         .get(digest)
-        .filter(|release| release.plugin == requested.plugin)
+        .filter(|release| release.plugin == change.plugin)
     {
         Some(release) => Ok(release.version.clone()),
-        None if r.dry_run => {
-            same_content(state, &requested.plugin, &r.version, digest)?;
-            Ok(r.version.clone())
+        None if request.dry_run => {
+            same_content(state, &change.plugin, &request.version, digest)?;
+            Ok(request.version.clone())
         }
         None => {
-            let message = format!("no release {digest} of {} is registered", requested.plugin);
+            let message = format!("no release {digest} of {} is registered", change.plugin);
             Err(Fault::new(Code::ARTIFACT_NOT_FOUND, message)
                 .hint("upload it again: kctl plugin install PATH"))
         }
@@ -115,25 +141,29 @@ fn version_of(
 }
 
 /// The requested method. Without one, a plugin keeps the method with which it is installed.
-fn method(
-    r: &v1::InstallRequest,
-    before: Option<InstalledRelease<'_>>,
+fn choose_method(
+    request: &v1::InstallRequest,
+    previous: Option<InstalledRelease<'_>>,
     release: &Digest,
 ) -> Result<Method, Fault> {
-    match (r.method.as_str(), r.place.as_str(), r.make) {
-        ("", "", false) => Ok(match before {
-            // Files that were already on the nodes belong to one release; kctl has to bring any other release itself.
-            Some(b) if *b.method == (Method::Path { dir: None }) && b.release != *release => {
-                Method::default()
-            }
-            Some(before) => before.method.clone(),
-            None => Method::default(),
-        }),
-        (name, place, make) => Ok(Method::parse(name, place, make)?),
+    let is_requested = !request.method.is_empty() || !request.place.is_empty() || request.make;
+    if is_requested {
+        return Method::parse(&request.method, &request.place, request.make);
     }
+    let Some(previous) = previous else {
+        return Ok(Method::default());
+    };
+
+    // Files that were already on the nodes belong to one release; kctl has to bring any other
+    // release itself.
+    let uses_existing_files = *previous.method == Method::Path { dir: None };
+    if uses_existing_files && previous.release != *release {
+        return Ok(Method::default());
+    }
+    Ok(previous.method.clone())
 }
 
-fn no_downgrade(plugin: &PluginName, installed: &str, version: &str) -> Result<(), Fault> {
+fn ensure_no_downgrade(plugin: &PluginName, installed: &str, version: &str) -> Result<(), Fault> {
     if version::compare(version, installed) != Some(Ordering::Less) {
         return Ok(());
     }
@@ -141,23 +171,24 @@ fn no_downgrade(plugin: &PluginName, installed: &str, version: &str) -> Result<(
     Err(Fault::new(Code::DOWNGRADE, message).hint("to install it anyway, add --allow-downgrade"))
 }
 
-fn not_partial(
+/// Rejects an upgrade that leaves out a node that has the plugin.
+fn ensure_not_partial(
     state: &ClusterState,
-    requested: &OperationRequest,
-    present: &Plugin,
+    change: &OperationRequest,
+    plugin_record: &Plugin,
 ) -> Result<(), Fault> {
-    let Target::Nodes(named) = &requested.target else {
+    let Target::Nodes(named) = &change.target else {
         return Ok(());
     };
-    let mut having = state
-        .staying_in(&requested.group)
-        .filter(|(id, _)| present.target.includes(id));
-    match having.find(|(id, _)| !named.contains(*id)) {
+    let mut nodes_with_plugin = state
+        .staying_in(&change.group)
+        .filter(|(id, _)| plugin_record.target.includes(id));
+    match nodes_with_plugin.find(|(id, _)| !named.contains(*id)) {
         None => Ok(()),
         Some((node, _)) => {
             let message = format!(
                 "node {node} also has {} and would keep the old release",
-                requested.plugin
+                change.plugin
             );
             Err(Fault::new(Code::PARTIAL_UPGRADE, message)
                 .hint("name all nodes that have the plugin, or use --all-nodes"))

@@ -8,16 +8,21 @@ use crate::rollout::traffic;
 use crate::views::ViewSources;
 
 /// Nodes that can show whether a release works come first: those with traffic, then those with a Kong that runs.
-pub(super) fn canaries_first(s: ViewSources<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
+pub(super) fn canaries_first(sources: ViewSources<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
     let mut order = nodes.to_vec();
     order.sort_by_cached_key(|node| {
-        let status = s.fleet.status(node);
+        let status = sources.fleet.status(node);
         let is_down = status.is_some_and(|status| status.kong.state == KongState::Down);
-        let is_away = is_down || s.fleet.liveness(node, s.now) == Liveness::Lost;
-        let is_unreadable = status
+        let is_unavailable = is_down || sources.fleet.liveness(node, sources.now) == Liveness::Lost;
+        let is_traffic_unreadable = status
             .and_then(|status| status.traffic.as_ref()?.unreadable.as_ref())
             .is_some();
-        (is_away, is_unreadable, !traffic::is_busy(s.fleet, node))
+        // `false` sorts first.
+        (
+            is_unavailable,
+            is_traffic_unreadable,
+            !traffic::is_busy(sources.fleet, node),
+        )
     });
     order
 }

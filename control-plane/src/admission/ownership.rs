@@ -1,68 +1,103 @@
-//! Files that kctl did not install are not replaced by accident, nor are Kong's modules, and plugins that come with Kong never.
+//! Keeps an install from replacing code that kctl does not manage.
+//!
+//! A plugin that Kong bundles is never replaced. A foreign copy of the plugin, or a module that Kong
+//! ships, is replaced only if the request says so.
 
 use kctl_package::{KnownKong, refuse_shadows};
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::FoundPlugin;
+use kctl_shared::name::{NodeId, PluginName};
 
 use crate::state::model::Release;
 use crate::state::operation::Operation;
 use crate::views::ViewSources;
 
+/// Rejects an install if a target node has another plugin of the same name.
+///
 /// # Errors
 /// `PLUGIN_BUNDLED`, `PLUGIN_NOT_OURS`.
-pub(super) fn check(s: ViewSources<'_>, operation: &Operation, is_lua: bool) -> Result<(), Fault> {
+pub(super) fn ensure_no_foreign_copy(
+    sources: ViewSources<'_>,
+    operation: &Operation,
+    is_lua: bool,
+) -> Result<(), Fault> {
     let plugin = &operation.plugin;
     let nodes = operation.nodes();
-    let bundled = nodes.iter().find_map(|node| {
-        Some(node).zip(kong_of(s, node).filter(|kong| kong.bundles(plugin.as_str())))
-    });
-    if let Some((node, kong)) = bundled {
+    for node in &nodes {
+        ensure_not_bundled(sources, node, plugin)?;
+    }
+    if operation.adopt {
+        return Ok(());
+    }
+    let Some(node) = nodes
+        .iter()
+        .find(|node| has_foreign_copy(sources, node, operation))
+    else {
+        return Ok(());
+    };
+
+    let has_plugin_server = sources
+        .found(node)
+        .any(|copy| copy.plugin == *plugin && copy.external);
+    if has_plugin_server && is_lua {
+        let message = format!(
+            "{plugin} is an external plugin on node {node}, and a Lua plugin would take its place"
+        );
+        Err(Fault::new(Code::PLUGIN_NOT_OURS, message)
+            .hint("give the Lua plugin another name: add --as NAME"))
+    } else if has_plugin_server {
+        let message = format!(
+            "node {node} has a plugin server for {plugin} that this cluster did not install"
+        );
+        Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint("to take it over, add --replace"))
+    } else {
+        let message =
+            format!("node {node} has a copy of {plugin} that this cluster did not install");
+        Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(
+            "keep the copy: kctl node adopt {node} {plugin}; or install this release instead: \
+             kctl plugin install {plugin} --replace --all-nodes{}",
+            group_flag(operation.group.as_str())
+        )))
+    }
+}
+
+fn ensure_not_bundled(
+    sources: ViewSources<'_>,
+    node: &NodeId,
+    plugin: &PluginName,
+) -> Result<(), Fault> {
+    if let Some(kong) = kong_of(sources, node)
+        && kong.bundles(plugin.as_str())
+    {
         let message = format!("{plugin} comes with {kong}, which runs on node {node}");
         return Err(Fault::new(Code::PLUGIN_BUNDLED, message).hint("give the plugin another name"));
     }
-    // A rollback could not return to a release that the cluster does not know, even if kctl has placed it.
-    let is_other = |f: &FoundPlugin| f.placed.is_none() || f.digest != Some(operation.release);
-    let is_foreign = |node: &&NodeId| s.found(node).any(|f| f.plugin == *plugin && is_other(f));
-    match nodes.iter().find(is_foreign).filter(|_| !operation.adopt) {
-        None => Ok(()),
-        Some(node) if s.found(node).any(|f| f.plugin == *plugin && f.external) => {
-            if !is_lua {
-                let message = format!(
-                    "node {node} has a plugin server for {plugin} that this cluster did not install"
-                );
-                return Err(Fault::new(Code::PLUGIN_NOT_OURS, message)
-                    .hint("to take it over, add --replace"));
-            }
-            let message = format!(
-                "{plugin} is an external plugin on node {node}, and a Lua plugin would take its place"
-            );
-            Err(Fault::new(Code::PLUGIN_NOT_OURS, message)
-                .hint("give the Lua plugin another name: add --as NAME"))
-        }
-        Some(node) => {
-            let message =
-                format!("node {node} has a copy of {plugin} that this cluster did not install");
-            Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(
-                "keep the copy: kctl node adopt {node} {plugin}; or install this release instead: \
-                 kctl plugin install {plugin} --replace --all-nodes{}",
-                group_flag(operation.group.as_str())
-            )))
-        }
-    }
+    Ok(())
+}
+
+/// A copy of another release is foreign even if kctl has placed it, because a rollback could not
+/// return to a release that the cluster does not know.
+fn has_foreign_copy(sources: ViewSources<'_>, node: &NodeId, operation: &Operation) -> bool {
+    sources
+        .found(node)
+        .filter(|copy| copy.plugin == operation.plugin)
+        .any(|copy| copy.placed.is_none() || copy.digest != Some(operation.release))
 }
 
 /// # Errors
 /// `MODULE_SHADOWS` if the Kong of a node of the operation has a module of the release.
-pub(super) fn check_modules(
-    s: ViewSources<'_>,
+pub(super) fn ensure_no_shadowed_modules(
+    sources: ViewSources<'_>,
     operation: &Operation,
     release: &Release,
 ) -> Result<(), Fault> {
     let mut kongs: Vec<KnownKong> = Vec::new();
-    for kong in operation.nodes().iter().filter_map(|node| kong_of(s, node)) {
+    for kong in operation
+        .nodes()
+        .iter()
+        .filter_map(|node| kong_of(sources, node))
+    {
         if !kongs.contains(&kong) {
             kongs.push(kong);
         }
@@ -74,8 +109,8 @@ pub(super) fn check_modules(
 }
 
 /// `None` until the node has reported its Kong.
-fn kong_of(s: ViewSources<'_>, node: &NodeId) -> Option<KnownKong> {
-    let report = s.fleet.reports.get(node)?;
+fn kong_of(sources: ViewSources<'_>, node: &NodeId) -> Option<KnownKong> {
+    let report = sources.fleet.reports.get(node)?;
     KnownKong::new(
         report.kong_version(),
         report.shipped.clone().unwrap_or_default(),

@@ -1,25 +1,21 @@
-//! Pins: the one version that a plugin may have.
+//! Validates a request to pin or unpin a plugin. A pinned plugin may have only one version.
 
 use kctl_package::{MAX_VERSION, is_version};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
 
 use super::request;
 use crate::state::{ClusterState, Command};
 
-pub(crate) fn pin(state: &ClusterState, r: &v1::PinRequest) -> Result<Command, Fault> {
-    let plugin = request::plugin(&r.name)?;
-    let group = request::group(&r.group)?;
-    let installed = || {
-        let release = state.plugin(&group, &plugin).and_then(|p| p.release);
-        release
-            .and_then(|d| state.releases.get(&d))
-            .map(|release| release.version.clone())
-    };
-    let version = match (r.unpin, r.version.as_str()) {
+/// Builds the command. A pin without a version means the installed one.
+pub(crate) fn pin(state: &ClusterState, request: &v1::PinRequest) -> Result<Command, Fault> {
+    let plugin = request::parse_plugin(&request.name)?;
+    let group = request::parse_group(&request.group)?;
+    let version = match (request.unpin, request.version.as_str()) {
         (true, _) => None,
-        (false, "") => Some(installed().unwrap_or_default()),
+        (false, "") => Some(installed_version(state, &group, &plugin).unwrap_or_default()),
         (false, version) if is_version(version) => Some(version.to_owned()),
         (false, version) => {
             return Err(Fault::new(
@@ -36,4 +32,13 @@ pub(crate) fn pin(state: &ClusterState, r: &v1::PinRequest) -> Result<Command, F
         plugin,
         version,
     })
+}
+
+fn installed_version(
+    state: &ClusterState,
+    group: &GroupName,
+    plugin: &PluginName,
+) -> Option<String> {
+    let digest = state.plugin(group, plugin)?.release?;
+    Some(state.releases.get(&digest)?.version.clone())
 }

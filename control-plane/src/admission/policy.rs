@@ -1,4 +1,5 @@
-//! Reading a rollout policy: what was asked for becomes numbers, or a fault that says what makes no sense.
+//! Validates the rollout policy of a request, fills in its defaults, and resolves its percentages
+//! and keywords to numbers.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use crate::state::operation::{
 
 const DEFAULT_NODE_DEADLINE_MS: u64 = 300_000;
 /// A deadline or a bake beyond a day is a typing error.
-const MAX_MS: u64 = 86_400_000;
+const MAX_DURATION_MS: u64 = 86_400_000;
 const MAX_WAVES: usize = 100;
 const MAX_PROBES: usize = 16;
 
@@ -24,35 +25,35 @@ fn invalid(message: impl Into<String>, hint: &str) -> Fault {
 }
 
 /// Rejects a policy that fits no operation, even if the request would change nothing.
-pub(super) fn checked(
+pub(super) fn validate(
     policy: Option<v1::RolloutPolicy>,
 ) -> Result<Option<v1::RolloutPolicy>, Fault> {
-    waves::check(policy.as_ref().map_or(&[], |p| &p.waves))?;
-    probes(
-        OperationKind::Install,
-        policy.as_ref().map_or(&[], |p| &p.probes),
-    )?;
-    accepted(policy.as_ref().map_or(&[], |p| &p.accept))?;
+    let default = v1::RolloutPolicy::default();
+    let requested = policy.as_ref().unwrap_or(&default);
+    waves::check(&requested.waves)?;
+    parse_probes(OperationKind::Install, &requested.probes)?;
+    parse_accepted(&requested.accept)?;
     Ok(policy)
 }
 
-fn accepted(asked: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
+fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
     let unknown = |text| {
         invalid(
             format!("{text:?} is nothing that a rollout can accept"),
             "--accept 4xx, slower or both",
         )
     };
-    asked
+    requested
         .iter()
         .map(|text| Accepted::parse(text).ok_or_else(|| unknown(text)))
         .collect()
 }
 
-pub(super) fn policy(
+/// Builds the policy of an operation on `node_count` nodes. An empty or zero field means its default.
+pub(super) fn resolve(
     kind: OperationKind,
     policy: Option<v1::RolloutPolicy>,
-    nodes: usize,
+    node_count: usize,
 ) -> Result<Policy, Fault> {
     let policy = policy.unwrap_or_default();
     let mut waves = if policy.waves.is_empty() {
@@ -61,7 +62,7 @@ pub(super) fn policy(
         policy.waves
     };
     if !policy.canary.is_empty() {
-        waves = waves::after_canary(policy.canary, waves, nodes)?;
+        waves = waves::after_canary(policy.canary, waves, node_count)?;
     }
 
     let parallel = if policy.max_parallel.is_empty() {
@@ -75,7 +76,7 @@ pub(super) fn policy(
         policy.node_deadline_ms
     };
     let times = [deadline, policy.bake_ms, policy.progress_deadline_ms];
-    if times.iter().any(|ms| *ms > MAX_MS) || waves.len() > MAX_WAVES {
+    if times.iter().any(|ms| *ms > MAX_DURATION_MS) || waves.len() > MAX_WAVES {
         let message = format!("at most {MAX_WAVES} waves, and deadlines and a bake of at most 24h");
         return Err(invalid(message, "see kctl plugin install --help"));
     }
@@ -90,51 +91,51 @@ pub(super) fn policy(
         invalid(message, "--preflight canary, boot or parse")
     })?;
 
-    let reached = waves::split(&vec![(); nodes], &waves)?.len();
+    let wave_count = waves::split(&vec![(); node_count], &waves)?.len();
     Ok(Policy {
         preflight,
-        max_parallel: waves::max_parallel(parallel, nodes)?,
+        max_parallel: waves::max_parallel(parallel, node_count)?,
         max_failures: policy.max_failures as usize,
         node_deadline_ms: deadline,
         bake_ms: policy.bake_ms,
         progress_deadline_ms: policy.progress_deadline_ms,
-        pause_after: pause_after(&policy.pause_after, reached)?,
-        on_failure: on_failure(kind, &policy.on_failure)?,
+        pause_after: parse_pause_after(&policy.pause_after, wave_count)?,
+        on_failure: parse_on_failure(kind, &policy.on_failure)?,
         stop_after: None,
         traffic: if policy.no_traffic_check {
             TrafficCheck::Off
         } else {
             TrafficCheck::Enforce
         },
-        probes: probes(kind, &policy.probes)?,
+        probes: parse_probes(kind, &policy.probes)?,
         urgent: false,
-        accept: accepted(&policy.accept)?,
+        accept: parse_accepted(&policy.accept)?,
         configs_gone: false,
         purpose: Purpose::Change,
         waves,
     })
 }
 
-fn probes(kind: OperationKind, asked: &[v1::Probe]) -> Result<Vec<Probe>, Fault> {
-    if kind == OperationKind::Remove && !asked.is_empty() {
+fn parse_probes(kind: OperationKind, requested: &[v1::Probe]) -> Result<Vec<Probe>, Fault> {
+    if kind == OperationKind::Remove && !requested.is_empty() {
         return Err(invalid(
             "a removal sends no probes",
             "leave --probe out; to check in between: --step detach",
         ));
     }
-    if asked.len() > MAX_PROBES {
+    if requested.len() > MAX_PROBES {
         return Err(invalid(
             format!("a change has at most {MAX_PROBES} probes"),
             "leave some out",
         ));
     }
-    asked.iter().map(Probe::try_from).collect()
+    requested.iter().map(Probe::try_from).collect()
 }
 
-fn on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault> {
-    let removes = kind == OperationKind::Remove;
+fn parse_on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault> {
+    let is_removal = kind == OperationKind::Remove;
     if text.is_empty() {
-        return Ok(if removes {
+        return Ok(if is_removal {
             OnFailure::Pause
         } else {
             OnFailure::Rollback
@@ -146,7 +147,7 @@ fn on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault> {
             "--on-failure rollback, pause or continue",
         )
     })?;
-    if removes && wanted != OnFailure::Pause {
+    if is_removal && wanted != OnFailure::Pause {
         return Err(invalid(
             format!("a removal cannot {text} when a node fails: it goes on trying, or pauses"),
             "leave --on-failure out",
@@ -155,8 +156,8 @@ fn on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault> {
     Ok(wanted)
 }
 
-/// The step of a removal to stop after; its last one is the whole removal.
-pub(super) fn stop_after(step: &str) -> Result<Option<StepKind>, Fault> {
+/// Parses the step of a removal to stop after. `None` means the whole removal, which ends with purge.
+pub(super) fn parse_stop_after(step: &str) -> Result<Option<StepKind>, Fault> {
     match StepKind::parse(step) {
         None if step.is_empty() => Ok(None),
         Some(StepKind::Purge) => Ok(None),
@@ -168,18 +169,19 @@ pub(super) fn stop_after(step: &str) -> Result<Option<StepKind>, Fault> {
     }
 }
 
-/// Numbers of waves, of `waves` there are.
-fn pause_after(asked: &[String], waves: usize) -> Result<BTreeSet<u32>, Fault> {
+/// Resolves `--pause-after` to wave numbers, which start at 1.
+fn parse_pause_after(requested: &[String], wave_count: usize) -> Result<BTreeSet<u32>, Fault> {
     let mut numbers = BTreeSet::new();
-    for text in asked {
+    for text in requested {
         match text.as_str() {
             "canary" => drop(numbers.insert(1)),
-            "each" => numbers.extend((1..).take(waves.saturating_sub(1))),
+            "each" => numbers.extend((1..).take(wave_count.saturating_sub(1))),
             number => match number.parse::<u32>() {
-                Ok(wave) if wave > 0 && wave as usize <= waves => drop(numbers.insert(wave)),
+                Ok(wave) if wave > 0 && wave as usize <= wave_count => drop(numbers.insert(wave)),
                 _ => {
-                    let message =
-                        format!("there is no wave {number:?} to pause after; there are {waves}");
+                    let message = format!(
+                        "there is no wave {number:?} to pause after; there are {wave_count}"
+                    );
                     return Err(invalid(
                         message,
                         "--pause-after canary, each, or the number of a wave",
@@ -195,37 +197,35 @@ fn pause_after(asked: &[String], waves: usize) -> Result<BTreeSet<u32>, Fault> {
 mod tests {
     use super::*;
 
-    fn asked(edit: impl FnOnce(&mut v1::RolloutPolicy)) -> Result<Policy, Fault> {
+    fn resolve_edited(edit: impl FnOnce(&mut v1::RolloutPolicy)) -> Result<Policy, Fault> {
         let mut requested = v1::RolloutPolicy::default();
         edit(&mut requested);
-        policy(OperationKind::Install, Some(requested), 8)
+        resolve(OperationKind::Install, Some(requested), 8)
     }
 
     #[test]
-    fn words_become_numbers() {
-        let each = asked(|p| p.pause_after = vec!["each".into()]).unwrap();
+    fn pause_keywords_resolve_to_wave_numbers() {
+        let each = resolve_edited(|p| p.pause_after = vec!["each".into()]).unwrap();
         assert_eq!(each.pause_after, [1, 2].into());
-        let canary = asked(|p| {
+        let canary = resolve_edited(|p| {
             p.canary = "25%".into();
             p.pause_after = vec!["canary".into()];
         });
         let canary = canary.unwrap();
-        assert_eq!(
-            (canary.waves[0].as_str(), canary.pause_after),
-            ("25%", [1].into())
-        );
+        assert_eq!(canary.waves[0], "25%");
+        assert_eq!(canary.pause_after, [1].into());
     }
 
     #[test]
-    fn nonsense_is_refused() {
-        for refused in [
-            asked(|p| p.on_failure = "panic".into()),
-            asked(|p| p.pause_after = vec!["4".into()]),
-            asked(|p| p.pause_after = vec!["0".into()]),
-            asked(|p| p.canary = "0".into()),
-            asked(|p| p.canary = "101%".into()),
-            asked(|p| p.bake_ms = MAX_MS + 1),
-            policy(
+    fn invalid_values_are_rejected() {
+        for result in [
+            resolve_edited(|p| p.on_failure = "panic".into()),
+            resolve_edited(|p| p.pause_after = vec!["4".into()]),
+            resolve_edited(|p| p.pause_after = vec!["0".into()]),
+            resolve_edited(|p| p.canary = "0".into()),
+            resolve_edited(|p| p.canary = "101%".into()),
+            resolve_edited(|p| p.bake_ms = MAX_DURATION_MS + 1),
+            resolve(
                 OperationKind::Remove,
                 Some(v1::RolloutPolicy {
                     on_failure: "rollback".into(),
@@ -234,7 +234,7 @@ mod tests {
                 8,
             ),
         ] {
-            assert_eq!(refused.unwrap_err().code, Code::INVALID_ROLLOUT);
+            assert_eq!(result.unwrap_err().code, Code::INVALID_ROLLOUT);
         }
     }
 }

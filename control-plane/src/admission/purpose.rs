@@ -1,4 +1,13 @@
-//! Finds out whether a change goes back or ends harm, and clears its way (I24).
+//! Classifies an install by its purpose, and lifts the usual limits for a rescue.
+//!
+//! | Purpose | The install |
+//! |---|---|
+//! | Rescue | goes back to a release that ran before, while traffic shows harm to clients |
+//! | Return | is any other undo or downgrade |
+//! | Fix | goes forward while clients are harmed, or right after a rollback |
+//! | Change | is anything else |
+//!
+//! This implements I24: a change that ends harm waits only where it must.
 
 use std::cmp::Ordering;
 
@@ -14,63 +23,71 @@ use crate::state::model::ClusterState;
 use crate::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
 use crate::views::ViewSources;
 
-/// Gives an install its purpose. `asked`: the policy of the request, whose explicit choices stay.
+/// Sets the purpose of an install. The explicit choices in `requested` are never overridden.
 pub(super) fn assign(
-    s: ViewSources<'_>,
+    sources: ViewSources<'_>,
     operation: &mut Operation,
-    asked: &v1::RolloutPolicy,
+    requested: &v1::RolloutPolicy,
 ) -> Result<(), Fault> {
-    let (harmed, others) = split_by_harm(s, operation);
+    let (harmed_nodes, other_nodes) = split_by_harm(sources, operation);
     let is_downgrade =
         version::compare(&operation.version, &operation.previous_version) == Some(Ordering::Less);
     let goes_back = operation.undo_to.is_some() || is_downgrade;
-    let purpose = if goes_back && !harmed.is_empty() && has_run_before(s.state, operation) {
-        Purpose::Rescue
-    } else if goes_back {
-        Purpose::Return
-    } else if !harmed.is_empty() || follows_rollback(s.state, operation) {
-        Purpose::Fix
-    } else {
-        Purpose::Change
-    };
+    let purpose =
+        if goes_back && !harmed_nodes.is_empty() && has_run_before(sources.state, operation) {
+            Purpose::Rescue
+        } else if goes_back {
+            Purpose::Return
+        } else if !harmed_nodes.is_empty() || follows_rollback(sources.state, operation) {
+            Purpose::Fix
+        } else {
+            Purpose::Change
+        };
 
     let policy = &mut operation.policy;
-    if s.state.feature_level >= Level::FIVE {
+    if sources.state.feature_level >= Level::FIVE {
         policy.purpose = purpose;
     }
-    if purpose != Purpose::Rescue || s.state.feature_level < Level::THREE {
+    if purpose != Purpose::Rescue || sources.state.feature_level < Level::THREE {
         return Ok(());
     }
 
     // Neither traffic nor one failed node takes a rescue back, because that would restore the harmful release. The undo of a
     // removal needs every node.
     policy.traffic = policy.traffic.min(TrafficCheck::Report);
-    if asked.on_failure.is_empty() && operation.previous.is_some() {
+    if requested.on_failure.is_empty() && operation.previous.is_some() {
         policy.on_failure = OnFailure::Continue;
     }
     // Kong has started with this release before.
-    if asked.preflight.is_empty() {
+    if requested.preflight.is_empty() {
         policy.preflight = Preflight::Parse;
     }
-    policy.urgent = asked.waves.is_empty()
-        && asked.canary.is_empty()
-        && asked.max_parallel.is_empty()
-        && asked.pause_after.is_empty();
+    // Unless the request sets its own pace, the harmed nodes go first.
+    policy.urgent = requested.waves.is_empty()
+        && requested.canary.is_empty()
+        && requested.max_parallel.is_empty()
+        && requested.pause_after.is_empty();
     if policy.urgent {
-        operation.steps = runbook::install_after(s.state, &harmed, &others, &policy.waves)?;
+        operation.steps =
+            runbook::install_after(sources.state, &harmed_nodes, &other_nodes, &policy.waves)?;
     }
     Ok(())
 }
 
-/// The operation's nodes whose clients suffer, and the others.
+/// Splits the operation's nodes into those whose traffic shows harm, and the others.
 pub(super) fn split_by_harm(
-    s: ViewSources<'_>,
+    sources: ViewSources<'_>,
     operation: &Operation,
 ) -> (Vec<NodeId>, Vec<NodeId>) {
-    operation
-        .nodes()
-        .into_iter()
-        .partition(|node| traffic::is_harmed(s.state, s.fleet, node, &operation.plugin, s.now))
+    operation.nodes().into_iter().partition(|node| {
+        traffic::is_harmed(
+            sources.state,
+            sources.fleet,
+            node,
+            &operation.plugin,
+            sources.now,
+        )
+    })
 }
 
 fn has_run_before(state: &ClusterState, operation: &Operation) -> bool {
@@ -86,21 +103,24 @@ fn has_run_before(state: &ClusterState, operation: &Operation) -> bool {
 
 /// Whether the last operation that reloaded Kong for the plugin took a release back.
 fn follows_rollback(state: &ClusterState, operation: &Operation) -> bool {
-    let ended = state
+    let newest_first = state
         .ended
         .iter()
         .rev()
         .filter_map(|id| state.operations.get(id));
-    let mut own =
-        ended.filter(|other| other.group == operation.group && other.plugin == operation.plugin);
-    let last = own.find(|other| {
+    let mut on_same_plugin = newest_first
+        .filter(|other| other.group == operation.group && other.plugin == operation.plugin);
+    let last_reloading = on_same_plugin.find(|other| {
         other
             .steps
             .iter()
             .any(|step| step.kind.reloads() && step.started_at.is_some())
     });
-    last.is_some_and(|last| {
-        last.policy.purpose.goes_back()
-            || last.steps.iter().any(|step| step.kind == StepKind::Restore)
+    last_reloading.is_some_and(|last_reloading| {
+        last_reloading.policy.purpose.goes_back()
+            || last_reloading
+                .steps
+                .iter()
+                .any(|step| step.kind == StepKind::Restore)
     })
 }

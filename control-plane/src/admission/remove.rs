@@ -1,50 +1,59 @@
-//! Removals.
+//! Validates a request to remove a plugin, and builds its operation.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
-use super::{Decision, known, operation_request, policy, request};
+use super::{Decision, operation_request, policy, recognize_retry, request};
 use crate::rollout::runbook;
 use crate::state::operation::OperationKind;
 use crate::state::rejections::not_installed;
 use crate::views::ViewSources;
 
-pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decision, Fault> {
-    let state = s.state;
-    let mut requested = operation_request!(OperationKind::Remove, r);
-    if let Some(known) = known(state, requested.id.as_str(), &requested.body)? {
-        return Ok(known);
+pub(crate) fn remove(
+    sources: ViewSources<'_>,
+    request: &v1::RemoveRequest,
+) -> Result<Decision, Fault> {
+    let state = sources.state;
+    let mut change = operation_request!(OperationKind::Remove, request);
+
+    // Recognize a retry first: the operation that it started would make the plugin look busy.
+    if let Some(decision) = recognize_retry(state, change.id.as_str(), &change.body_hash)? {
+        return Ok(decision);
     }
-    requested.busy(state)?;
-    let missing = || not_installed(&requested.plugin, &requested.group);
-    let present = state
-        .plugin(&requested.group, &requested.plugin)
-        .ok_or_else(missing)?;
-    let installed = present.installed().ok_or_else(missing)?;
-    let asked = request::resolve(state, &requested.group, &requested.target)?;
-    let left = state
-        .staying_in(&requested.group)
-        .find(|(id, _)| present.target.includes(id) && !asked.contains(id));
-    if let Some((left, _)) = left {
+    change.ensure_not_busy(state)?;
+
+    let not_installed_error = || not_installed(&change.plugin, &change.group);
+    let plugin_record = state
+        .plugin(&change.group, &change.plugin)
+        .ok_or_else(not_installed_error)?;
+    let installed = plugin_record.installed().ok_or_else(not_installed_error)?;
+
+    let target_nodes = request::resolve_target(state, &change.group, &change.target)?;
+    let omitted_node = state
+        .staying_in(&change.group)
+        .find(|(id, _)| plugin_record.target.includes(id) && !target_nodes.contains(id));
+    if let Some((omitted_node, _)) = omitted_node {
         let message = format!(
-            "node {left} also has {}; a plugin can only be removed from all nodes that share a database",
-            requested.plugin
+            "node {omitted_node} also has {}; a plugin can only be removed from all nodes that share a database",
+            change.plugin
         );
         return Err(Fault::new(Code::PARTIAL_REMOVE, message)
             .hint("name all nodes that have the plugin, or use --all-nodes"));
     }
-    let stop_after = policy::stop_after(&r.step)?;
-    requested.target = present.target.clone();
+
+    let stop_after = policy::parse_stop_after(&request.step)?;
+    change.target = plugin_record.target.clone();
     let version = state
         .releases
         .get(&installed.release)
-        .map(|r| r.version.clone())
+        .map(|release| release.version.clone())
         .unwrap_or_default();
-    let mut operation = requested.operation(s, version, installed, None, |nodes, waves| {
-        runbook::remove(state, nodes, waves)
-    })?;
+    let mut operation =
+        change.into_operation(sources, version, installed, None, |nodes, waves| {
+            runbook::remove(state, nodes, waves)
+        })?;
     operation.policy.stop_after = stop_after;
-    operation.policy.configs_gone = r.configs_gone;
+    operation.policy.configs_gone = request.configs_gone;
     Ok(Decision::Start(operation))
 }

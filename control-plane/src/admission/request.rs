@@ -1,4 +1,4 @@
-//! Reading requests: strings become names, targets and policies, or a fault that says what was wrong.
+//! Parses and validates the fields that many API requests share: names, targets, ids and reasons.
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -13,25 +13,25 @@ use crate::state::model::{ClusterState, Target};
 const DEFAULT_GROUP: &str = "default";
 const MAX_REASON: usize = 1_000;
 
-pub(crate) fn plugin(name: &str) -> Result<PluginName, Fault> {
+pub(crate) fn parse_plugin(name: &str) -> Result<PluginName, Fault> {
     PluginName::parse(name).map_err(|fault| fault.hint("kctl plugin list"))
 }
 
-pub(crate) fn group(name: &str) -> Result<GroupName, Fault> {
+pub(crate) fn parse_group(name: &str) -> Result<GroupName, Fault> {
     let name = if name.is_empty() { DEFAULT_GROUP } else { name };
     GroupName::parse(name).map_err(|fault| fault.hint("kctl node list"))
 }
 
-pub(crate) fn node(id: &str) -> Result<NodeId, Fault> {
+pub(crate) fn parse_node(id: &str) -> Result<NodeId, Fault> {
     NodeId::parse(id).map_err(|fault| fault.hint("kctl node list"))
 }
 
-pub(crate) fn digest(text: &str) -> Result<Digest, Fault> {
+pub(crate) fn parse_digest(text: &str) -> Result<Digest, Fault> {
     text.parse()
         .map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))
 }
 
-pub(crate) fn target(target: Option<v1::Target>) -> Result<Target, Fault> {
+pub(crate) fn parse_target(target: Option<v1::Target>) -> Result<Target, Fault> {
     let target = target.unwrap_or_default();
     match (target.all_nodes, target.nodes.is_empty()) {
         (true, true) => Ok(Target::AllNodes),
@@ -39,7 +39,7 @@ pub(crate) fn target(target: Option<v1::Target>) -> Result<Target, Fault> {
             target
                 .nodes
                 .iter()
-                .map(|n| node(n))
+                .map(|id| parse_node(id))
                 .collect::<Result<_, _>>()?,
         )),
         _ => Err(Fault::new(
@@ -50,7 +50,7 @@ pub(crate) fn target(target: Option<v1::Target>) -> Result<Target, Fault> {
     }
 }
 
-pub(crate) fn request_id(id: &str) -> Result<String, Fault> {
+pub(crate) fn parse_request_id(id: &str) -> Result<String, Fault> {
     match uuid::Uuid::parse_str(id) {
         Ok(id) => Ok(id.to_string()),
         Err(_) => Err(
@@ -60,7 +60,7 @@ pub(crate) fn request_id(id: &str) -> Result<String, Fault> {
     }
 }
 
-pub(crate) fn reason(text: &str) -> Result<String, Fault> {
+pub(crate) fn parse_reason(text: &str) -> Result<String, Fault> {
     if text.len() > MAX_REASON
         || text
             .chars()
@@ -72,30 +72,34 @@ pub(crate) fn reason(text: &str) -> Result<String, Fault> {
     Ok(text.to_owned())
 }
 
-/// The nodes a change is for, in order of their ids.
-pub(crate) fn resolve(
+/// Resolves a target to the nodes of the change, in order of their ids.
+pub(crate) fn resolve_target(
     state: &ClusterState,
     group: &GroupName,
     target: &Target,
 ) -> Result<Vec<NodeId>, Fault> {
     if let Target::Nodes(named) = target
-        && let Some(stranger) = named
+        && let Some(unknown_node) = named
             .iter()
-            .find(|n| state.nodes.get(n).is_none_or(|r| &r.group != group))
+            .find(|id| state.nodes.get(id).is_none_or(|node| &node.group != group))
     {
         return Err(Fault::new(
             Code::NODE_NOT_FOUND,
-            format!("there is no node {stranger} in group {group}"),
+            format!("there is no node {unknown_node} in group {group}"),
         )
         .hint("kctl node list"));
     }
-    let leaving = |n: &&NodeId| state.nodes.get(*n).is_some_and(|r| r.leaving.is_some());
     if let Target::Nodes(named) = target
-        && let Some(leaving) = named.iter().find(leaving)
+        && let Some(leaving_node) = named.iter().find(|id| {
+            state
+                .nodes
+                .get(*id)
+                .is_some_and(|node| node.leaving.is_some())
+        })
     {
         return Err(Fault::new(
             Code::NODE_LEAVING,
-            format!("node {leaving} is being decommissioned"),
+            format!("node {leaving_node} is being decommissioned"),
         )
         .hint("leave it out, or wait until it is gone: kctl node list"));
     }

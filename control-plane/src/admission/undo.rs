@@ -1,26 +1,30 @@
 //! Undo: an install of an earlier revision, which also restores the configurations that the last removal deleted.
+//!
+//! A running operation locks the plugin. If traffic shows harm to clients, the undo does not fail on
+//! that lock: [`obstacle_to_undo`] says how to get past the operation.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 
 use super::install::install_revision;
-use super::{Decision, hybrid, known, purpose, request};
+use super::{Decision, hybrid, purpose, recognize_retry, request};
 use crate::state::history::{Revision, taken_away};
-use crate::state::model::{ClusterState, Group, Target};
+use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use crate::views::ViewSources;
 
-/// The revision with number `to`; with 0, the one before the newest. A removal's own revision holds what it removed.
+/// Finds the revision to restore: number `to`, or with 0 the one before the newest. A removal's own revision holds what it removed.
 ///
-/// `removal`: the hint for an undo that would have to remove the plugin.
-fn meant<'a>(
+/// `removal_hint`: the hint for an undo that would have to remove the plugin.
+fn find_revision<'a>(
     history: &'a [Revision],
     plugin: &str,
     to: u32,
-    removal: &str,
+    removal_hint: &str,
 ) -> Result<&'a Revision, Fault> {
     let newest = history.last().ok_or_else(|| {
         Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no history"))
@@ -33,61 +37,64 @@ fn meant<'a>(
                 "{plugin} has no revision before {}; only a removal takes its install back",
                 newest.number
             );
-            Fault::new(Code::NOTHING_TO_UNDO, message).hint(removal)
+            Fault::new(Code::NOTHING_TO_UNDO, message).hint(removal_hint)
         })?,
-        to => history.iter().find(|r| r.number == to).ok_or_else(|| {
-            Fault::new(
-                Code::REVISION_NOT_FOUND,
-                format!("{plugin} has no revision {to}, or it is no longer kept"),
-            )
-            .hint(format!("kctl plugin history {plugin}"))
-        })?,
+        to => history
+            .iter()
+            .find(|revision| revision.number == to)
+            .ok_or_else(|| {
+                Fault::new(
+                    Code::REVISION_NOT_FOUND,
+                    format!("{plugin} has no revision {to}, or it is no longer kept"),
+                )
+                .hint(format!("kctl plugin history {plugin}"))
+            })?,
     };
     if found.is_removal() && found.number != newest.number {
         let message = format!("revision {} is a removal of {plugin}", found.number);
-        return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal));
+        return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal_hint));
     }
     Ok(found)
 }
 
-pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, Fault> {
-    let state = s.state;
-    let body = request::body_hash(r);
-    let id = request::request_id(&r.request_id)?;
-    if let Some(known) = known(state, &id, &body)? {
-        return Ok(known);
+pub(crate) fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decision, Fault> {
+    let state = sources.state;
+    let body_hash = request::body_hash(request);
+    let id = request::parse_request_id(&request.request_id)?;
+    if let Some(decision) = recognize_retry(state, &id, &body_hash)? {
+        return Ok(decision);
     }
 
-    let plugin = request::plugin(&r.plugin)?;
-    let group = request::group(&r.group)?;
+    let plugin = request::parse_plugin(&request.plugin)?;
+    let group = request::parse_group(&request.group)?;
     let record = state.groups.get(&group).cloned().unwrap_or_default();
     let history = record
         .history
         .get(&plugin)
         .map(Vec::as_slice)
         .unwrap_or_default();
-    let wanted = meant(
+    let revision = find_revision(
         history,
-        &r.plugin,
-        r.to,
-        &hybrid::how_to_remove(&s, &group, &plugin),
+        &request.plugin,
+        request.to,
+        &hybrid::removal_hint(&sources, &group, &plugin),
     )?;
-    let installed = wanted.installed();
+    let installed = revision.installed();
 
-    let request = v1::InstallRequest {
-        request_id: r.request_id.clone(),
-        plugin: r.plugin.clone(),
+    let install_request = v1::InstallRequest {
+        request_id: request.request_id.clone(),
+        plugin: request.plugin.clone(),
         digest: installed.release.to_string(),
-        version: wanted.version.clone(),
-        group: r.group.clone(),
-        target: r.target.clone(),
-        policy: r.policy.clone(),
-        reason: r.reason.clone(),
+        version: revision.version.clone(),
+        group: request.group.clone(),
+        target: request.target.clone(),
+        policy: request.policy.clone(),
+        reason: request.reason.clone(),
         // The user asked to go back, and this release was allowed when it was installed.
         allow_downgrade: true,
-        force_config: r.force_config,
+        force_config: request.force_config,
         allow_shadow: true,
-        dry_run: r.dry_run,
+        dry_run: request.dry_run,
         method: installed.method.name().into(),
         place: installed.method.place().into(),
         make: installed.method.makes(),
@@ -97,41 +104,42 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
         architectures: Vec::new(),
     };
 
-    let decision = install_revision(s, &request, Some(wanted.number))?;
+    let decision = install_revision(sources, &install_request, Some(revision.number))?;
     let Decision::Start(mut operation) = decision else {
         return Ok(decision);
     };
 
     // Store the hash of the undo request, not that of the derived install: a retry is compared with it above.
-    operation.request_body = body;
+    operation.request_body = body_hash;
 
-    attach(state, &record, &mut operation)?;
+    add_attach_step(state, &record, &mut operation)?;
     Ok(Decision::Start(operation))
 }
 
-/// A running operation that locks a plugin while clients suffer.
+/// A running operation that locks a plugin while clients are harmed.
 pub(crate) enum Obstacle {
-    /// It does the harm, so its abort is the undo.
+    /// The operation causes the harm, so aborting it is the undo.
     Harmful(OperationId),
-    /// The undo begins after its abort.
+    /// The operation must be aborted before the undo can begin.
     InTheWay(OperationId),
-    /// It is past its last step, so the undo begins after its end.
+    /// The operation is past its last step, so the undo waits for its end.
     Ending(OperationId),
 }
 
 /// The operation that an undo aborts. Without visible harm, an undo leaves other people's operations alone.
 pub(crate) fn obstacle_to_undo(
-    s: ViewSources<'_>,
-    r: &v1::UndoRequest,
+    sources: ViewSources<'_>,
+    request: &v1::UndoRequest,
 ) -> Result<Option<Obstacle>, Fault> {
-    let plugin = request::plugin(&r.plugin)?;
-    let group = request::group(&r.group)?;
-    let Some(running) = s.state.operation_on(&group, &plugin) else {
+    let plugin = request::parse_plugin(&request.plugin)?;
+    let group = request::parse_group(&request.group)?;
+    let Some(running) = sources.state.operation_on(&group, &plugin) else {
         return Ok(None);
     };
-    let (harmed, _) = purpose::split_by_harm(s, running);
-    let is_retry = s.state.requests.contains_key(&r.request_id);
-    if r.dry_run || is_retry || harmed.is_empty() || running.policy.purpose.goes_back() {
+    let (harmed_nodes, _) = purpose::split_by_harm(sources, running);
+    let is_retry = sources.state.requests.contains_key(&request.request_id);
+    if request.dry_run || is_retry || harmed_nodes.is_empty() || running.policy.purpose.goes_back()
+    {
         return Ok(None);
     }
 
@@ -139,23 +147,16 @@ pub(crate) fn obstacle_to_undo(
         return Ok(Some(Obstacle::Ending(running.id.clone())));
     }
 
-    let has_loaded = |node| {
-        s.fleet
-            .status(node)?
-            .plugins
-            .get(&plugin)?
-            .loaded
-            .as_ref()
-            .map(|release| release.digest == running.release)
-    };
     let is_cause = running.kind == OperationKind::Remove
-        || harmed.iter().all(|node| has_loaded(node) == Some(true));
-    if r.to == 0 && (is_cause || running.phase == Phase::RollingBack) {
+        || harmed_nodes
+            .iter()
+            .all(|node| has_loaded_release(sources, node, running));
+    if request.to == 0 && (is_cause || running.phase == Phase::RollingBack) {
         return Ok(Some(Obstacle::Harmful(running.id.clone())));
     }
 
-    // An undo that is going to be rejected must abort nothing.
-    let mut unlocked = s.state.clone();
+    // An undo that is going to be rejected must abort nothing, so try it on a copy without the lock.
+    let mut unlocked = sources.state.clone();
     if let Some(entry) = unlocked
         .groups
         .get_mut(&group)
@@ -166,15 +167,29 @@ pub(crate) fn obstacle_to_undo(
     undo(
         ViewSources {
             state: &unlocked,
-            ..s
+            ..sources
         },
-        r,
+        request,
     )?;
     Ok(Some(Obstacle::InTheWay(running.id.clone())))
 }
 
+/// Whether the node's Kong already runs the operation's release.
+fn has_loaded_release(sources: ViewSources<'_>, node: &NodeId, operation: &Operation) -> bool {
+    sources
+        .fleet
+        .status(node)
+        .and_then(|status| status.plugins.get(&operation.plugin))
+        .and_then(|plugin| plugin.loaded.as_ref())
+        .is_some_and(|release| release.digest == operation.release)
+}
+
 /// Adds the step that restores configurations, if there are any to restore.
-fn attach(state: &ClusterState, group: &Group, operation: &mut Operation) -> Result<(), Fault> {
+fn add_attach_step(
+    state: &ClusterState,
+    group: &Group,
+    operation: &mut Operation,
+) -> Result<(), Fault> {
     let Some(removal) = taken_away(group, &operation.plugin) else {
         return Ok(());
     };
@@ -185,12 +200,11 @@ fn attach(state: &ClusterState, group: &Group, operation: &mut Operation) -> Res
         operation.saved.clear();
         return Ok(());
     }
-    let covers = |target: &Target| {
-        state
-            .staying_in(&operation.group)
-            .all(|(node, _)| target.includes(node))
-    };
-    if !covers(&operation.target) {
+
+    let targets_whole_group = state
+        .staying_in(&operation.group)
+        .all(|(node, _)| operation.target.includes(node));
+    if !targets_whole_group {
         let message = format!(
             "this also restores {} of {}, so every node of group {} must get the plugin",
             plural::count(operation.entities.len(), "configuration"),
@@ -206,6 +220,7 @@ fn attach(state: &ClusterState, group: &Group, operation: &mut Operation) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::model::Target;
     use crate::state::operation::OperationKind;
     use kctl_shared::digest::Digest;
     use kctl_shared::operation_id::OperationId;
@@ -231,11 +246,11 @@ mod tests {
     #[test]
     fn without_a_number_the_revision_before_the_newest_is_restored() {
         use OperationKind::{Install, Remove, Upgrade};
-        let of = |kinds: &[OperationKind]| -> Vec<_> {
+        let history_from_revision_4 = |kinds: &[OperationKind]| -> Vec<_> {
             kinds
                 .iter()
                 .zip(4..)
-                .map(|(k, n)| revision(n, *k))
+                .map(|(kind, number)| revision(number, *kind))
                 .collect()
         };
         for (kinds, to, expected) in [
@@ -251,9 +266,12 @@ mod tests {
             (&[Install, Remove, Install], 0, Err(Code::UNDO_REMOVES)),
             (&[Install, Remove, Install], 5, Err(Code::UNDO_REMOVES)),
         ] {
-            let history = of(kinds);
-            let found = meant(&history, "golden", to, "");
-            let found = found.as_ref().map(|r| r.number).map_err(|f| f.code.clone());
+            let history = history_from_revision_4(kinds);
+            let found = find_revision(&history, "golden", to, "");
+            let found = found
+                .as_ref()
+                .map(|revision| revision.number)
+                .map_err(|f| f.code.clone());
             assert_eq!(found, expected, "{kinds:?} {to}");
         }
     }

@@ -1,7 +1,10 @@
-//! Tokens of people, scripts and joining machines, and certificates of machines.
+//! The gRPC service for credentials.
+//!
+//! It manages the tokens of people, scripts and joining machines, issues certificates to agents and
+//! members, rotates the certificate authority, and turns on encryption in a running cluster.
 
 use kctl_net::tls::{Authority, LIFETIME, Token, fingerprint};
-use kctl_shared::certificate::{Holder, JoinRole, Subject, UNLIMITED_USES};
+use kctl_shared::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -14,21 +17,21 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::{Caller, Privilege, caller};
-use crate::state::access::{AccessChange, Role, TokenPurpose, TokenRecord as Record, not_secured};
-use crate::state::{ClusterState, Command};
+use crate::state::Command;
+use crate::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
 
-/// How long the token of a login counts: as long as nodes may be off, so that its owner still gets in when they return.
-const LOGIN_MS: u64 = 90 * 86_400_000;
-/// How long a token counts if its creator does not say, and at most.
-const TTL_MS: (u64, u64) = (3_600_000, 5 * 365 * 86_400_000);
+/// The lifetime of a login's token: as long as nodes may be off, so that its owner still gets in when they return.
+const LOGIN_TTL_MS: u64 = 90 * DAY_MS;
+const DEFAULT_TTL_MS: u64 = 3_600_000;
+const MAX_TTL_MS: u64 = 5 * 365 * DAY_MS;
 /// Most machines that may join with one token.
 const MAX_USES: u32 = 10_000;
 /// Characters of a token's name.
-const MAX_NAME: usize = 100;
+const MAX_NAME_CHARS: usize = 100;
 
 impl Api {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Fault> {
-        let reason = request::reason(reason)?;
+        let reason = request::parse_reason(reason)?;
         self.propose(Command::ChangeAccess {
             change: Box::new(change),
             reason,
@@ -37,8 +40,8 @@ impl Api {
         .map(drop)
     }
 
-    /// Creates a token and answers with its secret. `replaces`: the id of a token that ends with that.
-    async fn mint(
+    /// Creates a token and returns its secret. `replaces` is the id of a token that it invalidates.
+    async fn mint_token(
         &self,
         purpose: TokenPurpose,
         name: String,
@@ -49,21 +52,14 @@ impl Api {
         let members = match purpose {
             TokenPurpose::Requests { .. } => Vec::new(),
             TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => {
+                // A join token is useless in a cluster that issues no certificates.
                 self.authority()?;
-                let members = self.consensus.members();
-                // The leader first: it answers at once.
-                let (this, others): (Vec<_>, Vec<_>) = members
-                    .into_iter()
-                    .partition(|(id, _)| *id == self.consensus.id());
-                this.into_iter()
-                    .chain(others)
-                    .map(|(_, member)| member.address.encrypted().grpc)
-                    .collect()
+                self.member_urls_leader_first()
             }
         };
         let pin = self.identity.issuer()?;
         let token = Token::new(rand::random(), pin, members);
-        let record = Record::new(token.hash(), purpose, name, Timestamp::now(), ttl_ms);
+        let record = TokenRecord::new(token.hash(), purpose, name, Timestamp::now(), ttl_ms);
         let expires_at = Some(record.expires_at.to_proto());
         let change = match replaces {
             Some(used) => AccessChange::ExchangeToken {
@@ -84,10 +80,53 @@ impl Api {
         })
     }
 
+    /// The leader comes first, because it answers a joining machine at once.
+    fn member_urls_leader_first(&self) -> Vec<String> {
+        let mut members: Vec<_> = self.consensus.members().into_iter().collect();
+        members.sort_by_key(|(id, _)| *id != self.consensus.id());
+        members
+            .into_iter()
+            .map(|(_, member)| member.address.encrypted().grpc)
+            .collect()
+    }
+
+    /// Creates the cluster's authority, without requiring credentials yet. Returns the first
+    /// administrator's token.
+    async fn begin_encryption(&self, reason: &str) -> Result<Token, Fault> {
+        self.levels.require(Level::TWO).await?;
+        self.ensure_agents_support_tls()?;
+
+        let authority = Authority::new(None)?;
+        let pin = fingerprint(&authority.certificate)?;
+        let token = Token::new(rand::random(), Some(pin), Vec::new());
+        let purpose = TokenPurpose::Requests {
+            role: Role::Admin,
+            group: None,
+            once: false,
+        };
+        let now = Timestamp::now();
+        let record = TokenRecord::new(
+            token.hash(),
+            purpose,
+            "administrator".into(),
+            now,
+            LOGIN_TTL_MS,
+        );
+
+        let change = AccessChange::Secure {
+            authority: Some(self.identity.seal(authority).await?),
+            id: token.id(),
+            token: record,
+            required: false,
+        };
+        self.change_access(change, reason).await?;
+        Ok(token)
+    }
+
     /// The authority that issues certificates.
     fn authority(&self) -> Result<Authority, Fault> {
         self.identity.authority()?.ok_or_else(|| {
-            if !self.consensus.with_state(|s| s.access.is_secured()) {
+            if !self.consensus.with_state(|state| state.access.is_secured()) {
                 return not_secured();
             }
             let message = "this cluster issues no certificates: its operator provides them";
@@ -95,55 +134,56 @@ impl Api {
         })
     }
 
-    fn issue(
+    fn issue_certificate(
         &self,
         holder: &Holder,
         request: &[u8],
         hosts: &[String],
     ) -> Result<v1::Certificate, Fault> {
         let chain = self.authority()?.issue(holder, request, hosts, LIFETIME)?;
-        let trusted = self.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.consensus.with_state(|state| state.access.trusted());
         Ok(v1::Certificate { chain, trusted })
     }
 }
 
-fn name_of(text: &str) -> Result<String, Fault> {
-    if text.chars().count() > MAX_NAME || text.chars().any(char::is_control) {
-        let message = format!("the name of a token is one line of at most {MAX_NAME} characters");
+fn parse_token_name(text: &str) -> Result<String, Fault> {
+    if text.chars().count() > MAX_NAME_CHARS || text.chars().any(char::is_control) {
+        let message =
+            format!("the name of a token is one line of at most {MAX_NAME_CHARS} characters");
         return Err(Fault::new(Code::TOKEN_NAME_INVALID, message).hint("choose a shorter --name"));
     }
     Ok(text.to_owned())
 }
 
-fn purpose(r: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
-    let uses = r.uses.max(1);
-    if uses > MAX_USES && !(r.role == JoinRole::Node && uses == UNLIMITED_USES) {
+fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
+    let uses = request.uses.max(1);
+    if uses > MAX_USES && !(request.role == JoinRole::Node && uses == UNLIMITED_USES) {
         return Err(Fault::new(
             Code::TOKEN_USES_INVALID,
             format!("at most {MAX_USES} machines can join with one token"),
         )
         .hint("choose a lower --uses; for nodes also: --uses unlimited"));
     }
-    let group = if r.group.is_empty() {
+    let group = if request.group.is_empty() {
         None
     } else {
-        Some(request::group(&r.group)?)
+        Some(request::parse_group(&request.group)?)
     };
-    Ok(match JoinRole::parse(&r.role) {
+    Ok(match JoinRole::parse(&request.role) {
         Some(JoinRole::Node) => TokenPurpose::Nodes {
-            group: request::group(&r.group)?,
+            group: request::parse_group(&request.group)?,
             uses,
         },
         Some(JoinRole::Member) => TokenPurpose::Members { uses },
         None => TokenPurpose::Requests {
-            role: r.role.parse()?,
+            role: request.role.parse()?,
             group,
             once: false,
         },
     })
 }
 
-fn view(id: &str, token: &Record, now: Timestamp) -> v1::TokenView {
+fn token_view(id: &str, token: &TokenRecord, now: Timestamp) -> v1::TokenView {
     let used = token.used();
     let (role, group, uses) = match &token.purpose {
         TokenPurpose::Requests { role, group, .. } => (role.as_str(), group.as_ref(), 0),
@@ -171,14 +211,15 @@ fn view(id: &str, token: &Record, now: Timestamp) -> v1::TokenView {
 
 #[tonic::async_trait]
 impl AuthService for Api {
+    /// Exchanges a one-time token for a lasting one. Any other caller gets an empty response.
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
-        self.as_leader().await?;
+        self.confirm_leadership().await?;
         let Privilege::Person { token: (id, _), .. } = caller()?.right else {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = self
             .consensus
-            .with_state(|s| s.access.tokens.get(&id).map(|t| t.purpose.clone()));
+            .with_state(|state| state.access.tokens.get(&id).map(|t| t.purpose.clone()));
         let Some(TokenPurpose::Requests {
             role,
             group,
@@ -193,7 +234,7 @@ impl AuthService for Api {
             once: false,
         };
         Ok(Response::new(
-            self.mint(purpose, "administrator".into(), LOGIN_MS, Some(id), "")
+            self.mint_token(purpose, "administrator".into(), LOGIN_TTL_MS, Some(id), "")
                 .await?,
         ))
     }
@@ -202,7 +243,7 @@ impl AuthService for Api {
         &self,
         _: Request<v1::LogoutRequest>,
     ) -> Result<Response<v1::LogoutResponse>, Status> {
-        self.as_leader().await?;
+        self.confirm_leadership().await?;
         if let Privilege::Person { token: (id, _), .. } = caller()?.right {
             self.change_access(AccessChange::RevokeToken { id }, "")
                 .await?;
@@ -233,15 +274,16 @@ impl AuthService for Api {
                 name,
                 role: role.into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
-                expires_at: self.consensus.with_state(|s| {
-                    s.access
+                expires_at: self.consensus.with_state(|state| {
+                    state
+                        .access
                         .tokens
                         .get(&id)
                         .map(|token| token.expires_at.to_proto())
                 }),
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
-                    None => self.consensus.with_state(|s| s.access.trusted()),
+                    None => self.consensus.with_state(|state| state.access.trusted()),
                 },
             },
         };
@@ -250,19 +292,23 @@ impl AuthService for Api {
 
     async fn create_token(
         &self,
-        r: Request<v1::CreateTokenRequest>,
+        request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::NewToken>, Status> {
-        let r = self.on_leader(r).await?;
-        let purpose = purpose(&r)?;
-        let name = name_of(&r.name)?;
+        let request = self.accept_as_leader(request).await?;
+        let purpose = parse_purpose(&request)?;
+        let name = parse_token_name(&request.name)?;
         let name = if name.is_empty() {
             purpose.to_string()
         } else {
             name
         };
-        let ttl = if r.ttl_ms == 0 { TTL_MS.0 } else { r.ttl_ms };
-        if ttl > TTL_MS.1 {
-            let days = TTL_MS.1 / 86_400_000;
+        let ttl = if request.ttl_ms == 0 {
+            DEFAULT_TTL_MS
+        } else {
+            request.ttl_ms
+        };
+        if ttl > MAX_TTL_MS {
+            let days = MAX_TTL_MS / DAY_MS;
             let fault = Fault::new(
                 Code::TOKEN_TTL_INVALID,
                 format!("a token counts for at most {days} days"),
@@ -270,7 +316,8 @@ impl AuthService for Api {
             return Err(fault.hint("choose a shorter --ttl").into());
         }
         Ok(Response::new(
-            self.mint(purpose, name, ttl, None, &r.reason).await?,
+            self.mint_token(purpose, name, ttl, None, &request.reason)
+                .await?,
         ))
     }
 
@@ -278,13 +325,14 @@ impl AuthService for Api {
         &self,
         _: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        self.as_leader().await?;
+        self.confirm_leadership().await?;
         let now = Timestamp::now();
-        let tokens = self.consensus.with_state(|s| {
-            s.access
+        let tokens = self.consensus.with_state(|state| {
+            state
+                .access
                 .tokens
                 .iter()
-                .map(|(id, token)| view(id, token, now))
+                .map(|(id, token)| token_view(id, token, now))
                 .collect()
         });
         Ok(Response::new(v1::ListTokensResponse { tokens }))
@@ -292,46 +340,60 @@ impl AuthService for Api {
 
     async fn revoke_token(
         &self,
-        r: Request<v1::RevokeTokenRequest>,
+        request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::TokenView>, Status> {
-        let r = self.on_leader(r).await?;
-        self.change_access(AccessChange::RevokeToken { id: r.id.clone() }, &r.reason)
-            .await?;
+        let request = self.accept_as_leader(request).await?;
+        self.change_access(
+            AccessChange::RevokeToken {
+                id: request.id.clone(),
+            },
+            &request.reason,
+        )
+        .await?;
         let now = Timestamp::now();
-        let shown = |s: &ClusterState| {
-            s.access
+        let view = self.consensus.with_state(|state| {
+            state
+                .access
                 .tokens
-                .get(&r.id)
-                .map(|token| view(&r.id, token, now))
-        };
-        Ok(Response::new(
-            self.consensus.with_state(shown).unwrap_or_default(),
-        ))
+                .get(&request.id)
+                .map(|token| token_view(&request.id, token, now))
+        });
+        Ok(Response::new(view.unwrap_or_default()))
     }
 
+    /// Issues the first certificate of a machine, in exchange for one use of a join token.
     async fn certify(
         &self,
-        r: Request<v1::CertifyRequest>,
+        request: Request<v1::CertifyRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        let r = self.on_leader(r).await?;
-        let token: Token = r.token.parse()?;
-        let subject: Subject = r.subject.parse()?;
+        let request = self.accept_as_leader(request).await?;
+        let token: Token = request.token.parse()?;
+        let subject: Subject = request.subject.parse()?;
+
         // Callers without a token must not cause signatures or log entries.
         let id = token.id();
         let hash = token.hash();
         self.consensus
-            .with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop))?;
+            .with_state(|state| state.access.find(&id, &hash, Timestamp::now()).map(drop))?;
         let holder = match subject {
-            Subject::Node(node) => Holder::agent(node, &r.nonce),
+            Subject::Node(node) => Holder::agent(node, &request.nonce),
             member @ Subject::Member(_) => member.into(),
         };
+
         // Issued first, so that a request that cannot be served costs no use.
-        let certificate = self.issue(&holder, &r.request, &r.hosts)?;
-        let key =
-            Digest::of(format!("{} {} {}", Digest::of(&r.request), r.subject, r.nonce).as_bytes());
-        let change = match (holder.subject, nonce::group(&r.nonce)) {
+        let certificate = self.issue_certificate(&holder, &request.request, &request.hosts)?;
+        let key = Digest::of(
+            format!(
+                "{} {} {}",
+                Digest::of(&request.request),
+                request.subject,
+                request.nonce
+            )
+            .as_bytes(),
+        );
+        let change = match (holder.subject, nonce::group(&request.nonce)) {
             (Subject::Node(node), Some(group)) => {
-                let group = request::group(group)?;
+                let group = request::parse_group(group)?;
                 AccessChange::RedeemEphemeral {
                     id,
                     hash,
@@ -343,7 +405,7 @@ impl AuthService for Api {
             _ => AccessChange::Redeem {
                 id,
                 hash,
-                subject: r.subject,
+                subject: request.subject,
                 installation: holder.installation,
                 key,
             },
@@ -354,93 +416,83 @@ impl AuthService for Api {
 
     async fn renew(
         &self,
-        r: Request<v1::RenewRequest>,
+        request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        let r = self.on_leader(r).await?;
+        let request = self.accept_as_leader(request).await?;
         let caller = caller()?;
         let node = match caller.node() {
             Some(node) => node.clone(),
             // While encryption is being turned on, agents have no certificates yet.
-            None if caller.right == Privilege::All => NodeId::parse(&r.node)?,
+            None if caller.right == Privilege::All => NodeId::parse(&request.node)?,
             None => {
                 return Err(
                     Fault::new(Code::NOT_ALLOWED, "only nodes get new certificates here").into(),
                 );
             }
         };
-        let registered =
-            |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
-        let holder = self.consensus.with_state(registered).ok_or_else(|| {
+        let holder = self
+            .consensus
+            .with_state(|state| Some(Holder::agent(node.clone(), &state.nodes.get(&node)?.nonce)));
+        let holder = holder.ok_or_else(|| {
             Fault::new(
                 Code::NODE_NOT_FOUND,
                 format!("node {node} is not registered"),
             )
             .hint("kctl node list")
         })?;
-        Ok(Response::new(self.issue(&holder, &r.request, &[])?))
+        Ok(Response::new(self.issue_certificate(
+            &holder,
+            &request.request,
+            &[],
+        )?))
     }
 
     async fn rotate_authority(
         &self,
-        r: Request<v1::RotateAuthorityRequest>,
+        request: Request<v1::RotateAuthorityRequest>,
     ) -> Result<Response<v1::AuthorityView>, Status> {
-        let r = self.on_leader(r).await?;
-        let before = self.authority()?;
-        if r.retire {
-            self.changed_over(r.force).await?;
-            self.change_access(AccessChange::RetireAuthorities, &r.reason)
+        let request = self.accept_as_leader(request).await?;
+        let current = self.authority()?;
+        if request.retire {
+            self.wait_for_renewals(request.force).await?;
+            self.change_access(AccessChange::RetireAuthorities, &request.reason)
                 .await?;
         } else {
-            let new = self.successor(&before, &r).await?;
+            let new = self.next_authority(&current, &request).await?;
             let authority = self.identity.seal(new).await?;
-            self.change_access(AccessChange::AddAuthority { authority }, &r.reason)
+            self.change_access(AccessChange::AddAuthority { authority }, &request.reason)
                 .await?;
         }
-        let trusted = self.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.consensus.with_state(|state| state.access.trusted());
         Ok(Response::new(v1::AuthorityView { trusted }))
     }
 
+    /// Takes one step towards an encrypted cluster. The first call creates the authority. A later
+    /// one makes credentials required, once every machine has a certificate.
     async fn encrypt(
         &self,
-        r: Request<v1::EncryptRequest>,
+        request: Request<v1::EncryptRequest>,
     ) -> Result<Response<v1::EncryptResponse>, Status> {
-        let v1::EncryptRequest { reason, force } = self.on_leader(r).await?;
+        let v1::EncryptRequest { reason, force } = self.accept_as_leader(request).await?;
         let (is_secured, is_required) = self
             .consensus
-            .with_state(|s| (s.access.is_secured(), s.access.required));
-        let mut token = String::new();
-        if !is_secured {
-            self.levels.require(Level::TWO).await?;
-            self.agents_can_encrypt()?;
-            let authority = Authority::new(None)?;
-            let pin = fingerprint(&authority.certificate)?;
-            let first = Token::new(rand::random(), Some(pin), Vec::new());
-            let purpose = TokenPurpose::Requests {
-                role: Role::Admin,
-                group: None,
-                once: false,
-            };
-            let now = Timestamp::now();
-            let record = Record::new(first.hash(), purpose, "administrator".into(), now, LOGIN_MS);
-            let authority = Some(self.identity.seal(authority).await?);
-            let change = AccessChange::Secure {
-                authority,
-                id: first.id(),
-                token: record,
-                required: false,
-            };
-            self.change_access(change, &reason).await?;
-            token = first.to_string();
-        }
+            .with_state(|state| (state.access.is_secured(), state.access.required));
+        let token = if is_secured {
+            String::new()
+        } else {
+            self.begin_encryption(&reason).await?.to_string()
+        };
+
+        // The machines that still lack a certificate.
         let plain = if is_required {
             Vec::new()
         } else {
-            self.behind(force).await?
+            self.machines_without_newest_certificate(force).await?
         };
         if is_secured && !is_required && plain.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }
-        let trusted = self.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.consensus.with_state(|state| state.access.trusted());
         Ok(Response::new(v1::EncryptResponse {
             token,
             trusted,

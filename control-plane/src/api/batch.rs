@@ -1,4 +1,7 @@
 //! Batches: requests for several plugins, whose operations start together or not at all.
+//!
+//! A *part* is the request for one plugin. Each part passes admission like a single request; then
+//! one command starts all their operations.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -6,15 +9,22 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use sha2::{Digest as _, Sha256};
 
-use super::plugin::accepted;
+use super::plugin::{planned_response, started_response};
 use super::{Api, request};
 use crate::admission::{self, Decision};
 use crate::state::Command;
 use crate::state::batch::{MAX_BATCH, all_or_none, reused};
 
+/// The result of one part, from which its response is built.
+struct AdmittedPart {
+    /// `None` if the cluster already is as requested.
+    operation: Option<OperationId>,
+    note: String,
+}
+
 /// The request id of one part of a batch. A retry of the batch gives its parts the same ids.
-pub(super) fn part(request: &str, group: &str, what: &str) -> String {
-    let digest = Sha256::digest(format!("{request}/{group}/{what}"));
+pub(super) fn derive_request_id(batch_id: &str, group: &str, subject: &str) -> String {
+    let digest = Sha256::digest(format!("{batch_id}/{group}/{subject}"));
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest[..16]);
     uuid::Builder::from_random_bytes(bytes)
@@ -22,25 +32,25 @@ pub(super) fn part(request: &str, group: &str, what: &str) -> String {
         .to_string()
 }
 
-fn batch_id(id: &str, parts: usize) -> Result<String, Fault> {
+fn validate_batch(id: &str, parts: usize) -> Result<String, Fault> {
     if !(1..=MAX_BATCH).contains(&parts) {
         let message = format!("a command takes 1 to {MAX_BATCH} plugins, not {parts}");
         return Err(Fault::new(Code::INVALID_OPERATION, message).hint("split the command"));
     }
-    request::request_id(id)
+    request::parse_request_id(id)
 }
 
 /// The decision for each part, or one error that names all rejected parts.
-fn each<R>(
+fn decide_parts<R>(
     parts: &[R],
     plugin: impl Fn(&R) -> &str,
     decide: impl Fn(&R) -> Result<Decision, Fault>,
 ) -> Result<Vec<Decision>, Fault> {
-    let mut decided = Vec::new();
-    let mut refused = Vec::new();
+    let mut decisions = Vec::new();
+    let mut rejections = Vec::new();
     let mut seen = Vec::new();
     for part in parts {
-        let name = request::plugin(plugin(part))?;
+        let name = request::parse_plugin(plugin(part))?;
         if seen.contains(&name) {
             return Err(
                 Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice"))
@@ -48,111 +58,136 @@ fn each<R>(
             );
         }
         match decide(part) {
-            Ok(decision) => decided.push(decision),
-            Err(why) => refused.push((name.clone(), why)),
+            Ok(decision) => decisions.push(decision),
+            Err(fault) => rejections.push((name.clone(), fault)),
         }
         seen.push(name);
     }
-    all_or_none(&refused)?;
-    Ok(decided)
+    all_or_none(&rejections)?;
+    Ok(decisions)
 }
 
 impl Api {
     pub(super) async fn begin_installs(
         &self,
-        r: v1::InstallBatchRequest,
+        request: v1::InstallBatchRequest,
     ) -> Result<v1::BatchAccepted, Fault> {
-        self.as_leader().await?;
-        let batch = batch_id(&r.request_id, r.installs.len())?;
-        let of_batch = |i: v1::InstallRequest| v1::InstallRequest {
-            request_id: part(&batch, &i.group, &i.plugin),
-            dry_run: r.dry_run,
-            ..i
-        };
-        let parts: Vec<_> = r.installs.into_iter().map(of_batch).collect();
-        let decided = self
-            .publisher
-            .view(|s| each(&parts, |i| &i.plugin, |i| admission::install(s, i)))?;
-        self.begin(batch, decided, r.dry_run).await
+        self.confirm_leadership().await?;
+        let batch = validate_batch(&request.request_id, request.installs.len())?;
+        let parts: Vec<_> = request
+            .installs
+            .into_iter()
+            .map(|install| v1::InstallRequest {
+                request_id: derive_request_id(&batch, &install.group, &install.plugin),
+                dry_run: request.dry_run,
+                ..install
+            })
+            .collect();
+        let decisions = self.publisher.view(|sources| {
+            decide_parts(
+                &parts,
+                |part| &part.plugin,
+                |part| admission::install(sources, part),
+            )
+        })?;
+        self.start_batch(batch, decisions, request.dry_run).await
     }
 
     pub(super) async fn begin_removals(
         &self,
-        r: v1::RemoveBatchRequest,
+        request: v1::RemoveBatchRequest,
     ) -> Result<v1::BatchAccepted, Fault> {
-        self.as_leader().await?;
-        let batch = batch_id(&r.request_id, r.removals.len())?;
-        let of_batch = |i: v1::RemoveRequest| v1::RemoveRequest {
-            request_id: part(&batch, &i.group, &i.plugin),
-            dry_run: r.dry_run,
-            ..i
-        };
-        let parts: Vec<_> = r.removals.into_iter().map(of_batch).collect();
-        let decided = self
-            .publisher
-            .view(|s| each(&parts, |i| &i.plugin, |i| admission::remove(s, i)))?;
+        self.confirm_leadership().await?;
+        let batch = validate_batch(&request.request_id, request.removals.len())?;
+        let parts: Vec<_> = request
+            .removals
+            .into_iter()
+            .map(|removal| v1::RemoveRequest {
+                request_id: derive_request_id(&batch, &removal.group, &removal.plugin),
+                dry_run: request.dry_run,
+                ..removal
+            })
+            .collect();
+        let decisions = self.publisher.view(|sources| {
+            decide_parts(
+                &parts,
+                |part| &part.plugin,
+                |part| admission::remove(sources, part),
+            )
+        })?;
         let mut previews = Vec::new();
-        for decision in &decided {
-            previews.push(self.check_removal(decision, r.dry_run).await?);
+        for decision in &decisions {
+            previews.push(self.check_removal(decision, request.dry_run).await?);
         }
-        let mut accepted = self.begin(batch, decided, r.dry_run).await?;
+        let mut accepted = self.start_batch(batch, decisions, request.dry_run).await?;
         for (part, preview) in accepted.operations.iter_mut().zip(previews) {
             part.preview = preview;
         }
         Ok(accepted)
     }
 
-    async fn begin(
+    async fn start_batch(
         &self,
         batch: String,
-        decided: Vec<Decision>,
+        decisions: Vec<Decision>,
         dry_run: bool,
     ) -> Result<v1::BatchAccepted, Fault> {
         let mut parts = Vec::new();
         let mut operations = Vec::new();
-        let mut known = false;
-        for decision in decided {
+        let mut is_retry = false;
+        for decision in decisions {
             parts.push(match decision {
-                Decision::Satisfied => (None, String::new()),
+                Decision::Satisfied => AdmittedPart {
+                    operation: None,
+                    note: String::new(),
+                },
                 Decision::Known(id) => {
-                    known = true;
-                    (Some(id), String::new())
+                    is_retry = true;
+                    AdmittedPart {
+                        operation: Some(id),
+                        note: String::new(),
+                    }
                 }
                 Decision::Start(mut operation) => {
                     operation.batch = Some(batch.clone());
-                    let told = (Some(operation.id.clone()), self.note(&operation).await);
+                    let part = AdmittedPart {
+                        operation: Some(operation.id.clone()),
+                        note: self.follow_up_note(&operation).await,
+                    };
                     operations.push(*operation);
-                    told
+                    part
                 }
             });
         }
 
-        if known && !operations.is_empty() {
+        // A true retry has no new parts, because all parts of a batch start together.
+        if is_retry && !operations.is_empty() {
             return Err(reused(&batch));
         }
 
         let planned = operations.clone();
         if !planned.is_empty() {
-            self.propose_or_try(vec![Command::StartBatch { operations }], dry_run, |_| ())
+            self.propose_or_dry_run(vec![Command::StartBatch { operations }], dry_run, |_| ())
                 .await?;
         }
 
-        let view =
-            |(id, note): (Option<OperationId>, String)| -> Result<v1::OperationAccepted, Fault> {
-                let Some(id) = id else {
-                    return Ok(v1::OperationAccepted::default());
-                };
-                self.publisher
-                    .view(|s| match planned.iter().find(|o| dry_run && o.id == id) {
-                        Some(plan) => Ok(accepted(s, plan, false, note)),
-                        None => Ok(accepted(s, s.state.operation(&id)?, true, note)),
-                    })
+        let mut responses = Vec::new();
+        for AdmittedPart { operation, note } in parts {
+            let Some(id) = operation else {
+                responses.push(v1::OperationAccepted::default());
+                continue;
             };
-
-        let views: Result<Vec<_>, Fault> = parts.into_iter().map(view).collect();
+            let response = self.publisher.view(|sources| {
+                if dry_run && let Some(plan) = planned.iter().find(|plan| plan.id == id) {
+                    return Ok(planned_response(sources, plan, note));
+                }
+                started_response(sources, &id, note)
+            })?;
+            responses.push(response);
+        }
         Ok(v1::BatchAccepted {
             batch,
-            operations: views?,
+            operations: responses,
         })
     }
 }

@@ -1,4 +1,8 @@
-//! Finds the machines that would be locked out if the cluster accepted only its newest authority.
+//! Checks that keep a change of the certificate authority from locking machines out.
+//!
+//! A rotation first adds the new authority, so that both are trusted. Members and agents then renew
+//! their certificates, and only afterwards is the old authority retired. Turning on encryption
+//! waits for the machines in the same way.
 
 use std::time::Duration;
 
@@ -19,29 +23,28 @@ use crate::access::identity::CHECK;
 use crate::raft::PEER_TIMEOUTS;
 
 /// How long members and connected agents need to follow a new authority.
-const CHANGE_OVER: Duration = Duration::from_secs(10);
-/// Pause between two looks at who has followed.
-const PAUSE: Duration = Duration::from_millis(500);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Api {
-    /// The authority that follows `before`: a new one, or that of the request.
-    pub(super) async fn successor(
+    /// Returns the authority that follows `current`: a new one, or that of the request.
+    pub(super) async fn next_authority(
         &self,
-        before: &Authority,
-        r: &RotateAuthorityRequest,
+        current: &Authority,
+        request: &RotateAuthorityRequest,
     ) -> Result<Authority, Fault> {
-        if r.certificate.is_empty() {
-            return Authority::new(Some(before));
+        if request.certificate.is_empty() {
+            return Authority::new(Some(current));
         }
         self.levels.require(Level::THREE).await?;
-        let next = Authority::given(&r.certificate, r.key.clone())?;
+        let next = Authority::given(&request.certificate, request.key.clone())?;
 
         // A member that cannot get a certificate, or misses the change, would be locked out for good.
         let members = self.consensus.members();
-        let answering = self.artifacts.holdings().await;
+        let answering_members = self.artifacts.holdings().await;
         for (id, member) in &members {
             CertificateNames::at(&member.address)?.certify(*id, &next)?;
-            if r.force && !answering.contains_key(id) {
+            if request.force && !answering_members.contains_key(id) {
                 return Err(Fault::new(
                     Code::AUTHORITY_IN_USE,
                     format!("member {id} does not answer"),
@@ -49,42 +52,47 @@ impl Api {
                 .hint("start it, or remove it"));
             }
         }
-        if !r.force {
-            before.check_successor(&next)?;
+        if !request.force {
+            current.check_successor(&next)?;
         }
         Ok(next)
     }
 
-    /// Rejects encryption while agents run a build without TLS, because nothing takes it back.
-    pub(super) fn agents_can_encrypt(&self) -> Result<(), Fault> {
-        let old: Vec<String> = self.publisher.view(|s| {
-            let nodes = s
+    /// Rejects encryption while agents run a build without TLS, because it cannot be turned off again.
+    pub(super) fn ensure_agents_support_tls(&self) -> Result<(), Fault> {
+        let old_agents: Vec<String> = self.publisher.view(|sources| {
+            let nodes = sources
                 .state
                 .nodes
                 .keys()
-                .filter(|node| s.fleet.level(node) == Some(Level::ONE));
+                .filter(|node| sources.fleet.level(node) == Some(Level::ONE));
             nodes.map(ToString::to_string).collect()
         });
-        if old.is_empty() {
+        if old_agents.is_empty() {
             return Ok(());
         }
         let message = format!(
             "encryption needs feature level 2, but the agents of {} have level 1",
-            names(&old)
+            names(&old_agents)
         );
         Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade these agents first"))
     }
 
-    /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out nodes that are away. It
+    /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out disconnected nodes. It
     /// leaves out no member: a token cannot bring one back.
-    pub(super) async fn behind(&self, force: bool) -> Result<Vec<String>, Fault> {
+    pub(super) async fn machines_without_newest_certificate(
+        &self,
+        force: bool,
+    ) -> Result<Vec<String>, Fault> {
         let Some(trusted) = self
             .consensus
-            .with_state(|s| s.access.issuer().map(str::to_owned))
+            .with_state(|state| state.access.issuer().map(str::to_owned))
         else {
             return Ok(Vec::new());
         };
         let newest = fingerprint(&trusted)?;
+
+        // Trusting only the newest authority, this dialer fails at every member that is behind.
         let dialer = &self.publisher.dialer.clone().with_keys(Keys::new(Material {
             trusted,
             ..Material::default()
@@ -94,17 +102,18 @@ impl Api {
             .members()
             .into_iter()
             .map(|(id, member)| async move {
-                let reached = dialer
+                let connection = dialer
                     .connect(&member.address.encrypted().grpc, PEER_TIMEOUTS)
                     .await;
-                reached.is_err().then_some(Subject::Member(id))
+                connection.is_err().then_some(Subject::Member(id))
             });
         let members = join_all(members).await.into_iter().flatten();
+
         let inventory = &self.inventory;
         let certified = inventory.certified();
         let mut nodes: Vec<NodeId> = self
             .consensus
-            .with_state(|s| s.nodes.keys().cloned().collect());
+            .with_state(|state| state.nodes.keys().cloned().collect());
         nodes.retain(|node| {
             certified.get(node) != Some(&newest) && (!force || inventory.is_connected(node))
         });
@@ -115,22 +124,23 @@ impl Api {
     }
 
     /// Waits until retiring the former authorities locks no machine out.
-    pub(super) async fn changed_over(&self, force: bool) -> Result<(), Fault> {
+    pub(super) async fn wait_for_renewals(&self, force: bool) -> Result<(), Fault> {
         // A member logs a warning if it is probed before it has renewed its certificate.
-        let age = self
-            .consensus
-            .with_state(|s| Some(Timestamp::now().since(s.access.authorities.last()?.since)));
+        let authority_age_ms = self.consensus.with_state(|state| {
+            Some(Timestamp::now().since(state.access.authorities.last()?.since))
+        });
         tokio::time::sleep(
-            (CHECK + PAUSE).saturating_sub(Duration::from_millis(age.unwrap_or_default())),
+            (CHECK + POLL_INTERVAL)
+                .saturating_sub(Duration::from_millis(authority_age_ms.unwrap_or_default())),
         )
         .await;
-        let begun = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         loop {
-            let behind = self.behind(force).await?;
+            let behind = self.machines_without_newest_certificate(force).await?;
             if behind.is_empty() {
                 return Ok(());
             }
-            if begun.elapsed() > CHANGE_OVER {
+            if started_at.elapsed() > RENEWAL_TIMEOUT {
                 let message = format!(
                     "no certificate of the newest authority was seen from {}",
                     names(&behind)
@@ -139,7 +149,7 @@ impl Api {
                     "start them; or remove such members, and lock such nodes out with --force",
                 ));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -20,27 +20,27 @@ impl ClusterService for Api {
     ) -> Result<Response<v1::ClusterView>, Status> {
         let mut view = self.publisher.cluster();
         // Only the leader asks members what they have stored. The other members take it from the leader's view.
-        let shown = self
-            .views
-            .borrow()
-            .cluster
-            .clone()
-            .filter(|_| view.leader.is_some())
-            .unwrap_or_default();
+        let leader_view = if view.leader.is_some() {
+            self.views.borrow().cluster.clone().unwrap_or_default()
+        } else {
+            v1::ClusterView::default()
+        };
         for member in view
             .members
             .iter_mut()
             .filter(|m| m.artifacts_missing.is_none())
         {
-            let Some(same) = shown.members.iter().find(|m| m.id == member.id) else {
+            let Some(seen_by_leader) = leader_view.members.iter().find(|m| m.id == member.id)
+            else {
                 continue;
             };
-            (member.artifacts_missing, member.feature_level) =
-                (same.artifacts_missing, same.feature_level);
-            member.version.clone_from(&same.version);
+            member.artifacts_missing = seen_by_leader.artifacts_missing;
+            member.feature_level = seen_by_leader.feature_level;
+            member.version.clone_from(&seen_by_leader.version);
         }
         if !self.publisher.leads() {
-            (view.conditions, view.expiries) = (shown.conditions, shown.expiries);
+            view.conditions = leader_view.conditions;
+            view.expiries = leader_view.expiries;
         }
         Ok(Response::new(view))
     }
@@ -49,7 +49,7 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusView>, Status> {
-        self.as_leader().await?;
+        self.confirm_leadership().await?;
         Ok(Response::new(self.publisher.status()))
     }
 
@@ -65,7 +65,7 @@ impl ClusterService for Api {
         let consensus = self.consensus.clone();
         let shutdown = self.shutdown.clone();
         // Ends with the leadership, so that followers and clients look for the new leader.
-        let over = async move {
+        let leadership_ended = async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 () = consensus.deposed() => {}
@@ -73,7 +73,7 @@ impl ClusterService for Api {
         };
         let views = WatchStream::new(self.views.clone())
             .map(|view| Ok((*view).clone()))
-            .take_until(over);
+            .take_until(leadership_ended);
         Ok(Response::new(Box::pin(views)))
     }
 
@@ -105,34 +105,42 @@ impl ClusterService for Api {
 
     async fn join(
         &self,
-        r: Request<v1::JoinRequest>,
+        request: Request<v1::JoinRequest>,
     ) -> Result<Response<v1::MemberChange>, Status> {
-        self.as_leader().await?;
-        Ok(Response::new(self.let_in(r.into_inner()).await?))
+        self.confirm_leadership().await?;
+        Ok(Response::new(
+            self.admit_member(request.into_inner()).await?,
+        ))
     }
 
     async fn remove_member(
         &self,
-        r: Request<v1::RemoveMemberRequest>,
+        request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::MemberChange>, Status> {
-        self.as_leader().await?;
-        Ok(Response::new(self.take_out(r.into_inner()).await?))
+        self.confirm_leadership().await?;
+        Ok(Response::new(
+            self.dismiss_member(request.into_inner()).await?,
+        ))
     }
 
     async fn transfer_leader(
         &self,
-        r: Request<v1::TransferLeaderRequest>,
+        request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        self.as_leader().await?;
-        Ok(Response::new(self.hand_over(r.into_inner().id).await?))
+        self.confirm_leadership().await?;
+        Ok(Response::new(
+            self.transfer_leadership(request.into_inner().id).await?,
+        ))
     }
 
     async fn audit(
         &self,
-        r: Request<v1::AuditRequest>,
+        request: Request<v1::AuditRequest>,
     ) -> Result<Response<v1::AuditResponse>, Status> {
-        let asked = self.on_leader(r).await?;
-        Ok(Response::new(self.publisher.view(|s| s.audit(&asked))))
+        let request = self.accept_as_leader(request).await?;
+        Ok(Response::new(
+            self.publisher.view(|sources| sources.audit(&request)),
+        ))
     }
 
     type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::Chunk, Status>> + Send>>;
@@ -141,7 +149,7 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        self.as_leader().await?;
+        self.confirm_leadership().await?;
         let parts = write::stream(self.consensus.capture(), self.artifacts.clone());
         let pieces = parts.flat_map(|part| {
             let pieces: Vec<_> = match part {

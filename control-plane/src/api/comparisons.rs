@@ -3,6 +3,12 @@
 //! The leader sends the request with the stored set, because only an agent can resolve names and knows the schemas. The
 //! agent answers with the differences and the new set.
 //!
+//! One exchange has three steps:
+//!
+//! 1. The leader stores the question in [`Comparisons`], and sends its id over the agent's session.
+//! 2. The agent downloads the question with `FetchConfigs`.
+//! 3. The agent uploads the answer with `AnswerConfigs`, which wakes the waiting handler.
+//!
 //! Viewers get comparisons that no secret value enters (`Question::blind`), because even a verdict or a hash confirms a
 //! guess.
 
@@ -17,6 +23,7 @@ use kctl_net::network::MAX_MESSAGE;
 use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::is_about_file;
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
@@ -28,16 +35,17 @@ use tokio::sync::oneshot;
 use tonic::{Response, Status, Streaming};
 
 use super::Api;
-use super::entities::{Chunks, chunks};
+use super::entities::{Chunks, bad_message, chunks};
 use crate::access::{caller, may_use, speaks_for};
 use crate::inventory::AgentRequest;
+use crate::state::ClusterState;
 
 /// A little longer than an agent takes at most.
-const ANSWER: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Most nodes that are asked, one after the other, until one answers.
-const ASKED: usize = 2;
+const MAX_NODES_ASKED: usize = 2;
 /// Nodes that check their own declarative files at the same time.
-const CHECKED_AT_ONCE: usize = 32;
+const CONCURRENT_FILE_CHECKS: usize = 32;
 
 /// Questions that agents are answering.
 #[derive(Debug, Default)]
@@ -45,7 +53,7 @@ pub struct Comparisons(Mutex<OpenComparisons>);
 
 #[derive(Debug, Default)]
 struct OpenComparisons {
-    last: u64,
+    last_id: u64,
     questions: BTreeMap<u64, PendingComparison>,
 }
 
@@ -62,13 +70,14 @@ impl Comparisons {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, asked: PendingComparison) -> u64 {
+    fn register(&self, pending: PendingComparison) -> u64 {
         let mut open = self.lock();
         // Drop questions whose callers stopped waiting.
-        open.questions.retain(|_, asked| !asked.answer.is_closed());
-        open.last += 1;
-        let id = open.last;
-        open.questions.insert(id, asked);
+        open.questions
+            .retain(|_, pending| !pending.answer.is_closed());
+        open.last_id += 1;
+        let id = open.last_id;
+        open.questions.insert(id, pending);
         id
     }
 
@@ -76,16 +85,17 @@ impl Comparisons {
         self.lock()
             .questions
             .get(&id)
-            .filter(|asked| asked.node.as_str() == node)
-            .map(|a| a.question.clone())
+            .filter(|pending| pending.node.as_str() == node)
+            .map(|pending| pending.question.clone())
     }
 
+    /// Closes a question, if it was put to `node`, and returns the channel for its answer.
     fn take(&self, id: u64, node: &str) -> Option<oneshot::Sender<Result<Answer, Fault>>> {
         let mut open = self.lock();
-        open.questions
-            .get(&id)
-            .filter(|asked| asked.node.as_str() == node)?;
-        open.questions.remove(&id).map(|asked| asked.answer)
+        if open.questions.get(&id)?.node.as_str() != node {
+            return None;
+        }
+        open.questions.remove(&id).map(|pending| pending.answer)
     }
 }
 
@@ -94,8 +104,22 @@ fn internal(error: impl std::fmt::Display) -> Fault {
 }
 
 /// Identifies the subject of a sealed set, so that the set of one group cannot pass for that of another.
-pub(super) fn about(group: &GroupName) -> String {
+pub(super) fn sealing_context(group: &GroupName) -> String {
     format!("{group}/configurations")
+}
+
+/// The node's group and the digest of its newest set, if `grant` lets the node apply that set.
+fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupName, Digest)> {
+    let node = NodeId::parse(node).ok()?;
+    let group = &state.nodes.get(&node)?.group;
+    let configs = &state.groups.get(group)?.configs;
+    let (applier, current_grant) = configs.applier.as_ref()?;
+    // With declarative files, every node applies the set to its own file.
+    let may_apply = *applier == node || configs.in_files;
+    if !may_apply || *current_grant != grant {
+        return None;
+    }
+    Some((group.clone(), configs.newest()?.set))
 }
 
 impl Api {
@@ -109,42 +133,48 @@ impl Api {
         question: &Question,
     ) -> Result<Answer, Fault> {
         let now = Timestamp::now();
-        let mut able: Vec<NodeId> = self.publisher.view(|s| {
-            let nodes = s.state.staying_in(group).map(|(node, _)| node);
+        let mut candidates: Vec<NodeId> = self.publisher.view(|sources| {
+            let nodes = sources.state.staying_in(group).map(|(node, _)| node);
             nodes
-                .filter(|node| s.fleet.configures(node, now))
+                .filter(|node| sources.fleet.configures(node, now))
                 .cloned()
                 .collect()
         });
         let message = format!("no node of group {group} with a running Admin API can be reached");
-        let mut why = Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
+        let mut last_error =
+            Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
         // An older agent would compare the secrets.
-        if let Some(first) = able.first().filter(|_| question.blind) {
+        if question.blind
+            && let Some(first) = candidates.first()
+        {
             let message = format!(
                 "comparing with the role viewer needs feature level 3, but the agent of {first} is older"
             );
-            why = Fault::new(Code::FEATURE_LEVEL, message)
+            last_error = Fault::new(Code::FEATURE_LEVEL, message)
                 .hint(format!("upgrade an agent of group {group}"));
             self.inventory
-                .with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
+                .with(|fleet| candidates.retain(|node| fleet.level(node) >= Some(Level::THREE)));
         }
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
 
-        for (position, node) in able.iter().enumerate().take(ASKED) {
+        for (position, node) in candidates.iter().enumerate().take(MAX_NODES_ASKED) {
             match self.ask_node(node.clone(), bytes.clone()).await {
                 Ok(mut answer) => {
-                    let found = &answer.comparison;
-                    if question.in_files && found.problems.is_empty() && !found.changes.is_empty() {
-                        self.check_files(able[position + 1..].to_vec(), bytes, &mut answer)
+                    let comparison = &answer.comparison;
+                    if question.in_files
+                        && comparison.problems.is_empty()
+                        && !comparison.changes.is_empty()
+                    {
+                        self.check_files(candidates[position + 1..].to_vec(), bytes, &mut answer)
                             .await?;
                     }
                     return Ok(answer);
                 }
                 Err(fault) if is_about_file(&fault.code) => return Err(fault),
-                Err(fault) => why = fault,
+                Err(fault) => last_error = fault,
             }
         }
-        Err(why)
+        Err(last_error)
     }
 
     /// Asks the other nodes too, because each has its own file. A node that does not answer checks before it writes.
@@ -155,10 +185,9 @@ impl Api {
         answer: &mut Answer,
     ) -> Result<(), Fault> {
         let question = &question;
-        let ask = |node: NodeId| async move {
-            (self.ask_node(node.clone(), question.clone()).await, node)
-        };
-        let mut answers = tokio_stream::iter(nodes).map(ask).buffered(CHECKED_AT_ONCE);
+        let mut answers = tokio_stream::iter(nodes)
+            .map(|node| async move { (self.ask_node(node.clone(), question.clone()).await, node) })
+            .buffered(CONCURRENT_FILE_CHECKS);
 
         while let Some((other, node)) = answers.next().await {
             let problems = match other {
@@ -178,24 +207,24 @@ impl Api {
     }
 
     async fn ask_node(&self, node: NodeId, question: Bytes) -> Result<Answer, Fault> {
-        let (answer, answered) = oneshot::channel();
-        let question = self.comparisons.put(PendingComparison {
+        let (answer, receiver) = oneshot::channel();
+        let question = self.comparisons.register(PendingComparison {
             node: node.clone(),
             question,
             answer,
         });
         self.ask_agent(&node, AgentRequest::Configs { question })?;
 
-        let Ok(Ok(answer)) = tokio::time::timeout(ANSWER, answered).await else {
+        let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_TIMEOUT, receiver).await else {
             let message = format!("the agent of node {node} did not answer");
             return Err(Fault::new(Code::AGENT_UNREACHABLE, message).hint("kctl node list"));
         };
         answer.map_err(|fault| Fault::new(fault.code, format!("{node}: {}", fault.message)))
     }
 
-    /// The configurations that a task or a question of the asking node is about.
-    pub(super) async fn give_configs(&self, work: pb::ConfigWork) -> Result<Chunks, Fault> {
-        self.as_leader().await?;
+    /// Serves `FetchConfigs`: the set to apply if the agent names a grant, otherwise its question.
+    pub(super) async fn stream_configs(&self, work: pb::ConfigWork) -> Result<Chunks, Fault> {
+        self.confirm_leadership().await?;
         speaks_for(&caller()?, &work.node)?;
         let bytes = match work.grant {
             None => self.comparisons.question(work.question, &work.node),
@@ -204,18 +233,19 @@ impl Api {
                     index: grant.index,
                     offset: grant.offset,
                 };
-                let task = self.consensus.with_state(|s| {
-                    let node = NodeId::parse(&work.node).ok()?;
-                    let group = &s.nodes.get(&node)?.group;
-                    let configs = &s.groups.get(group)?.configs;
-                    let (applier, present) = configs.applier.as_ref()?;
-                    let works = (*applier == node || configs.in_files) && *present == grant;
-                    works.then_some((group.clone(), configs.newest()?.set))
-                });
+                let task = self
+                    .consensus
+                    .with_state(|state| granted_set(state, &work.node, grant));
                 match task {
                     None => None,
+                    // The agent only asks whether its grant is still current.
                     Some(_) if work.confirm => Some(Bytes::new()),
-                    Some((group, set)) => Some(self.vault.open(&about(&group), &set).await?.into()),
+                    Some((group, set)) => Some(
+                        self.vault
+                            .open(&sealing_context(&group), &set)
+                            .await?
+                            .into(),
+                    ),
                 }
             }
         };
@@ -231,47 +261,53 @@ impl Api {
         Ok(chunks(pieces(&bytes)))
     }
 
-    pub(super) async fn take_answer(
+    /// Serves `AnswerConfigs`, and passes the answer to the handler that waits for it.
+    pub(super) async fn receive_config_answer(
         &self,
         mut stream: Streaming<pb::ConfigAnswerMessage>,
     ) -> Result<Response<pb::ConfigAnswered>, Status> {
-        let bad = |message: &str| Status::from(Fault::new(Code::BAD_MESSAGE, message));
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
-            _ => return Err(bad("the message stream does not start with a header")),
+            _ => {
+                return Err(bad_message(
+                    "the message stream does not start with a header",
+                ));
+            }
         };
         speaks_for(&caller()?, &header.node)?;
+
         let mut bytes = Vec::new();
         while let Some(message) = stream.message().await? {
             let Some(Part::Chunk(chunk)) = message.part else {
-                return Err(bad("the message stream has a second header"));
+                return Err(bad_message("the message stream has a second header"));
             };
             if bytes.len() + chunk.len() > MAX_MESSAGE {
-                return Err(bad("the answer is too large"));
+                return Err(bad_message("the answer is too large"));
             }
             bytes.extend_from_slice(&chunk);
         }
+
         let answer = match header.failure {
             Some(failure) => Err(Fault::new(Code::parse(&failure.code), failure.message)),
-            None => Ok(serde_json::from_slice(&bytes).map_err(|e| bad(&e.to_string()))?),
+            None => Ok(serde_json::from_slice(&bytes).map_err(|e| bad_message(&e.to_string()))?),
         };
-        if let Some(waiting) = self.comparisons.take(header.question, &header.node) {
-            let _gone = waiting.send(answer);
+        if let Some(sender) = self.comparisons.take(header.question, &header.node) {
+            let _gone = sender.send(answer);
         }
         Ok(Response::new(pb::ConfigAnswered {}))
     }
 
-    /// The set of a revision.
-    pub(super) async fn configs_of(
+    /// Reads and unseals the set of a revision. `None` gives the empty set.
+    pub(super) async fn load_config_set(
         &self,
         group: &GroupName,
-        set: Option<kctl_shared::digest::Digest>,
+        set: Option<Digest>,
     ) -> Result<ConfigSet, Fault> {
         may_use(group)?;
         let Some(set) = set else {
             return Ok(ConfigSet::default());
         };
-        let bytes = self.vault.open(&about(group), &set).await?;
+        let bytes = self.vault.open(&sealing_context(group), &set).await?;
         serde_json::from_slice(&bytes).map_err(internal)
     }
 }

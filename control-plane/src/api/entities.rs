@@ -1,4 +1,5 @@
-//! Receives whole entities from the agent that may delete them, and returns them to the agent that re-creates them.
+//! Saves the plugin configurations (*entities*) that a removal deletes from Kong, and returns them
+//! when an abort or an undo re-creates them (I9: no entity is deleted before it is saved).
 //!
 //! The leader seals the entities of `SaveEntities` and stores them beside the artifacts, never in the log. Members
 //! fetch missing ones and delete unreferenced ones after an hour. `FetchEntities` answers only the present applier of
@@ -34,29 +35,37 @@ pub(super) fn chunks(pieces: impl IntoIterator<Item = Bytes, IntoIter: Send + 's
         .boxed()
 }
 
+pub(super) fn bad_message(message: &str) -> Status {
+    Fault::new(Code::BAD_MESSAGE, message).into()
+}
+
 /// Identifies the subject of saved entities, so that those of one plugin cannot pass for those of another.
-fn about(operation: &Operation) -> String {
+fn sealing_context(operation: &Operation) -> String {
     format!("{}/{}", operation.group, operation.plugin)
 }
 
 impl Api {
     /// Returns the operation if the asking node is its current applier, by grant, and the operation is at this kind of
     /// work.
-    fn task(&self, work: Option<pb::EntityWork>, wanted: EntityWork) -> Result<Operation, Fault> {
+    fn authorize_entity_work(
+        &self,
+        work: Option<pb::EntityWork>,
+        wanted: EntityWork,
+    ) -> Result<Operation, Fault> {
         let work = work.unwrap_or_default();
         speaks_for(&caller()?, &work.node)?;
-        let grant = work.grant.map_or_else(Grant::default, |g| Grant {
-            index: g.index,
-            offset: g.offset,
+        let grant = work.grant.map_or_else(Grant::default, |grant| Grant {
+            index: grant.index,
+            offset: grant.offset,
         });
         let operation = self
             .consensus
-            .with_state(|s| s.operation(&OperationId::new(&work.operation)).cloned())?;
-        let applies =
-            |a: &crate::state::operation::Applier| a.node.as_str() == work.node && a.grant == grant;
-        if operation.entity_work() == Some(wanted)
-            && operation.applier.as_ref().is_some_and(applies)
-        {
+            .with_state(|state| state.operation(&OperationId::new(&work.operation)).cloned())?;
+        let is_applier = operation
+            .applier
+            .as_ref()
+            .is_some_and(|applier| applier.node.as_str() == work.node && applier.grant == grant);
+        if is_applier && operation.entity_work() == Some(wanted) {
             return Ok(operation);
         }
         let message = format!(
@@ -66,55 +75,64 @@ impl Api {
         Err(Fault::new(Code::STALE_GRANT, message))
     }
 
-    pub(super) async fn take_entities(
+    pub(super) async fn receive_entities(
         &self,
         mut stream: Streaming<pb::SaveEntitiesMessage>,
     ) -> Result<Response<pb::SaveEntitiesResponse>, Status> {
-        self.as_leader().await?;
-        let bad = |message: &str| Status::from(Fault::new(Code::BAD_MESSAGE, message));
+        self.confirm_leadership().await?;
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
-            _ => return Err(bad("the message stream does not start with a header")),
+            _ => {
+                return Err(bad_message(
+                    "the message stream does not start with a header",
+                ));
+            }
         };
         let size = usize::try_from(header.size).unwrap_or(usize::MAX);
         check_size(size)?;
-        let operation = self.task(header.work, EntityWork::Detach)?;
+        let operation = self.authorize_entity_work(header.work, EntityWork::Detach)?;
+
         let mut bytes = Vec::new();
         while let Some(message) = stream.message().await? {
             let Some(Part::Chunk(chunk)) = message.part else {
-                return Err(bad("the message stream has a second header"));
+                return Err(bad_message("the message stream has a second header"));
             };
             if bytes.len() + chunk.len() > size {
-                return Err(bad("there are more bytes than the header says"));
+                return Err(bad_message("there are more bytes than the header says"));
             }
             bytes.extend_from_slice(&chunk);
         }
         if bytes.len() != size {
-            return Err(bad("there are fewer bytes than the header says"));
+            return Err(bad_message("there are fewer bytes than the header says"));
         }
+
+        // Only validates: entities that cannot be decoded could not be restored.
         decode(&bytes)?;
-        let digest = self.vault.keep(&about(&operation), &bytes).await?;
+        let digest = self
+            .vault
+            .keep(&sealing_context(&operation), &bytes)
+            .await?;
         Ok(Response::new(pb::SaveEntitiesResponse {
             digest: digest.to_string(),
         }))
     }
 
-    pub(super) async fn give_entities(&self, work: pb::EntityWork) -> Result<Chunks, Fault> {
-        self.as_leader().await?;
-        let operation = self.task(Some(work), EntityWork::Attach)?;
-        let bytes = self.saved(&operation).await?;
+    pub(super) async fn stream_entities(&self, work: pb::EntityWork) -> Result<Chunks, Fault> {
+        self.confirm_leadership().await?;
+        let operation = self.authorize_entity_work(Some(work), EntityWork::Attach)?;
+        let bytes = self.load_saved_entities(&operation).await?;
         Ok(chunks(pieces(&bytes)))
     }
 
     /// All entities that the operation recorded, each in its last saved version.
-    async fn saved(&self, operation: &Operation) -> Result<Bytes, Fault> {
+    async fn load_saved_entities(&self, operation: &Operation) -> Result<Bytes, Fault> {
         let mut by_id = std::collections::BTreeMap::new();
         for digest in &operation.saved {
-            let plain = self.vault.open(&about(operation), digest).await?;
-            let recorded = decode(&plain)?
+            let plaintext = self.vault.open(&sealing_context(operation), digest).await?;
+            let recorded = decode(&plaintext)?
                 .into_iter()
-                .filter(|e| operation.entities.contains_key(&e.id));
-            by_id.extend(recorded.map(|e| (e.id.clone(), e)));
+                .filter(|entity| operation.entities.contains_key(&entity.id));
+            by_id.extend(recorded.map(|entity| (entity.id.clone(), entity)));
         }
         encode(&by_id.into_values().collect::<Vec<_>>())
     }

@@ -1,4 +1,9 @@
-//! Serves ephemeral nodes: their arrival, their goodbye, the start of a Kong that does not wait for a majority, and its failure.
+//! The calls that only agents of ephemeral nodes make. Such nodes join and leave without approval.
+//!
+//! - `BootSpec` and `BootArtifact` give a node its plugins before Kong starts. Any member answers
+//!   them, so that a Kong can start while the cluster has no quorum.
+//! - `ReportFailedStart` records that Kong did not start with these plugins.
+//! - `Goodbye` removes the node.
 
 use futures_util::StreamExt as _;
 use kctl_net::tls::Token;
@@ -14,7 +19,7 @@ use kctl_shared::version::kong_numbers;
 
 use super::Api;
 use super::entities::Chunks;
-use crate::access::{Privilege, caller, learn_token, speaks_for};
+use crate::access::{Privilege, caller, speaks_for, wait_for_token};
 use crate::desired::boot_spec;
 use crate::rollout::failed_starts::FailedStart;
 use crate::state::access::check_agent;
@@ -22,29 +27,29 @@ use crate::state::churn::Departure;
 use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use crate::state::{ClusterState, Command};
 
-const MAX_CHARS: usize = 1100;
+const MAX_REPORTED_CHARS: usize = 1100;
 
-/// A reported text on one line, and of a length that a status can show.
-fn text(reported: &str) -> String {
+/// Reduces a text from an agent to one line, of a length that a status can show.
+fn sanitize(reported: &str) -> String {
     reported
         .chars()
         .filter(|c| !c.is_control())
-        .take(MAX_CHARS)
+        .take(MAX_REPORTED_CHARS)
         .collect()
 }
 
 /// Reads what the agent of an ephemeral node says about itself.
-pub(super) fn agent(
+pub(super) fn parse_agent(
     group: GroupName,
     start: AgentStart,
-    told: &pb::Ephemeral,
+    settings: &pb::Ephemeral,
 ) -> Result<EphemeralAgent, Fault> {
     if nonce::group(&start.nonce) != Some(group.as_str()) {
         let message =
             format!("the nonce of this agent is not that of an ephemeral node of group {group}");
         return Err(Fault::new(Code::BAD_MESSAGE, message));
     }
-    let plugins = told
+    let plugins = settings
         .plugins
         .iter()
         .filter_map(|name| PluginName::parse(name).ok())
@@ -52,13 +57,13 @@ pub(super) fn agent(
     Ok(EphemeralAgent {
         group,
         start,
-        forget_after_ms: told.forget_after_ms,
+        forget_after_ms: settings.forget_after_ms,
         plugins,
     })
 }
 
 /// Checks that the caller belongs to the agent's group, by its certificate or by a join token.
-fn may_boot(
+fn ensure_may_boot(
     state: &ClusterState,
     node: &NodeId,
     agent: &EphemeralAgent,
@@ -71,8 +76,8 @@ fn may_boot(
         .is_some_and(|gone| gone.nonce == agent.start.nonce);
     match &caller.right {
         Privilege::All => Ok(()),
-        Privilege::Machine(shown) if caller.node() == Some(node) && !was_decommissioned => {
-            check_agent(state, &shown.holder, &agent.group, &agent.start.nonce)
+        Privilege::Machine(certificate) if caller.node() == Some(node) && !was_decommissioned => {
+            check_agent(state, &certificate.holder, &agent.group, &agent.start.nonce)
         }
         _ if token.is_empty() => Err(Fault::new(
             Code::JOIN_TOKEN_REQUIRED,
@@ -92,17 +97,17 @@ fn may_boot(
 impl Api {
     pub(super) async fn goodbye(
         &self,
-        r: pb::GoodbyeRequest,
+        request: pb::GoodbyeRequest,
     ) -> Result<pb::GoodbyeResponse, Fault> {
-        self.as_leader().await?;
-        speaks_for(&caller()?, &r.node)?;
-        let node = NodeId::parse(&r.node)?;
+        self.confirm_leadership().await?;
+        speaks_for(&caller()?, &request.node)?;
+        let node = NodeId::parse(&request.node)?;
 
         let start = AgentStart {
-            nonce: r.install_nonce,
-            boot: r.boot_counter,
+            nonce: request.install_nonce,
+            boot: request.boot_counter,
         };
-        let cause = if r.crashed {
+        let cause = if request.crashed {
             Departure::Crashed
         } else {
             Departure::Stopped
@@ -121,24 +126,24 @@ impl Api {
 
     pub(super) async fn boot_spec(
         &self,
-        r: &pb::BootRequest,
+        request: &pb::BootRequest,
     ) -> Result<pb::BootSpecResponse, Fault> {
-        let (spec, current) = self.spec_to_boot(r).await?;
+        let (spec, current) = self.spec_to_boot(request).await?;
         Ok(pb::BootSpecResponse {
             spec: Some((&spec).into()),
             current,
         })
     }
 
-    pub(super) async fn boot_artifact(&self, r: &pb::BootRequest) -> Result<Chunks, Fault> {
-        let (spec, _) = self.spec_to_boot(r).await?;
+    pub(super) async fn boot_artifact(&self, request: &pb::BootRequest) -> Result<Chunks, Fault> {
+        let (spec, _) = self.spec_to_boot(request).await?;
         let mut releases = spec
             .plugins
             .values()
             .flat_map(|plugin| &plugin.staged)
-            .map(|r| r.digest);
+            .map(|release| release.digest);
         let digest: Digest = releases
-            .find(|digest| digest.to_string() == r.digest)
+            .find(|digest| digest.to_string() == request.digest)
             .ok_or_else(|| {
                 Fault::new(
                     Code::ARTIFACT_NOT_FOUND,
@@ -146,7 +151,7 @@ impl Api {
                 )
             })?;
 
-        let pieces = self.artifacts.lend(&digest).await?.pieces();
+        let pieces = self.artifacts.open_release(&digest).await?.pieces();
         Ok(pieces
             .map(|data| Ok(pb::EntityChunk { data: data?.into() }))
             .boxed())
@@ -154,20 +159,20 @@ impl Api {
 
     pub(super) async fn report_failed_start(
         &self,
-        r: pb::FailedStartRequest,
+        request: pb::FailedStartRequest,
     ) -> Result<pb::FailedStartResponse, Fault> {
-        self.as_leader().await?;
-        let boot = r.boot.unwrap_or_default();
-        // Whoever may start with the group's plugins may report that they do not load.
+        self.confirm_leadership().await?;
+        let boot = request.boot.unwrap_or_default();
+        // The same credentials that get the group's plugins may report that they do not load.
         let (spec, _) = self.spec_to_boot(&boot).await?;
 
-        let pb::Failure { code, message } = r.failure.unwrap_or_default();
+        let pb::Failure { code, message } = request.failure.unwrap_or_default();
         let start = FailedStart {
             group: GroupName::parse(&boot.group)?,
-            kong_version: text(kong_numbers(&r.kong_version)),
-            plugin: text(&r.plugin),
-            release: r.digest.parse().ok(),
-            failure: Failure::new(Code::parse(&text(&code)), text(&message)),
+            kong_version: sanitize(kong_numbers(&request.kong_version)),
+            plugin: sanitize(&request.plugin),
+            release: request.digest.parse().ok(),
+            failure: Failure::new(Code::parse(&sanitize(&code)), sanitize(&message)),
         };
         tracing::warn!(node = %spec.node, plugin = start.plugin, failure = %start.failure, "a Kong did not start");
         self.inventory
@@ -179,24 +184,24 @@ impl Api {
     fn is_current(&self) -> bool {
         let consensus = &self.consensus;
         let has_leader = consensus.watch_leadership().borrow().leader.is_some();
-        has_leader && !consensus.is_replaying() && consensus.with_state(|s| !s.is_new())
+        has_leader && !consensus.is_replaying() && consensus.with_state(|state| !state.is_new())
     }
 
     /// The node's spec, and whether this member [is current](Self::is_current).
-    async fn spec_to_boot(&self, r: &pb::BootRequest) -> Result<(NodeSpec, bool), Fault> {
-        let node = NodeId::parse(&r.node)?;
-        let group = GroupName::parse(&r.group)?;
+    async fn spec_to_boot(&self, request: &pb::BootRequest) -> Result<(NodeSpec, bool), Fault> {
+        let node = NodeId::parse(&request.node)?;
+        let group = GroupName::parse(&request.group)?;
         let start = AgentStart {
-            nonce: r.install_nonce.clone(),
+            nonce: request.install_nonce.clone(),
             boot: 0,
         };
-        let agent = agent(group, start, &r.ephemeral.clone().unwrap_or_default())?;
+        let agent = parse_agent(group, start, &request.ephemeral.clone().unwrap_or_default())?;
 
         // A node that has its certificate boots without a leader, whatever has become of its token.
         let caller = caller()?;
         let needs_token = caller.right != Privilege::All && caller.node() != Some(&node);
-        if needs_token && let Ok(token) = r.token.parse() {
-            learn_token(&self.consensus, &token).await?;
+        if needs_token && let Ok(token) = request.token.parse() {
+            wait_for_token(&self.consensus, &token).await?;
         }
 
         let is_current = self.is_current();
@@ -210,7 +215,7 @@ impl Api {
                 return Err(Fault::new(Code::NO_QUORUM, message)
                     .hint("start members until a majority runs"));
             }
-            may_boot(state, &node, &agent, &r.token)?;
+            ensure_may_boot(state, &node, &agent, &request.token)?;
             Ok((boot_spec(state, &node, agent), is_current))
         })
     }

@@ -1,4 +1,4 @@
-//! Packs an archive that a client sent into a release.
+//! Packs a plugin's archive into a release, for API clients that cannot pack it as `kctl` does.
 
 use bytes::Bytes;
 use kctl_package::limits::MAX_COMPRESSED;
@@ -14,12 +14,12 @@ use super::upload::validate;
 use crate::state::model::Release;
 
 /// Limits how many archives are unpacked at the same time. Each takes a core and up to 64 MiB.
-static UNPACKING: Semaphore = Semaphore::const_new(2);
+static UNPACK_PERMITS: Semaphore = Semaphore::const_new(2);
 
 const NOT_LINTED: &str =
     "not linted, because members run no Lua; `kctl plugin lint` checks the archive";
 
-pub(super) struct Packed {
+pub(super) struct PackedRelease {
     pub release: Release,
     pub artifact: Bytes,
     pub warnings: Vec<String>,
@@ -28,9 +28,9 @@ pub(super) struct Packed {
 /// Largest `ImportRequest`: the archive, and room for the other fields.
 pub const MAX_IMPORT_MESSAGE: usize = MAX_COMPRESSED as usize + (64 << 10);
 
-pub(super) async fn pack(request: ImportRequest) -> Result<Packed, Fault> {
+pub(super) async fn pack(request: ImportRequest) -> Result<PackedRelease, Fault> {
     // The thread keeps the permit, because it goes on when the client disconnects.
-    let permit = UNPACKING.acquire().await;
+    let permit = UNPACK_PERMITS.acquire().await;
     let packed = spawn_blocking(move || {
         let _permit = permit;
         pack_blocking(request)
@@ -40,21 +40,21 @@ pub(super) async fn pack(request: ImportRequest) -> Result<Packed, Fault> {
         .map_err(|e| Fault::new(Code::INTERNAL, format!("packing the archive failed: {e}")))?
 }
 
-fn pack_blocking(asked: ImportRequest) -> Result<Packed, Fault> {
-    let given = |text: String| Some(text).filter(|text| !text.is_empty());
+fn pack_blocking(request: ImportRequest) -> Result<PackedRelease, Fault> {
+    let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let options = LoadOptions {
-        name: given(asked.plugin)
+        name: non_empty(request.plugin)
             .as_deref()
-            .map(request::plugin)
+            .map(request::parse_plugin)
             .transpose()?,
-        version: given(asked.version),
+        version: non_empty(request.version),
         ..LoadOptions::default()
     };
-    let file_name = asked.filename.rsplit('/').next().unwrap_or_default();
+    let file_name = request.filename.rsplit('/').next().unwrap_or_default();
     let ImportedPackage {
         package,
         mut warnings,
-    } = kctl_package::import(&asked.archive, file_name, &options).map_err(with_api_hint)?;
+    } = kctl_package::import(&request.archive, file_name, &options).map_err(with_api_hint)?;
     warnings.push(NOT_LINTED.into());
 
     let artifact = Bytes::from(package.to_artifact());
@@ -63,11 +63,11 @@ fn pack_blocking(asked: ImportRequest) -> Result<Packed, Fault> {
         version: package.version.clone(),
         digest: package.digest().to_string(),
         size: artifact.len() as u64,
-        signature: asked.signature,
+        signature: request.signature,
         origin: None,
         libraries: Vec::new(),
     };
-    Ok(Packed {
+    Ok(PackedRelease {
         release: validate(&package, &header)?,
         artifact,
         warnings,

@@ -1,4 +1,7 @@
-//! Pause, resume, promote, retry, excuse and abort: expands the request on the leader's state and proposes it.
+//! Handles a person's interventions in an operation: pause, resume, promote, retry, excuse, abort.
+//!
+//! The leader *expands* a request by adding the operation's cursor and any new steps, and proposes
+//! the result. If the operation has moved in between, `apply` rejects it and the leader expands again.
 
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
@@ -7,7 +10,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use tonic::{Response, Status};
 
-use super::batch::part;
+use super::batch::derive_request_id;
 use super::{Api, request};
 use crate::rollout::runbook;
 use crate::state::operation::{Intervention, Operation, Phase, RequestKey};
@@ -15,7 +18,7 @@ use crate::state::{ClusterState, Command, batch};
 use crate::views::ViewSources;
 
 /// Attempts when the operation moves between the expansion of a request and its proposal.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// A request before its expansion.
 pub(super) enum InterventionRequest {
@@ -54,7 +57,7 @@ impl InterventionRequest {
                 return Err(Fault::new(Code::INVALID_REASON, message).hint("add -m REASON"));
             }
             Self::Excuse { node } => Intervention::Excuse {
-                node: request::node(node)?,
+                node: request::parse_node(node)?,
             },
             Self::Undo if operation.phase == Phase::RollingBack && state.level() >= Level::FIVE => {
                 Intervention::Undo
@@ -67,7 +70,7 @@ impl InterventionRequest {
     }
 
     /// Identifies the request and its verb, so that a retry is told apart from another request with the same id.
-    fn body(&self, asked: &v1::StepInRequest) -> String {
+    fn body_hash(&self, request: &v1::StepInRequest) -> String {
         let verb = match self {
             Self::Pause => "pause".to_owned(),
             Self::Resume => "resume".to_owned(),
@@ -77,69 +80,72 @@ impl InterventionRequest {
             Self::Abort => "abort".to_owned(),
             Self::Undo => "undo".to_owned(),
         };
-        format!("{verb} {}", request::body_hash(asked))
+        format!("{verb} {}", request::body_hash(request))
     }
 }
 
 impl Api {
+    /// Intervenes in one operation, or in all operations of a batch if the id names one.
     pub(super) async fn intervene(
         &self,
-        asked: v1::StepInRequest,
+        request: v1::StepInRequest,
         intervention: InterventionRequest,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.as_leader().await?;
+        self.confirm_leadership().await?;
         let batch: Vec<String> = self.consensus.with_state(|state| {
-            batch::members(state, &asked.id)
-                .map(|o| o.id.to_string())
+            batch::members(state, &request.id)
+                .map(|operation| operation.id.to_string())
                 .collect()
         });
         if batch.is_empty() {
             return Ok(Response::new(
-                self.intervene_in_one(asked, &intervention).await?,
+                self.intervene_in_one(request, &intervention).await?,
             ));
         }
-        let request = request::request_id(&asked.request_id)?;
-        let mut answers = Vec::new();
+        let batch_request_id = request::parse_request_id(&request.request_id)?;
+        let mut results = Vec::new();
         for id in batch {
-            let request_id = part(&request, "", &id);
-            let answer = self
+            let request_id = derive_request_id(&batch_request_id, "", &id);
+            let result = self
                 .intervene_in_one(
                     v1::StepInRequest {
                         request_id,
                         id,
-                        ..asked.clone()
+                        ..request.clone()
                     },
                     &intervention,
                 )
                 .await;
             // A retry at the next leader continues with the remaining operations.
-            if answer.as_ref().is_err_and(|fault| {
+            if result.as_ref().is_err_and(|fault| {
                 matches!(fault.code.class(), Class::Unavailable | Class::Temporary)
             }) {
-                return Ok(Response::new(answer?));
+                return Ok(Response::new(result?));
             }
-            answers.push(answer);
+            results.push(result);
         }
-        let first = answers.iter().position(Result::is_ok).unwrap_or_default();
-        Ok(Response::new(answers.swap_remove(first)?))
+
+        // Respond with the first success, or with the first error if all failed.
+        let first = results.iter().position(Result::is_ok).unwrap_or_default();
+        Ok(Response::new(results.swap_remove(first)?))
     }
 
     async fn intervene_in_one(
         &self,
-        asked: v1::StepInRequest,
+        request: v1::StepInRequest,
         intervention: &InterventionRequest,
     ) -> Result<v1::OperationView, Fault> {
-        let reason = request::reason(&asked.reason)?;
+        let reason = request::parse_reason(&request.reason)?;
         let key = RequestKey {
-            id: request::request_id(&asked.request_id)?,
-            body: intervention.body(&asked),
+            id: request::parse_request_id(&request.request_id)?,
+            body: intervention.body_hash(&request),
         };
         self.propose_intervention(
-            &OperationId::new(&asked.id),
+            &OperationId::new(&request.id),
             key,
             &reason,
             intervention,
-            asked.dry_run,
+            request.dry_run,
         )
         .await
     }
@@ -152,8 +158,13 @@ impl Api {
         intervention: &InterventionRequest,
         dry_run: bool,
     ) -> Result<v1::OperationView, Fault> {
-        let view = |s: ViewSources<'_>| s.state.operation(target).map(|o| s.operation(o));
-        for left in (0..TRIES).rev() {
+        let view = |sources: ViewSources<'_>| {
+            sources
+                .state
+                .operation(target)
+                .map(|operation| sources.operation(operation))
+        };
+        for attempts_left in (0..MAX_ATTEMPTS).rev() {
             let command = self.consensus.with_state(|state| {
                 let operation = state.operation(target)?;
                 let what = intervention.expand(state, operation, reason)?;
@@ -169,7 +180,7 @@ impl Api {
             }
             match self.propose(command).await {
                 Ok(_) => break,
-                Err(fault) if left > 0 && fault.code == Code::SUPERSEDED => {}
+                Err(fault) if attempts_left > 0 && fault.code == Code::SUPERSEDED => {}
                 Err(fault) => return Err(fault),
             }
         }

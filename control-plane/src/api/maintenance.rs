@@ -1,4 +1,5 @@
-//! Maintenance of nodes and groups: holds, drains, decommissions, approvals and maintenance windows.
+//! The gRPC service for groups and their settings, and the steps that the node service shares for
+//! holds, drains, decommissions and approvals.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -20,8 +21,8 @@ use crate::state::window::Window;
 use crate::views::ViewSources;
 
 /// The answer to an agent that needs a person's approval.
-pub(super) fn rejection(node: &NodeId, why: RejectReason) -> Fault {
-    let message = match why {
+pub(super) fn approval_required(node: &NodeId, reason: RejectReason) -> Fault {
+    let message = match reason {
         RejectReason::Decommissioned => format!("node {node} was decommissioned"),
         RejectReason::RolledBack => format!(
             "the agent of node {node} has an older state than the control plane has seen: its disk was rolled back"
@@ -31,22 +32,23 @@ pub(super) fn rejection(node: &NodeId, why: RejectReason) -> Fault {
         }
     };
     let hint = format!("to accept this agent: kctl node approve {node}");
-    Fault::new(why.code(), format!("{message}; {hint}")).hint(hint)
+    Fault::new(reason.code(), format!("{message}; {hint}")).hint(hint)
 }
 
 impl Api {
     /// Why an agent is not accepted as the registered agent of its node, if so.
-    pub(super) fn stranger(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
+    pub(super) fn reject_reason(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
         let connected = self.inventory.is_connected(node);
         let heard = self.inventory.followed(node);
         let nonce = &hello.install_nonce;
         let boot = hello.boot_counter;
-        self.consensus
-            .with_state(|s| stranger(s, node, nonce, boot, hello.generation, heard, connected))
+        self.consensus.with_state(|state| {
+            stranger(state, node, nonce, boot, hello.generation, heard, connected)
+        })
     }
 
     /// The named nodes; an unknown name is an error.
-    pub(super) fn known(&self, names: &[String]) -> Result<Vec<NodeId>, Fault> {
+    pub(super) fn parse_registered_nodes(&self, names: &[String]) -> Result<Vec<NodeId>, Fault> {
         if names.is_empty() {
             return Err(
                 Fault::new(Code::TARGET_REQUIRED, "name at least one node").hint("kctl node list")
@@ -54,13 +56,14 @@ impl Api {
         }
         let nodes: Vec<NodeId> = names
             .iter()
-            .map(|n| request::node(n))
+            .map(|name| request::parse_node(name))
             .collect::<Result<_, _>>()?;
-        self.consensus
-            .with_state(|s| match nodes.iter().find(|n| !s.nodes.contains_key(*n)) {
-                Some(stranger) => Err(unknown(stranger)),
+        self.consensus.with_state(|state| {
+            match nodes.iter().find(|name| !state.nodes.contains_key(*name)) {
+                Some(node) => Err(unknown(node)),
                 None => Ok(nodes.clone()),
-            })
+            }
+        })
     }
 
     pub(super) async fn change_nodes(
@@ -70,102 +73,116 @@ impl Api {
         reason: &str,
         dry_run: bool,
     ) -> Result<v1::NodesResponse, Fault> {
-        let reason = request::reason(reason)?;
+        let reason = request::parse_reason(reason)?;
         let names = nodes.iter().map(ToString::to_string).collect();
-        let command = |node| Command::ChangeNode {
-            node,
-            change: change.clone(),
-            reason: reason.clone(),
-        };
-        self.propose_or_try(nodes.into_iter().map(command).collect(), dry_run, |_| ())
-            .await?;
+        let commands = nodes
+            .into_iter()
+            .map(|node| Command::ChangeNode {
+                node,
+                change: change.clone(),
+                reason: reason.clone(),
+            })
+            .collect();
+        self.propose_or_dry_run(commands, dry_run, |_| ()).await?;
         Ok(v1::NodesResponse { nodes: names })
     }
+}
 
-    /// The changes that a request contains.
-    fn group_changes(r: &v1::SetGroupRequest) -> Result<Vec<GroupChange>, Fault> {
-        let mut changes = match HoldChange::parse(&r.hold) {
-            None if r.hold.is_empty() => Vec::new(),
-            Some(HoldChange::Hold) => vec![GroupChange::Hold],
-            Some(HoldChange::Unhold) => vec![GroupChange::Unhold],
-            _ => return Err(unknown_hold(&r.hold)),
-        };
-
-        if r.no_windows && !r.windows.is_empty() {
-            return Err(Fault::new(
-                Code::WINDOW_INVALID,
-                "--window and --no-windows exclude each other",
-            )
-            .hint("kctl group set --help"));
-        }
-        if r.no_windows || !r.windows.is_empty() {
-            let windows = r
-                .windows
-                .iter()
-                .map(|w| w.parse())
-                .collect::<Result<Vec<Window>, _>>()?;
-            changes.push(GroupChange::Windows(windows));
-        }
-
-        changes.extend(
-            r.expected_nodes
-                .map(|n| GroupChange::Expect((n > 0).then_some(n))),
-        );
-        changes.extend(r.shares_database.map(GroupChange::SharesDatabase));
-        changes.extend(r.own_config.map(GroupChange::ConfigsInFiles));
-        match r.config_drift.as_str() {
-            "" => {}
-            "report" => changes.push(GroupChange::HealConfigs(false)),
-            "heal" => changes.push(GroupChange::HealConfigs(true)),
-            other => {
-                let message = format!("{other:?} is not one of report and heal");
-                return Err(
-                    Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help")
-                );
-            }
-        }
-
-        for fields in &r.secret_fields {
-            let is_path = |path: &&String| {
-                path.strip_prefix("config.")
-                    .is_some_and(|rest| rest.split('.').all(|part| !part.is_empty()))
-            };
-            if let Some(path) = fields.paths.iter().find(|path| !is_path(path)) {
-                let message =
-                    format!("{path:?} is not the path of a field, such as config.redis.password");
-                return Err(
-                    Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help")
-                );
-            }
-            let paths = fields.paths.iter().cloned().collect();
-            changes.push(GroupChange::SecretFields {
-                plugin: fields.plugin.clone(),
-                paths,
-            });
-        }
-
-        if r.signers.len() > signature::MOST {
-            let message = format!("a group has at most {} keys", signature::MOST);
-            return Err(Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help"));
-        }
-        if r.no_signers || !r.signers.is_empty() {
-            require(Role::Admin, "changing who may sign plugins")?;
-            let keys = r
-                .signers
-                .iter()
-                .map(|key| signature::public_key(key))
-                .collect::<Result<_, _>>()?;
-            changes.push(GroupChange::Signers(keys));
-        }
-
-        if changes.is_empty() {
-            return Err(
-                Fault::new(Code::NOTHING_TO_CHANGE, "the request contains no change")
-                    .hint("kctl group set GROUP --window \"Mon-Fri 22:00-04:00\""),
-            );
-        }
-        Ok(changes)
+/// Parses a request into one change for each setting that it names.
+fn parse_group_changes(request: &v1::SetGroupRequest) -> Result<Vec<GroupChange>, Fault> {
+    let mut changes = match HoldChange::parse(&request.hold) {
+        None if request.hold.is_empty() => Vec::new(),
+        Some(HoldChange::Hold) => vec![GroupChange::Hold],
+        Some(HoldChange::Unhold) => vec![GroupChange::Unhold],
+        _ => return Err(unknown_hold(&request.hold)),
+    };
+    changes.extend(parse_windows(request)?);
+    if let Some(count) = request.expected_nodes {
+        // Zero removes the expectation.
+        changes.push(GroupChange::Expect((count > 0).then_some(count)));
     }
+    changes.extend(request.shares_database.map(GroupChange::SharesDatabase));
+    changes.extend(request.own_config.map(GroupChange::ConfigsInFiles));
+    changes.extend(parse_config_drift(&request.config_drift)?);
+    for fields in &request.secret_fields {
+        changes.push(parse_secret_fields(fields)?);
+    }
+    changes.extend(parse_signers(request)?);
+
+    if changes.is_empty() {
+        return Err(
+            Fault::new(Code::NOTHING_TO_CHANGE, "the request contains no change")
+                .hint("kctl group set GROUP --window \"Mon-Fri 22:00-04:00\""),
+        );
+    }
+    Ok(changes)
+}
+
+fn parse_windows(request: &v1::SetGroupRequest) -> Result<Option<GroupChange>, Fault> {
+    if request.no_windows && !request.windows.is_empty() {
+        return Err(Fault::new(
+            Code::WINDOW_INVALID,
+            "--window and --no-windows exclude each other",
+        )
+        .hint("kctl group set --help"));
+    }
+    if !request.no_windows && request.windows.is_empty() {
+        return Ok(None);
+    }
+    let windows = request
+        .windows
+        .iter()
+        .map(|window| window.parse())
+        .collect::<Result<Vec<Window>, _>>()?;
+    Ok(Some(GroupChange::Windows(windows)))
+}
+
+fn parse_config_drift(mode: &str) -> Result<Option<GroupChange>, Fault> {
+    match mode {
+        "" => Ok(None),
+        "report" => Ok(Some(GroupChange::HealConfigs(false))),
+        "heal" => Ok(Some(GroupChange::HealConfigs(true))),
+        other => Err(invalid_setting(format!(
+            "{other:?} is not one of report and heal"
+        ))),
+    }
+}
+
+fn parse_secret_fields(fields: &v1::SecretFields) -> Result<GroupChange, Fault> {
+    if let Some(path) = fields.paths.iter().find(|path| !is_field_path(path)) {
+        let message = format!("{path:?} is not the path of a field, such as config.redis.password");
+        return Err(invalid_setting(message));
+    }
+    Ok(GroupChange::SecretFields {
+        plugin: fields.plugin.clone(),
+        paths: fields.paths.iter().cloned().collect(),
+    })
+}
+
+fn is_field_path(path: &str) -> bool {
+    path.strip_prefix("config.")
+        .is_some_and(|rest| rest.split('.').all(|part| !part.is_empty()))
+}
+
+fn parse_signers(request: &v1::SetGroupRequest) -> Result<Option<GroupChange>, Fault> {
+    if request.signers.len() > signature::MOST {
+        let message = format!("a group has at most {} keys", signature::MOST);
+        return Err(invalid_setting(message));
+    }
+    if !request.no_signers && request.signers.is_empty() {
+        return Ok(None);
+    }
+    require(Role::Admin, "changing who may sign plugins")?;
+    let keys = request
+        .signers
+        .iter()
+        .map(|key| signature::public_key(key))
+        .collect::<Result<_, _>>()?;
+    Ok(Some(GroupChange::Signers(keys)))
+}
+
+fn invalid_setting(message: String) -> Fault {
+    Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help")
 }
 
 pub(super) fn unknown_hold(what: &str) -> Fault {
@@ -180,37 +197,45 @@ pub(super) fn unknown_hold(what: &str) -> Fault {
 impl GroupService for Api {
     async fn list(
         &self,
-        _r: Request<v1::ListGroupsRequest>,
+        _: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        self.as_leader().await?;
+        self.confirm_leadership().await?;
         Ok(Response::new(v1::ListGroupsResponse {
-            groups: self.publisher.view(|s| s.groups()),
+            groups: self.publisher.view(|sources| sources.groups()),
         }))
     }
 
     async fn set(
         &self,
-        r: Request<v1::SetGroupRequest>,
+        request: Request<v1::SetGroupRequest>,
     ) -> Result<Response<v1::GroupView>, Status> {
-        let r = self.on_leader(r).await?;
-        let group = request::group(&r.group)?;
-        let reason = request::reason(&r.reason)?;
-        let changes = Self::group_changes(&r)?;
-        let view = |s: ViewSources<'_>| s.group(&group).ok_or_else(|| unknown_group(&group));
+        let request = self.accept_as_leader(request).await?;
+        let group = request::parse_group(&request.group)?;
+        let reason = request::parse_reason(&request.reason)?;
+        let changes = parse_group_changes(&request)?;
+
+        let view =
+            |sources: ViewSources<'_>| sources.group(&group).ok_or_else(|| unknown_group(&group));
+        // Fail on an unknown group before asking its agents.
         self.publisher.view(view)?;
-        self.check_secret_fields(&group, &r.secret_fields).await?;
-        if r.own_config == Some(true) {
+        self.check_secret_fields(&group, &request.secret_fields)
+            .await?;
+        if request.own_config == Some(true) {
             self.publisher
-                .view(|s| crate::admission::configs::not_posted(s, &group))?;
+                .view(|sources| crate::admission::configs::ensure_not_posted(sources, &group))?;
         }
-        let command = |change| Command::ChangeGroup {
-            group: group.clone(),
-            change,
-            reason: reason.clone(),
-        };
-        let commands = changes.into_iter().map(command).collect();
+
+        let commands = changes
+            .into_iter()
+            .map(|change| Command::ChangeGroup {
+                group: group.clone(),
+                change,
+                reason: reason.clone(),
+            })
+            .collect();
         Ok(Response::new(
-            self.propose_or_try(commands, r.dry_run, view).await??,
+            self.propose_or_dry_run(commands, request.dry_run, view)
+                .await??,
         ))
     }
 }

@@ -1,4 +1,7 @@
 //! Adds and removes members, and transfers leadership.
+//!
+//! Adding and removing only record the intent in the replicated state. [`crate::membership`] then
+//! changes Raft's configuration step by step.
 
 use std::time::Duration;
 
@@ -14,29 +17,31 @@ use kctl_shared::proto::v1::{
 
 use super::{Api, request};
 use crate::membership::controller::with_members;
-use crate::membership::{keeps_quorum, levels, successor};
+use crate::membership::{ensure_quorum_without, levels, successor};
 use crate::raft::PEER_TIMEOUTS;
 use crate::state::members::MemberAddress;
 use crate::state::{ClusterState, Command};
 
 /// Time limit for a member to identify itself.
-const IDENTIFY: Duration = Duration::from_secs(5);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a transfer of leadership; afterwards the old leader continues.
-const TRANSFER: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Api {
+    /// Asks the member at `url` for its id, addresses and feature level.
     async fn identify(&self, url: &str) -> Result<IdentifyResponse, Fault> {
         let mut client =
             ClusterServiceClient::new(self.publisher.dialer.channel(url, PEER_TIMEOUTS)?);
-        let asked = tokio::time::timeout(IDENTIFY, client.identify(IdentifyRequest {})).await;
-        let unreachable = |why: String| {
+        let response =
+            tokio::time::timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await;
+        let unreachable = |cause: String| {
             Fault::new(
                 Code::MEMBER_UNREACHABLE,
-                format!("nobody answers as a member at {url}: {why}"),
+                format!("nobody answers as a member at {url}: {cause}"),
             )
             .hint("start the new member first, with `join` in its configuration")
         };
-        match asked {
+        match response {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(unreachable(status.message().to_owned())),
             Err(_) => Err(unreachable("no answer in time".into())),
@@ -62,14 +67,14 @@ impl Api {
         Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade it, then start it again"))
     }
 
-    pub(super) async fn let_in(&self, r: JoinRequest) -> Result<MemberChange, Fault> {
-        let reason = request::reason(&r.reason)?;
-        let who = self.identify(&r.address).await?;
-        let member = who.member.unwrap_or_default();
-        self.check_level(&member, &r.address).await?;
+    pub(super) async fn admit_member(&self, request: JoinRequest) -> Result<MemberChange, Fault> {
+        let reason = request::parse_reason(&request.reason)?;
+        let identity = self.identify(&request.address).await?;
+        let member = identity.member.unwrap_or_default();
+        self.check_level(&member, &request.address).await?;
         // Older members do not say which keys they have.
         if Level::reported(member.feature_level).is_some() {
-            self.vault.check_joiner(member.id, &who.sealing_keys)?;
+            self.vault.check_joiner(member.id, &identity.sealing_keys)?;
         }
 
         let address = MemberAddress {
@@ -90,52 +95,74 @@ impl Api {
         for url in [&address.raft, &address.grpc, &address.http] {
             self.publisher.dialer.check(url)?;
         }
+
+        // Repeating the request for an admitted member is not an error.
         let id = member.id;
-        let known = self.consensus.with_state(|s| s.members.get(&id).cloned());
-        let here = known.is_some_and(|m| m.is_wanted() && m.address == address);
-        if !who.waiting && !here {
-            let message = format!("member {id} at {} belongs to a cluster already", r.address);
+        let record = self
+            .consensus
+            .with_state(|state| state.members.get(&id).cloned());
+        let is_admitted =
+            record.is_some_and(|member| member.is_wanted() && member.address == address);
+        if !identity.waiting && !is_admitted {
+            let message = format!(
+                "member {id} at {} belongs to a cluster already",
+                request.address
+            );
             return Err(Fault::new(Code::MEMBER_NOT_WAITING, message).hint(
                 "start it with a new id, an empty data_dir and `join` in its configuration",
             ));
         }
-        self.propose_or_try(
+        self.propose_or_dry_run(
             vec![Command::AdmitMember {
                 id,
                 address,
                 reason,
             }],
-            r.dry_run,
+            request.dry_run,
             |_| (),
         )
         .await?;
         Ok(MemberChange {
             id,
-            changed: !here && !r.dry_run,
+            changed: !is_admitted && !request.dry_run,
         })
     }
 
-    pub(super) async fn take_out(&self, r: RemoveMemberRequest) -> Result<MemberChange, Fault> {
-        let reason = request::reason(&r.reason)?;
-        let known = self.consensus.with_state(|s| s.members.get(&r.id).cloned());
-        let wanted = known.is_some_and(|m| m.is_wanted());
-        if wanted {
+    pub(super) async fn dismiss_member(
+        &self,
+        request: RemoveMemberRequest,
+    ) -> Result<MemberChange, Fault> {
+        let reason = request::parse_reason(&request.reason)?;
+        let record = self
+            .consensus
+            .with_state(|state| state.members.get(&request.id).cloned());
+        let is_member = record.is_some_and(|member| member.is_wanted());
+        if is_member {
             let holdings = self.publisher.holdings.borrow().clone();
-            with_members(&self.consensus, &holdings, |view| keeps_quorum(view, r.id))?;
+            with_members(&self.consensus, &holdings, |view| {
+                ensure_quorum_without(view, request.id)
+            })?;
         }
-        self.propose_or_try(
-            vec![Command::DismissMember { id: r.id, reason }],
-            r.dry_run,
+        self.propose_or_dry_run(
+            vec![Command::DismissMember {
+                id: request.id,
+                reason,
+            }],
+            request.dry_run,
             |_| (),
         )
         .await?;
         Ok(MemberChange {
-            id: r.id,
-            changed: wanted && !r.dry_run,
+            id: request.id,
+            changed: is_member && !request.dry_run,
         })
     }
 
-    pub(super) async fn hand_over(&self, to: Option<u64>) -> Result<TransferLeaderResponse, Fault> {
+    /// Transfers leadership to member `to`, or to the best successor, and waits until it leads.
+    pub(super) async fn transfer_leadership(
+        &self,
+        to: Option<u64>,
+    ) -> Result<TransferLeaderResponse, Fault> {
         let consensus = &self.consensus;
         let holdings = self.publisher.holdings.borrow().clone();
         let to = with_members(consensus, &holdings, |view| match to {
@@ -149,7 +176,7 @@ impl Api {
                     Fault::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
                         .hint("kctl cluster members"),
                 ),
-                Some(m) if !m.voter || m.reachable != Some(true) => {
+                Some(member) if !member.voter || member.reachable != Some(true) => {
                     let message =
                         format!("member {id} cannot lead: it must be a voter and in reach");
                     Err(Fault::new(Code::NO_SUCCESSOR, message).hint("kctl cluster members"))
@@ -157,16 +184,20 @@ impl Api {
                 Some(_) => Ok(id),
             },
         })?;
+
         let mut leadership = consensus.watch_leadership();
         if to != consensus.id() {
             consensus.hand_over(to).await?;
         }
-        let taken =
-            tokio::time::timeout(TRANSFER, leadership.wait_for(|l| l.leader == Some(to))).await;
-        match taken {
-            Ok(Ok(now)) => Ok(TransferLeaderResponse {
+        let takeover = tokio::time::timeout(
+            TRANSFER_TIMEOUT,
+            leadership.wait_for(|l| l.leader == Some(to)),
+        )
+        .await;
+        match takeover {
+            Ok(Ok(leadership)) => Ok(TransferLeaderResponse {
                 leader: to,
-                term: now.term,
+                term: leadership.term,
             }),
             _ => Err(Fault::new(
                 Code::TRANSFER_FAILED,

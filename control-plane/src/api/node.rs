@@ -6,9 +6,10 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{self, node_service_server::NodeService};
+use kctl_shared::spec::FoundPlugin;
 use tonic::{Request, Response, Status};
 
 use super::maintenance::unknown_hold;
@@ -16,7 +17,6 @@ use super::{Api, request};
 use crate::access::{caller, speaks_for};
 use crate::inventory::AgentRequest;
 use crate::rollout::fleet::{RejectReason, RejectedAgent};
-use crate::state::ClusterState;
 use crate::state::maintenance::{NodeChange, unknown};
 
 /// Time limit for an agent to pack and send a plugin.
@@ -24,13 +24,16 @@ const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Api {
     /// The rejected nodes that the request selects, and why each was rejected.
-    fn asking(&self, r: &v1::ApproveRequest) -> Result<Vec<(NodeId, RejectedAgent)>, Fault> {
-        let named: Vec<NodeId> = r
+    fn select_rejected_agents(
+        &self,
+        request: &v1::ApproveRequest,
+    ) -> Result<Vec<(NodeId, RejectedAgent)>, Fault> {
+        let named: Vec<NodeId> = request
             .nodes
             .iter()
-            .map(|n| request::node(n))
+            .map(|node| request::parse_node(node))
             .collect::<Result<_, _>>()?;
-        if named.is_empty() != r.all_nodes {
+        if named.is_empty() != request.all_nodes {
             return Err(Fault::new(
                 Code::TARGET_REQUIRED,
                 "name nodes or use --all-nodes, not both",
@@ -38,61 +41,55 @@ impl Api {
             .hint("kctl node approve NODE, or --all-nodes"));
         }
         let refused = self.inventory.with(|fleet| fleet.refused.clone());
-        if r.all_nodes {
+        if request.all_nodes {
             return Ok(refused
                 .into_iter()
-                .filter(|(_, r)| r.why == RejectReason::Epoch)
+                .filter(|(_, agent)| agent.why == RejectReason::Epoch)
                 .collect());
         }
-        let one = |node: NodeId| match refused.get(&node) {
-            Some(r) => Ok((node, r.clone())),
-            None => Err(Fault::new(
-                Code::NOTHING_TO_APPROVE,
-                format!("node {node} is not waiting for approval"),
-            )
-            .hint("kctl node list shows rejected nodes; their agents try again every few seconds")),
-        };
-        named.into_iter().map(one).collect()
+        named
+            .into_iter()
+            .map(|node| match refused.get(&node) {
+                Some(agent) => Ok((node, agent.clone())),
+                None => Err(Fault::new(
+                    Code::NOTHING_TO_APPROVE,
+                    format!("node {node} is not waiting for approval"),
+                )
+                .hint(
+                    "kctl node list shows rejected nodes; their agents try again every few seconds",
+                )),
+            })
+            .collect()
     }
 
     /// Has the agent upload a plugin that was found on the node, unless the catalogue has it, and waits for the
     /// release.
-    async fn collected(&self, node: &str, plugin: &str) -> Result<v1::CollectResponse, Fault> {
-        let node = request::node(node)?;
-        let plugin = request::plugin(plugin)?;
+    async fn collect_plugin(&self, node: &str, plugin: &str) -> Result<v1::CollectResponse, Fault> {
+        let node = request::parse_node(node)?;
+        let plugin = request::parse_plugin(plugin)?;
         let group = self
             .consensus
-            .with_state(|s| s.nodes.get(&node).map(|n| n.group.clone()));
+            .with_state(|state| state.nodes.get(&node).map(|node| node.group.clone()));
         let group = group.ok_or_else(|| unknown(&node))?;
-        let ids: Vec<NodeId> = self
+        let group_nodes: Vec<NodeId> = self
             .consensus
-            .with_state(|s| s.nodes_of(&group).map(|(id, _)| id.clone()).collect());
+            .with_state(|state| state.nodes_of(&group).map(|(id, _)| id.clone()).collect());
 
-        let found = |id: &NodeId| {
-            self.inventory.with(|fleet| {
-                fleet
-                    .status(id)?
-                    .found
-                    .iter()
-                    .find(|f| f.plugin == plugin)
-                    .cloned()
-            })
-        };
-        let here = found(&node).ok_or_else(|| {
+        let copy = self.find_unmanaged_copy(&node, &plugin).ok_or_else(|| {
             Fault::new(
                 Code::NOTHING_TO_ADOPT,
                 format!("{plugin} is not on node {node}, or was installed there by kctl"),
             )
             .hint(format!("kctl node get {node}"))
         })?;
-        if here.external {
+        if copy.external {
             let message = format!(
                 "{plugin} runs in a plugin server on node {node}, so it has no files to adopt"
             );
             return Err(Fault::new(Code::NOTHING_TO_ADOPT, message)
                 .hint("if it is in Go: kctl plugin install ./EXECUTABLE --replace --all-nodes"));
         }
-        let Some(digest) = here.digest else {
+        let Some(digest) = copy.digest else {
             return Err(Fault::new(
                 Code::PATH_NOT_FOUND,
                 format!("cannot find the files of {plugin} on node {node}"),
@@ -101,11 +98,11 @@ impl Api {
         };
 
         // Adoption records one release, so all nodes that have the plugin need the same files.
-        let others: Vec<(NodeId, Option<Digest>)> = ids
+        let digests_by_node: Vec<(NodeId, Option<Digest>)> = group_nodes
             .iter()
-            .filter_map(|id| Some((id.clone(), found(id)?.digest)))
+            .filter_map(|id| Some((id.clone(), self.find_unmanaged_copy(id, &plugin)?.digest)))
             .collect();
-        if let Some((other, _)) = others.iter().find(|(_, d)| *d != Some(digest)) {
+        if let Some((other, _)) = digests_by_node.iter().find(|(_, d)| *d != Some(digest)) {
             return Err(Fault::new(
                 Code::ADOPT_DIFFERS,
                 format!("{plugin} differs between the nodes {other} and {node}"),
@@ -115,11 +112,7 @@ impl Api {
             )));
         }
 
-        let known = || {
-            self.consensus
-                .with_state(|s| s.releases.get(&digest).map(|r| r.version.clone()))
-        };
-        if known().is_none() {
+        if self.release_version(&digest).is_none() {
             self.ask_agent(
                 &node,
                 AgentRequest::Collect {
@@ -129,18 +122,7 @@ impl Api {
             )?;
         }
 
-        // Mark the watch before each check, so that a release that arrives in between still wakes the loop.
-        let mut applied = self.consensus.watch_applied();
-        let arrived = async {
-            loop {
-                applied.mark_unchanged();
-                if let Some(version) = known() {
-                    return Some(version);
-                }
-                applied.changed().await.ok()?;
-            }
-        };
-        let version = tokio::time::timeout(COLLECT_TIMEOUT, arrived)
+        let version = tokio::time::timeout(COLLECT_TIMEOUT, self.wait_for_release(&digest))
             .await
             .ok()
             .flatten()
@@ -156,21 +138,50 @@ impl Api {
             digest: digest.to_string(),
             version,
             group: group.to_string(),
-            everywhere: others.len() == ids.len(),
-            method: here
+            everywhere: digests_by_node.len() == group_nodes.len(),
+            method: copy
                 .placed
                 .as_ref()
-                .map(|m| m.name().to_owned())
+                .map(|method| method.name().to_owned())
                 .unwrap_or_default(),
-            place: here
+            place: copy
                 .placed
                 .as_ref()
-                .map(|m| m.place().to_owned())
+                .map(|method| method.place().to_owned())
                 .unwrap_or_default(),
-            make: here.placed.as_ref().is_some_and(Method::makes),
-            set_nginx: here.set_nginx,
-            nodes: others.into_iter().map(|(id, _)| id.to_string()).collect(),
+            make: copy.placed.as_ref().is_some_and(Method::makes),
+            set_nginx: copy.set_nginx,
+            nodes: digests_by_node
+                .into_iter()
+                .map(|(id, _)| id.to_string())
+                .collect(),
         })
+    }
+
+    /// The copy of the plugin that the node's agent found and this cluster did not install.
+    fn find_unmanaged_copy(&self, node: &NodeId, plugin: &PluginName) -> Option<FoundPlugin> {
+        self.inventory.with(|fleet| {
+            let copies = &fleet.status(node)?.found;
+            copies.iter().find(|copy| copy.plugin == *plugin).cloned()
+        })
+    }
+
+    fn release_version(&self, digest: &Digest) -> Option<String> {
+        self.consensus
+            .with_state(|state| Some(state.releases.get(digest)?.version.clone()))
+    }
+
+    /// Returns the release's version once it is registered; `None` if this member stops first.
+    async fn wait_for_release(&self, digest: &Digest) -> Option<String> {
+        let mut applied = self.consensus.watch_applied();
+        loop {
+            // Mark before the check, so that a release that arrives in between still wakes the loop.
+            applied.mark_unchanged();
+            if let Some(version) = self.release_version(digest) {
+                return Some(version);
+            }
+            applied.changed().await.ok()?;
+        }
     }
 }
 
@@ -178,48 +189,58 @@ impl Api {
 impl NodeService for Api {
     async fn list(
         &self,
-        r: Request<v1::ListNodesRequest>,
+        request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
-        let group = self.on_leader(r).await?.group;
-        let ids = self.publisher.view(|s| s.node_ids());
-        let nodes = ids
+        let group = self.accept_as_leader(request).await?.group;
+        let group_nodes = self.publisher.view(|sources| sources.node_ids());
+        let nodes = group_nodes
             .iter()
-            .map(|id| self.publisher.view(|s| s.node(id)))
-            .filter(|n| group.is_empty() || n.group == group);
+            .map(|id| self.publisher.view(|sources| sources.node(id)))
+            .filter(|node| group.is_empty() || node.group == group);
         Ok(Response::new(v1::ListNodesResponse {
             nodes: nodes.collect(),
         }))
     }
 
-    async fn get(&self, r: Request<v1::GetNodeRequest>) -> Result<Response<v1::NodeView>, Status> {
-        let v1::GetNodeRequest { id, with_modules } = self.on_leader(r).await?;
-        let id = request::node(&id)?;
+    async fn get(
+        &self,
+        request: Request<v1::GetNodeRequest>,
+    ) -> Result<Response<v1::NodeView>, Status> {
+        let v1::GetNodeRequest { id, with_modules } = self.accept_as_leader(request).await?;
+        let id = request::parse_node(&id)?;
         speaks_for(&caller()?, id.as_str())?;
-        if !self.consensus.with_state(|s| s.nodes.contains_key(&id)) {
+        if !self
+            .consensus
+            .with_state(|state| state.nodes.contains_key(&id))
+        {
             return Err(unknown(&id).into());
         }
 
         Ok(Response::new(
-            self.publisher.view(|s| s.node_in_detail(&id, with_modules)),
+            self.publisher
+                .view(|sources| sources.node_in_detail(&id, with_modules)),
         ))
     }
 
     async fn approve(
         &self,
-        r: Request<v1::ApproveRequest>,
+        request: Request<v1::ApproveRequest>,
     ) -> Result<Response<v1::ApproveResponse>, Status> {
-        let r = self.on_leader(r).await?;
-        let reason = request::reason(&r.reason)?;
-        let asking = self.asking(&r)?;
-        let nodes = asking.iter().map(|(node, _)| node.to_string()).collect();
-        for (node, asks) in asking {
+        let request = self.accept_as_leader(request).await?;
+        let reason = request::parse_reason(&request.reason)?;
+        let rejected_agents = self.select_rejected_agents(&request)?;
+        let nodes = rejected_agents
+            .iter()
+            .map(|(node, _)| node.to_string())
+            .collect();
+        for (node, agent) in rejected_agents {
             let connected = self.inventory.is_connected(&node);
-            let admit =
-                |s: &ClusterState| asks.admission(s, node.clone(), connected, reason.clone());
-            let command = self.consensus.with_state(admit)?;
-            self.propose_or_try(vec![command], r.dry_run, |_| ())
+            let command = self.consensus.with_state(|state| {
+                agent.admission(state, node.clone(), connected, reason.clone())
+            })?;
+            self.propose_or_dry_run(vec![command], request.dry_run, |_| ())
                 .await?;
-            if !r.dry_run {
+            if !request.dry_run {
                 self.inventory.admit(&node);
             }
         }
@@ -228,53 +249,58 @@ impl NodeService for Api {
 
     async fn hold(
         &self,
-        r: Request<v1::HoldNodesRequest>,
+        request: Request<v1::HoldNodesRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
-        let r = self.on_leader(r).await?;
-        let change = match HoldChange::parse(&r.what) {
+        let request = self.accept_as_leader(request).await?;
+        let change = match HoldChange::parse(&request.what) {
             Some(HoldChange::Hold) => NodeChange::Hold { drain: false },
             Some(HoldChange::Drain) => NodeChange::Hold { drain: true },
             Some(HoldChange::Unhold) => NodeChange::Unhold,
-            None => return Err(unknown_hold(&r.what).into()),
+            None => return Err(unknown_hold(&request.what).into()),
         };
-        let nodes = self.known(&r.nodes)?;
+        let nodes = self.parse_registered_nodes(&request.nodes)?;
         Ok(Response::new(
-            self.change_nodes(nodes, change, &r.reason, r.dry_run)
+            self.change_nodes(nodes, change, &request.reason, request.dry_run)
                 .await?,
         ))
     }
 
     async fn reconcile(
         &self,
-        r: Request<v1::ReconcileRequest>,
+        request: Request<v1::ReconcileRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
-        let r = self.on_leader(r).await?;
-        let nodes = self.known(&r.nodes)?;
+        let request = self.accept_as_leader(request).await?;
+        let nodes = self.parse_registered_nodes(&request.nodes)?;
         Ok(Response::new(
-            self.change_nodes(nodes, NodeChange::Reconcile, &r.reason, r.dry_run)
-                .await?,
+            self.change_nodes(
+                nodes,
+                NodeChange::Reconcile,
+                &request.reason,
+                request.dry_run,
+            )
+            .await?,
         ))
     }
 
     async fn decommission(
         &self,
-        r: Request<v1::DecommissionRequest>,
+        request: Request<v1::DecommissionRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
-        let r = self.on_leader(r).await?;
-        let nodes = self.known(std::slice::from_ref(&r.node))?;
-        if r.attested && nodes.iter().any(|n| self.inventory.is_connected(n)) {
+        let request = self.accept_as_leader(request).await?;
+        let nodes = self.parse_registered_nodes(std::slice::from_ref(&request.node))?;
+        if request.attested && nodes.iter().any(|node| self.inventory.is_connected(node)) {
             let message = format!(
                 "the agent of node {} is connected, so the node still exists",
-                r.node
+                request.node
             );
             return Err(Fault::new(Code::NODE_IS_LIVE, message)
                 .hint(format!(
                     "leave out --attest: kctl node decommission {}",
-                    r.node
+                    request.node
                 ))
                 .into());
         }
-        let change = match (r.attested, r.keep_plugins, r.cancel) {
+        let change = match (request.attested, request.keep_plugins, request.cancel) {
             (attested, false, false) => NodeChange::Decommission { attested },
             (false, true, false) => NodeChange::LeaveWithPlugins,
             (false, false, true) => NodeChange::Stay,
@@ -287,16 +313,18 @@ impl NodeService for Api {
             }
         };
         Ok(Response::new(
-            self.change_nodes(nodes, change, &r.reason, r.dry_run)
+            self.change_nodes(nodes, change, &request.reason, request.dry_run)
                 .await?,
         ))
     }
 
     async fn collect(
         &self,
-        r: Request<v1::CollectRequest>,
+        request: Request<v1::CollectRequest>,
     ) -> Result<Response<v1::CollectResponse>, Status> {
-        let r = self.on_leader(r).await?;
-        Ok(Response::new(self.collected(&r.node, &r.plugin).await?))
+        let request = self.accept_as_leader(request).await?;
+        Ok(Response::new(
+            self.collect_plugin(&request.node, &request.plugin).await?,
+        ))
     }
 }

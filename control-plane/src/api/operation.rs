@@ -13,15 +13,16 @@ use super::Api;
 use super::intervention::InterventionRequest;
 
 /// Changes closer together than this are sent as one.
-const MERGE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 const DEFAULT_LIMIT: u32 = 50;
 
 impl Api {
     fn operation_view(&self, id: &str) -> Result<v1::OperationView, Fault> {
-        self.publisher.view(|s| {
-            s.state
+        self.publisher.view(|sources| {
+            sources
+                .state
                 .operation(&OperationId::new(id))
-                .map(|o| s.operation(o))
+                .map(|operation| sources.operation(operation))
         })
     }
 }
@@ -30,27 +31,33 @@ impl Api {
 impl OperationService for Api {
     async fn get(
         &self,
-        r: Request<v1::GetOperationRequest>,
+        request: Request<v1::GetOperationRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.as_leader().await?;
-        Ok(Response::new(self.operation_view(&r.into_inner().id)?))
+        self.confirm_leadership().await?;
+        Ok(Response::new(
+            self.operation_view(&request.into_inner().id)?,
+        ))
     }
 
     async fn list(
         &self,
-        r: Request<v1::ListOperationsRequest>,
+        request: Request<v1::ListOperationsRequest>,
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
-        let r = self.on_leader(r).await?;
-        let limit = if r.limit == 0 { DEFAULT_LIMIT } else { r.limit };
-        let operations = self.publisher.view(|s| {
-            let wanted = s
+        let request = self.accept_as_leader(request).await?;
+        let limit = if request.limit == 0 {
+            DEFAULT_LIMIT
+        } else {
+            request.limit
+        };
+        let operations = self.publisher.view(|sources| {
+            sources
                 .newest_operations()
-                .filter(|o| !r.running || !o.phase.has_ended());
-            let wanted =
-                wanted.filter(|o| r.batch.is_empty() || o.batch.as_ref() == Some(&r.batch));
-            wanted
+                .filter(|operation| !request.running || !operation.phase.has_ended())
+                .filter(|operation| {
+                    request.batch.is_empty() || operation.batch.as_ref() == Some(&request.batch)
+                })
                 .take(limit as usize)
-                .map(|o| s.operation(o))
+                .map(|operation| sources.operation(operation))
                 .collect()
         });
         Ok(Response::new(v1::ListOperationsResponse { operations }))
@@ -58,95 +65,96 @@ impl OperationService for Api {
 
     async fn pause(
         &self,
-        r: Request<v1::StepInRequest>,
+        request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(r.into_inner(), InterventionRequest::Pause)
+        self.intervene(request.into_inner(), InterventionRequest::Pause)
             .await
     }
 
     async fn resume(
         &self,
-        r: Request<v1::StepInRequest>,
+        request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(r.into_inner(), InterventionRequest::Resume)
+        self.intervene(request.into_inner(), InterventionRequest::Resume)
             .await
     }
 
     async fn promote(
         &self,
-        r: Request<v1::StepInRequest>,
+        request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(r.into_inner(), InterventionRequest::Promote)
+        self.intervene(request.into_inner(), InterventionRequest::Promote)
             .await
     }
 
     async fn retry(
         &self,
-        r: Request<v1::RetryRequest>,
+        request: Request<v1::RetryRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        let r = r.into_inner();
+        let request = request.into_inner();
         let intervention = InterventionRequest::Retry {
-            failed_only: r.failed_only,
+            failed_only: request.failed_only,
         };
-        self.intervene(r.step_in.unwrap_or_default(), intervention)
+        self.intervene(request.step_in.unwrap_or_default(), intervention)
             .await
     }
 
     async fn excuse(
         &self,
-        r: Request<v1::ExcuseRequest>,
+        request: Request<v1::ExcuseRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        let r = r.into_inner();
+        let request = request.into_inner();
         self.intervene(
-            r.step_in.unwrap_or_default(),
-            InterventionRequest::Excuse { node: r.node },
+            request.step_in.unwrap_or_default(),
+            InterventionRequest::Excuse { node: request.node },
         )
         .await
     }
 
     async fn abort(
         &self,
-        r: Request<v1::StepInRequest>,
+        request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(r.into_inner(), InterventionRequest::Abort)
+        self.intervene(request.into_inner(), InterventionRequest::Abort)
             .await
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::OperationView, Status>> + Send>>;
 
+    /// Streams the operation's view whenever it changes, until the operation ends.
     async fn watch(
         &self,
-        r: Request<v1::GetOperationRequest>,
+        request: Request<v1::GetOperationRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let id = self.on_leader(r).await?.id;
+        let id = self.accept_as_leader(request).await?.id;
         let first = self.operation_view(&id)?;
 
         let api = self.clone();
         let stream = async_stream::try_stream! {
             let mut applied = api.consensus.watch_applied();
-            let mut heard = api.inventory.watch();
+            let mut inventory = api.inventory.watch();
             let mut report = api.publisher.report.clone();
             let mut last = first.clone();
             yield first;
 
             while !last.has_ended() {
                 // Cancel-safe: every arm only waits for a change, and the view is read again.
-                let lost = tokio::select! {
+                let has_lost_leadership = tokio::select! {
                     () = api.shutdown.cancelled() => true,
                     () = api.consensus.deposed() => true,
                     _ = applied.changed() => false,
-                    _ = heard.changed() => false,
+                    _ = inventory.changed() => false,
                     _ = report.changed() => false,
                 };
-                if lost {
+                if has_lost_leadership {
                     Err(api.not_leader().to_status(api.publisher.leader_url().as_deref()))?;
                 }
 
                 // Wait, then mark the watches, then read: a burst of changes yields one view, and no later change is
                 // lost.
-                tokio::time::sleep(MERGE).await;
+                tokio::time::sleep(DEBOUNCE).await;
                 applied.mark_unchanged();
-                heard.mark_unchanged();
+                inventory.mark_unchanged();
                 report.mark_unchanged();
                 let view = api.operation_view(&id)?;
                 if view != last {

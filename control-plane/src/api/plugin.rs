@@ -1,7 +1,11 @@
-//! The plugin service.
+//! The gRPC service for plugins: install, remove, undo, pin, and reads.
+//!
+//! For a change, [`crate::admission`] decides and this service starts the operation. The response
+//! does not wait for the rollout.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1::{self, plugin_service_server::PluginService};
 use kctl_shared::spec::Runtime;
 use tonic::{Request, Response, Status};
@@ -15,54 +19,64 @@ use crate::state::rejections::not_installed;
 use crate::views::ViewSources;
 
 impl Api {
-    async fn act(&self, decision: Decision, dry_run: bool) -> Result<v1::OperationAccepted, Fault> {
-        let mut note = String::new();
-        let id = match decision {
-            Decision::Satisfied => {
-                return Ok(v1::OperationAccepted::default());
-            }
-            Decision::Known(id) => id,
-            Decision::Start(operation) if dry_run => {
-                // A dry run uploads neither a release nor its signature. Without them, the operation cannot be tried out.
-                let Operation {
-                    group,
-                    plugin,
-                    release,
-                    ..
-                } = &*operation;
-                let is_there = |s: ViewSources<'_>| {
-                    s.state.releases.contains_key(release)
-                        && is_signed(s.state, group, plugin, release, "").is_ok()
-                };
-                if self.publisher.view(is_there) {
-                    self.dry_run(
-                        vec![Command::StartOperation {
-                            operation: operation.clone(),
-                        }],
-                        |_| (),
-                    )
-                    .await?;
-                }
+    async fn execute_decision(
+        &self,
+        decision: Decision,
+        dry_run: bool,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        match decision {
+            Decision::Satisfied => Ok(v1::OperationAccepted::default()),
+            Decision::Known(id) => self
+                .publisher
+                .view(|sources| started_response(sources, &id, String::new())),
+            Decision::Start(operation) if dry_run => self.dry_run_operation(operation).await,
+            Decision::Start(operation) => self.start_operation(operation).await,
+        }
+    }
 
-                let note = self.note(&operation).await;
-                return Ok(self
-                    .publisher
-                    .view(|s| accepted(s, &operation, false, note)));
-            }
-            Decision::Start(operation) => {
-                note = self.note(&operation).await;
-                let wanted = operation.id.clone();
-                let events = self.propose(Command::StartOperation { operation }).await?;
-                let started = events.into_iter().find_map(|e| match e {
-                    Event::OperationStarted { operation } => Some(operation),
-                    _ => None,
-                });
-                started.unwrap_or(wanted)
-            }
-        };
+    async fn dry_run_operation(
+        &self,
+        operation: Box<Operation>,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        // A dry run uploads neither a release nor its signature. Without them, `apply` would reject
+        // the operation, so it is not tried.
+        let Operation {
+            group,
+            plugin,
+            release,
+            ..
+        } = &*operation;
+        let is_uploaded = self.publisher.view(|sources| {
+            sources.state.releases.contains_key(release)
+                && is_signed(sources.state, group, plugin, release, "").is_ok()
+        });
+        if is_uploaded {
+            let command = Command::StartOperation {
+                operation: operation.clone(),
+            };
+            self.dry_run(vec![command], |_| ()).await?;
+        }
 
+        let note = self.follow_up_note(&operation).await;
+        Ok(self
+            .publisher
+            .view(|sources| planned_response(sources, &operation, note)))
+    }
+
+    async fn start_operation(
+        &self,
+        operation: Box<Operation>,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        let note = self.follow_up_note(&operation).await;
+        let proposed_id = operation.id.clone();
+        let events = self.propose(Command::StartOperation { operation }).await?;
+        let started_id = events.into_iter().find_map(|event| match event {
+            Event::OperationStarted { operation } => Some(operation),
+            _ => None,
+        });
+        let id = started_id.unwrap_or(proposed_id);
         self.publisher
-            .view(|s| Ok(accepted(s, s.state.operation(&id)?, true, note)))
+            .view(|sources| started_response(sources, &id, note))
     }
 
     /// Rejects a removal that could not detach the plugin. Returns the preview of a dry run.
@@ -74,17 +88,18 @@ impl Api {
         let Decision::Start(operation) = decision else {
             return Ok(None);
         };
-        self.publisher.view(|s| hybrid::can_detach(&s, operation))?;
+        self.publisher
+            .view(|sources| hybrid::ensure_can_detach(&sources, operation))?;
         Ok(if dry_run {
-            Some(self.preview(operation).await)
+            Some(self.preview_removal(operation).await)
         } else {
             None
         })
     }
 
     /// What the user has to do after the operation has succeeded.
-    pub(super) async fn note(&self, operation: &Operation) -> String {
-        self.left_to_do(operation) + &self.left_in_database(operation).await
+    pub(super) async fn follow_up_note(&self, operation: &Operation) -> String {
+        self.remaining_steps_note(operation) + &self.leftover_tables_note(operation).await
     }
 }
 
@@ -92,56 +107,68 @@ impl Api {
 impl PluginService for Api {
     async fn install(
         &self,
-        r: Request<v1::InstallRequest>,
+        request: Request<v1::InstallRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
-        let r = self.on_leader(r).await?;
-        let decision = self.publisher.view(|s| admission::install(s, &r))?;
+        let request = self.accept_as_leader(request).await?;
+        let decision = self
+            .publisher
+            .view(|sources| admission::install(sources, &request))?;
         let warning = match &decision {
-            Decision::Start(plan) if !r.architectures.is_empty() => {
-                self.publisher.view(|s| s.skipping_nodes(plan, Runtime::Go))
-            }
+            Decision::Start(plan) if !request.architectures.is_empty() => self
+                .publisher
+                .view(|sources| sources.skipping_nodes(plan, Runtime::Go)),
             _ => None,
         };
 
         // The plan of a dry run does not know the runtime of a release that is not uploaded.
-        let mut accepted = self.act(decision, r.dry_run).await?;
-        accepted
-            .warnings
-            .extend(warning.filter(|warning| !accepted.warnings.contains(warning)));
+        let mut accepted = self.execute_decision(decision, request.dry_run).await?;
+        if let Some(warning) = warning
+            && !accepted.warnings.contains(&warning)
+        {
+            accepted.warnings.push(warning);
+        }
         Ok(Response::new(accepted))
     }
 
     async fn install_batch(
         &self,
-        r: Request<v1::InstallBatchRequest>,
+        request: Request<v1::InstallBatchRequest>,
     ) -> Result<Response<v1::BatchAccepted>, Status> {
-        Ok(Response::new(self.begin_installs(r.into_inner()).await?))
+        Ok(Response::new(
+            self.begin_installs(request.into_inner()).await?,
+        ))
     }
 
     async fn remove_batch(
         &self,
-        r: Request<v1::RemoveBatchRequest>,
+        request: Request<v1::RemoveBatchRequest>,
     ) -> Result<Response<v1::BatchAccepted>, Status> {
-        Ok(Response::new(self.begin_removals(r.into_inner()).await?))
+        Ok(Response::new(
+            self.begin_removals(request.into_inner()).await?,
+        ))
     }
 
     async fn undo(
         &self,
-        r: Request<v1::UndoRequest>,
+        request: Request<v1::UndoRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
-        let r = self.on_leader(r).await?;
-        let decision = self.decide_undo(&r).await?;
-        Ok(Response::new(self.act(decision, r.dry_run).await?))
+        let request = self.accept_as_leader(request).await?;
+        let decision = self.decide_undo(&request).await?;
+        Ok(Response::new(
+            self.execute_decision(decision, request.dry_run).await?,
+        ))
     }
 
     async fn history(
         &self,
-        r: Request<v1::HistoryRequest>,
+        request: Request<v1::HistoryRequest>,
     ) -> Result<Response<v1::HistoryResponse>, Status> {
-        let r = self.on_leader(r).await?;
-        let plugin = request::plugin(&r.name)?;
-        let group = request::group(&r.group)?;
-        let revisions = self.publisher.view(|s| s.history(&group, &plugin));
+        let request = self.accept_as_leader(request).await?;
+        let plugin = request::parse_plugin(&request.name)?;
+        let group = request::parse_group(&request.group)?;
+        let revisions = self
+            .publisher
+            .view(|sources| sources.history(&group, &plugin));
         if revisions.is_empty() {
             let message = format!("group {group} has no history of {plugin}");
             return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
@@ -153,21 +180,26 @@ impl PluginService for Api {
 
     async fn releases(
         &self,
-        r: Request<v1::ReleasesRequest>,
+        request: Request<v1::ReleasesRequest>,
     ) -> Result<Response<v1::ReleasesResponse>, Status> {
-        self.as_leader().await?;
-        let plugin = request::plugin(&r.into_inner().name)?;
+        self.confirm_leadership().await?;
+        let plugin = request::parse_plugin(&request.into_inner().name)?;
         Ok(Response::new(v1::ReleasesResponse {
-            releases: self.publisher.view(|s| s.releases(&plugin)),
+            releases: self.publisher.view(|sources| sources.releases(&plugin)),
         }))
     }
 
-    async fn pin(&self, r: Request<v1::PinRequest>) -> Result<Response<v1::PluginView>, Status> {
-        let r = self.on_leader(r).await?;
-        let command = self.publisher.view(|s| admission::pin(s.state, &r))?;
+    async fn pin(
+        &self,
+        request: Request<v1::PinRequest>,
+    ) -> Result<Response<v1::PluginView>, Status> {
+        let request = self.accept_as_leader(request).await?;
+        let command = self
+            .publisher
+            .view(|sources| admission::pin(sources.state, &request))?;
         let view = self
-            .propose_or_try(vec![command], r.dry_run, |s| {
-                plugin_view(s, &r.group, &r.name)
+            .propose_or_dry_run(vec![command], request.dry_run, |sources| {
+                plugin_view(sources, &request.group, &request.name)
             })
             .await?;
         Ok(Response::new(view?))
@@ -175,79 +207,97 @@ impl PluginService for Api {
 
     async fn remove(
         &self,
-        r: Request<v1::RemoveRequest>,
+        request: Request<v1::RemoveRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
-        let r = self.on_leader(r).await?;
-        let decision = self.publisher.view(|s| admission::remove(s, &r))?;
-        let preview = self.check_removal(&decision, r.dry_run).await?;
+        let request = self.accept_as_leader(request).await?;
+        let decision = self
+            .publisher
+            .view(|sources| admission::remove(sources, &request))?;
+        let preview = self.check_removal(&decision, request.dry_run).await?;
         Ok(Response::new(v1::OperationAccepted {
             preview,
-            ..self.act(decision, r.dry_run).await?
+            ..self.execute_decision(decision, request.dry_run).await?
         }))
     }
 
     async fn preview_remove(
         &self,
-        r: Request<v1::RemoveRequest>,
+        request: Request<v1::RemoveRequest>,
     ) -> Result<Response<v1::RemovePreview>, Status> {
-        let r = self.on_leader(r).await?;
-        let operation = self.publisher.view(|s| match admission::remove(s, &r)? {
-            Decision::Start(operation) => Ok(*operation),
-            Decision::Known(id) => s.state.operation(&id).cloned(),
-            Decision::Satisfied => Err(Fault::new(Code::INTERNAL, "a removal cannot be satisfied")),
-        })?;
+        let request = self.accept_as_leader(request).await?;
+        let operation =
+            self.publisher
+                .view(|sources| match admission::remove(sources, &request)? {
+                    Decision::Start(operation) => Ok(*operation),
+                    Decision::Known(id) => sources.state.operation(&id).cloned(),
+                    Decision::Satisfied => {
+                        Err(Fault::new(Code::INTERNAL, "a removal cannot be satisfied"))
+                    }
+                })?;
         self.publisher
-            .view(|s| hybrid::can_detach(&s, &operation))?;
-        Ok(Response::new(self.preview(&operation).await))
+            .view(|sources| hybrid::ensure_can_detach(&sources, &operation))?;
+        Ok(Response::new(self.preview_removal(&operation).await))
     }
 
     async fn list(
         &self,
-        r: Request<v1::ListPluginsRequest>,
+        request: Request<v1::ListPluginsRequest>,
     ) -> Result<Response<v1::ListPluginsResponse>, Status> {
-        let group = self.on_leader(r).await?.group;
-        let mut plugins = self.publisher.view(|s| s.plugins());
+        let group = self.accept_as_leader(request).await?.group;
+        let mut plugins = self.publisher.view(|sources| sources.plugins());
         plugins.retain(|p| group.is_empty() || p.group == group);
         Ok(Response::new(v1::ListPluginsResponse { plugins }))
     }
 
     async fn get(
         &self,
-        r: Request<v1::GetPluginRequest>,
+        request: Request<v1::GetPluginRequest>,
     ) -> Result<Response<v1::PluginView>, Status> {
-        let r = self.on_leader(r).await?;
-        Ok(Response::new(
-            self.publisher.view(|s| plugin_view(s, &r.group, &r.name))?,
-        ))
+        let request = self.accept_as_leader(request).await?;
+        Ok(Response::new(self.publisher.view(|sources| {
+            plugin_view(sources, &request.group, &request.name)
+        })?))
     }
 }
 
-/// The answer to a request for an operation. One that has not `started` is only a plan, and has no id.
-pub(super) fn accepted(
-    s: ViewSources<'_>,
-    operation: &Operation,
-    started: bool,
+pub(super) fn started_response(
+    sources: ViewSources<'_>,
+    id: &OperationId,
     note: String,
-) -> v1::OperationAccepted {
-    let mut view = s.operation(operation);
-    if !started {
-        view.id.clear();
-    }
-    v1::OperationAccepted {
-        operation: Some(view),
-        started,
+) -> Result<v1::OperationAccepted, Fault> {
+    let operation = sources.state.operation(id)?;
+    Ok(v1::OperationAccepted {
+        operation: Some(sources.operation(operation)),
+        started: true,
         preview: None,
         note,
-        warnings: s.warnings(operation),
+        warnings: sources.warnings(operation),
+    })
+}
+
+/// The response to a dry run. The operation is only a plan, so it has no id.
+pub(super) fn planned_response(
+    sources: ViewSources<'_>,
+    operation: &Operation,
+    note: String,
+) -> v1::OperationAccepted {
+    let mut view = sources.operation(operation);
+    view.id.clear();
+    v1::OperationAccepted {
+        operation: Some(view),
+        started: false,
+        preview: None,
+        note,
+        warnings: sources.warnings(operation),
     }
 }
 
-fn plugin_view(s: ViewSources<'_>, group: &str, name: &str) -> Result<v1::PluginView, Fault> {
-    let group = request::group(group)?;
-    let name = request::plugin(name)?;
-    let plugin = s
+fn plugin_view(sources: ViewSources<'_>, group: &str, name: &str) -> Result<v1::PluginView, Fault> {
+    let group = request::parse_group(group)?;
+    let name = request::parse_plugin(name)?;
+    let plugin = sources
         .state
         .plugin(&group, &name)
         .ok_or_else(|| not_installed(&name, &group))?;
-    Ok(s.plugin(&group, &name, plugin))
+    Ok(sources.plugin(&group, &name, plugin))
 }

@@ -1,4 +1,4 @@
-//! Gives the HTTP side its data about this member.
+//! Implements [`MemberReads`], through which the HTTP server reads this member's local state.
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -7,17 +7,19 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::v1::{AuditRequest, AuditResponse, OperationView, RevisionView};
 
 use super::Api;
-use crate::access::{Caller, may_read_artifact, no_caller};
+use crate::access::{Caller, ensure_artifact_allowed, no_caller};
 use crate::artifacts::CachedArtifact;
 use crate::http::{Gauges, MemberReads, Readiness};
-use crate::state::operation::Operation;
 
 #[tonic::async_trait]
 impl MemberReads for Api {
     fn readiness(&self) -> Readiness {
         let awaits_token = self.identity.config.tls.admin_token_file.is_some();
         match self.publisher.leader_url() {
-            Some(_) if awaits_token && !self.consensus.with_state(|s| s.access.is_secured()) => {
+            Some(_)
+                if awaits_token
+                    && !self.consensus.with_state(|state| state.access.is_secured()) =>
+            {
                 let message = "the new cluster does not have its first administrator's token yet";
                 Err(Fault::new(Code::NO_QUORUM, message).hint("try again in a few seconds"))
             }
@@ -38,54 +40,67 @@ impl MemberReads for Api {
     }
 
     fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
-        self.publisher.view(|s| {
-            let newest = s
+        self.publisher.view(|sources| {
+            let newest = sources
                 .state
                 .ended
                 .iter()
                 .rev()
-                .filter_map(|id| s.state.operations.get(id));
-            let wanted = newest.filter(|o| group.is_none_or(|group| o.group.as_str() == group));
-            wanted.take(limit).map(|o| s.operation(o)).collect()
+                .filter_map(|id| sources.state.operations.get(id));
+            let wanted = newest
+                .filter(|operation| group.is_none_or(|group| operation.group.as_str() == group));
+            wanted
+                .take(limit)
+                .map(|operation| sources.operation(operation))
+                .collect()
         })
     }
 
     fn outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView> {
         let node = node.and_then(|id| NodeId::parse(id).ok());
-        let is_wanted = |o: &&Operation| {
-            node.iter()
-                .all(|node| o.steps.iter().any(|step| step.nodes.contains_key(node)))
-        };
-        self.publisher.view(|s| {
-            let wanted = s.newest_operations().filter(is_wanted);
+        self.publisher.view(|sources| {
+            let wanted = sources.newest_operations().filter(|operation| match &node {
+                Some(node) => operation
+                    .steps
+                    .iter()
+                    .any(|step| step.nodes.contains_key(node)),
+                None => true,
+            });
             wanted
                 .take(limit)
-                .map(|o| s.operation_outline(o, node.as_ref()))
+                .map(|operation| sources.operation_outline(operation, node.as_ref()))
                 .collect()
         })
     }
 
     fn operation(&self, id: &str) -> Option<OperationView> {
-        self.publisher
-            .view(|s| s.state.operations.get(id).map(|o| s.operation(o)))
+        self.publisher.view(|sources| {
+            sources
+                .state
+                .operations
+                .get(id)
+                .map(|operation| sources.operation(operation))
+        })
     }
 
     fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView> {
         let Ok(plugin) = PluginName::parse(plugin) else {
             return Vec::new();
         };
-        self.publisher.view(|s| {
-            let groups = s
+        self.publisher.view(|sources| {
+            let groups = sources
                 .state
                 .groups
                 .keys()
-                .filter(|g| group.is_none_or(|wanted| g.as_str() == wanted));
-            groups.flat_map(|g| s.history(g, &plugin)).collect()
+                .filter(|name| group.is_none_or(|wanted| name.as_str() == wanted));
+            groups
+                .flat_map(|name| sources.history(name, &plugin))
+                .collect()
         })
     }
 
-    fn audit(&self, asked: &AuditRequest) -> AuditResponse {
-        self.publisher.view(|s| s.audit(asked))
+    fn audit(&self, request: &AuditRequest) -> AuditResponse {
+        self.publisher.view(|sources| sources.audit(request))
     }
 
     async fn artifact(
@@ -95,7 +110,7 @@ impl MemberReads for Api {
     ) -> Result<CachedArtifact, Fault> {
         let caller = caller.ok_or_else(no_caller)?;
         self.consensus
-            .with_state(|s| may_read_artifact(&caller, s, &digest))?;
-        self.artifacts.lend(&digest).await
+            .with_state(|state| ensure_artifact_allowed(&caller, state, &digest))?;
+        self.artifacts.open_release(&digest).await
     }
 }

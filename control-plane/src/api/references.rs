@@ -9,7 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::NodeId;
-use kctl_shared::proto::agent::control_message::Body as Down;
+use kctl_shared::proto::agent::control_message::Body as ToAgent;
 use kctl_shared::proto::agent::{self as pb};
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
@@ -19,62 +19,105 @@ use super::Api;
 use crate::admission::hybrid::ConfigOwner;
 use crate::inventory::AgentRequest;
 use crate::state::operation::Operation;
+use crate::views::ViewSources;
 
 /// An agent answers within four seconds, also if it could not look.
-const ANSWER: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most nodes that are asked, one after the other, until one answers.
-const ASKED: usize = 2;
+const MAX_NODES_ASKED: usize = 2;
 /// Most nodes that are asked at once if each has its own configuration.
-const OWN: usize = 50;
+const MAX_DBLESS_NODES_ASKED: usize = 50;
 /// Most entities in a preview.
-const LISTED: usize = 1_000;
+const MAX_LISTED_ENTITIES: usize = 1_000;
 
 /// Open questions to one agent.
 #[derive(Debug, Default)]
 pub(super) struct ReferenceQueries {
-    next: u64,
+    last_id: u64,
     open: BTreeMap<u64, oneshot::Sender<pb::References>>,
 }
 
 impl ReferenceQueries {
     /// Registers a request and returns the message for it.
-    pub(super) fn put(&mut self, ask: AgentRequest) -> Down {
-        match ask {
-            AgentRequest::Collect { plugin, digest } => Down::Collect(pb::Collect {
+    pub(super) fn register(&mut self, request: AgentRequest) -> ToAgent {
+        match request {
+            AgentRequest::Collect { plugin, digest } => ToAgent::Collect(pb::Collect {
                 plugin: plugin.to_string(),
                 digest: digest.to_string(),
             }),
             AgentRequest::Configs { question } => {
-                Down::CompareConfigs(pb::CompareConfigs { question })
+                ToAgent::CompareConfigs(pb::CompareConfigs { question })
             }
             AgentRequest::References { plugin, answer } => {
                 // Drop questions whose callers stopped waiting.
                 self.open.retain(|_, answer| !answer.is_closed());
-                self.next += 1;
-                self.open.insert(self.next, answer);
-                Down::FindReferences(pb::FindReferences {
-                    id: self.next,
+                self.last_id += 1;
+                self.open.insert(self.last_id, answer);
+                ToAgent::FindReferences(pb::FindReferences {
+                    id: self.last_id,
                     plugin: plugin.to_string(),
                 })
             }
         }
     }
 
-    pub(super) fn answered(&mut self, found: pb::References) {
-        if let Some(answer) = self.open.remove(&found.id) {
-            let _gone = answer.send(found);
+    pub(super) fn deliver_answer(&mut self, references: pb::References) {
+        if let Some(answer) = self.open.remove(&references.id) {
+            let _gone = answer.send(references);
         }
     }
 }
 
+/// The nodes that a preview asks.
+enum NodesToAsk {
+    /// Each node has its own declarative configuration, so every answer is needed.
+    All(Vec<NodeId>),
+    /// The nodes share a database, so the first answer is enough.
+    Any(Vec<NodeId>),
+}
+
+fn choose_nodes(sources: ViewSources<'_>, operation: &Operation, now: Timestamp) -> NodesToAsk {
+    let Operation { group, plugin, .. } = operation;
+    let mut nodes: Vec<_> = sources
+        .state
+        .nodes_of(group)
+        .map(|(node, _)| node)
+        .filter(|node| sources.fleet.can_apply(node, now))
+        .collect();
+    // Configurations can differ, so the nodes that are known to use the plugin come first.
+    nodes.sort_by_key(|node| {
+        !sources
+            .fleet
+            .status(node)
+            .is_some_and(|status| status.kong.in_use.contains(plugin.as_str()))
+    });
+
+    let is_dbless = sources
+        .state
+        .nodes_of(group)
+        .all(|(_, node)| node.facts.datastore.is_empty());
+    if is_dbless && !nodes.is_empty() {
+        NodesToAsk::All(
+            nodes
+                .into_iter()
+                .take(MAX_DBLESS_NODES_ASKED)
+                .cloned()
+                .collect(),
+        )
+    } else {
+        NodesToAsk::Any(nodes.into_iter().take(MAX_NODES_ASKED).cloned().collect())
+    }
+}
+
 impl Api {
-    pub(super) async fn preview(&self, operation: &Operation) -> v1::RemovePreview {
+    pub(super) async fn preview_removal(&self, operation: &Operation) -> v1::RemovePreview {
         let files = match operation.method {
             Method::Path { .. } => 0,
-            Method::Store | Method::Luarocks { .. } => self.consensus.with_state(|s| {
-                s.releases
+            Method::Store | Method::Luarocks { .. } => self.consensus.with_state(|state| {
+                state
+                    .releases
                     .get(&operation.release)
-                    .map_or(0, |l| l.files.len() + l.extras.len())
+                    .map_or(0, |release| release.files.len() + release.extras.len())
             }),
         };
 
@@ -88,27 +131,27 @@ impl Api {
             ..v1::RemovePreview::default()
         };
 
-        match self.references(operation).await {
-            Ok(found) => {
-                let names: Vec<&str> = found.iter().map(|(node, _)| node.as_str()).collect();
+        match self.find_references(operation).await {
+            Ok(answers) => {
+                let names: Vec<&str> = answers.iter().map(|(node, _)| node.as_str()).collect();
                 preview.asked = names.join(", ");
                 let in_files = self
                     .consensus
-                    .with_state(|s| s.configures_files(&operation.group));
-                preview.references = found.iter().map(|(_, found)| found.total).sum();
-                let entities = found.into_iter().flat_map(|(node, found)| {
-                    let declared_in = found.declared_in;
-                    found
+                    .with_state(|state| state.configures_files(&operation.group));
+                preview.references = answers.iter().map(|(_, references)| references.total).sum();
+                let entities = answers.into_iter().flat_map(|(node, references)| {
+                    let declared_in = references.declared_in;
+                    references
                         .first
                         .into_iter()
-                        .map(move |row| entity(&node, &declared_in, in_files, row))
+                        .map(move |row| entity_view(&node, &declared_in, in_files, row))
                 });
-                preview.entities = entities.take(LISTED).collect();
+                preview.entities = entities.take(MAX_LISTED_ENTITIES).collect();
             }
-            Err(why) => {
+            Err(fault) => {
                 preview.unknown = Some(v1::ErrorView {
-                    code: why.code.into(),
-                    message: why.message,
+                    code: fault.code.into(),
+                    message: fault.message,
                 })
             }
         }
@@ -120,13 +163,13 @@ impl Api {
     ///
     /// # Errors
     /// The reason why no node could answer.
-    async fn references(
+    async fn find_references(
         &self,
         operation: &Operation,
     ) -> Result<Vec<(NodeId, pb::References)>, Fault> {
         if self
             .publisher
-            .view(|s| ConfigOwner::of(&s, &operation.group))
+            .view(|sources| ConfigOwner::of(&sources, &operation.group))
             != ConfigOwner::Group
         {
             let message = "kctl does not check the control plane of these data planes";
@@ -134,48 +177,45 @@ impl Api {
         }
 
         let now = Timestamp::now();
-        let (each, able): (bool, Vec<NodeId>) = self.publisher.view(|s| {
-            let nodes = || s.state.nodes_of(&operation.group);
-            let each = nodes().all(|(_, node)| node.facts.datastore.is_empty());
-            let mut able: Vec<_> = nodes()
-                .map(|(node, _)| node)
-                .filter(|node| s.fleet.can_apply(node, now))
-                .collect();
-            // Configurations can differ, so the nodes that are known to use the plugin come first.
-            let plugin = operation.plugin.as_str();
-            able.sort_by_key(|node| {
-                !s.fleet
-                    .status(node)
-                    .is_some_and(|s| s.kong.in_use.contains(plugin))
-            });
-            (
-                each,
-                able.into_iter()
-                    .take(if each { OWN } else { ASKED })
-                    .cloned()
-                    .collect(),
-            )
-        });
-        let none = format!("no Admin API of group {} answers", operation.group);
-        if each && !able.is_empty() {
-            let asked = able.into_iter().map(|node| async move {
-                let found = self.ask(&node, operation).await?;
-                Ok((node, found))
-            });
-            return futures_util::future::try_join_all(asked).await;
-        }
-        let mut why = Fault::new(Code::ADMIN_API_UNREACHABLE, none.clone());
-        for node in able {
-            match self.ask(&node, operation).await {
-                Ok(found) => return Ok(vec![(node, found)]),
-                Err(fault) => why = Fault::new(fault.code, format!("{none}: {}", fault.message)),
+        match self
+            .publisher
+            .view(|sources| choose_nodes(sources, operation, now))
+        {
+            NodesToAsk::All(nodes) => {
+                let queries = nodes.into_iter().map(|node| async move {
+                    let references = self.ask_for_references(&node, operation).await?;
+                    Ok((node, references))
+                });
+                futures_util::future::try_join_all(queries).await
             }
+            NodesToAsk::Any(nodes) => Ok(vec![self.ask_until_answered(nodes, operation).await?]),
         }
-        Err(why)
     }
 
-    async fn ask(&self, node: &NodeId, operation: &Operation) -> Result<pb::References, Fault> {
-        let (answer, answered) = oneshot::channel();
+    async fn ask_until_answered(
+        &self,
+        nodes: Vec<NodeId>,
+        operation: &Operation,
+    ) -> Result<(NodeId, pb::References), Fault> {
+        let message = format!("no Admin API of group {} answers", operation.group);
+        let mut last_error = Fault::new(Code::ADMIN_API_UNREACHABLE, message.clone());
+        for node in nodes {
+            match self.ask_for_references(&node, operation).await {
+                Ok(references) => return Ok((node, references)),
+                Err(fault) => {
+                    last_error = Fault::new(fault.code, format!("{message}: {}", fault.message))
+                }
+            }
+        }
+        Err(last_error)
+    }
+
+    async fn ask_for_references(
+        &self,
+        node: &NodeId,
+        operation: &Operation,
+    ) -> Result<pb::References, Fault> {
+        let (answer, receiver) = oneshot::channel();
         self.ask_agent(
             node,
             AgentRequest::References {
@@ -183,29 +223,29 @@ impl Api {
                 answer,
             },
         )?;
-        let Ok(Ok(found)) = tokio::time::timeout(ANSWER, answered).await else {
+        let Ok(Ok(references)) = tokio::time::timeout(ANSWER_TIMEOUT, receiver).await else {
             let message = format!("the agent of node {node} did not answer");
             return Err(Fault::new(Code::AGENT_UNREACHABLE, message));
         };
-        match found.failure {
+        match references.failure {
             Some(failure) => Err(Fault::new(
                 Code::parse(&failure.code),
                 format!("{node}: {}", failure.message),
             )),
-            None => Ok(found),
+            None => Ok(references),
         }
     }
 }
 
 /// `in_files`: kctl manages its entries in the declarative configurations of the group.
-fn entity(
+fn entity_view(
     node: &NodeId,
     declared_in: &str,
     in_files: bool,
-    found: pb::Reference,
+    reference: pb::Reference,
 ) -> v1::EntityView {
-    let managed = in_files && found.tagged && !declared_in.is_empty();
-    let entity = found.entity.unwrap_or_default();
+    let managed = in_files && reference.tagged && !declared_in.is_empty();
+    let entity = reference.entity.unwrap_or_default();
     let node = if declared_in.is_empty() {
         String::new()
     } else {
@@ -215,12 +255,12 @@ fn entity(
         id: entity.id,
         scope: entity.scope,
         target: entity.target,
-        attached_to: found.attached_to,
+        attached_to: reference.attached_to,
         workspace: entity.workspace,
         node,
         declared_in: declared_in.to_owned(),
         managed,
-        from_ingress: found.from_ingress,
-        delete_command: found.delete_command,
+        from_ingress: reference.from_ingress,
+        delete_command: reference.delete_command,
     }
 }

@@ -8,11 +8,11 @@ use crate::state::operation::{Operation, OperationKind};
 
 impl Api {
     /// A sentence about the tables that a removal leaves in the database; empty if there are none.
-    pub(super) async fn left_in_database(&self, operation: &Operation) -> String {
+    pub(super) async fn leftover_tables_note(&self, operation: &Operation) -> String {
         if operation.kind != OperationKind::Remove {
             return String::new();
         }
-        let tables = self.tables(&operation.release).await;
+        let tables = self.find_tables(&operation.release).await;
         if tables.is_empty() {
             return String::new();
         }
@@ -23,34 +23,35 @@ impl Api {
         )
     }
 
-    async fn tables(&self, release: &Digest) -> Vec<String> {
+    /// The tables that the release's migrations create; none if its artifact cannot be read.
+    async fn find_tables(&self, release: &Digest) -> Vec<String> {
         let Ok(blob) = self.artifacts.get(release).await else {
             return Vec::new();
         };
         let Ok(package) = outline(blob).await else {
             return Vec::new();
         };
-        let mut found = Vec::new();
+        let mut tables = Vec::new();
         for (_, content) in package
             .placed()
             .filter(|(path, _)| path.contains("/migrations/"))
         {
-            for name in made(&String::from_utf8_lossy(content)) {
-                if !found.contains(&name) {
-                    found.push(name);
+            for name in parse_created_tables(&String::from_utf8_lossy(content)) {
+                if !tables.contains(&name) {
+                    tables.push(name);
                 }
             }
         }
-        found
+        tables
     }
 }
 
 /// Names after `CREATE TABLE` and `CREATE TABLE IF NOT EXISTS`.
-fn made(sql: &str) -> Vec<String> {
+fn parse_created_tables(sql: &str) -> Vec<String> {
     let mut words = sql
         .split(|c: char| c.is_whitespace() || c == '(')
         .filter(|word| !word.is_empty());
-    let mut found = Vec::new();
+    let mut tables = Vec::new();
     while let Some(word) = words.next() {
         if !word.eq_ignore_ascii_case("create")
             || !words
@@ -61,20 +62,20 @@ fn made(sql: &str) -> Vec<String> {
         }
         let name =
             words.find(|word| !["if", "not", "exists"].contains(&word.to_lowercase().as_str()));
-        found.extend(name.map(|name| name.trim_matches('"').to_owned()));
+        tables.extend(name.map(|name| name.trim_matches('"').to_owned()));
     }
-    found
+    tables
 }
 
 #[cfg(test)]
 mod tests {
-    use super::made;
+    use super::parse_created_tables;
 
     #[test]
     fn tables_are_found_in_the_sql_of_migrations() {
         let text = "up = [[ CREATE TABLE IF NOT EXISTS \"a_b\" (\"id\" UUID);\ncreate table c(id int);\n\
                     CREATE INDEX IF NOT EXISTS x ON a_b (id); ]]";
-        assert_eq!(made(text), ["a_b", "c"]);
-        assert!(made("return { '000_base' }").is_empty());
+        assert_eq!(parse_created_tables(text), ["a_b", "c"]);
+        assert!(parse_created_tables("return { '000_base' }").is_empty());
     }
 }

@@ -1,4 +1,7 @@
-//! Decides on the undo of a plugin. A running operation does not hold it up while clients suffer (I24).
+//! Decides on the undo of a plugin, and first clears away an operation that blocks it.
+//!
+//! Normally a running operation makes the plugin busy. While traffic shows harm to clients, the undo
+//! aborts that operation instead (I24: an undo that ends harm does not wait).
 
 use std::time::Duration;
 
@@ -8,21 +11,24 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 
 use super::Api;
-use super::batch::part;
+use super::batch::derive_request_id;
 use super::intervention::InterventionRequest;
 use crate::admission::{self, Decision, Obstacle, request};
 use crate::state::operation::RequestKey;
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
-const PATIENCE: Duration = Duration::from_secs(20);
+const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Api {
-    pub(super) async fn decide_undo(&self, r: &v1::UndoRequest) -> Result<Decision, Fault> {
+    pub(super) async fn decide_undo(&self, request: &v1::UndoRequest) -> Result<Decision, Fault> {
         let key = RequestKey {
-            id: request::request_id(&r.request_id)?,
-            body: request::body_hash(r),
+            id: request::parse_request_id(&request.request_id)?,
+            body: request::body_hash(request),
         };
-        match self.publisher.view(|s| admission::obstacle_to_undo(s, r))? {
+        match self
+            .publisher
+            .view(|sources| admission::obstacle_to_undo(sources, request))?
+        {
             None => {}
             // The abort has the undo's key, so that a retry of the undo does not go back one more revision.
             Some(Obstacle::Harmful(operation)) => {
@@ -30,20 +36,22 @@ impl Api {
                 return Ok(Decision::Known(operation));
             }
             Some(Obstacle::InTheWay(operation)) => {
-                let id = part(&key.id, &r.group, operation.as_str());
+                let id = derive_request_id(&key.id, &request.group, operation.as_str());
                 self.abort_for_undo(&operation, RequestKey { id, ..key })
                     .await?;
                 self.wait_for_end(&operation).await;
             }
             Some(Obstacle::Ending(operation)) => self.wait_for_end(&operation).await,
         }
-        self.publisher.view(|s| admission::undo(s, r))
+        self.publisher
+            .view(|sources| admission::undo(sources, request))
     }
 
     async fn abort_for_undo(&self, operation: &OperationId, key: RequestKey) -> Result<(), Fault> {
         let reason = "an undo was requested while clients suffered";
+        let dry_run = false;
         match self
-            .propose_intervention(operation, key, reason, &InterventionRequest::Undo, false)
+            .propose_intervention(operation, key, reason, &InterventionRequest::Undo, dry_run)
             .await
         {
             Err(fault) if fault.code != Code::OPERATION_ROLLING_BACK => Err(fault),
@@ -53,11 +61,11 @@ impl Api {
 
     async fn wait_for_end(&self, operation: &OperationId) {
         let mut applied = self.consensus.watch_applied();
-        let runs = || {
+        let is_running = || {
             self.consensus
-                .with_state(|s| s.live_operations().any(|live| live.id == *operation))
+                .with_state(|state| state.live_operations().any(|live| live.id == *operation))
         };
-        let ended = async { while runs() && applied.changed().await.is_ok() {} };
-        let _still_busy = tokio::time::timeout(PATIENCE, ended).await;
+        let ended = async { while is_running() && applied.changed().await.is_ok() {} };
+        let _still_busy = tokio::time::timeout(OPERATION_END_TIMEOUT, ended).await;
     }
 }

@@ -1,4 +1,7 @@
-//! Uploads and downloads of artifacts.
+//! The gRPC service for artifacts: upload, import and download.
+//!
+//! The leader checks an upload against its header, and stores it on a majority of members. Only then
+//! does it commit the release, so that the loss of a minority cannot lose a release's files.
 
 use std::pin::Pin;
 
@@ -17,7 +20,7 @@ use kctl_shared::signature;
 use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::import::{Packed, pack};
+use super::import::{PackedRelease, pack};
 use super::{Api, request};
 use crate::access::caller;
 use crate::artifacts::outline;
@@ -26,22 +29,26 @@ use crate::state::command::Command;
 use crate::state::model::{Release, RockOrigin};
 
 /// Bytes of each text of an origin.
-const MAX_ORIGIN: usize = 512;
+const MAX_ORIGIN_BYTES: usize = 512;
 /// Libraries of a release. Real plugins have fewer than twenty.
 const MAX_LIBRARIES: usize = 256;
 
+fn bad_upload(message: &str) -> Status {
+    Fault::new(Code::BAD_UPLOAD, message)
+        .hint("upload it again with kctl")
+        .into()
+}
+
 impl Api {
-    async fn receive(
+    /// Reads an upload: one header, then chunks of exactly the size that it announces.
+    async fn receive_upload(
         &self,
         mut stream: Streaming<v1::UploadMessage>,
     ) -> Result<(Blob, v1::UploadHeader), Status> {
         let limit = MAX_ARTIFACT;
-        let bad = |message: &str| {
-            Status::from(Fault::new(Code::BAD_UPLOAD, message).hint("upload it again with kctl"))
-        };
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
-            _ => return Err(bad("the upload does not start with a header")),
+            _ => return Err(bad_upload("the upload does not start with a header")),
         };
         if header.size > limit {
             let fault = Fault::new(
@@ -55,30 +62,33 @@ impl Api {
                 .hint("remove files that the plugin does not need at run time")
                 .into());
         }
+
         let mut spool = self.artifacts.spool();
         while let Some(message) = stream.message().await? {
             let Some(Part::Chunk(chunk)) = message.part else {
-                return Err(bad("the upload has a second header"));
+                return Err(bad_upload("the upload has a second header"));
             };
             if spool.size() + chunk.len() as u64 > header.size {
-                return Err(bad("the upload has more bytes than its header says"));
+                return Err(bad_upload("the upload has more bytes than its header says"));
             }
             spool.push(&chunk).await?;
         }
         if spool.size() != header.size {
-            return Err(bad("the upload has fewer bytes than its header says"));
+            return Err(bad_upload(
+                "the upload has fewer bytes than its header says",
+            ));
         }
         Ok((spool.finish().await?, header))
     }
 
     /// Stores the artifact on a majority of members, and then adds its release to the catalogue.
-    async fn register(
+    async fn register_release(
         &self,
         mut release: Release,
         artifact: Blob,
     ) -> Result<v1::UploadResponse, Fault> {
         // Older members cannot store the origins, and the install does not need them.
-        let level = self.consensus.with_state(|s| s.level());
+        let level = self.consensus.with_state(|state| state.level());
         if level < Level::THREE {
             release.origin = None;
         }
@@ -90,6 +100,8 @@ impl Api {
             }
             release.libraries.clear();
         }
+
+        // An agent may upload only a plugin that `kctl node adopt` has asked it for.
         let digest = release.digest;
         if let Some(node) = caller()?.node().cloned()
             && !self.inventory.collects(&node, &digest)
@@ -98,23 +110,24 @@ impl Api {
             return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt"));
         }
 
-        let known = self
+        let was_registered = self
             .consensus
-            .with_state(|s| s.releases.contains_key(&digest));
+            .with_state(|state| state.releases.contains_key(&digest));
         self.artifacts.put(&digest, artifact).await?;
         let copies = self.artifacts.replicate(&digest).await?;
         self.propose(Command::RegisterRelease { release }).await?;
         Ok(v1::UploadResponse {
             digest: digest.to_string(),
             copies: copies as u32,
-            stored: !known,
+            stored: !was_registered,
         })
     }
 }
 
+/// Checks that the header describes the package, and builds the release's record.
 pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<Release, Fault> {
-    let plugin = request::plugin(&header.plugin)?;
-    let digest = request::digest(&header.digest)?;
+    let plugin = request::parse_plugin(&header.plugin)?;
+    let digest = request::parse_digest(&header.digest)?;
     if !is_version(&header.version) {
         return Err(Fault::new(
             Code::VERSION_INVALID,
@@ -144,7 +157,12 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
         return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without their origins"));
     }
 
-    let files: Vec<FileEntry> = package.files.iter().map(|f| f.entry.clone()).collect();
+    let signature = (!header.signature.is_empty()).then(|| header.signature.clone());
+    let files: Vec<FileEntry> = package
+        .files
+        .iter()
+        .map(|file| file.entry.clone())
+        .collect();
     Ok(Release {
         plugin,
         version: header.version.clone(),
@@ -152,33 +170,40 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
         files,
         registered_at: Timestamp::now(),
         retained: false,
-        extras: package.extras.iter().map(|f| f.entry.clone()).collect(),
-        nginx: package.nginx()?,
-        signatures: Some(header.signature.clone())
-            .filter(|s| !s.is_empty())
-            .into_iter()
+        extras: package
+            .extras
+            .iter()
+            .map(|file| file.entry.clone())
             .collect(),
-        origin: header.origin.clone().map(origin).transpose()?.map(Box::new),
+        nginx: package.nginx()?,
+        signatures: signature.into_iter().collect(),
+        origin: header
+            .origin
+            .clone()
+            .map(parse_origin)
+            .transpose()?
+            .map(Box::new),
         libraries: header
             .libraries
             .iter()
             .cloned()
-            .map(origin)
+            .map(parse_origin)
             .collect::<Result<_, _>>()?,
     })
 }
 
-fn origin(
-    v1::RockOrigin {
+fn parse_origin(origin: v1::RockOrigin) -> Result<RockOrigin, Fault> {
+    let v1::RockOrigin {
         rock,
         version,
         server,
-    }: v1::RockOrigin,
-) -> Result<RockOrigin, Fault> {
-    let is_plain = |text: &&String| text.len() <= MAX_ORIGIN && !text.contains(char::is_control);
+    } = origin;
+    let is_plain =
+        |text: &&String| text.len() <= MAX_ORIGIN_BYTES && !text.contains(char::is_control);
     if ![&rock, &version, &server].iter().all(is_plain) {
-        let message =
-            format!("a text of the origin has control characters or more than {MAX_ORIGIN} bytes");
+        let message = format!(
+            "a text of the origin has control characters or more than {MAX_ORIGIN_BYTES} bytes"
+        );
         return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without an origin"));
     }
     Ok(RockOrigin {
@@ -192,24 +217,24 @@ fn origin(
 impl ArtifactService for Api {
     async fn upload(
         &self,
-        r: Request<Streaming<v1::UploadMessage>>,
+        request: Request<Streaming<v1::UploadMessage>>,
     ) -> Result<Response<v1::UploadResponse>, Status> {
-        self.as_leader().await?;
-        let (blob, header) = self.receive(r.into_inner()).await?;
+        self.confirm_leadership().await?;
+        let (blob, header) = self.receive_upload(request.into_inner()).await?;
         let release = validate(&outline(blob.clone()).await?, &header)?;
-        Ok(Response::new(self.register(release, blob).await?))
+        Ok(Response::new(self.register_release(release, blob).await?))
     }
 
     async fn import(
         &self,
-        r: Request<v1::ImportRequest>,
+        request: Request<v1::ImportRequest>,
     ) -> Result<Response<v1::ImportResponse>, Status> {
-        self.as_leader().await?;
-        let Packed {
+        self.confirm_leadership().await?;
+        let PackedRelease {
             release,
             artifact,
             warnings,
-        } = pack(r.into_inner()).await?;
+        } = pack(request.into_inner()).await?;
 
         let plugin = release.plugin.to_string();
         let version = release.version.clone();
@@ -217,7 +242,7 @@ impl ArtifactService for Api {
             digest,
             copies,
             stored,
-        } = self.register(release, artifact.into()).await?;
+        } = self.register_release(release, artifact.into()).await?;
         Ok(Response::new(v1::ImportResponse {
             plugin,
             version,
@@ -232,12 +257,13 @@ impl ArtifactService for Api {
 
     async fn download(
         &self,
-        r: Request<v1::DownloadRequest>,
+        request: Request<v1::DownloadRequest>,
     ) -> Result<Response<Self::DownloadStream>, Status> {
-        let digest = request::digest(&r.into_inner().digest)?;
-        let loan = self.artifact(digest, Some(caller()?)).await?;
+        let digest = request::parse_digest(&request.into_inner().digest)?;
+        let artifact = self.artifact(digest, Some(caller()?)).await?;
         Ok(Response::new(
-            loan.pieces()
+            artifact
+                .pieces()
                 .map(|data| Ok(v1::Chunk { data: data?.into() }))
                 .boxed(),
         ))

@@ -1,4 +1,4 @@
-//! Transfers artifacts between members.
+//! Both ends of `PeerService`, with which members transfer artifacts and report their holdings.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -18,24 +18,24 @@ use kctl_shared::proto::raft::{self as pb, peer_service_server::PeerService};
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Artifacts;
+use super::{Artifacts, CountMissing};
 use crate::admission::request;
 use crate::raft::PEER_TIMEOUTS;
 use crate::state::members::MemberState;
 
 /// How long a peer may take to answer, or to send the next piece.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Sending may also take as long as it does at this many bytes a second.
-const SLOWEST: u64 = 1 << 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of sending grows with the artifact's size, at this rate.
+const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
 
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     answer: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Fault> {
     let answer = tokio::time::timeout(limit, answer).await;
     let answer =
         answer.map_err(|_| Fault::new(Code::UNREACHABLE, "the peer did not answer in time"))?;
-    answer.map_err(|s| Fault::from_status(&s).0)
+    answer.map_err(|status| Fault::from_status(&status).0)
 }
 
 pub(super) async fn send(
@@ -55,8 +55,12 @@ pub(super) async fn send(
         })
     }));
 
-    let stored: BoxFuture<'_, _> = Box::pin(client.store_artifact(parts));
-    let answer = within(PATIENCE + Duration::from_secs(size / SLOWEST), stored).await?;
+    let upload: BoxFuture<'_, _> = Box::pin(client.store_artifact(parts));
+    let answer = with_timeout(
+        RESPONSE_TIMEOUT + Duration::from_secs(size / MIN_BYTES_PER_SECOND),
+        upload,
+    )
+    .await?;
     if answer.into_inner().present {
         Ok(())
     } else {
@@ -77,10 +81,10 @@ pub(super) async fn fetch(
     let request = pb::FetchArtifactRequest {
         digest: digest.to_string(),
     };
-    let mut stream = within(PATIENCE, client.fetch_artifact(request))
+    let mut stream = with_timeout(RESPONSE_TIMEOUT, client.fetch_artifact(request))
         .await?
         .into_inner();
-    while let Some(chunk) = within(PATIENCE, stream.message()).await? {
+    while let Some(chunk) = with_timeout(RESPONSE_TIMEOUT, stream.message()).await? {
         spool.push(&chunk.data).await?;
     }
     spool.finish().await
@@ -89,13 +93,13 @@ pub(super) async fn fetch(
 pub(super) async fn holdings(
     url: &str,
     dialer: &Dialer,
-    asked: pb::HoldingsRequest,
+    request: pb::HoldingsRequest,
 ) -> Result<pb::HoldingsResponse, Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
-    let answer = client.holdings(asked).await;
+    let answer = client.holdings(request).await;
     answer
         .map(Response::into_inner)
-        .map_err(|s| Fault::from_status(&s).0)
+        .map_err(|status| Fault::from_status(&status).0)
 }
 
 /// The keys that a member reports on to the leader.
@@ -107,20 +111,20 @@ pub struct MemberKeys {
 }
 
 impl Artifacts {
-    /// What this member tells the others about itself. `artifacts`: also count the missing ones.
-    pub(super) fn report(&self, artifacts: bool) -> pb::HoldingsResponse {
+    /// This member's report about itself.
+    pub(super) fn report(&self, count_missing: CountMissing) -> pb::HoldingsResponse {
         let (validity, renewal_failure) = self
-            .own
+            .member_keys
             .keys
             .report()
-            .map(|r| (r.validity, r.failure))
+            .map(|report| (report.validity, report.failure))
             .unwrap_or_default();
         pb::HoldingsResponse {
             // Read the index first: the count of missing artifacts may then belong to a later index, but never to an
             // earlier one.
             applied_index: self.consensus.applied_index(),
-            artifacts_missing: if artifacts {
-                self.store.missing(&self.consensus)
+            artifacts_missing: if count_missing == CountMissing::Yes {
+                self.store.count_missing(&self.consensus)
             } else {
                 0
             },
@@ -131,7 +135,7 @@ impl Artifacts {
             valid_from_ms: validity.from.0,
             valid_until_ms: validity.until.0,
             renewal_failure,
-            sealing_keys: self.own.sealing_keys.clone(),
+            sealing_keys: self.member_keys.sealing_keys.clone(),
         }
     }
 }
@@ -140,13 +144,13 @@ impl Artifacts {
 impl PeerService for Artifacts {
     async fn store_artifact(
         &self,
-        r: Request<Streaming<pb::ArtifactPart>>,
+        request: Request<Streaming<pb::ArtifactPart>>,
     ) -> Result<Response<pb::StoreArtifactResponse>, Status> {
-        let mut stream = r.into_inner();
+        let mut stream = request.into_inner();
         let mut digest = None;
         let mut spool = self.spool();
         while let Some(part) = stream.message().await? {
-            digest = Some(request::digest(&part.digest)?);
+            digest = Some(request::parse_digest(&part.digest)?);
             spool.push(&part.data).await?;
         }
         let digest = digest.ok_or_else(|| Status::invalid_argument("the upload is empty"))?;
@@ -159,9 +163,9 @@ impl PeerService for Artifacts {
 
     async fn fetch_artifact(
         &self,
-        r: Request<pb::FetchArtifactRequest>,
+        request: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<Self::FetchArtifactStream>, Status> {
-        let digest = request::digest(&r.into_inner().digest)?;
+        let digest = request::parse_digest(&request.into_inner().digest)?;
         let chunks = self
             .get(&digest)
             .await?
@@ -172,9 +176,9 @@ impl PeerService for Artifacts {
 
     async fn has_artifact(
         &self,
-        r: Request<pb::FetchArtifactRequest>,
+        request: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<pb::StoreArtifactResponse>, Status> {
-        let digest = request::digest(&r.into_inner().digest)?;
+        let digest = request::parse_digest(&request.into_inner().digest)?;
         Ok(Response::new(pb::StoreArtifactResponse {
             present: self.store.has(&digest),
         }))
@@ -182,19 +186,22 @@ impl PeerService for Artifacts {
 
     async fn holdings(
         &self,
-        r: Request<pb::HoldingsRequest>,
+        request: Request<pb::HoldingsRequest>,
     ) -> Result<Response<pb::HoldingsResponse>, Status> {
-        let pb::HoldingsRequest {
-            member: asks,
-            artifacts,
-        } = r.into_inner();
-        let removed = |m: &crate::state::members::Member| m.standing == MemberState::Removed;
-        let removed = self
-            .consensus
-            .with_state(|s| s.members.get(&asks).is_some_and(removed));
+        let request = request.into_inner();
+        // A removed member may never get the log entry that removes it, so it learns that here.
+        let removed = self.consensus.with_state(|state| {
+            let caller = state.members.get(&request.member);
+            caller.is_some_and(|member| member.standing == MemberState::Removed)
+        });
+        let count_missing = if request.artifacts {
+            CountMissing::Yes
+        } else {
+            CountMissing::No
+        };
         Ok(Response::new(pb::HoldingsResponse {
             removed,
-            ..self.report(artifacts)
+            ..self.report(count_missing)
         }))
     }
 }

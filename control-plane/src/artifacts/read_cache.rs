@@ -12,22 +12,22 @@ use kctl_shared::fault::Fault;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 /// Most transfers at once. More would not be faster, and each needs a few buffers.
-const SENT_AT_ONCE: usize = 256;
+const MAX_CONCURRENT_TRANSFERS: usize = 256;
 
 /// Artifacts that are being read or sent. They are dropped after their last transfer.
 type CacheEntries = BTreeMap<Digest, Weak<OnceCell<Blob>>>;
 
 #[derive(Debug)]
 pub(super) struct ReadCache {
-    shelf: Mutex<CacheEntries>,
-    turns: Arc<Semaphore>,
+    entries: Mutex<CacheEntries>,
+    slots: Arc<Semaphore>,
 }
 
 impl Default for ReadCache {
     fn default() -> Self {
         Self {
-            shelf: Mutex::default(),
-            turns: Arc::new(Semaphore::new(SENT_AT_ONCE)),
+            entries: Mutex::default(),
+            slots: Arc::new(Semaphore::new(MAX_CONCURRENT_TRANSFERS)),
         }
     }
 }
@@ -38,34 +38,35 @@ pub struct CachedArtifact {
     pub blob: Blob,
     /// Keeps the bytes cached for receivers that ask meanwhile.
     _cell: Arc<OnceCell<Blob>>,
-    _turn: Option<OwnedSemaphorePermit>,
+    _slot: Option<OwnedSemaphorePermit>,
 }
 
 impl CachedArtifact {
     /// The bytes in pieces; the slot is freed with the last of them.
     pub fn pieces(self) -> impl Stream<Item = Result<Bytes, Fault>> + Send + 'static {
         self.blob.pieces().inspect(move |_| {
-            let _until_the_last = &self;
+            // The closure owns `self`, and with it the slot, for as long as the stream lives.
+            let _keep_alive = &self;
         })
     }
 }
 
 impl ReadCache {
     /// Waits for a free slot. Then returns the cached bytes, or reads them with `read`.
-    pub(super) async fn lend(
+    pub(super) async fn get_or_read(
         &self,
         digest: &Digest,
         read: impl Future<Output = Result<Blob, Fault>>,
     ) -> Result<CachedArtifact, Fault> {
         // The semaphore is never closed.
-        let turn = self.turns.clone().acquire_owned().await.ok();
+        let slot = self.slots.clone().acquire_owned().await.ok();
         let cell = {
-            let mut shelf = self.shelf.lock().unwrap_or_else(PoisonError::into_inner);
-            let known = shelf.get(digest).and_then(Weak::upgrade);
-            known.unwrap_or_else(|| {
+            let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+            let cached = entries.get(digest).and_then(Weak::upgrade);
+            cached.unwrap_or_else(|| {
                 let new = Arc::default();
-                shelf.retain(|_, cell| cell.strong_count() > 0);
-                shelf.insert(*digest, Arc::downgrade(&new));
+                entries.retain(|_, cell| cell.strong_count() > 0);
+                entries.insert(*digest, Arc::downgrade(&new));
                 new
             })
         };
@@ -73,7 +74,7 @@ impl ReadCache {
         Ok(CachedArtifact {
             blob,
             _cell: cell,
-            _turn: turn,
+            _slot: slot,
         })
     }
 }
@@ -88,7 +89,7 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_transfers_share_one_read() {
-        let lent = ReadCache::default();
+        let cache = ReadCache::default();
         let reads = AtomicUsize::new(0);
         let digest = Digest::of(b"a");
         let read = || async {
@@ -96,20 +97,23 @@ mod tests {
             tokio::task::yield_now().await;
             Ok(Blob::from(vec![7; 100_000]))
         };
-        let loans = futures_util::future::try_join_all(
-            (0..SENT_AT_ONCE).map(|_| lent.lend(&digest, read())),
+        let transfers = futures_util::future::try_join_all(
+            (0..MAX_CONCURRENT_TRANSFERS).map(|_| cache.get_or_read(&digest, read())),
         );
-        let loans = loans.await.unwrap();
+        let transfers = transfers.await.unwrap();
         assert_eq!(reads.load(Ordering::Relaxed), 1);
-        let turn = tokio::time::timeout(
+
+        let one_more = tokio::time::timeout(
             std::time::Duration::from_millis(20),
-            lent.lend(&digest, read()),
+            cache.get_or_read(&digest, read()),
         );
-        assert!(turn.await.is_err(), "it exceeds the limit of transfers");
-        let first = loans.into_iter().next().unwrap();
-        let whole: Vec<Bytes> = first.pieces().map(Result::unwrap).collect().await;
-        assert_eq!(whole.concat(), [7; 100_000]);
-        lent.lend(&digest, read()).await.unwrap();
+        assert!(one_more.await.is_err(), "it exceeds the limit of transfers");
+
+        // This drops all other transfers, and ends the first.
+        let first = transfers.into_iter().next().unwrap();
+        let pieces: Vec<Bytes> = first.pieces().map(Result::unwrap).collect().await;
+        assert_eq!(pieces.concat(), [7; 100_000]);
+        cache.get_or_read(&digest, read()).await.unwrap();
         assert_eq!(
             reads.load(Ordering::Relaxed),
             2,
@@ -119,16 +123,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_read_is_retried() {
-        let lent = ReadCache::default();
+        let cache = ReadCache::default();
         let digest = Digest::of(b"a");
-        let failed = lent
-            .lend(&digest, async {
+        let failed = cache
+            .get_or_read(&digest, async {
                 Err(Fault::new(Code::ARTIFACT_STORE, "no"))
             })
             .await;
         assert_eq!(failed.unwrap_err().code, Code::ARTIFACT_STORE);
         assert_eq!(
-            lent.lend(&digest, async { Ok(Blob::from("x")) })
+            cache
+                .get_or_read(&digest, async { Ok(Blob::from("x")) })
                 .await
                 .unwrap()
                 .blob

@@ -1,4 +1,8 @@
-//! Seals data so that only members can read it: XChaCha20-Poly1305, with the id of the key in front.
+//! Encrypts (*seals*) data with XChaCha20-Poly1305, so that only members can read it.
+//!
+//! ```text
+//! magic (16 bytes) | key id (8) | nonce (24) | ciphertext with its tag
+//! ```
 
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
@@ -10,15 +14,15 @@ use crate::state::SealingKey;
 
 /// No archive starts with these bytes.
 const MAGIC: &[u8; 16] = b"\x89kctl-sealed-1\r\n";
-const KEY_ID: usize = 8;
-const NONCE: usize = 24;
-pub(super) const HEAD: usize = MAGIC.len() + KEY_ID + NONCE;
+const KEY_ID_LEN: usize = 8;
+const NONCE_LEN: usize = 24;
+pub(super) const HEADER_LEN: usize = MAGIC.len() + KEY_ID_LEN + NONCE_LEN;
 
 pub(crate) fn is_sealed(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
-fn key_id(key: &SealingKey) -> [u8; KEY_ID] {
+fn key_id(key: &SealingKey) -> [u8; KEY_ID_LEN] {
     let hash = Sha256::digest([b"kctl sealing key ".as_slice(), &key.0].concat());
     std::array::from_fn(|n| hash[n])
 }
@@ -30,15 +34,15 @@ pub(crate) fn id_of(key: &SealingKey) -> String {
 
 /// The id of the key that sealed `bytes`.
 pub(crate) fn sealed_with(bytes: &[u8]) -> Option<String> {
-    Some(hex::encode(bytes.strip_prefix(MAGIC)?.get(..KEY_ID)?))
+    Some(hex::encode(bytes.strip_prefix(MAGIC)?.get(..KEY_ID_LEN)?))
 }
 
-/// Seals `plain`. [`open`] needs the same `about`, so data of one plugin cannot pass for that of another.
-pub(crate) fn seal(key: &SealingKey, about: &str, plain: &[u8]) -> Result<Vec<u8>, Fault> {
-    let nonce: [u8; NONCE] = rand::random();
+/// Seals `plaintext`. [`open`] needs the same `context`, so data of one plugin cannot pass for that of another.
+pub(crate) fn seal(key: &SealingKey, context: &str, plaintext: &[u8]) -> Result<Vec<u8>, Fault> {
+    let nonce: [u8; NONCE_LEN] = rand::random();
     let payload = Payload {
-        msg: plain,
-        aad: about.as_bytes(),
+        msg: plaintext,
+        aad: context.as_bytes(),
     };
     let cipher = XChaCha20Poly1305::new((&key.0).into());
     let sealed = cipher.encrypt(XNonce::from_slice(&nonce), payload);
@@ -48,36 +52,36 @@ pub(crate) fn seal(key: &SealingKey, about: &str, plain: &[u8]) -> Result<Vec<u8
 }
 
 /// # Errors
-/// `SEALING_KEY_WRONG` for another key, `ARTIFACT_STORE` if the bytes were changed or `about` differs.
-pub(crate) fn open(key: &SealingKey, about: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
+/// `SEALING_KEY_WRONG` for another key, `ARTIFACT_STORE` if the bytes were changed or `context` differs.
+pub(crate) fn open(key: &SealingKey, context: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
     let damaged = || {
         Fault::new(Code::ARTIFACT_STORE, "the saved configurations are damaged")
             .hint("check the member's disk")
     };
-    if !is_sealed(bytes) || bytes.len() < HEAD {
+    if !is_sealed(bytes) || bytes.len() < HEADER_LEN {
         return Err(damaged());
     }
-    let (head, sealed) = bytes.split_at(HEAD);
-    if head[MAGIC.len()..MAGIC.len() + KEY_ID] != key_id(key) {
-        return Err(lacks_key(
+    let (header, sealed) = bytes.split_at(HEADER_LEN);
+    if header[MAGIC.len()..MAGIC.len() + KEY_ID_LEN] != key_id(key) {
+        return Err(missing_key_error(
             "this member",
             &sealed_with(bytes).unwrap_or_default(),
         ));
     }
-    let nonce = XNonce::from_slice(&head[MAGIC.len() + KEY_ID..]);
+    let nonce = XNonce::from_slice(&header[MAGIC.len() + KEY_ID_LEN..]);
     let payload = Payload {
         msg: sealed,
-        aad: about.as_bytes(),
+        aad: context.as_bytes(),
     };
     XChaCha20Poly1305::new((&key.0).into())
         .decrypt(nonce, payload)
         .map_err(|_| damaged())
 }
 
-pub(crate) fn lacks_key(who: &str, id: &str) -> Fault {
+pub(crate) fn missing_key_error(member: &str, id: &str) -> Fault {
     Fault::new(
         Code::SEALING_KEY_WRONG,
-        format!("{who} does not have the key {id}, which seals the cluster's secrets"),
+        format!("{member} does not have the key {id}, which seals the cluster's secrets"),
     )
     .hint("put that key into its sealing_key_file; to change keys, keep it on the line below the new one")
 }
@@ -100,8 +104,9 @@ mod tests {
             seal(&key, "default/golden", b"secret words").unwrap(),
             sealed
         );
+
         let code =
-            |key: &SealingKey, about, bytes: &[u8]| open(key, about, bytes).unwrap_err().code;
+            |key: &SealingKey, context, bytes: &[u8]| open(key, context, bytes).unwrap_err().code;
         assert_eq!(
             code(&SealingKey([8; 32]), "default/golden", &sealed),
             Code::SEALING_KEY_WRONG
@@ -113,11 +118,11 @@ mod tests {
             assert!(open(&key, "default/golden", &bad).is_err(), "{at}");
         }
         assert_eq!(
-            code(&key, "default/golden", &sealed[..HEAD - 1]),
+            code(&key, "default/golden", &sealed[..HEADER_LEN - 1]),
             Code::ARTIFACT_STORE
         );
         assert_eq!(
-            code(&key, "default/golden", &sealed[..HEAD + 3]),
+            code(&key, "default/golden", &sealed[..HEADER_LEN + 3]),
             Code::ARTIFACT_STORE
         );
         assert_eq!(format!("{key:?}"), "SealingKey");

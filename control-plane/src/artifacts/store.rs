@@ -1,4 +1,7 @@
-//! The file store: one directory with files named by digest.
+//! The local files of the artifact store: one directory, with each file named by its digest.
+//!
+//! A release is `<digest>.tar`, and sealed entities are `<digest>.sealed`. Files are written
+//! atomically, and only after their content was checked against the digest.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -20,20 +23,20 @@ use super::Artifacts;
 use super::sealed;
 use crate::raft::Consensus;
 
-const RELEASE: &str = "tar";
-const SEALED: &str = "sealed";
-const KINDS: [&str; 2] = [RELEASE, SEALED];
-/// Bytes of sealed entities, which are checked in memory.
-const MAX_SEALED: u64 = 2 * MAX_BODIES as u64;
+const RELEASE_EXTENSION: &str = "tar";
+const SEALED_EXTENSION: &str = "sealed";
+const EXTENSIONS: [&str; 2] = [RELEASE_EXTENSION, SEALED_EXTENSION];
+/// Limits the size of sealed entities, because they are checked in memory.
+const MAX_SEALED_BYTES: u64 = 2 * MAX_BODIES as u64;
 
-fn name(digest: &Digest, kind: &str) -> String {
-    format!("{}.{kind}", digest.hex())
+fn name_with_extension(digest: &Digest, extension: &str) -> String {
+    format!("{}.{extension}", digest.hex())
 }
 
 pub(super) fn is_sealed(blob: &Blob) -> bool {
     let mut head = Vec::new();
     blob.reader()
-        .take(sealed::HEAD as u64)
+        .take(sealed::HEADER_LEN as u64)
         .read_to_end(&mut head)
         .is_ok()
         && sealed::is_sealed(&head)
@@ -41,7 +44,14 @@ pub(super) fn is_sealed(blob: &Blob) -> bool {
 
 /// Name of the file with these bytes, in the store and in a backup.
 pub(crate) fn file_name(digest: &Digest, blob: &Blob) -> String {
-    name(digest, if is_sealed(blob) { SEALED } else { RELEASE })
+    name_with_extension(
+        digest,
+        if is_sealed(blob) {
+            SEALED_EXTENSION
+        } else {
+            RELEASE_EXTENSION
+        },
+    )
 }
 
 #[derive(Debug)]
@@ -49,7 +59,7 @@ pub(super) struct FileStore {
     dir: PathBuf,
 }
 
-fn failed(e: &io::Error) -> Fault {
+fn store_error(e: &io::Error) -> Fault {
     Fault::new(
         Code::ARTIFACT_STORE,
         format!("cannot use the artifact store: {e}"),
@@ -59,11 +69,11 @@ fn failed(e: &io::Error) -> Fault {
 
 impl FileStore {
     pub(super) fn open(dir: &Path) -> Result<Self, Fault> {
-        fs::create_dir_all(dir).map_err(|e| failed(&e))?;
+        fs::create_dir_all(dir).map_err(|e| store_error(&e))?;
         // Partial files of a crash were never acknowledged.
-        for entry in fs::read_dir(dir).map_err(|e| failed(&e))?.flatten() {
+        for entry in fs::read_dir(dir).map_err(|e| store_error(&e))?.flatten() {
             if entry.path().extension().is_some_and(|e| e == "part") {
-                fs::remove_file(entry.path()).map_err(|e| failed(&e))?;
+                fs::remove_file(entry.path()).map_err(|e| store_error(&e))?;
             }
         }
         Ok(Self {
@@ -71,19 +81,21 @@ impl FileStore {
         })
     }
 
-    fn path(&self, digest: &Digest, kind: &str) -> PathBuf {
-        self.dir.join(name(digest, kind))
+    fn path(&self, digest: &Digest, extension: &str) -> PathBuf {
+        self.dir.join(name_with_extension(digest, extension))
     }
 
     pub(super) fn has(&self, digest: &Digest) -> bool {
-        KINDS.iter().any(|kind| self.path(digest, kind).exists())
+        EXTENSIONS
+            .iter()
+            .any(|extension| self.path(digest, extension).exists())
     }
 
     /// Number of artifacts that the state names and this store lacks.
-    pub(super) fn missing(&self, consensus: &Consensus) -> u32 {
+    pub(super) fn count_missing(&self, consensus: &Consensus) -> u32 {
         // Release the state before checking files.
-        let named = consensus.with_state(|s| s.artifacts());
-        u32::try_from(named.iter().filter(|d| !self.has(d)).count()).unwrap_or(u32::MAX)
+        let referenced = consensus.with_state(|state| state.artifacts());
+        u32::try_from(referenced.iter().filter(|d| !self.has(d)).count()).unwrap_or(u32::MAX)
     }
 
     fn write(&self, digest: &Digest, blob: &Blob) -> io::Result<()> {
@@ -97,22 +109,29 @@ impl FileStore {
     }
 
     fn read(&self, digest: &Digest) -> io::Result<Blob> {
-        Blob::of(match File::open(self.path(digest, RELEASE)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => File::open(self.path(digest, SEALED)),
-            opened => opened,
-        }?)
+        let file = match File::open(self.path(digest, RELEASE_EXTENSION)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                File::open(self.path(digest, SEALED_EXTENSION))?
+            }
+            result => result?,
+        };
+        Blob::of(file)
     }
 
-    fn forget_sealed(&self, named: &BTreeSet<Digest>, older: Duration) -> io::Result<()> {
+    fn delete_unreferenced_sealed(
+        &self,
+        referenced: &BTreeSet<Digest>,
+        min_age: Duration,
+    ) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)?.flatten() {
             let path = entry.path();
-            let sealed = path.extension().is_some_and(|e| e == SEALED);
+            let sealed = path.extension().is_some_and(|e| e == SEALED_EXTENSION);
             let digest = path
                 .file_stem()
                 .and_then(|s| s.to_str())
                 .and_then(|s| s.parse::<Digest>().ok());
             let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
-            if sealed && age > older && digest.is_some_and(|d| !named.contains(&d)) {
+            if sealed && age > min_age && digest.is_some_and(|d| !referenced.contains(&d)) {
                 fs::remove_file(path)?;
             }
         }
@@ -124,22 +143,18 @@ impl FileStore {
 ///
 /// # Errors
 /// `DIGEST_MISMATCH`, and those of an invalid package.
+// RENAME: verify_digest
 pub(crate) fn check(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     if is_sealed(blob) {
-        let same = blob.size() <= MAX_SEALED
-            && Digest::of(&blob.to_bytes().map_err(|e| failed(&e))?) == *digest;
-        let other = || {
-            Fault::new(
-                Code::DIGEST_MISMATCH,
-                format!("the sealed bytes do not match the digest {digest}"),
-            )
-        };
-        return if same {
-            Ok(())
-        } else {
-            Err(other().hint("send it again"))
-        };
+        let matches_digest = blob.size() <= MAX_SEALED_BYTES
+            && Digest::of(&blob.to_bytes().map_err(|e| store_error(&e))?) == *digest;
+        if matches_digest {
+            return Ok(());
+        }
+        let message = format!("the sealed bytes do not match the digest {digest}");
+        return Err(Fault::new(Code::DIGEST_MISMATCH, message).hint("send it again"));
     }
+
     let package = Package::outline(blob.reader())?;
     if &package.digest() == digest {
         return Ok(());
@@ -166,14 +181,14 @@ impl Artifacts {
     /// # Errors
     /// `DIGEST_MISMATCH` and the package's codes, `ARTIFACT_STORE`.
     pub async fn put(&self, &digest: &Digest, blob: Blob) -> Result<(), Fault> {
-        self.blocking(move |store| {
+        self.run_blocking(move |store| {
             check(&digest, &blob)?;
-            store.write(&digest, &blob).map_err(|e| failed(&e))
+            store.write(&digest, &blob).map_err(|e| store_error(&e))
         })
         .await
     }
 
-    /// A place for an artifact that arrives.
+    /// A buffer for an artifact that is being received.
     pub(crate) fn spool(&self) -> Spool {
         Spool::new(&self.store.dir, MAX_ARTIFACT)
     }
@@ -184,40 +199,44 @@ impl Artifacts {
     /// As [`Self::get`].
     pub async fn get_sealed(&self, digest: &Digest) -> Result<Bytes, Fault> {
         let blob = self.get(digest).await?;
-        self.blocking(move |_| blob.to_bytes().map_err(|e| failed(&e)))
+        self.run_blocking(move |_| blob.to_bytes().map_err(|e| store_error(&e)))
             .await
     }
 
     /// # Errors
     /// `ARTIFACT_NOT_FOUND`, `ARTIFACT_STORE`.
     pub async fn get(&self, &digest: &Digest) -> Result<Blob, Fault> {
-        self.blocking(move |store| match store.read(&digest) {
+        self.run_blocking(move |store| match store.read(&digest) {
             Ok(blob) => Ok(blob),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Err(Fault::new(
                 Code::ARTIFACT_NOT_FOUND,
                 format!("this member does not have {digest}"),
             )),
-            Err(e) => Err(failed(&e)),
+            Err(e) => Err(store_error(&e)),
         })
         .await
     }
 
-    /// Deletes sealed entities that nothing names and that are older than `older`.
-    pub(super) async fn forget_sealed(
+    /// Deletes sealed entities that are not in `referenced` and are older than `min_age`.
+    pub(super) async fn delete_unreferenced_sealed(
         &self,
-        named: BTreeSet<Digest>,
-        older: Duration,
+        referenced: BTreeSet<Digest>,
+        min_age: Duration,
     ) -> Result<(), Fault> {
-        self.blocking(move |store| store.forget_sealed(&named, older).map_err(|e| failed(&e)))
-            .await
+        self.run_blocking(move |store| {
+            store
+                .delete_unreferenced_sealed(&referenced, min_age)
+                .map_err(|e| store_error(&e))
+        })
+        .await
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&FileStore) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
         let store = self.store.clone();
-        let done = spawn_blocking(move || work(&store)).await;
-        done.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
+        let result = spawn_blocking(move || work(&store)).await;
+        result.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
     }
 }

@@ -1,4 +1,7 @@
 //! Reads backups. Nothing in a backup is trusted before its checksums match.
+//!
+//! The file is read once, entry by entry; [`super`] shows its layout. The manifest comes last, so
+//! the parts are compared with it only at the end.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,14 +14,19 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
-use super::{ARTIFACTS, FORMAT, FormatMarker, MANIFEST, MARK, Manifest, Part, SEAL, STATE};
+use super::{
+    ARTIFACTS_PREFIX, CHECKSUM_ENTRY, FORMAT, FormatMarker, MANIFEST_ENTRY, MARKER_ENTRY, Manifest,
+    Part, STATE_ENTRY,
+};
 use crate::artifacts::{check, file_name};
 use crate::state::ClusterState;
 
 /// Same limit as for a snapshot between members.
-const MAX_STATE: u64 = 512 * 1024 * 1024;
-const MAX_MANIFEST: u64 = 64 * 1024 * 1024;
-const MAX_MARK: u64 = 4 * 1024;
+const MAX_STATE_BYTES: u64 = 512 * 1024 * 1024;
+const MAX_MANIFEST_BYTES: u64 = 64 * 1024 * 1024;
+const MAX_MARKER_BYTES: u64 = 4 * 1024;
+/// How much of the padding after the last entry is checked for stray data.
+const MAX_TAIL_BYTES: u64 = 64 * 1024;
 
 /// A backup that was read completely and has correct checksums.
 #[derive(Clone, Debug)]
@@ -27,30 +35,30 @@ pub struct VerifiedBackup {
     pub state: ClusterState,
 }
 
-pub(super) fn damaged(path: &Path, why: impl std::fmt::Display) -> Fault {
+pub(super) fn damaged(path: &Path, cause: impl std::fmt::Display) -> Fault {
     Fault::new(
         Code::BACKUP_DAMAGED,
-        format!("{} is damaged: {why}", path.display()),
+        format!("{} is damaged: {cause}", path.display()),
     )
     .hint("use another backup; kctl does not restore a damaged one")
 }
 
-fn foreign(path: &Path, why: impl std::fmt::Display) -> Fault {
+fn not_a_backup(path: &Path, cause: impl std::fmt::Display) -> Fault {
     Fault::new(
         Code::BACKUP_INVALID,
-        format!("{} is not a kctl backup: {why}", path.display()),
+        format!("{} is not a kctl backup: {cause}", path.display()),
     )
     .hint("use a file that kctl cluster backup wrote")
 }
 
-/// Reads the whole file and verifies every checksum. Calls `artifact` with each artifact that matches its digest. The
+/// Reads the whole file and verifies every checksum. Calls `on_artifact` with each artifact that matches its digest. The
 /// backup as a whole is valid only if this function succeeds.
 ///
 /// # Errors
-/// `BACKUP_NOT_FOUND`, `BACKUP_INVALID`, `BACKUP_FORMAT`, `BACKUP_DAMAGED`, and those of `artifact`.
+/// `BACKUP_NOT_FOUND`, `BACKUP_INVALID`, `BACKUP_FORMAT`, `BACKUP_DAMAGED`, and those of `on_artifact`.
 pub fn read(
     path: &Path,
-    mut artifact: impl FnMut(&Digest, &Blob) -> Result<(), Fault>,
+    mut on_artifact: impl FnMut(&Digest, &Blob) -> Result<(), Fault>,
 ) -> Result<VerifiedBackup, Fault> {
     let file = File::open(path).map_err(|e| {
         Fault::new(
@@ -60,141 +68,217 @@ pub fn read(
         .hint("check the path")
     })?;
     let mut archive = tar::Archive::new(BufReader::new(file));
-    let mut entries = archive.entries().map_err(|e| foreign(path, e))?;
 
-    let mut seen = Vec::new();
-    let mut present = BTreeSet::new();
-    let mut state = None;
-    let mut manifest = None;
-    let mut sealed = false;
-    let mut marked = false;
-    let bad = |why: &str| damaged(path, why);
+    let mut reader = BackupReader::new(path);
+    for entry in archive.entries().map_err(|e| not_a_backup(path, e))? {
+        match entry {
+            Ok(entry) => reader.add_entry(entry, &mut on_artifact)?,
+            Err(e) if reader.has_marker => return Err(damaged(path, e)),
+            Err(e) => return Err(not_a_backup(path, e)),
+        }
+    }
 
-    for entry in &mut entries {
-        let mut entry = match entry {
-            Ok(entry) => entry,
-            Err(e) if !marked => return Err(foreign(path, e)),
-            Err(e) => return Err(damaged(path, e)),
-        };
+    let manifest = reader.parse_manifest()?;
+    ensure_only_padding(path, archive.into_inner())?;
+    reader.finish(manifest)
+}
 
+/// Collects the entries of one backup.
+struct BackupReader<'a> {
+    path: &'a Path,
+    has_marker: bool,
+    state: Option<ClusterState>,
+    artifacts: BTreeSet<Digest>,
+    /// The state and the artifacts as they were read, to be compared with the manifest.
+    parts: Vec<Part>,
+    manifest: Option<Vec<u8>>,
+    /// The manifest matched its checksum, which must be the last entry.
+    is_complete: bool,
+}
+
+impl<'a> BackupReader<'a> {
+    fn new(path: &'a Path) -> Self {
+        Self {
+            path,
+            has_marker: false,
+            state: None,
+            artifacts: BTreeSet::new(),
+            parts: Vec::new(),
+            manifest: None,
+            is_complete: false,
+        }
+    }
+
+    fn add_entry(
+        &mut self,
+        entry: tar::Entry<'_, impl Read>,
+        on_artifact: &mut impl FnMut(&Digest, &Blob) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        let limit = match name.as_str() {
-            MARK => MAX_MARK,
-            STATE => MAX_STATE,
-            MANIFEST => MAX_MANIFEST,
-            SEAL => MAX_MARK,
+        if !self.has_marker && name != MARKER_ENTRY {
+            return Err(not_a_backup(
+                self.path,
+                "the first entry is not kctl-backup.json",
+            ));
+        }
+        let bytes = self.read_content(&name, entry)?;
+
+        // A repeated name falls through to the last arm, which rejects it as an unknown part.
+        match name.as_str() {
+            MARKER_ENTRY if !self.has_marker => {
+                check_format(self.path, &bytes)?;
+                self.has_marker = true;
+            }
+            MANIFEST_ENTRY if self.manifest.is_none() => self.manifest = Some(bytes),
+            CHECKSUM_ENTRY => {
+                self.verify_manifest(&bytes)?;
+                self.is_complete = true;
+            }
+            STATE_ENTRY if self.state.is_none() => {
+                self.record_part(&name, &bytes);
+                ClusterState::check_level(&bytes)?;
+                let state = ClusterState::decoded(&bytes)
+                    .map_err(|e| damaged(self.path, format!("cannot decode the state: {e}")))?;
+                self.state = Some(state);
+            }
+            _ => {
+                self.record_part(&name, &bytes);
+                let blob = Blob::from(bytes);
+                let digest = verify_artifact(self.path, &name, &blob)?;
+                self.artifacts.insert(digest);
+                on_artifact(&digest, &blob)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_content(&self, name: &str, entry: tar::Entry<'_, impl Read>) -> Result<Vec<u8>, Fault> {
+        let limit = match name {
+            MARKER_ENTRY | CHECKSUM_ENTRY => MAX_MARKER_BYTES,
+            STATE_ENTRY => MAX_STATE_BYTES,
+            MANIFEST_ENTRY => MAX_MANIFEST_BYTES,
             _ => MAX_ARTIFACT,
         };
-        if !marked && name != MARK {
-            return Err(foreign(path, "the first entry is not kctl-backup.json"));
-        }
-        if entry.size() > limit || sealed {
-            return Err(bad(
+        let size = entry.size();
+        if size > limit || self.is_complete {
+            return Err(damaged(
+                self.path,
                 "it has a part that is too large or follows the manifest",
             ));
         }
 
         let mut bytes = Vec::new();
-        let read = entry.by_ref().take(limit).read_to_end(&mut bytes);
-        read.map_err(|e| damaged(path, e))?;
-        if bytes.len() as u64 != entry.size() {
-            return Err(bad("it is truncated"));
+        entry
+            .take(limit)
+            .read_to_end(&mut bytes)
+            .map_err(|e| damaged(self.path, e))?;
+        if bytes.len() as u64 != size {
+            return Err(damaged(self.path, "it is truncated"));
         }
-
-        let part = Part {
-            name: name.clone(),
-            size: bytes.len() as u64,
-            sha256: Digest::of(&bytes),
-        };
-        match name.as_str() {
-            MARK if !marked => {
-                let mark: FormatMarker =
-                    serde_json::from_slice(&bytes).map_err(|e| foreign(path, e))?;
-                if mark.format != FORMAT {
-                    let message = format!(
-                        "it has format {}, written by kctl {}",
-                        mark.format, mark.kctl
-                    );
-                    return Err(Fault::new(
-                        Code::BACKUP_FORMAT,
-                        format!("{}: {message}", path.display()),
-                    )
-                    .hint("use the version of kctl that wrote it"));
-                }
-                marked = true;
-                continue;
-            }
-            MANIFEST if manifest.is_none() => {
-                manifest = Some(bytes);
-                continue;
-            }
-            SEAL => {
-                let sum = manifest.as_ref().map(|m| Digest::of(m).to_string());
-                if sum.as_ref().map(String::as_bytes) != Some(&bytes) {
-                    return Err(bad("the manifest does not match its checksum"));
-                }
-                sealed = true;
-                continue;
-            }
-            STATE if state.is_none() => {
-                ClusterState::check_level(&bytes)?;
-                state = Some(
-                    ClusterState::decoded(&bytes)
-                        .map_err(|e| damaged(path, format!("cannot decode the state: {e}")))?,
-                );
-            }
-            other => {
-                let file = other.strip_prefix(ARTIFACTS);
-                let blob = Blob::from(bytes);
-                let digest: Option<Digest> = file
-                    .and_then(|f| f.split_once('.'))
-                    .and_then(|(digest, _)| digest.parse().ok());
-                let known = digest.filter(|d| file == Some(file_name(d, &blob).as_str()));
-                let digest = known.ok_or_else(|| bad("it has a part of an unknown kind"))?;
-                check(&digest, &blob).map_err(|_| {
-                    damaged(
-                        path,
-                        format!("the artifact {digest} does not match its digest"),
-                    )
-                })?;
-                present.insert(digest);
-                artifact(&digest, &blob)?;
-            }
-        }
-
-        seen.push(part);
+        Ok(bytes)
     }
 
-    let manifest = manifest
-        .filter(|_| sealed)
-        .ok_or_else(|| bad("it is truncated: the manifest is missing"))?;
-    let manifest: Manifest = serde_json::from_slice(&manifest).map_err(|e| damaged(path, e))?;
-    let mut rest = archive.into_inner();
+    fn record_part(&mut self, name: &str, bytes: &[u8]) {
+        self.parts.push(Part {
+            name: name.to_owned(),
+            size: bytes.len() as u64,
+            sha256: Digest::of(bytes),
+        });
+    }
+
+    fn verify_manifest(&self, checksum: &[u8]) -> Result<(), Fault> {
+        match &self.manifest {
+            Some(manifest) if Digest::of(manifest).to_string().as_bytes() == checksum => Ok(()),
+            _ => Err(damaged(
+                self.path,
+                "the manifest does not match its checksum",
+            )),
+        }
+    }
+
+    fn parse_manifest(&self) -> Result<Manifest, Fault> {
+        match &self.manifest {
+            Some(json) if self.is_complete => {
+                serde_json::from_slice(json).map_err(|e| damaged(self.path, e))
+            }
+            _ => Err(damaged(
+                self.path,
+                "it is truncated: the manifest is missing",
+            )),
+        }
+    }
+
+    /// Checks that the file had exactly the manifest's parts, and every artifact that the state names.
+    fn finish(self, manifest: Manifest) -> Result<VerifiedBackup, Fault> {
+        let path = self.path;
+        if manifest.parts != self.parts {
+            let mut pairs = manifest.parts.iter().zip(&self.parts);
+            let name = match pairs.find(|(expected, actual)| expected != actual) {
+                Some((expected, _)) => expected.name.as_str(),
+                None => "one is missing or extra",
+            };
+            return Err(damaged(
+                path,
+                format!("its parts do not match the manifest: {name}"),
+            ));
+        }
+
+        let state = self
+            .state
+            .ok_or_else(|| damaged(path, "the state is missing"))?;
+        if let Some(digest) = state.artifacts().difference(&self.artifacts).next() {
+            return Err(damaged(path, format!("the artifact {digest} is missing")));
+        }
+        Ok(VerifiedBackup { manifest, state })
+    }
+}
+
+fn check_format(path: &Path, marker: &[u8]) -> Result<(), Fault> {
+    let marker: FormatMarker = serde_json::from_slice(marker).map_err(|e| not_a_backup(path, e))?;
+    if marker.format == FORMAT {
+        return Ok(());
+    }
+    let message = format!(
+        "it has format {}, written by kctl {}",
+        marker.format, marker.kctl
+    );
+    Err(Fault::new(
+        Code::BACKUP_FORMAT,
+        format!("{}: {message}", path.display()),
+    )
+    .hint("use the version of kctl that wrote it"))
+}
+
+/// Checks the entry's content against the digest in its name, and returns that digest.
+fn verify_artifact(path: &Path, name: &str, blob: &Blob) -> Result<Digest, Fault> {
+    let digest = parse_artifact_name(name, blob)
+        .ok_or_else(|| damaged(path, "it has a part of an unknown kind"))?;
+    check(&digest, blob).map_err(|_| {
+        damaged(
+            path,
+            format!("the artifact {digest} does not match its digest"),
+        )
+    })?;
+    Ok(digest)
+}
+
+/// The digest in the name of an artifact's entry, if the extension fits the content.
+fn parse_artifact_name(name: &str, blob: &Blob) -> Option<Digest> {
+    let file = name.strip_prefix(ARTIFACTS_PREFIX)?;
+    let (hex, _extension) = file.split_once('.')?;
+    let digest = hex.parse().ok()?;
+    (file == file_name(&digest, blob)).then_some(digest)
+}
+
+fn ensure_only_padding(path: &Path, rest: impl Read) -> Result<(), Fault> {
     let mut tail = Vec::new();
-    rest.by_ref()
-        .take(64 * 1024)
+    rest.take(MAX_TAIL_BYTES)
         .read_to_end(&mut tail)
         .map_err(|e| damaged(path, e))?;
-    if tail.iter().any(|b| *b != 0) {
-        return Err(bad("it has data after its end"));
+    if tail.iter().any(|byte| *byte != 0) {
+        return Err(damaged(path, "it has data after its end"));
     }
-
-    if manifest.parts != seen {
-        let differs = manifest.parts.iter().zip(&seen).find(|(a, b)| a != b);
-        let name = differs.map_or("one is missing or extra".to_owned(), |(a, _)| {
-            a.name.clone()
-        });
-        return Err(damaged(
-            path,
-            format!("its parts do not match the manifest: {name}"),
-        ));
-    }
-
-    let state = state.ok_or_else(|| bad("the state is missing"))?;
-    if let Some(lost) = state.artifacts().difference(&present).next() {
-        return Err(damaged(path, format!("the artifact {lost} is missing")));
-    }
-    Ok(VerifiedBackup { manifest, state })
+    Ok(())
 }
 
 /// Verifies a backup and returns its content.

@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kctl_net::blob::Blob;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
@@ -25,7 +26,7 @@ use crate::state::{LogStamp, restored};
 
 /// Distance between the backup's last index and the start of the new log: more than the former cluster can have written
 /// since the backup.
-const GAP: u64 = 1_000_000_000;
+const INDEX_GAP: u64 = 1_000_000_000;
 
 /// Configuration of the restored member.
 #[derive(Clone, Debug)]
@@ -51,17 +52,19 @@ pub struct RestoreSummary {
     pub aborted: Vec<OperationId>,
 }
 
+/// Restores the backup in `file` into a new data directory.
+///
 /// # Errors
 /// Those of [`read`]; `RESTORE_NOT_EMPTY`, `EPOCH_USED`, `RESTORE_FAILED`. An error leaves nothing in the data
 /// directory.
 pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, Fault> {
     let dir = &options.data_dir;
-    let failed = |e: io::Error| {
+    let io_fault = |e: io::Error| {
         Fault::new(Code::RESTORE_FAILED, format!("{}: {e}", dir.display()))
             .hint("check the directory and the disk")
     };
 
-    if dir.exists() && fs::read_dir(dir).map_err(failed)?.next().is_some() {
+    if dir.exists() && fs::read_dir(dir).map_err(io_fault)?.next().is_some() {
         return Err(Fault::new(
             Code::RESTORE_NOT_EMPTY,
             format!("{} is not empty", dir.display()),
@@ -73,39 +76,24 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         .parent()
         .filter(|p| !p.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
-    fs::create_dir_all(parent).map_err(failed)?;
+    fs::create_dir_all(parent).map_err(io_fault)?;
     // Write to a directory beside the final one and rename it, so that it appears complete or not at all.
-    let made = tempfile::Builder::new()
+    let staging_dir = tempfile::Builder::new()
         .prefix(".kctl-restore-")
         .tempdir_in(parent)
-        .map_err(failed)?;
-    let artifacts = made.path().join("artifacts");
-    fs::create_dir(&artifacts).map_err(failed)?;
+        .map_err(io_fault)?;
+    let artifacts = staging_dir.path().join("artifacts");
+    fs::create_dir(&artifacts).map_err(io_fault)?;
 
-    let whole = read(file, |digest, blob| {
-        let write = || {
-            let mut file = File::create(artifacts.join(file_name(digest, blob)))?;
-            io::copy(&mut blob.reader(), &mut file)?;
-            file.sync_all()
-        };
-        write().map_err(failed)
+    let backup = read(file, |digest, blob| {
+        write_synced(&artifacts.join(file_name(digest, blob)), blob).map_err(io_fault)
     })?;
 
-    let mut state = whole.state;
+    let mut state = backup.state;
     let former_epoch = state.epoch;
-    let now = Timestamp::now();
-    let epoch = options
-        .epoch
-        .unwrap_or_else(|| (former_epoch + 1).max(now.0 / 1_000));
-    if epoch <= former_epoch {
-        return Err(Fault::new(
-            Code::EPOCH_USED,
-            format!("epoch {epoch} is not greater than the backup's epoch {former_epoch}"),
-        )
-        .hint("omit --epoch, or use the epoch of the first restored member"));
-    }
+    let epoch = choose_epoch(options.epoch, former_epoch)?;
 
-    let index = whole.manifest.index + GAP;
+    let index = backup.manifest.index + INDEX_GAP;
     // Do not use this machine's clock: every member of the new cluster must start with the same state.
     let at = LogStamp {
         index,
@@ -117,25 +105,25 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         at,
         epoch,
         &options.members,
-        whole.manifest.index,
+        backup.manifest.index,
     );
 
     // Sync the content before the rename, and the parent after it, so that a crash cannot expose a partial restore.
-    File::open(&artifacts)
-        .and_then(|d| d.sync_all())
-        .map_err(failed)?;
-    seed(made.path(), options.id, &options.members, index, &state)?;
-    File::open(made.path())
-        .and_then(|d| d.sync_all())
-        .map_err(failed)?;
-    let path = made.keep();
+    sync_dir(&artifacts).map_err(io_fault)?;
+    seed(
+        staging_dir.path(),
+        options.id,
+        &options.members,
+        index,
+        &state,
+    )?;
+    sync_dir(staging_dir.path()).map_err(io_fault)?;
+    let path = staging_dir.keep();
     if let Err(e) = fs::rename(&path, dir) {
         drop(fs::remove_dir_all(&path));
-        return Err(failed(e));
+        return Err(io_fault(e));
     }
-    File::open(parent)
-        .and_then(|d| d.sync_all())
-        .map_err(failed)?;
+    sync_dir(parent).map_err(io_fault)?;
 
     Ok(RestoreSummary {
         data_dir: dir.clone(),
@@ -146,4 +134,27 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         members: options.members.keys().copied().collect(),
         aborted,
     })
+}
+
+fn choose_epoch(requested: Option<u64>, former_epoch: u64) -> Result<u64, Fault> {
+    let now_seconds = Timestamp::now().0 / 1_000;
+    let epoch = requested.unwrap_or_else(|| (former_epoch + 1).max(now_seconds));
+    if epoch <= former_epoch {
+        return Err(Fault::new(
+            Code::EPOCH_USED,
+            format!("epoch {epoch} is not greater than the backup's epoch {former_epoch}"),
+        )
+        .hint("omit --epoch, or use the epoch of the first restored member"));
+    }
+    Ok(epoch)
+}
+
+fn write_synced(path: &Path, blob: &Blob) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    io::copy(&mut blob.reader(), &mut file)?;
+    file.sync_all()
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }

@@ -1,3 +1,5 @@
+//! Writes a small backup, and reads, damages and restores it.
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -27,7 +29,7 @@ fn package() -> Package {
 }
 
 /// A backup of one release, at index 40 of epoch 3.
-fn backup(dir: &Path) -> PathBuf {
+fn write_backup(dir: &Path) -> PathBuf {
     let package = package();
     let release = Release {
         plugin: package.plugin.clone(),
@@ -51,7 +53,7 @@ fn backup(dir: &Path) -> PathBuf {
     let (mut writer, mut bytes) =
         Writer::begin(&StateAtIndex { index: 40, state }, Timestamp(9)).unwrap();
     let pieces = writer
-        .artifact(package.digest(), package.to_artifact().into())
+        .stream_artifact(package.digest(), package.to_artifact().into())
         .try_collect::<Vec<_>>();
     bytes.extend(pieces.now_or_never().unwrap().unwrap().concat());
     bytes.extend(writer.end().unwrap());
@@ -73,57 +75,55 @@ fn options(dir: &Path) -> RestoreOptions {
 #[test]
 fn a_backup_can_be_read() {
     let dir = tempfile::tempdir().unwrap();
-    let whole = inspect(&backup(dir.path())).unwrap();
-    assert_eq!(
-        (
-            whole.manifest.epoch,
-            whole.manifest.index,
-            whole.manifest.parts.len()
-        ),
-        (3, 40, 2)
-    );
-    assert_eq!(whole.state.releases.len(), 1);
+    let backup = inspect(&write_backup(dir.path())).unwrap();
+    assert_eq!(backup.manifest.epoch, 3);
+    assert_eq!(backup.manifest.index, 40);
+    assert_eq!(backup.manifest.parts.len(), 2);
+    assert_eq!(backup.state.releases.len(), 1);
 }
 
 #[test]
 fn a_changed_or_truncated_backup_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let path = backup(dir.path());
+    let path = write_backup(dir.path());
     let bytes = std::fs::read(&path).unwrap();
-    let refuse = |changed: &[u8], what: &str| {
+    let assert_rejected = |changed: &[u8], case: &str| {
         std::fs::write(&path, changed).unwrap();
         let fault = restore(&path, &options(dir.path())).unwrap_err();
-        let known = ["BACKUP_DAMAGED", "BACKUP_INVALID", "BACKUP_FORMAT"];
-        assert!(known.contains(&fault.code.as_str()), "{what}: {fault}");
-        assert!(!dir.path().join("data").exists(), "{what}");
+        let expected_codes = ["BACKUP_DAMAGED", "BACKUP_INVALID", "BACKUP_FORMAT"];
+        assert!(
+            expected_codes.contains(&fault.code.as_str()),
+            "{case}: {fault}"
+        );
+        assert!(!dir.path().join("data").exists(), "{case}");
         assert_eq!(
             std::fs::read_dir(dir.path()).unwrap().count(),
             1,
-            "{what}: something was left"
+            "{case}: something was left"
         );
     };
-    for cut in (0..bytes.len() - 1024).step_by(512) {
-        refuse(&bytes[..cut], &format!("cut at {cut}"));
+
+    // A tar file ends with two empty blocks of 512 bytes.
+    let content_len = bytes.len() - 1024;
+    for cut in (0..content_len).step_by(512) {
+        assert_rejected(&bytes[..cut], &format!("cut at {cut}"));
     }
     // Padding has no content, and owner and time in tar headers are ignored. Checksums cover everything that is read.
-    for at in (0..bytes.len() - 1024)
-        .step_by(97)
-        .filter(|at| bytes[*at] != 0)
-    {
+    for at in (0..content_len).step_by(97).filter(|at| bytes[*at] != 0) {
         let mut changed = bytes.clone();
         changed[at] ^= 0x01;
-        refuse(&changed, &format!("flipped at {at}"));
+        assert_rejected(&changed, &format!("flipped at {at}"));
     }
-    refuse(&[&bytes[..], &[1; 512]].concat(), "more behind its end");
-    refuse(b"not a tar at all", "foreign");
-    refuse(&package().to_artifact(), "another tar");
+    assert_rejected(&[&bytes[..], &[1; 512]].concat(), "more behind its end");
+    assert_rejected(b"not a tar at all", "foreign");
+    assert_rejected(&package().to_artifact(), "another tar");
 }
 
 #[test]
 fn a_restore_needs_an_empty_directory_and_a_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
-    let path = backup(dir.path());
-    let used = restore(
+    let path = write_backup(dir.path());
+    let fault = restore(
         &path,
         &RestoreOptions {
             epoch: Some(3),
@@ -131,19 +131,15 @@ fn a_restore_needs_an_empty_directory_and_a_new_epoch() {
         },
     )
     .unwrap_err();
-    assert_eq!(used.code, Code::EPOCH_USED);
-    let done = restore(&path, &options(dir.path())).unwrap();
-    assert!(done.epoch > 3);
-    assert!(done.former_epoch == 3);
-    assert!(done.index > 40);
-    assert!(
-        dir.path()
-            .join("data/artifacts")
-            .read_dir()
-            .unwrap()
-            .count()
-            == 1
-    );
+    assert_eq!(fault.code, Code::EPOCH_USED);
+
+    let summary = restore(&path, &options(dir.path())).unwrap();
+    assert!(summary.epoch > 3);
+    assert_eq!(summary.former_epoch, 3);
+    assert!(summary.index > 40);
+    let artifacts = dir.path().join("data/artifacts").read_dir().unwrap();
+    assert_eq!(artifacts.count(), 1);
+
     assert_eq!(
         restore(&path, &options(dir.path())).unwrap_err().code,
         Code::RESTORE_NOT_EMPTY

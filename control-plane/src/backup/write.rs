@@ -1,4 +1,5 @@
-//! Writes a backup as a stream of bytes.
+//! Writes a backup as a stream of bytes, so that no large artifact is held in memory. [`super`]
+//! shows the layout of the file.
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -10,11 +11,15 @@ use kctl_shared::time::Timestamp;
 use sha2::{Digest as _, Sha256};
 use tar::Header;
 
-use super::{ARTIFACTS, FORMAT, FormatMarker, MANIFEST, MARK, Manifest, Part, SEAL, STATE};
+use super::{
+    ARTIFACTS_PREFIX, CHECKSUM_ENTRY, FORMAT, FormatMarker, MANIFEST_ENTRY, MARKER_ENTRY, Manifest,
+    Part, STATE_ENTRY,
+};
 use crate::artifacts::{Artifacts, file_name};
 use crate::raft::StateAtIndex;
 
-const BLOCK: usize = 512;
+/// Tar pads every entry to a multiple of this size.
+const TAR_BLOCK: usize = 512;
 
 /// Encodes parts and collects their checksums.
 pub(super) struct Writer {
@@ -22,33 +27,33 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Starts a backup; returns the bytes of the mark and of the state, which come first.
-    pub(super) fn begin(captured: &StateAtIndex, at: Timestamp) -> Result<(Self, Vec<u8>), Fault> {
+    /// Starts a backup; returns the bytes of the format marker and of the state, which come first.
+    pub(super) fn begin(snapshot: &StateAtIndex, at: Timestamp) -> Result<(Self, Vec<u8>), Fault> {
         let mut writer = Self {
-            manifest: Manifest::of(&captured.state, captured.index, at),
+            manifest: Manifest::new(&snapshot.state, snapshot.index, at),
         };
-        let mark = FormatMarker {
+        let marker = FormatMarker {
             format: FORMAT,
             kctl: writer.manifest.kctl.clone(),
         };
-        let mut bytes = entry(MARK, &json(&mark)?)?;
-        let state = captured
+        let mut bytes = tar_entry(MARKER_ENTRY, &to_json(&marker)?)?;
+        let state = snapshot
             .state
             .encoded()
             .map_err(|e| Fault::new(Code::INTERNAL, format!("encoding the state: {e}")))?;
-        bytes.extend(writer.part(STATE, &state)?);
+        bytes.extend(writer.encode_part(STATE_ENTRY, &state)?);
         Ok((writer, bytes))
     }
 
-    pub(super) fn artifact(
+    pub(super) fn stream_artifact(
         &mut self,
         digest: Digest,
         blob: Blob,
     ) -> impl Stream<Item = Result<Bytes, Fault>> {
         async_stream::try_stream! {
-            let name = format!("{ARTIFACTS}{}", file_name(&digest, &blob));
+            let name = format!("{ARTIFACTS_PREFIX}{}", file_name(&digest, &blob));
             let size = blob.size();
-            yield Bytes::from(header(&name, size)?);
+            yield Bytes::from(tar_header(&name, size)?);
 
             let mut hasher = Sha256::new();
             for await piece in blob.pieces() {
@@ -57,31 +62,36 @@ impl Writer {
                 yield piece;
             }
 
-            yield Bytes::from(vec![0; (size.next_multiple_of(BLOCK as u64) - size) as usize]);
+            let padding = size.next_multiple_of(TAR_BLOCK as u64) - size;
+            yield Bytes::from(vec![0; padding as usize]);
             self.manifest.parts.push(Part { name, size, sha256: Digest(hasher.finalize().into()) });
         }
     }
 
-    fn part(&mut self, name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
+    fn encode_part(&mut self, name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
         let part = Part {
             name: name.into(),
             size: bytes.len() as u64,
             sha256: Digest::of(bytes),
         };
         self.manifest.parts.push(part);
-        entry(name, bytes)
+        tar_entry(name, bytes)
     }
 
+    /// Returns the last bytes: the manifest, its checksum, and the two empty blocks that end a tar.
     pub(super) fn end(self) -> Result<Vec<u8>, Fault> {
-        let manifest = json(&self.manifest)?;
-        let mut bytes = entry(MANIFEST, &manifest)?;
-        bytes.extend(entry(SEAL, Digest::of(&manifest).to_string().as_bytes())?);
-        bytes.extend([0; 2 * BLOCK]);
+        let manifest = to_json(&self.manifest)?;
+        let mut bytes = tar_entry(MANIFEST_ENTRY, &manifest)?;
+        bytes.extend(tar_entry(
+            CHECKSUM_ENTRY,
+            Digest::of(&manifest).to_string().as_bytes(),
+        )?);
+        bytes.extend([0; 2 * TAR_BLOCK]);
         Ok(bytes)
     }
 }
 
-fn json(value: &impl serde::Serialize) -> Result<Vec<u8>, Fault> {
+fn to_json(value: &impl serde::Serialize) -> Result<Vec<u8>, Fault> {
     serde_json::to_vec_pretty(value).map_err(|e| internal(&e))
 }
 
@@ -89,7 +99,7 @@ fn internal(e: &dyn std::fmt::Display) -> Fault {
     Fault::new(Code::INTERNAL, format!("writing a backup: {e}"))
 }
 
-fn header(name: &str, size: u64) -> Result<Vec<u8>, Fault> {
+fn tar_header(name: &str, size: u64) -> Result<Vec<u8>, Fault> {
     let mut header = Header::new_ustar();
     header.set_path(name).map_err(|e| internal(&e))?;
     header.set_mode(0o600);
@@ -98,10 +108,10 @@ fn header(name: &str, size: u64) -> Result<Vec<u8>, Fault> {
     Ok(header.as_bytes().to_vec())
 }
 
-fn entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
-    let mut out = header(name, bytes.len() as u64)?;
+fn tar_entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
+    let mut out = tar_header(name, bytes.len() as u64)?;
     out.extend_from_slice(bytes);
-    out.resize(out.len().next_multiple_of(BLOCK), 0);
+    out.resize(out.len().next_multiple_of(TAR_BLOCK), 0);
     Ok(out)
 }
 
@@ -110,16 +120,16 @@ fn entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
 /// # Errors
 /// In the stream: `ARTIFACT_NOT_FOUND` if no reachable member has an artifact. A backup must contain all of them.
 pub fn stream(
-    captured: StateAtIndex,
+    snapshot: StateAtIndex,
     artifacts: Artifacts,
 ) -> impl Stream<Item = Result<Bytes, Fault>> {
     async_stream::try_stream! {
-        let (mut writer, first) = Writer::begin(&captured, Timestamp::now())?;
+        let (mut writer, first) = Writer::begin(&snapshot, Timestamp::now())?;
         yield Bytes::from(first);
-        for digest in captured.state.artifacts() {
+        for digest in snapshot.state.artifacts() {
             artifacts.ensure(&digest).await?;
             let blob = artifacts.get(&digest).await?;
-            for await piece in writer.artifact(digest, blob) {
+            for await piece in writer.stream_artifact(digest, blob) {
                 yield piece?;
             }
         }

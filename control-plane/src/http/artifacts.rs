@@ -9,7 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
-use super::{Context, refuse};
+use super::{Context, fault_response};
 use crate::access::Caller;
 
 pub(super) async fn serve(
@@ -19,7 +19,7 @@ pub(super) async fn serve(
 ) -> Response {
     let Ok(digest) = digest.parse::<Digest>() else {
         let fault = Fault::new(Code::INVALID_DIGEST, format!("{digest:?} is not a digest"));
-        return refuse(StatusCode::BAD_REQUEST, &fault.hint("kctl plugin list"));
+        return fault_response(StatusCode::BAD_REQUEST, &fault.hint("kctl plugin list"));
     };
     match shared
         .state
@@ -27,17 +27,17 @@ pub(super) async fn serve(
         .artifact(digest, caller.map(|caller| caller.0))
         .await
     {
-        Ok(loan) => {
-            let length = loan.blob.size();
+        Ok(artifact) => {
+            let length = artifact.blob.size();
             let headers = [
                 (header::CONTENT_TYPE, "application/x-tar".to_owned()),
                 (header::CONTENT_LENGTH, length.to_string()),
             ];
-            (headers, Body::from_stream(loan.pieces())).into_response()
+            (headers, Body::from_stream(artifact.pieces())).into_response()
         }
         Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => {
-            refuse(StatusCode::NOT_FOUND, &fault)
+            fault_response(StatusCode::NOT_FOUND, &fault)
         }
-        Err(fault) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &fault),
+        Err(fault) => fault_response(StatusCode::INTERNAL_SERVER_ERROR, &fault),
     }
 }

@@ -14,13 +14,13 @@ const ICON: &str = include_str!("../../assets/icon.svg");
 
 /// Characters of the hash in a name; enough that two builds never share a name.
 const HASH_CHARS: usize = 16;
-const FOR_EVER: &str = "public, max-age=31536000, immutable";
+const CACHE_FOREVER: &str = "public, max-age=31536000, immutable";
 
 #[derive(Debug)]
 pub(super) struct Asset {
     /// `stem-hash.ext`
     name: String,
-    media: &'static str,
+    media_type: &'static str,
     body: &'static str,
 }
 
@@ -32,11 +32,11 @@ pub(super) struct Assets {
 }
 
 impl Asset {
-    fn new(stem: &str, extension: &str, media: &'static str, body: &'static str) -> Self {
+    fn new(stem: &str, extension: &str, media_type: &'static str, body: &'static str) -> Self {
         let hash = hex::encode(Sha256::digest(body.as_bytes()));
         Self {
             name: format!("{stem}-{}.{extension}", &hash[..HASH_CHARS]),
-            media,
+            media_type,
             body,
         }
     }
@@ -82,17 +82,22 @@ pub(super) async fn serve(
     let etag = asset.etag();
     let caching = [
         (header::ETAG, etag.clone()),
-        (header::CACHE_CONTROL, FOR_EVER.into()),
+        (header::CACHE_CONTROL, CACHE_FOREVER.into()),
     ];
-    let known = headers
+    let cached_etags = headers
         .get_all(header::IF_NONE_MATCH)
         .iter()
         .filter_map(|v| v.to_str().ok());
-    if known
+    if cached_etags
         .flat_map(|v| v.split(','))
         .any(|tag| tag.trim().trim_start_matches("W/") == etag)
     {
         return (StatusCode::NOT_MODIFIED, caching).into_response();
     }
-    (caching, [(header::CONTENT_TYPE, asset.media)], asset.body).into_response()
+    (
+        caching,
+        [(header::CONTENT_TYPE, asset.media_type)],
+        asset.body,
+    )
+        .into_response()
 }

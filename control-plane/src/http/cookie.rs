@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::vault::Vault;
 
-const ABOUT: &str = "dashboard session";
+const SEALING_CONTEXT: &str = "dashboard session";
 const LIFETIME_MS: u64 = 12 * 3_600_000;
 /// Most ended sessions that a member remembers.
 const MAX_ENDED: usize = 10_000;
@@ -47,17 +47,20 @@ impl Sessions {
         };
         Ok(hex::encode(
             self.vault
-                .seal(ABOUT, &serde_json::to_vec(&session).unwrap_or_default())
+                .seal(
+                    SEALING_CONTEXT,
+                    &serde_json::to_vec(&session).unwrap_or_default(),
+                )
                 .await?,
         ))
     }
 
+    /// Unseals a cookie. The digest of the sealed bytes is the session's id.
     fn open(&self, cookie: &str) -> Option<(Digest, Session)> {
         let sealed = hex::decode(cookie).ok()?;
-        Some((
-            Digest::of(&sealed),
-            serde_json::from_slice(&self.vault.unseal(ABOUT, &sealed).ok()?).ok()?,
-        ))
+        let json = self.vault.unseal(SEALING_CONTEXT, &sealed).ok()?;
+        let session = serde_json::from_slice(&json).ok()?;
+        Some((Digest::of(&sealed), session))
     }
 
     /// The token of a session that has not ended.

@@ -15,38 +15,38 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusView;
 
-use super::page::{self, Visit};
-use super::{HandlerState, refuse};
+use super::page::{self, PageRequest};
+use super::{HandlerState, fault_response};
 
 /// Most event streams that one member serves at the same time.
 pub(super) const MAX_STREAMS: usize = 256;
 /// Changes closer together than this are sent as one.
-const MERGE: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 /// Interval of heartbeats. They keep proxies from closing an idle stream, and let the page notice a dead one.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Time until a browser reconnects after the stream broke.
-const RETRY: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) async fn stream(mut visit: Visit) -> Response {
-    let shared = visit.shared.clone();
-    let views = views(&shared, None);
+pub(super) async fn stream(mut request: PageRequest) -> Response {
+    let shared = request.shared.clone();
+    let views = watch_views(&shared, None);
     let events = async_stream::stream! {
         for await view in views {
             // Views contain only strings and numbers, so this does not fail.
             yield Event::default().event("status").data(serde_json::to_string(&*view).unwrap_or_default());
-            visit.view = view;
-            yield fragment(&page::overview(&visit).await);
+            request.view = view;
+            yield fragment(&page::overview(&request).await);
         }
     };
-    answer(&shared, events)
+    sse_response(&shared, events)
 }
 
 pub(super) fn fragment(html: &str) -> Event {
     Event::default().event("fragment").data(html)
 }
 
-/// The newest view at once, then after every change, and at the latest after `refresh`.
-pub(super) fn views(
+/// Yields the newest view at once, then after every change, and at the latest after `refresh`.
+pub(super) fn watch_views(
     shared: &HandlerState,
     refresh: Option<Duration>,
 ) -> impl Stream<Item = Arc<StatusView>> + Send + use<> {
@@ -56,8 +56,9 @@ pub(super) fn views(
             let view = views.borrow_and_update().clone();
             yield view;
 
-            tokio::time::sleep(MERGE).await;
-            if let Ok(Err(_ended)) = tokio::time::timeout(refresh.unwrap_or(Duration::MAX), views.changed()).await {
+            tokio::time::sleep(DEBOUNCE).await;
+            let timeout = refresh.unwrap_or(Duration::MAX);
+            if let Ok(Err(_closed)) = tokio::time::timeout(timeout, views.changed()).await {
                 return;
             }
         }
@@ -65,7 +66,7 @@ pub(super) fn views(
 }
 
 /// Sends `events` until the client leaves or the member shuts down.
-pub(super) fn answer(
+pub(super) fn sse_response(
     shared: &HandlerState,
     events: impl Stream<Item = Event> + Send + 'static,
 ) -> Response {
@@ -75,7 +76,7 @@ pub(super) fn answer(
             format!("this member already serves {MAX_STREAMS} event streams, its limit"),
         )
         .hint("watch another member, or read /api/v1/status");
-        return refuse(StatusCode::SERVICE_UNAVAILABLE, &fault);
+        return fault_response(StatusCode::SERVICE_UNAVAILABLE, &fault);
     };
 
     let events = events
@@ -84,10 +85,15 @@ pub(super) fn answer(
         .map(move |(n, event)| {
             // Released when the client disconnects and the stream is dropped.
             let _permit = &permit;
-            Ok::<_, Infallible>(if n == 0 { event.retry(RETRY) } else { event })
+            Ok::<_, Infallible>(if n == 0 {
+                event.retry(RECONNECT_DELAY)
+            } else {
+                event
+            })
         });
     let events =
         Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE).event(heartbeat()));
+    // The header keeps an nginx in front of the member from buffering the stream.
     (
         [(HeaderName::from_static("x-accel-buffering"), "no")],
         events,

@@ -14,7 +14,7 @@ use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
 
-use super::{Context, events, refuse};
+use super::{Context, events, fault_response};
 use gauges::Scrape;
 
 #[derive(Debug, Deserialize)]
@@ -29,7 +29,7 @@ pub(super) async fn show(
 ) -> Response {
     let Ok(Query(selection)) = query else {
         let fault = Fault::new(Code::INVALID_REQUEST, "per_node must be true or false");
-        return refuse(
+        return fault_response(
             StatusCode::BAD_REQUEST,
             &fault.hint("GET /metrics?per_node=false"),
         );
@@ -57,7 +57,7 @@ pub(super) async fn show(
             text,
         )
             .into_response(),
-        _ => refuse(
+        _ => fault_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             &Fault::new(Code::INTERNAL, "cannot encode the metrics"),
         ),

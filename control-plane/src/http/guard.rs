@@ -14,7 +14,7 @@ use axum::response::Response;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::{Context, refuse};
+use super::{Context, fault_response};
 
 /// Allows no inline code and nothing from other hosts, so that injected markup cannot run even if escaping fails.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
@@ -35,7 +35,7 @@ const HEADERS: [(HeaderName, &str); 5] = [
 ];
 
 /// Sets the headers above, and forbids caching unless the response sets its own `Cache-Control`.
-pub(super) async fn harden(mut response: Response) -> Response {
+pub(super) async fn add_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
@@ -46,42 +46,46 @@ pub(super) async fn harden(mut response: Response) -> Response {
     response
 }
 
-/// Host names that a listener accepts. On loopback: the loopback names, and the member's `own`, which a local proxy passes on.
+/// Host names that a listener accepts. On loopback: the loopback names, and the member's `own_names`, which a local proxy passes on.
 /// Otherwise all (`None`), because the member cannot know under which names a network reaches it.
-pub fn hosts_for(listen: SocketAddr, own: impl IntoIterator<Item = String>) -> Option<Vec<String>> {
-    listen.ip().is_loopback().then(|| {
-        let mut hosts = vec!["localhost".into(), "127.0.0.1".into(), "[::1]".into()];
-        for host in own.into_iter().chain([listen.ip().to_string()]) {
-            let host = if host.contains(':') {
-                format!("[{host}]")
-            } else {
-                host
-            };
-            if !hosts.contains(&host) {
-                hosts.push(host);
-            }
+pub fn hosts_for(
+    listen: SocketAddr,
+    own_names: impl IntoIterator<Item = String>,
+) -> Option<Vec<String>> {
+    if !listen.ip().is_loopback() {
+        return None;
+    }
+    let mut hosts = vec!["localhost".into(), "127.0.0.1".into(), "[::1]".into()];
+    for host in own_names.into_iter().chain([listen.ip().to_string()]) {
+        let host = if host.contains(':') {
+            format!("[{host}]")
+        } else {
+            host
+        };
+        if !hosts.contains(&host) {
+            hosts.push(host);
         }
-        hosts
-    })
+    }
+    Some(hosts)
 }
 
 pub(super) async fn check_host(State(shared): Context, request: Request, next: Next) -> Response {
     if let Some(allowed) = &shared.state.allowed_hosts
-        && !addressed_to(request.uri(), request.headers())
-            .is_some_and(|h| allowed.iter().any(|a| h.eq_ignore_ascii_case(a)))
+        && !requested_host(request.uri(), request.headers())
+            .is_some_and(|host| allowed.iter().any(|name| host.eq_ignore_ascii_case(name)))
     {
         let fault = Fault::new(
             Code::HOST_NOT_ALLOWED,
             "the Host header names a host that this member does not serve",
         )
         .hint(format!("use one of: {}", allowed.join(", ")));
-        return refuse(StatusCode::FORBIDDEN, &fault);
+        return fault_response(StatusCode::FORBIDDEN, &fault);
     }
     next.run(request).await
 }
 
 /// The host that the request names, without port. `None` if it names none, several or an invalid one.
-fn addressed_to(uri: &Uri, headers: &HeaderMap) -> Option<String> {
+fn requested_host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     if let Some(host) = uri.host() {
         return Some(host.to_owned());
     }
@@ -129,7 +133,7 @@ mod tests {
         ] {
             let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static(given))]);
             assert_eq!(
-                addressed_to(&Uri::from_static("/"), &headers).as_deref(),
+                requested_host(&Uri::from_static("/"), &headers).as_deref(),
                 host,
                 "{given}"
             );

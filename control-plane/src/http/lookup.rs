@@ -19,7 +19,7 @@ pub(super) fn operation<'a>(
     view: &'a StatusView,
     id: &str,
 ) -> Result<Cow<'a, OperationView>, Fault> {
-    // The view contains what a running operation waits for on every member, the state only on the leader.
+    // Prefer the leader's view: a follower's own state does not say what an operation waits for.
     let running = view
         .operations
         .iter()

@@ -10,8 +10,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 
-use self::comments::{comment, described};
-use self::reads::{READS, Read};
+use self::comments::{comment, with_description};
+use self::reads::{READS, ReadRoute};
 use self::schemas::Schemas;
 use super::rpc::REQUEST_ID;
 use super::rpc::method::{self, BYTES, JSON, JSON_LINES, Method, Output, PACKAGE, POOL};
@@ -35,23 +35,23 @@ fn document() -> Value {
     for method in method::all() {
         paths.insert(
             method.path(),
-            json!({ "post": call(&method, &mut schemas) }),
+            json!({ "post": describe_method(&method, &mut schemas) }),
         );
     }
     for route in READS {
         paths.insert(
             route.path.into(),
-            json!({ "get": read(route, &mut schemas) }),
+            json!({ "get": describe_read(route, &mut schemas) }),
         );
     }
 
     let services = POOL
         .services()
         .filter(|service| service.package_name() == PACKAGE);
-    let tags = services.map(|s| {
-        described(
-            json!({ "name": s.name() }),
-            comment(&s.parent_file(), s.path()),
+    let tags = services.map(|service| {
+        with_description(
+            json!({ "name": service.name() }),
+            comment(&service.parent_file(), service.path()),
         )
     });
     let reads = json!({ "name": reads::TAG, "description": "Reads that every member answers, also without a leader." });
@@ -75,16 +75,17 @@ fn document() -> Value {
     })
 }
 
-fn call(method: &Method, schemas: &mut Schemas) -> Value {
+/// Describes the `POST` that calls a gRPC method.
+fn describe_method(method: &Method, schemas: &mut Schemas) -> Value {
     let descriptor = &method.descriptor;
     let service = descriptor.parent_service();
-    let text = comment(&descriptor.parent_file(), descriptor.path());
+    let description = comment(&descriptor.parent_file(), descriptor.path());
     let mut operation = operation(
         service.name(),
         descriptor.name(),
-        &text,
+        &description,
         method.rule,
-        answer(method, schemas),
+        describe_response(method, schemas),
     );
 
     let mut input = schemas.request(&descriptor.input());
@@ -96,7 +97,7 @@ fn call(method: &Method, schemas: &mut Schemas) -> Value {
     if let Some(file) = method.file_field() {
         operation["requestBody"]["description"] =
             format!("JSON, or only the content of `{}`.", file.name()).into();
-        operation["requestBody"]["content"][BYTES] = binary();
+        operation["requestBody"]["content"][BYTES] = binary_schema();
         let parameters = method.query_fields().into_iter().map(|field| {
             parameter(
                 field.name(),
@@ -110,40 +111,41 @@ fn call(method: &Method, schemas: &mut Schemas) -> Value {
     operation
 }
 
-fn answer(method: &Method, schemas: &mut Schemas) -> Value {
+fn describe_response(method: &Method, schemas: &mut Schemas) -> Value {
     let output = method.descriptor.output();
-    let mut answer = match method.output() {
-        Output::Json => json_answer(output.name(), schemas.answer(&output)),
+    let mut response = match method.output() {
+        Output::Json => json_response(output.name(), schemas.response(&output)),
         Output::Bytes(_) => {
-            json!({ "description": "The content of the file.", "content": { BYTES: binary() } })
+            json!({ "description": "The content of the file.", "content": { BYTES: binary_schema() } })
         }
         Output::JsonLines => json!({
             "description": "One object a line. If the stream fails, the last line has `error` in place of `result`.",
             "content": { JSON_LINES: { "schema": {
                 "type": "object",
-                "properties": { "result": schemas.answer(&output), "error": schemas.fault() },
+                "properties": { "result": schemas.response(&output), "error": schemas.fault() },
             } } },
         }),
     };
     if method.request_id_path().is_some() {
-        answer["headers"][REQUEST_ID] = json!({
+        response["headers"][REQUEST_ID] = json!({
             "description": "The `request_id` that the member chose, if the request had none.",
             "schema": { "type": "string", "format": "uuid" },
         });
     }
-    answer
+    response
 }
 
-fn read(route: &Read, schemas: &mut Schemas) -> Value {
+/// Describes a `GET` route.
+fn describe_read(route: &ReadRoute, schemas: &mut Schemas) -> Value {
     let rule = table::find(&format!("GET {}", route.path)).expect("every route has a row");
-    let message = POOL.get_message_by_name(&format!("{PACKAGE}.{}", route.answer));
-    let schema = schemas.answer(&message.expect("every route answers with a message"));
+    let message = POOL.get_message_by_name(&format!("{PACKAGE}.{}", route.response));
+    let schema = schemas.response(&message.expect("every route answers with a message"));
     let mut operation = operation(
         reads::TAG,
         route.name,
-        route.text,
+        route.description,
         rule,
-        json_answer(route.answer, schema),
+        json_response(route.response, schema),
     );
 
     let in_path = route
@@ -151,15 +153,26 @@ fn read(route: &Read, schemas: &mut Schemas) -> Value {
         .split('/')
         .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = in_path.map(|name| parameter(name, "path", "string", String::new()));
-    let in_query = route
-        .query
-        .iter()
-        .map(|(name, kind, text)| parameter(name, "query", kind, (*text).into()));
+    let in_query = route.query.iter().map(|query| {
+        parameter(
+            query.name,
+            "query",
+            query.json_type,
+            query.description.into(),
+        )
+    });
     operation["parameters"] = in_path.chain(in_query).collect();
     operation
 }
 
-fn operation(tag: &str, name: &str, text: &str, rule: &AccessRule, answer: Value) -> Value {
+/// An OpenAPI operation object, with the credentials that `rule` requires.
+fn operation(
+    tag: &str,
+    name: &str,
+    description: &str,
+    rule: &AccessRule,
+    response: Value,
+) -> Value {
     let (access, security) = match rule.role {
         _ if rule.open => ("Needs no credentials.".into(), json!([])),
         Some(role) => (
@@ -172,23 +185,23 @@ fn operation(tag: &str, name: &str, text: &str, rule: &AccessRule, answer: Value
     json!({
         "operationId": format!("{tag}_{name}"),
         "tags": [tag],
-        "description": format!("{text}\n\n{access}").trim_start(),
+        "description": format!("{description}\n\n{access}").trim_start(),
         "security": security,
-        "responses": { "200": answer, "default": error },
+        "responses": { "200": response, "default": error },
     })
 }
 
-fn json_answer(name: &str, schema: Value) -> Value {
+fn json_response(name: &str, schema: Value) -> Value {
     json!({ "description": name, "content": { JSON: { "schema": schema } } })
 }
 
-fn parameter(name: &str, place: &str, kind: &str, text: String) -> Value {
-    described(
-        json!({ "name": name, "in": place, "required": place == "path", "schema": { "type": kind } }),
-        text,
+fn parameter(name: &str, location: &str, json_type: &str, description: String) -> Value {
+    with_description(
+        json!({ "name": name, "in": location, "required": location == "path", "schema": { "type": json_type } }),
+        description,
     )
 }
 
-fn binary() -> Value {
+fn binary_schema() -> Value {
     json!({ "schema": { "type": "string", "format": "binary" } })
 }

@@ -3,6 +3,9 @@
 //!
 //! Each module here prepares one page, or one part of several, for its template. Templates contain no decisions. No page grows
 //! with the number of nodes.
+//!
+//! A page's `render` turns a [`PageRequest`] into [`Content`]. This file wraps that in the common frame,
+//! or streams it. Many imports of the modules are used only by their askama templates.
 
 mod action;
 mod attention;
@@ -44,15 +47,15 @@ use kctl_shared::fault::Fault;
 
 use self::action::{Action, HoldAction, OperationAction, PluginAction};
 use self::code::CodeLink;
-use self::fix::Fix;
-pub(super) use self::visit::Visit;
+use self::fix::Advice;
+pub(super) use self::visit::PageRequest;
 use super::assets::Assets;
 use super::session::status_of;
 use super::viewer::Viewer;
 use super::{HandlerState, events};
 
 /// A live page is rendered again after this time at the latest, for what it shows besides the status.
-const REFRESH: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The entries of the navigation: name and address.
 const SECTIONS: [(&str, &str); 7] = [
     ("Overview", "/"),
@@ -65,49 +68,62 @@ const SECTIONS: [(&str, &str); 7] = [
 ];
 
 pub(super) fn routes() -> Router<Arc<HandlerState>> {
-    fn button<A: Action>() -> axum::routing::MethodRouter<Arc<HandlerState>> {
+    fn action_route<A: Action>() -> axum::routing::MethodRouter<Arc<HandlerState>> {
         get(action::preview::<A>).post(action::confirm::<A>)
     }
 
     Router::new()
-        .route("/", get(|visit| show(visit, overview::render)))
-        .route("/problems", get(|visit| show(visit, attention::render)))
-        .route("/nodes", get(|visit| show(visit, nodes::render)))
+        .route("/", get(|request| show(request, overview::render)))
+        .route("/problems", get(|request| show(request, attention::render)))
+        .route("/nodes", get(|request| show(request, nodes::render)))
         .route(
             "/nodes/{id}",
-            get(|visit| show(visit, node::Node::default())),
+            get(|request| show(request, node::Node::default())),
         )
-        .route("/nodes/{id}/{verb}", button::<HoldAction>())
-        .route("/plugins", get(|visit| show(visit, catalogue::render)))
+        .route("/nodes/{id}/{verb}", action_route::<HoldAction>())
+        .route("/plugins", get(|request| show(request, catalogue::render)))
         .route(
             "/plugins/{name}",
-            get(|visit| show(visit, plugin::Plugin::default())),
+            get(|request| show(request, plugin::Plugin::default())),
         )
         .route("/plugins/{name}/diff", get(diff::show))
-        .route("/plugins/{name}/{verb}", button::<PluginAction>())
-        .route("/operations", get(|visit| show(visit, operations::render)))
+        .route("/plugins/{name}/{verb}", action_route::<PluginAction>())
+        .route(
+            "/operations",
+            get(|request| show(request, operations::render)),
+        )
         .route(
             "/operations/{id}",
-            get(|visit| show(visit, timeline::render)),
+            get(|request| show(request, timeline::render)),
         )
-        .route("/operations/{id}/{verb}", button::<OperationAction>())
-        .route("/groups", get(|visit| show(visit, groups::render)))
-        .route("/groups/{name}/{verb}", button::<HoldAction>())
-        .route("/audit", get(|visit| show(visit, audit::render)))
+        .route("/operations/{id}/{verb}", action_route::<OperationAction>())
+        .route("/groups", get(|request| show(request, groups::render)))
+        .route("/groups/{name}/{verb}", action_route::<HoldAction>())
+        .route("/audit", get(|request| show(request, audit::render)))
         .route("/codes/{name}", get(code::show))
-        .route("/members", get(|visit| show(visit, quorum::render)))
+        .route("/members", get(|request| show(request, quorum::render)))
 }
 
-/// A page that follows the cluster. A stream keeps its value from one rendering to the next.
+/// A page that updates live. A stream keeps the value between renderings, so it can hold caches.
 trait Page: Send + 'static {
-    fn render(&mut self, visit: &Visit) -> impl Future<Output = Result<Content, Fault>> + Send;
+    fn render(
+        &mut self,
+        request: &PageRequest,
+    ) -> impl Future<Output = Result<Content, Fault>> + Send;
 }
 
-/// A page that keeps nothing is a function.
-impl<F: Fn(&Visit) -> Result<Content, Fault> + Send + 'static> Page for F {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        self(visit)
+/// A page without caches is a plain function.
+impl<F: Fn(&PageRequest) -> Result<Content, Fault> + Send + 'static> Page for F {
+    async fn render(&mut self, request: &PageRequest) -> Result<Content, Fault> {
+        self(request)
     }
+}
+
+/// Whether the script keeps a page up to date.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Updates {
+    Live,
+    Never,
 }
 
 /// The main part of a page.
@@ -116,7 +132,7 @@ struct Content {
     /// For the browser's tab.
     title: String,
     /// What a screen reader announces when it changes.
-    news: String,
+    announcement: String,
     html: String,
     status: StatusCode,
 }
@@ -143,21 +159,21 @@ struct Frame<'a> {
     version: &'a str,
     viewer: &'a Viewer,
     sections: &'a [(&'a str, &'a str)],
-    /// Address of the current one.
+    /// Address of the current section.
     section: &'a str,
     is_live: bool,
     main: Main<'a>,
 }
 
 /// Template types that render HTML and have escaped their content already.
-macro_rules! markup {
+macro_rules! impl_html_safe {
     ($($template:ty),+ $(,)?) => { $(impl askama::filters::HtmlSafe for $template {})+ };
 }
-markup!(
+impl_html_safe!(
     Main<'_>,
     FaultBox<'_>,
     CodeLink,
-    Fix,
+    Advice,
     attention::Attention<'_>,
     badge::StateBadge<'_>,
     evidence::Evidence<'_>,
@@ -181,14 +197,15 @@ impl Content {
         let title = title.into();
         // Templates only format strings and numbers into memory, which does not fail.
         Self {
-            news: title.clone(),
+            announcement: title.clone(),
             title,
             html: main.render().unwrap_or_default(),
             status: StatusCode::OK,
         }
     }
 
-    fn of(rendered: Result<Self, Fault>) -> Self {
+    /// The content, or an error page for the fault.
+    fn or_error_page(rendered: Result<Self, Fault>) -> Self {
         rendered.unwrap_or_else(|fault| Self {
             status: status_of(&fault),
             ..Self::new(format!("✖ {}", fault.code), &FaultBox { fault: &fault })
@@ -202,7 +219,14 @@ impl Content {
         }
     }
 
-    fn page(&self, shared: &HandlerState, viewer: &Viewer, path: &str, is_live: bool) -> Response {
+    fn to_response(
+        &self,
+        shared: &HandlerState,
+        viewer: &Viewer,
+        path: &str,
+        updates: Updates,
+    ) -> Response {
+        // In reverse, because every path starts with the first section's `/`.
         let section = SECTIONS
             .iter()
             .rev()
@@ -214,61 +238,77 @@ impl Content {
             viewer,
             sections: &SECTIONS,
             section: section.map_or("", |(_, address)| address),
-            is_live,
+            is_live: updates == Updates::Live,
             main: self.main(shared),
         };
         (self.status, Html(frame.render().unwrap_or_default())).into_response()
     }
 }
 
-async fn show(mut visit: Visit, mut page: impl Page) -> Response {
-    if visit.query.live.is_none() {
-        let content = Content::of(page.render(&visit).await);
-        return content.page(&visit.shared, &visit.viewer, visit.uri.path(), true);
+/// Responds with the whole page, or with `?live` with a stream of its main part.
+async fn show(mut request: PageRequest, mut page: impl Page) -> Response {
+    if request.query.live.is_none() {
+        let content = Content::or_error_page(page.render(&request).await);
+        return content.to_response(
+            &request.shared,
+            &request.viewer,
+            request.uri.path(),
+            Updates::Live,
+        );
     }
 
-    let shared = visit.shared.clone();
-    let views = events::views(&shared, Some(REFRESH));
+    let shared = request.shared.clone();
+    let views = events::watch_views(&shared, Some(REFRESH_INTERVAL));
     let fragments = async_stream::stream! {
         let mut sent = String::new();
         for await view in views {
-            visit.view = view;
-            let html = fragment(&mut page, &visit).await;
+            request.view = view;
+            let html = fragment(&mut page, &request).await;
             if html != sent {
                 yield events::fragment(&html);
                 sent = html;
             }
         }
     };
-    events::answer(&shared, fragments)
+    events::sse_response(&shared, fragments)
 }
 
-/// Answers with a page that does not follow the cluster.
-fn snapshot(visit: &Visit, rendered: Result<Content, Fault>) -> Response {
-    Content::of(rendered).page(&visit.shared, &visit.viewer, visit.uri.path(), false)
+/// Responds with a page that does not update itself.
+fn static_page(request: &PageRequest, rendered: Result<Content, Fault>) -> Response {
+    Content::or_error_page(rendered).to_response(
+        &request.shared,
+        &request.viewer,
+        request.uri.path(),
+        Updates::Never,
+    )
 }
 
 /// A page that says why a request was rejected.
-pub(super) fn refusal(shared: &HandlerState, fault: &Fault) -> Response {
-    Content::of(Err(fault.clone())).page(shared, &Viewer::default(), "", false)
+pub(super) fn error_page(shared: &HandlerState, fault: &Fault) -> Response {
+    Content::or_error_page(Err(fault.clone())).to_response(
+        shared,
+        &Viewer::default(),
+        "",
+        Updates::Never,
+    )
 }
 
-async fn fragment(page: &mut impl Page, visit: &Visit) -> String {
-    Content::of(page.render(visit).await)
-        .main(&visit.shared)
+async fn fragment(page: &mut impl Page, request: &PageRequest) -> String {
+    Content::or_error_page(page.render(request).await)
+        .main(&request.shared)
         .render()
         .unwrap_or_default()
 }
 
 /// The main part of the first page.
-pub(super) async fn overview(visit: &Visit) -> String {
-    fragment(&mut overview::render, visit).await
+pub(super) async fn overview(request: &PageRequest) -> String {
+    fragment(&mut overview::render, request).await
 }
 
 /// The beginning of a text that may be long, such as a stack trace.
 fn clip(text: &str) -> String {
-    const CHARS: usize = 600;
+    const MAX_CHARS: usize = 600;
     text.char_indices()
-        .nth(CHARS)
+        .nth(MAX_CHARS)
         .map_or_else(|| text.to_owned(), |(end, _)| format!("{} …", &text[..end]))
 }

@@ -18,12 +18,12 @@ use kctl_shared::proto::v1::{
 use serde::Deserialize;
 
 use super::rpc::Rejection;
-use super::{Context, HandlerState, lookup, openapi, refuse};
+use super::{Context, HandlerState, fault_response, lookup, openapi};
 
 /// Most ended operations in a list; older ones can be read by id.
-const LISTED: usize = 50;
+const MAX_ENDED_OPERATIONS: usize = 50;
 
-type Answer = Result<Response, Rejection>;
+type RestResult = Result<Response, Rejection>;
 
 /// Limits an answer to one group. Required for a plugin that is installed in several groups.
 #[derive(Debug, Deserialize)]
@@ -32,7 +32,7 @@ struct GroupQuery {
 }
 
 impl GroupQuery {
-    fn covers(&self, group: &str) -> bool {
+    fn includes(&self, group: &str) -> bool {
         self.group.as_deref().is_none_or(|g| g == group)
     }
 }
@@ -61,7 +61,7 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
         .route_layer(middleware::map_response(rejection_as_fault))
 }
 
-/// Gives the usual form to the plain text with which axum rejects a path or query.
+/// axum rejects an invalid path or query with plain text. This turns it into the usual JSON fault.
 async fn rejection_as_fault(response: Response) -> Response {
     let is_json = response
         .headers()
@@ -75,7 +75,7 @@ async fn rejection_as_fault(response: Response) -> Response {
         .unwrap_or_default();
     let fault =
         Fault::new(Code::INVALID_REQUEST, String::from_utf8_lossy(&text)).hint(openapi::HINT);
-    refuse(StatusCode::BAD_REQUEST, &fault)
+    fault_response(StatusCode::BAD_REQUEST, &fault)
 }
 
 async fn status(State(shared): Context) -> Response {
@@ -88,28 +88,28 @@ async fn cluster(State(shared): Context) -> Response {
     Json(view.cluster.clone().unwrap_or_default()).into_response()
 }
 
-async fn nodes(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
+async fn nodes(State(shared): Context, Query(query): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
     let nodes = view
         .nodes
         .iter()
-        .filter(|n| within.covers(&n.group))
+        .filter(|n| query.includes(&n.group))
         .cloned()
         .collect();
     Json(ListNodesResponse { nodes }).into_response()
 }
 
-async fn node(State(shared): Context, Path(id): Path<String>) -> Answer {
+async fn node(State(shared): Context, Path(id): Path<String>) -> RestResult {
     let view = shared.state.views.borrow().clone();
     Ok(Json(lookup::node(&view, &id)?).into_response())
 }
 
-async fn plugins(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
+async fn plugins(State(shared): Context, Query(query): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
     let plugins = view
         .plugins
         .iter()
-        .filter(|p| within.covers(&p.group))
+        .filter(|p| query.includes(&p.group))
         .cloned()
         .collect();
     Json(ListPluginsResponse { plugins }).into_response()
@@ -118,16 +118,16 @@ async fn plugins(State(shared): Context, Query(within): Query<GroupQuery>) -> Re
 async fn plugin(
     State(shared): Context,
     Path(name): Path<String>,
-    Query(within): Query<GroupQuery>,
-) -> Answer {
+    Query(query): Query<GroupQuery>,
+) -> RestResult {
     let view = shared.state.views.borrow().clone();
     let mut found = view
         .plugins
         .iter()
-        .filter(|p| p.name == name && within.covers(&p.group));
+        .filter(|p| p.name == name && query.includes(&p.group));
     match (found.next(), found.next()) {
         (Some(plugin), None) => Ok(Json(plugin).into_response()),
-        (None, _) => Err(missing(format!("{name} is not installed"))),
+        (None, _) => Err(not_installed(format!("{name} is not installed"))),
         (Some(one), Some(other)) => {
             let message = format!(
                 "{name} is installed in group {} and in group {}",
@@ -143,34 +143,37 @@ async fn plugin(
 async fn history(
     State(shared): Context,
     Path(name): Path<String>,
-    Query(within): Query<GroupQuery>,
-) -> Answer {
-    let revisions = shared.state.reads.history(within.group.as_deref(), &name);
+    Query(query): Query<GroupQuery>,
+) -> RestResult {
+    let revisions = shared.state.reads.history(query.group.as_deref(), &name);
     if revisions.is_empty() {
-        return Err(missing(format!("{name} has no history")));
+        return Err(not_installed(format!("{name} has no history")));
     }
     Ok(Json(HistoryResponse { revisions }).into_response())
 }
 
-async fn operations(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
+async fn operations(State(shared): Context, Query(query): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
     let mut operations = view.operations.clone();
     // The view and the state are read at different moments: an operation that just ended may be in both.
-    let ended = shared.state.reads.ended(LISTED, within.group.as_deref());
+    let ended = shared
+        .state
+        .reads
+        .ended(MAX_ENDED_OPERATIONS, query.group.as_deref());
     operations.retain(|running| {
-        within.covers(&running.group) && ended.iter().all(|o| o.id != running.id)
+        query.includes(&running.group) && ended.iter().all(|o| o.id != running.id)
     });
     operations.extend(ended);
     Json(ListOperationsResponse { operations }).into_response()
 }
 
 /// Audit records that this member has. `?plugin=` and `?operation=` filter them, `?since_ms=` limits their age.
-async fn audit(State(shared): Context, Query(asked): Query<AuditQuery>) -> Response {
+async fn audit(State(shared): Context, Query(query): Query<AuditQuery>) -> Response {
     let AuditQuery {
         plugin,
         operation,
         since_ms,
-    } = asked;
+    } = query;
     Json(shared.state.reads.audit(&AuditRequest {
         plugin,
         operation,
@@ -179,12 +182,12 @@ async fn audit(State(shared): Context, Query(asked): Query<AuditQuery>) -> Respo
     .into_response()
 }
 
-async fn operation(State(shared): Context, Path(id): Path<String>) -> Answer {
+async fn operation(State(shared): Context, Path(id): Path<String>) -> RestResult {
     let view = shared.state.views.borrow().clone();
     Ok(Json(lookup::operation(&shared.state, &view, &id)?).into_response())
 }
 
-fn missing(message: String) -> Rejection {
+fn not_installed(message: String) -> Rejection {
     Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
         .hint("kctl plugin list")
         .into()

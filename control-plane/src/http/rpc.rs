@@ -26,7 +26,7 @@ use tonic::{Extensions, Status};
 
 use self::codec::DynamicCodec;
 use self::method::Method;
-use super::{Context, HandlerState, HttpState, no_such_method, refuse};
+use super::{Context, HandlerState, HttpState, fault_response, no_such_method};
 use crate::access::{ConnectionPeer, MAX_ANONYMOUS_MESSAGE, Permit, Privilege};
 
 /// Largest body: the largest archive in Base64.
@@ -35,15 +35,16 @@ const MAX_BODY: usize = 48 << 20;
 pub(super) const REQUEST_ID: &str = "kctl-request-id";
 
 pub(super) fn routes() -> Router<Arc<HandlerState>> {
-    let route = |router: Router<_>, method: Method| {
+    let mut router = Router::new();
+    for method in method::all() {
         let path = method.path();
         let handler = move |State(shared): Context, request: Request| {
             let method = method.clone();
             async move { transcode(&shared.state, &method, request).await }
         };
-        router.route(&path, post(handler).fallback(no_such_method))
-    };
-    method::all().into_iter().fold(Router::new(), route)
+        router = router.route(&path, post(handler).fallback(no_such_method));
+    }
+    router
 }
 
 async fn transcode(
@@ -52,7 +53,7 @@ async fn transcode(
     request: Request,
 ) -> Result<Response, Rejection> {
     reject_browsers(request.headers())?;
-    let credentials = Credentials::of(&request);
+    let credentials = Credentials::from_request(&request);
 
     // The gRPC service decides again. This check keeps a caller without the right from making the member read a large body.
     let (limit, permit) = admit(state, method, &credentials).await?;
@@ -62,7 +63,7 @@ async fn transcode(
     let request_id = messages
         .first_mut()
         .and_then(|message| request::fill_request_id(method, message));
-    let mut response = call(state, method, credentials, messages)
+    let mut response = call_grpc(state, method, credentials, messages)
         .await
         .into_response();
     if let Some(id) = request_id.and_then(|id| HeaderValue::try_from(id).ok()) {
@@ -91,7 +92,7 @@ struct Credentials {
 }
 
 impl Credentials {
-    fn of(request: &Request) -> Self {
+    fn from_request(request: &Request) -> Self {
         let names = [header::AUTHORIZATION, HeaderName::from_static(CLIENT)].into_iter();
         let headers =
             names.filter_map(|name| Some((name.clone(), request.headers().get(name)?.clone())));
@@ -106,25 +107,28 @@ impl Credentials {
 async fn admit(
     state: &HttpState,
     method: &Method,
-    who: &Credentials,
+    credentials: &Credentials,
 ) -> Result<(usize, Option<Permit>), Fault> {
     let Some(authorizer) = &state.authorizer else {
         return Ok((MAX_BODY, None));
     };
     let (caller, permit) = authorizer
-        .admit(method.rule, who.peer.as_ref(), &who.headers, None)
+        .admit(
+            method.rule,
+            credentials.peer.as_ref(),
+            &credentials.headers,
+            None,
+        )
         .await?;
-    Ok((
-        if caller.right == Privilege::Open {
-            MAX_ANONYMOUS_MESSAGE
-        } else {
-            MAX_BODY
-        },
-        permit,
-    ))
+    let limit = if caller.right == Privilege::Open {
+        MAX_ANONYMOUS_MESSAGE
+    } else {
+        MAX_BODY
+    };
+    Ok((limit, permit))
 }
 
-async fn call(
+async fn call_grpc(
     state: &HttpState,
     method: &Method,
     credentials: Credentials,
@@ -143,10 +147,10 @@ async fn call(
     // The services are always ready. On the wire, every kind of call is a stream in both directions.
     let mut client =
         tonic::client::Grpc::new(state.grpc.clone()).max_decoding_message_size(MAX_MESSAGE);
-    let answers = client
+    let responses = client
         .streaming(request, path, DynamicCodec(method.descriptor.output()))
         .await?;
-    response::write(method, answers.into_inner()).await
+    response::write(method, responses.into_inner()).await
 }
 
 /// A fault with its HTTP status.
@@ -170,7 +174,7 @@ impl From<Status> for Rejection {
 
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
-        refuse(self.0, &self.1)
+        fault_response(self.0, &self.1)
     }
 }
 

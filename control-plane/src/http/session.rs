@@ -1,7 +1,8 @@
 //! Authorizes HTTP requests, and gives browsers a session.
 //!
-//! Scripts send `Authorization: Bearer TOKEN`. A browser sends a cookie, which counts only for the dashboard's routes. Scripts of
-//! the page cannot read it, and other sites cannot make the browser send it. Every form carries a value derived from it.
+//! Scripts send `Authorization: Bearer TOKEN`. A browser sends a session cookie, which only the
+//! dashboard's routes accept. Scripts of the page cannot read it, and other sites cannot make the
+//! browser send it. Every form also carries a CSRF token that is derived from it, in the field `form`.
 
 use askama::Template;
 use axum::Form;
@@ -17,16 +18,18 @@ use kctl_shared::fault::Fault;
 use serde::Deserialize;
 
 use super::assets::Assets;
-use super::viewer::{self, Viewer, form_value};
-use super::{Context, HandlerState, page, refuse, rpc};
-use crate::access::{ConnectionPeer, table};
+use super::viewer::{self, BrowserSession, Viewer, derive_csrf_token};
+use super::{Context, HandlerState, fault_response, page, rpc};
+use crate::access::table::{self, AccessRule};
+use crate::access::{Authorizer, Caller, ConnectionPeer, Permit};
 
 /// Holds the session of a person who logged in.
-const SESSION: &str = "kctl_session";
+const SESSION_COOKIE: &str = "kctl_session";
 /// Holds a random value for the login form, before there is a session.
-const VISIT: &str = "kctl_visit";
+const LOGIN_COOKIE: &str = "kctl_visit";
+const LOGIN_NONCE_BYTES: usize = 16;
 /// Nothing else may read or send the cookie.
-const ATTRIBUTES: &str = "; Path=/; Secure; HttpOnly; SameSite=Strict";
+const COOKIE_ATTRIBUTES: &str = "; Path=/; Secure; HttpOnly; SameSite=Strict";
 
 fn cookie<'a>(headers: &'a HeaderMap, name: &'a str) -> Option<&'a str> {
     cookies::named(headers, name).next()
@@ -34,16 +37,22 @@ fn cookie<'a>(headers: &'a HeaderMap, name: &'a str) -> Option<&'a str> {
 
 /// The token behind the browser's session.
 fn token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
-    shared.sessions.as_ref()?.token(cookie(headers, SESSION)?)
+    shared
+        .sessions
+        .as_ref()?
+        .token(cookie(headers, SESSION_COOKIE)?)
 }
 
-fn check_form(headers: &HeaderMap, name: &str, value: &str) -> Result<(), Fault> {
-    viewer::check_form(
-        &cookie(headers, name).map(form_value).unwrap_or_default(),
+fn check_csrf_token(headers: &HeaderMap, name: &str, value: &str) -> Result<(), Fault> {
+    viewer::check_csrf_token(
+        &cookie(headers, name)
+            .map(derive_csrf_token)
+            .unwrap_or_default(),
         value,
     )
 }
 
+/// The middleware that authorizes a request, and attaches its [`Caller`] and [`Viewer`].
 pub(super) async fn admit(State(shared): Context, mut request: Request, next: Next) -> Response {
     let (Some(authorizer), Some(path)) = (
         &shared.state.authorizer,
@@ -52,83 +61,115 @@ pub(super) async fn admit(State(shared): Context, mut request: Request, next: Ne
         return next.run(request).await;
     };
 
-    let method = if request.method() == Method::HEAD {
-        &Method::GET
-    } else {
-        request.method()
-    };
-    let row = table::find(&format!("{method} {}", path.as_str()))
-        // Another method than the route has: its caller learns that, if it may use the route.
-        .or_else(|| table::find(&format!("GET {}", path.as_str())));
-    let Some(row) = row else {
-        return refuse(
+    let Some(rule) = find_rule(request.method(), path.as_str()) else {
+        return fault_response(
             StatusCode::FORBIDDEN,
             &Fault::new(Code::NOT_ALLOWED, "this path is closed to all callers"),
         );
     };
 
     let peer = request.extensions().get::<ConnectionPeer>().cloned();
-    let session = cookie(request.headers(), SESSION).map(str::to_owned);
-    let token = token(&shared, request.headers()).filter(|_| row.browsers);
-    let has_header = request.headers().contains_key(header::AUTHORIZATION);
-
+    let session = cookie(request.headers(), SESSION_COOKIE).map(str::to_owned);
+    let token = if rule.browsers {
+        token(&shared, request.headers())
+    } else {
+        None
+    };
     let headers = request.headers();
-    let admitted = authorizer
-        .admit(row, peer.as_ref(), headers, token.as_deref())
-        .await;
-    match admitted {
-        Ok((caller, permit)) => {
-            if row.browsers {
-                let session = session.as_deref().zip(token.as_deref());
-                let viewer = Viewer::new(&caller, request.headers(), session);
-                request.extensions_mut().insert(viewer);
-            }
-            request.extensions_mut().insert(caller.clone());
-            let response = next.run(request).await;
+    let (caller, permit) = match authorizer
+        .admit(rule, peer.as_ref(), headers, token.as_deref())
+        .await
+    {
+        Ok(admission) => admission,
+        Err(fault) => return reject(&shared, &request, rule, token.as_deref(), &fault),
+    };
 
-            let is_stream = response
-                .headers()
-                .get(header::CONTENT_TYPE)
-                .is_some_and(|t| t == "text/event-stream");
-            if !is_stream || permit.is_none() {
-                return response;
-            }
-            let authorizer = authorizer.clone();
-            let revoked = Box::pin(async move { authorizer.revoked(&caller).await });
-            response.map(|body| {
-                let pieces = body.into_data_stream().take_until(revoked);
-                Body::from_stream(pieces.map(move |piece| {
-                    // It lasts as long as the stream.
-                    let _permit = &permit;
-                    piece
-                }))
-            })
+    if rule.browsers {
+        let session = match (&session, &token) {
+            (Some(cookie), Some(token)) => Some(BrowserSession { cookie, token }),
+            _ => None,
+        };
+        let viewer = Viewer::new(&caller, request.headers(), session);
+        request.extensions_mut().insert(viewer);
+    }
+    request.extensions_mut().insert(caller.clone());
+    let response = next.run(request).await;
+
+    let is_stream = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|content_type| content_type == "text/event-stream");
+    match permit {
+        Some(permit) if is_stream => {
+            end_on_revocation(response, authorizer.clone(), caller, permit)
         }
-        Err(fault) => {
-            let is_page = row.what == "GET /" || (row.browsers && wants_html(request.headers()));
-            if is_page && !has_header && fault.code.class() == Class::Unauthenticated {
-                let why = match (token, session) {
-                    (Some(_), _) => fault.message,
-                    (None, Some(_)) => "your session has ended".into(),
-                    (None, None) => String::new(),
-                };
-                let next = request
-                    .uri()
-                    .path_and_query()
-                    .map_or("/", |asked| asked.as_str());
-                return login_page(
-                    &shared.assets,
-                    request.headers(),
-                    &why,
-                    next,
-                    StatusCode::UNAUTHORIZED,
-                );
-            }
-            if row.browsers && wants_html(request.headers()) {
-                return page::refusal(&shared, &fault);
-            }
-            refuse(status_of(&fault), &fault)
-        }
+        _ => response,
+    }
+}
+
+fn find_rule(method: &Method, route: &str) -> Option<&'static AccessRule> {
+    let method = if method == Method::HEAD {
+        &Method::GET
+    } else {
+        method
+    };
+    // For a method that the route lacks, only a caller who may read the route gets the 405.
+    table::find(&format!("{method} {route}")).or_else(|| table::find(&format!("GET {route}")))
+}
+
+/// Ends an event stream when the caller's token is revoked.
+fn end_on_revocation(
+    response: Response,
+    authorizer: Authorizer,
+    caller: Caller,
+    permit: Permit,
+) -> Response {
+    let revoked = Box::pin(async move { authorizer.revoked(&caller).await });
+    response.map(|body| {
+        let pieces = body.into_data_stream().take_until(revoked);
+        Body::from_stream(pieces.map(move |piece| {
+            // The closure holds the permit for as long as the stream lives.
+            let _permit = &permit;
+            piece
+        }))
+    })
+}
+
+/// Responds to a rejected request: a browser gets the login form or an error page, a script JSON.
+fn reject(
+    shared: &HandlerState,
+    request: &Request,
+    rule: &AccessRule,
+    token: Option<&str>,
+    fault: &Fault,
+) -> Response {
+    let headers = request.headers();
+    let is_browser = rule.browsers && wants_html(headers);
+    let is_page = is_browser || rule.what == "GET /";
+    let needs_login = fault.code.class() == Class::Unauthenticated
+        && !headers.contains_key(header::AUTHORIZATION);
+
+    if is_page && needs_login {
+        let error = match (token, cookie(headers, SESSION_COOKIE)) {
+            (Some(_), _) => fault.message.as_str(),
+            (None, Some(_)) => "your session has ended",
+            (None, None) => "",
+        };
+        let next = request
+            .uri()
+            .path_and_query()
+            .map_or("/", |path| path.as_str());
+        login_page(
+            &shared.assets,
+            headers,
+            error,
+            next,
+            StatusCode::UNAUTHORIZED,
+        )
+    } else if is_browser {
+        page::error_page(shared, fault)
+    } else {
+        fault_response(status_of(fault), fault)
     }
 }
 
@@ -152,35 +193,44 @@ pub(super) fn status_of(fault: &Fault) -> StatusCode {
 #[template(path = "login.html")]
 struct LoginPage<'a> {
     assets: &'a Assets,
-    form: String,
-    why: &'a str,
+    csrf_token: String,
+    error: &'a str,
     next: &'a str,
 }
 
-fn set(name: &str, value: &str, more: &str) -> HeaderValue {
-    HeaderValue::from_str(&format!("{name}={value}{ATTRIBUTES}{more}"))
-        .unwrap_or_else(|_| HeaderValue::from_static(""))
+fn set_cookie_value(name: &str, value: &str, extra_attributes: &str) -> HeaderValue {
+    HeaderValue::from_str(&format!(
+        "{name}={value}{COOKIE_ATTRIBUTES}{extra_attributes}"
+    ))
+    .unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 
 fn login_page(
     assets: &Assets,
     headers: &HeaderMap,
-    why: &str,
+    error: &str,
     next: &str,
     status: StatusCode,
 ) -> Response {
-    let known = cookie(headers, VISIT).filter(|value| value.len() == 32);
-    let visit = known.map_or_else(|| hex::encode(rand::random::<[u8; 16]>()), str::to_owned);
+    let existing_nonce =
+        cookie(headers, LOGIN_COOKIE).filter(|hex| hex.len() == 2 * LOGIN_NONCE_BYTES);
+    let nonce = existing_nonce.map_or_else(
+        || hex::encode(rand::random::<[u8; LOGIN_NONCE_BYTES]>()),
+        str::to_owned,
+    );
     let page = LoginPage {
         assets,
-        form: form_value(&visit),
-        why,
+        csrf_token: derive_csrf_token(&nonce),
+        error,
         next,
     };
     let html = page.render().unwrap_or_default();
     (
         status,
-        [(header::SET_COOKIE, set(VISIT, &visit, ""))],
+        [(
+            header::SET_COOKIE,
+            set_cookie_value(LOGIN_COOKIE, &nonce, ""),
+        )],
         Html(html),
     )
         .into_response()
@@ -199,8 +249,8 @@ pub(super) struct Login {
     next: String,
 }
 
-/// `path` if it leads to a page of this member, else the first page.
-fn own_page(path: &str) -> &str {
+/// `path` if it leads to a page of this member, else the overview. This prevents an open redirect.
+fn safe_redirect(path: &str) -> &str {
     let is_plain = path
         .bytes()
         .all(|byte| byte.is_ascii_graphic() && byte != b'\\');
@@ -214,7 +264,7 @@ fn own_page(path: &str) -> &str {
 pub(super) async fn login(
     State(shared): Context,
     headers: HeaderMap,
-    Form(given): Form<Login>,
+    Form(fields): Form<Login>,
 ) -> Response {
     let authorizer = shared
         .state
@@ -224,26 +274,29 @@ pub(super) async fn login(
     let (Some(authorizer), Some(sessions)) = (authorizer, &shared.sessions) else {
         return Redirect::to("/").into_response();
     };
-    let token = given.token.trim();
-    let begun = async {
-        check_form(&headers, VISIT, &given.form)?;
-        let row = table::find("GET /")
+    let token = fields.token.trim();
+    let new_session = async {
+        check_csrf_token(&headers, LOGIN_COOKIE, &fields.form)?;
+        let rule = table::find("GET /")
             .ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
         authorizer
-            .admit(row, None, &HeaderMap::new(), Some(token))
+            .admit(rule, None, &HeaderMap::new(), Some(token))
             .await?;
         sessions.begin(token).await
     };
-    match begun.await {
+    match new_session.await {
         Ok(session) => {
-            let session = [(header::SET_COOKIE, set(SESSION, &session, ""))];
-            (session, Redirect::to(own_page(&given.next))).into_response()
+            let session = [(
+                header::SET_COOKIE,
+                set_cookie_value(SESSION_COOKIE, &session, ""),
+            )];
+            (session, Redirect::to(safe_redirect(&fields.next))).into_response()
         }
         Err(fault) => login_page(
             &shared.assets,
             &headers,
             &fault.message,
-            &given.next,
+            &fields.next,
             status_of(&fault),
         ),
     }
@@ -257,17 +310,22 @@ pub(super) struct Logout {
 pub(super) async fn logout(
     State(shared): Context,
     headers: HeaderMap,
-    Form(given): Form<Logout>,
+    Form(fields): Form<Logout>,
 ) -> Response {
-    match check_form(&headers, SESSION, &given.form) {
+    match check_csrf_token(&headers, SESSION_COOKIE, &fields.form) {
         Ok(()) => {
-            if let (Some(sessions), Some(session)) = (&shared.sessions, cookie(&headers, SESSION)) {
+            if let (Some(sessions), Some(session)) =
+                (&shared.sessions, cookie(&headers, SESSION_COOKIE))
+            {
                 sessions.end(session);
             }
-            let ended = [(header::SET_COOKIE, set(SESSION, "", "; Max-Age=0"))];
+            let ended = [(
+                header::SET_COOKIE,
+                set_cookie_value(SESSION_COOKIE, "", "; Max-Age=0"),
+            )];
             (ended, Redirect::to("/")).into_response()
         }
-        Err(fault) => refuse(status_of(&fault), &fault),
+        Err(fault) => fault_response(status_of(&fault), &fault),
     }
 }
 
@@ -277,7 +335,7 @@ mod tests {
 
     #[test]
     fn a_login_leads_only_to_pages_of_this_member() {
-        assert_eq!(own_page("/nodes?state=Lost"), "/nodes?state=Lost");
+        assert_eq!(safe_redirect("/nodes?state=Lost"), "/nodes?state=Lost");
         for other in [
             "",
             "https://other.example/",
@@ -285,7 +343,7 @@ mod tests {
             "/\\other.example",
             "/\t/other.example",
         ] {
-            assert_eq!(own_page(other), "/");
+            assert_eq!(safe_redirect(other), "/");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The person who looks at a page: what the page offers them, and how it calls the gRPC API in their name.
+//! The person who looks at a dashboard page: which buttons they get, their CSRF token, and the
+//! credentials with which the page calls the gRPC API for them.
 
 use axum::http::{HeaderMap, header};
 use kctl_shared::audit::CLIENT;
@@ -17,48 +18,58 @@ pub(super) struct Viewer {
     /// Empty in a cluster that needs no login.
     pub name: String,
     /// The value that forms have to carry. Empty if the viewer has no secret to derive it from.
-    pub form: String,
+    pub csrf_token: String,
     /// Logged in with the form, and so can log out.
     pub has_session: bool,
-    changes: Changes,
+    write_access: WriteAccess,
     pub credentials: Credentials,
 }
 
 /// The groups in which a viewer may make changes.
 #[derive(Clone, Debug, Default)]
-enum Changes {
+enum WriteAccess {
     #[default]
     None,
     Group(String),
     All,
 }
 
-impl Viewer {
-    /// `session` is the browser's cookie with the token behind it. `kctl dashboard` sends a header instead.
-    pub fn new(caller: &Caller, headers: &HeaderMap, session: Option<(&str, &str)>) -> Self {
-        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-        let header = text(header::AUTHORIZATION.as_str());
-        let session = session.filter(|_| header.is_none());
-        let secret = header.or(session.map(|(cookie, _)| cookie));
+/// A browser's session cookie, and the token that is sealed in it.
+#[derive(Clone, Copy)]
+pub(super) struct BrowserSession<'a> {
+    pub cookie: &'a str,
+    pub token: &'a str,
+}
 
-        let changes = match &caller.right {
+impl Viewer {
+    /// An `Authorization` header, which `kctl dashboard` sends, takes precedence over a session.
+    pub fn new(caller: &Caller, headers: &HeaderMap, session: Option<BrowserSession<'_>>) -> Self {
+        let header_text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        let header = header_text(header::AUTHORIZATION.as_str());
+        let session = if header.is_some() { None } else { session };
+        let secret = header.or(session.map(|session| session.cookie));
+
+        let write_access = match &caller.right {
             // Without a secret, a page of another site could send the forms.
-            _ if secret.is_none() => Changes::None,
-            Privilege::All => Changes::All,
-            Privilege::Person { role, group, .. } if *role >= Role::Operator => group
-                .as_ref()
-                .map_or(Changes::All, |group| Changes::Group(group.to_string())),
-            _ => Changes::None,
+            _ if secret.is_none() => WriteAccess::None,
+            Privilege::All => WriteAccess::All,
+            Privilege::Person { role, group, .. } if *role >= Role::Operator => {
+                group.as_ref().map_or(WriteAccess::All, |group| {
+                    WriteAccess::Group(group.to_string())
+                })
+            }
+            _ => WriteAccess::None,
         };
 
         let authorization = header
             .map(str::to_owned)
-            .or(session.map(|(_, token)| format!("Bearer {token}")));
+            .or(session.map(|session| format!("Bearer {}", session.token)));
         let mut authorization =
             authorization.and_then(|value| value.parse::<AsciiMetadataValue>().ok());
-        authorization
-            .iter_mut()
-            .for_each(|value| value.set_sensitive(true));
+        if let Some(value) = &mut authorization {
+            value.set_sensitive(true);
+        }
+
         let is_person = matches!(caller.right, Privilege::Person { .. });
         Self {
             name: if is_person {
@@ -66,27 +77,27 @@ impl Viewer {
             } else {
                 String::new()
             },
-            form: secret.map(form_value).unwrap_or_default(),
+            csrf_token: secret.map(derive_csrf_token).unwrap_or_default(),
             has_session: session.is_some(),
-            changes,
+            write_access,
             credentials: Credentials {
                 authorization,
-                client: text(CLIENT).and_then(|name| name.parse().ok()),
+                client: header_text(CLIENT).and_then(|name| name.parse().ok()),
             },
         }
     }
 
     /// Whether pages show buttons for this group. The leader checks each change again.
     pub fn may_change(&self, group: &str) -> bool {
-        match &self.changes {
-            Changes::None => false,
-            Changes::Group(own) => own == group,
-            Changes::All => true,
+        match &self.write_access {
+            WriteAccess::None => false,
+            WriteAccess::Group(own) => own == group,
+            WriteAccess::All => true,
         }
     }
 }
 
-/// Makes a gRPC call that of the viewer.
+/// Adds the viewer's credentials to a gRPC call.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Credentials {
     authorization: Option<AsciiMetadataValue>,
@@ -107,14 +118,14 @@ impl Interceptor for Credentials {
     }
 }
 
-/// The value for the forms of a browser that has this secret.
-pub(super) fn form_value(secret: &str) -> String {
+/// The CSRF token of a browser that has this secret.
+pub(super) fn derive_csrf_token(secret: &str) -> String {
     Digest::of(format!("kctl form {secret}").as_bytes()).hex()
 }
 
 /// # Errors
 /// `FORM_OUTDATED` unless the form was made for this browser.
-pub(super) fn check_form(expected: &str, given: &str) -> Result<(), Fault> {
+pub(super) fn check_csrf_token(expected: &str, given: &str) -> Result<(), Fault> {
     if !expected.is_empty() && expected == given {
         return Ok(());
     }

@@ -1,67 +1,68 @@
-//! Runs on the leader: asks the members what they have stored, and changes the consensus configuration to the decided
-//! one. It also makes the changes that wait for all members: of the feature level and of the sealing key.
+//! The leader's loop that makes Raft's configuration match the wanted members.
+//!
+//! Each round asks the members for their holdings and makes at most one change. It also raises the
+//! feature level and changes the sealing key, because both wait for reports from all members.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{Holdings, MembershipChange, MembershipView, levels, next};
+use super::{Holdings, HoldingsByMember, MembershipChange, MembershipView, levels, next_change};
 use crate::artifacts::Artifacts;
 use crate::raft::Consensus;
-use crate::state::members::{Member, MemberState};
+use crate::state::members::MemberState;
 use crate::vault::Vault;
 
 /// How often members are asked: while one is joining or leaving, and otherwise.
-const SOON: Duration = Duration::from_millis(500);
-const IDLE: Duration = Duration::from_secs(3);
+const CHANGING_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// What each reachable member has stored; empty on a member that does not lead.
-pub type HoldingsByMember = BTreeMap<u64, Holdings>;
-
-/// Runs until it is dropped; idle while this member does not lead.
+/// Runs until it is dropped. While this member does not lead, it is idle and `holdings_sender` is empty.
 pub async fn run(
     consensus: Consensus,
     artifacts: Artifacts,
     vault: Vault,
-    known: watch::Sender<HoldingsByMember>,
+    holdings_sender: watch::Sender<HoldingsByMember>,
 ) {
     let mut leadership = consensus.watch_leadership();
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
         // Cancel-safe: the effect of a dropped arm shows in the configuration, which is read again.
         tokio::select! {
             () = consensus.deposed() => {}
-            () = keep(&consensus, &artifacts, &vault, &known) => {}
+            () = reconcile(&consensus, &artifacts, &vault, &holdings_sender) => {}
         }
-        known.send_replace(HoldingsByMember::new());
+        holdings_sender.send_replace(HoldingsByMember::new());
     }
 }
 
-async fn keep(
+async fn reconcile(
     consensus: &Consensus,
     artifacts: &Artifacts,
     vault: &Vault,
-    known: &watch::Sender<HoldingsByMember>,
+    holdings_sender: &watch::Sender<HoldingsByMember>,
 ) {
     let mut applied = consensus.watch_applied();
     loop {
         let holdings = artifacts.holdings().await;
-        known.send_if_modified(|old| {
-            let changed = old.iter().map(shown).ne(holdings.iter().map(shown));
+        holdings_sender.send_if_modified(|old| {
+            let changed = old
+                .iter()
+                .map(without_index)
+                .ne(holdings.iter().map(without_index));
             old.clone_from(&holdings);
             changed
         });
         if let Err(fault) = levels::raise(consensus, &holdings).await {
             tracing::warn!(%fault, "cannot raise the feature level; retrying");
         }
-        if let Err(fault) = vault.follow(&holdings).await {
+        if let Err(fault) = vault.rotate_key_if_due(&holdings).await {
             tracing::warn!(%fault, "cannot change the sealing key; retrying");
         }
 
-        let wanted = consensus.with_state(|s| s.members.clone());
-        if let Some(change) = with_members(consensus, &holdings, next) {
+        let wanted = consensus.with_state(|state| state.members.clone());
+        if let Some(change) = with_members(consensus, &holdings, next_change) {
             tracing::info!(?change, "changing the membership");
-            let done = match change {
+            let result = match change {
                 MembershipChange::AddLearner(id, address) => {
                     consensus.add_learner(id, address).await
                 }
@@ -69,19 +70,23 @@ async fn keep(
                 MembershipChange::HandOver(to) => consensus.hand_over(to).await,
                 MembershipChange::TakeOut(id) => consensus.take_out(id).await,
             };
-            if let Err(fault) = done {
+            if let Err(fault) = result {
                 tracing::warn!(%fault, "cannot change the membership; retrying");
             }
         }
-        let settled = |m: &Member| matches!(m.standing, MemberState::Voter | MemberState::Removed);
-        let pause = if wanted.values().all(settled) {
-            IDLE
+
+        let is_settled = wanted
+            .values()
+            .all(|member| matches!(member.standing, MemberState::Voter | MemberState::Removed));
+        let pause = if is_settled {
+            IDLE_INTERVAL
         } else {
-            SOON
+            CHANGING_INTERVAL
         };
         // Wake early if the replicated state names other members.
-        let decided = applied.wait_for(|_| consensus.with_state(|s| s.members != wanted));
-        let _either = tokio::time::timeout(pause, decided).await;
+        let members_changed =
+            applied.wait_for(|_| consensus.with_state(|state| state.members != wanted));
+        let _ = tokio::time::timeout(pause, members_changed).await;
     }
 }
 
@@ -91,7 +96,7 @@ pub fn with_members<R>(
     holdings: &HoldingsByMember,
     read: impl FnOnce(MembershipView<'_>) -> R,
 ) -> R {
-    let (wanted, level) = &consensus.with_state(|s| (s.members.clone(), s.level()));
+    let (wanted, level) = &consensus.with_state(|state| (state.members.clone(), state.level()));
     let me = consensus.id();
     let applied_index = consensus.applied_index();
     let actual = &consensus.members();
@@ -106,7 +111,7 @@ pub fn with_members<R>(
 }
 
 /// The part that users see. Indexes are left out because they change all the time.
-fn shown((id, holdings): (&u64, &Holdings)) -> (u64, Holdings) {
+fn without_index((id, holdings): (&u64, &Holdings)) -> (u64, Holdings) {
     (
         *id,
         Holdings {

@@ -1,4 +1,4 @@
-//! Detects that this member was removed from the cluster, and ends it. Otherwise it would ask for votes forever.
+//! Detects that this member was removed from the cluster, and stops it. Otherwise it would ask for votes forever.
 //!
 //! A removed member may never receive the entry that removes it, and may still trust its former leader. So a member
 //! that does not lead and has applied nothing new for a while asks the other members. Their answer is final, because a
@@ -13,7 +13,7 @@ use crate::raft::Consensus;
 use crate::state::members::MemberState;
 
 /// Longer than an election takes. Asking is cheap.
-const SILENCE: Duration = Duration::from_secs(3);
+const ASK_AFTER_SILENCE: Duration = Duration::from_secs(3);
 
 /// Runs until it is dropped.
 ///
@@ -25,15 +25,15 @@ pub async fn watch(consensus: Consensus, artifacts: Artifacts) -> Result<(), Fau
     loop {
         applied.mark_unchanged();
         let me = consensus.id();
-        let standing = consensus.with_state(|s| s.members.get(&me).map(|m| m.standing));
-        if standing == Some(MemberState::Removed) {
+        let own_state = consensus.with_state(|state| state.members.get(&me).map(|m| m.standing));
+        if own_state == Some(MemberState::Removed) {
             return Err(consensus.mark_removed());
         }
-        let leads = leadership.borrow_and_update().is_leader;
+        let is_leader = leadership.borrow_and_update().is_leader;
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return Ok(()) },
             changed = applied.changed() => if changed.is_err() { return Ok(()) },
-            () = tokio::time::sleep(SILENCE), if !leads => {
+            () = tokio::time::sleep(ASK_AFTER_SILENCE), if !is_leader => {
                 if artifacts.is_removed().await {
                     return Err(consensus.mark_removed());
                 }

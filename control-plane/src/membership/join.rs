@@ -10,54 +10,55 @@ use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 
 use crate::raft::{Consensus, PEER_TIMEOUTS};
 
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Rejections that a retry cannot fix.
-const FINAL: &[Code] = &[
+const PERMANENT_REJECTIONS: &[Code] = &[
     Code::MEMBER_ID_REUSED,
     Code::MEMBER_ADDRESS_IN_USE,
     Code::FEATURE_LEVEL,
     Code::SEALING_KEY_WRONG,
 ];
 
-/// Asks until this member belongs to a cluster, and then idles. `me` is its own gRPC URL, `members` are those of
+/// Asks until this member belongs to a cluster, and then idles. `own_url` is its own gRPC URL, `members` are those of
 /// the members to ask. Without any, it waits until a person runs `kctl cluster join`.
 ///
 /// # Errors
-/// A rejection with a code in `FINAL`.
+/// A rejection with a code in `PERMANENT_REJECTIONS`.
 pub async fn run(
     consensus: Consensus,
-    me: String,
+    own_url: String,
     members: Vec<String>,
     dialer: Dialer,
 ) -> Result<(), Fault> {
-    let mut turn = 0;
-    let mut hint = None;
+    let mut attempt = 0;
+    let mut leader_hint = None;
     while consensus.is_waiting() && !members.is_empty() {
-        let url = hint
+        // Ask the leader if the last member named it, otherwise the members in turn.
+        let url = leader_hint
             .take()
-            .unwrap_or_else(|| members[turn % members.len()].clone());
-        turn += 1;
+            .unwrap_or_else(|| members[attempt % members.len()].clone());
+        attempt += 1;
 
         let request = JoinRequest {
-            address: me.clone(),
+            address: own_url.clone(),
             ..JoinRequest::default()
         };
-        let asked = async {
+        let call = async {
             let mut client = ClusterServiceClient::new(dialer.channel(&url, PEER_TIMEOUTS)?);
-            client.join(request).await.map(drop).map_err(|s| {
-                let (fault, leader) = Fault::from_status(&s);
-                hint = leader.filter(|l| *l != url);
+            client.join(request).await.map(drop).map_err(|status| {
+                let (fault, leader) = Fault::from_status(&status);
+                leader_hint = leader.filter(|leader| *leader != url);
                 fault
             })
         };
-        match asked.await {
+        match call.await {
             Ok(()) => tracing::info!(%url, "the cluster accepted this member"),
-            Err(fault) if FINAL.contains(&fault.code) => return Err(fault),
+            Err(fault) if PERMANENT_REJECTIONS.contains(&fault.code) => return Err(fault),
             Err(fault) => {
                 tracing::info!(%url, %fault, "the cluster has not accepted this member yet; retrying")
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 
     std::future::pending().await

@@ -10,13 +10,12 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::v1::WhoAmIRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 
-use super::controller::HoldingsByMember;
-use super::{next_level, supports};
+use super::{HoldingsByMember, ensure_all_support, next_level};
 use crate::artifacts::Artifacts;
 use crate::raft::{Consensus, PEER_TIMEOUTS};
 use crate::state::Command;
 
-/// Cheap to clone.
+/// Holds back commands that some member could not decode. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Levels {
     pub consensus: Consensus,
@@ -31,7 +30,7 @@ impl Levels {
     pub async fn require(&self, needed: Level) -> Result<(), Fault> {
         let is_allowed = || {
             self.consensus
-                .with_state(|s| !s.is_new() && s.level() >= needed)
+                .with_state(|state| !state.is_new() && state.level() >= needed)
         };
         if is_allowed() {
             return Ok(());
@@ -43,7 +42,7 @@ impl Levels {
             return Ok(());
         }
         self.consensus
-            .with_state(|s| supports(s, &holdings, needed))
+            .with_state(|state| ensure_all_support(state, &holdings, needed))
     }
 }
 
@@ -52,18 +51,20 @@ impl Levels {
 /// # Errors
 /// `NO_QUORUM`.
 pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) -> Result<(), Fault> {
-    let due = || consensus.with_state(|s| next_level(s, holdings));
+    let reachable_level = || consensus.with_state(|state| next_level(state, holdings));
     // A leader that has not applied its whole log yet may take the cluster for a new one, or miss a member.
-    if due().is_none() || consensus.linearizable().await.is_err() {
+    if reachable_level().is_none() || consensus.linearizable().await.is_err() {
         return Ok(());
     }
-    let Some(level) = due() else { return Ok(()) };
+    let Some(level) = reachable_level() else {
+        return Ok(());
+    };
 
     // A rejection means that another task raised it first.
-    let proposed = consensus
+    let result = consensus
         .propose(vec![Command::RaiseFeatureLevel { level }])
         .await;
-    proposed.map_err(|error| {
+    result.map_err(|error| {
         Fault::new(Code::NO_QUORUM, error.to_string()).hint("kctl cluster status")
     })?;
     tracing::info!(%level, "all members support a higher feature level");
@@ -71,9 +72,10 @@ pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) ->
 }
 
 /// The version of the members that report none.
-pub const UNREPORTED: &str = "0.1.0";
+pub const UNREPORTED_VERSION: &str = "0.1.0";
 
-/// The level of the member at the gRPC URL `url`, which reports none. Only the second build of 0.1.0 has `AuthService`.
+/// Finds the level of a member that is too old to report one. Of the two builds of 0.1.0, only the
+/// second has `AuthService`.
 pub async fn probe(dialer: &Dialer, url: &str) -> Option<Level> {
     let mut client = AuthServiceClient::new(dialer.channel(url, PEER_TIMEOUTS).ok()?);
     match client.who_am_i(WhoAmIRequest {}).await {

@@ -1,3 +1,5 @@
+//! Tests the pure decisions about members and feature levels.
+
 use super::*;
 
 fn member(standing: MemberState) -> Member {
@@ -7,22 +9,37 @@ fn member(standing: MemberState) -> Member {
     }
 }
 
-fn info(voter: bool, matched: u64, reachable: bool) -> MemberInfo {
+/// A reachable voter whose log matches the leader's up to index `matched`.
+fn voter(matched: u64) -> MemberInfo {
     MemberInfo {
         address: MemberAddress::default(),
-        voter,
+        voter: true,
         matched: Some(matched),
-        reachable: Some(reachable),
+        reachable: Some(true),
     }
 }
 
-struct World {
+fn unreachable_voter(matched: u64) -> MemberInfo {
+    MemberInfo {
+        reachable: Some(false),
+        ..voter(matched)
+    }
+}
+
+fn learner(matched: u64) -> MemberInfo {
+    MemberInfo {
+        voter: false,
+        ..voter(matched)
+    }
+}
+
+struct Cluster {
     wanted: BTreeMap<u64, Member>,
     actual: BTreeMap<u64, MemberInfo>,
     holdings: BTreeMap<u64, Holdings>,
 }
 
-impl World {
+impl Cluster {
     /// Members 1 to 3, 1 leads.
     fn new() -> Self {
         let all = 1..=3;
@@ -31,7 +48,7 @@ impl World {
                 .clone()
                 .map(|id| (id, member(MemberState::Voter)))
                 .collect(),
-            actual: all.map(|id| (id, info(true, 900 + id, true))).collect(),
+            actual: all.map(|id| (id, voter(900 + id))).collect(),
             holdings: BTreeMap::new(),
         }
     }
@@ -50,47 +67,59 @@ impl World {
 
 #[test]
 fn a_learner_is_promoted_only_with_log_and_artifacts() {
-    let mut world = World::new();
-    assert_eq!(next(world.view()), None);
-    world.wanted.insert(4, member(MemberState::Joining));
+    let mut cluster = Cluster::new();
+    assert_eq!(next_change(cluster.view()), None);
+    cluster.wanted.insert(4, member(MemberState::Joining));
     assert_eq!(
-        next(world.view()),
+        next_change(cluster.view()),
         Some(MembershipChange::AddLearner(4, MemberAddress::default()))
     );
-    world.actual.insert(4, info(false, 10, true));
-    assert_eq!(next(world.view()), None, "its holdings are unknown");
+
+    cluster.actual.insert(4, learner(10));
+    assert_eq!(
+        next_change(cluster.view()),
+        None,
+        "its holdings are unknown"
+    );
+
+    // The leader is at index 1,000.
     for (matched, applied_index, artifacts_missing, ready) in [
         (10, 10, 0, false),
         (999, 10, 0, false),
         (999, 999, 1, false),
         (999, 999, 0, true),
     ] {
-        world.actual.insert(4, info(false, matched, true));
-        world.holdings.insert(
+        cluster.actual.insert(4, learner(matched));
+        cluster.holdings.insert(
             4,
             Holdings {
                 applied_index,
                 artifacts_missing,
-                ..of_level(Level::TWO)
+                ..holdings_at_level(Level::TWO)
             },
         );
         assert_eq!(
-            next(world.view()) == Some(MembershipChange::Promote(4)),
+            next_change(cluster.view()) == Some(MembershipChange::Promote(4)),
             ready,
             "{matched} {artifacts_missing}"
         );
     }
-    world.holdings.insert(
+
+    cluster.holdings.insert(
         4,
         Holdings {
             applied_index: 999,
-            ..of_level(Level::ONE)
+            ..holdings_at_level(Level::ONE)
         },
     );
-    assert_eq!(next(world.view()), None, "it could not follow the log");
+    assert_eq!(
+        next_change(cluster.view()),
+        None,
+        "it could not follow the log"
+    );
 }
 
-fn of_level(level: Level) -> Holdings {
+fn holdings_at_level(level: Level) -> Holdings {
     Holdings {
         level,
         version: "0.1.0".into(),
@@ -101,37 +130,46 @@ fn of_level(level: Level) -> Holdings {
 #[test]
 fn a_level_needs_every_member_that_is_not_removed() {
     let mut state = ClusterState {
-        members: World::new().wanted,
+        members: Cluster::new().wanted,
         ..ClusterState::default()
     };
-    let mut holdings = BTreeMap::from([(1, of_level(Level::THREE)), (2, of_level(Level::TWO))]);
-    let why = |state: &ClusterState, holdings: &_| {
-        supports(state, holdings, Level::THREE)
+    let mut holdings = BTreeMap::from([
+        (1, holdings_at_level(Level::THREE)),
+        (2, holdings_at_level(Level::TWO)),
+    ]);
+    let rejection = |state: &ClusterState, holdings: &_| {
+        ensure_all_support(state, holdings, Level::THREE)
             .err()
             .map(|f| f.message)
     };
     assert!(
-        why(&state, &holdings)
+        rejection(&state, &holdings)
             .unwrap()
             .contains("member 2 runs kctl 0.1.0 with level 2")
     );
 
-    holdings.insert(2, of_level(Level::THREE));
-    assert_eq!(why(&state, &holdings), None, "a majority starts a cluster");
+    holdings.insert(2, holdings_at_level(Level::THREE));
+    assert_eq!(
+        rejection(&state, &holdings),
+        None,
+        "a majority starts a cluster"
+    );
+
+    // With an audit record, the cluster is no longer new.
     state.audit.count = 1;
     assert!(
-        why(&state, &holdings)
+        rejection(&state, &holdings)
             .unwrap()
             .contains("member 3 does not answer")
     );
     state.members.insert(3, member(MemberState::Removed));
-    assert_eq!(why(&state, &holdings), None);
+    assert_eq!(rejection(&state, &holdings), None);
 }
 
 #[test]
 fn the_level_rises_to_that_of_the_oldest_member() {
     let later = Level(Level::SUPPORTED.0 + 1);
-    for (present, oldest, next) in [
+    for (current, oldest, expected) in [
         (Level::ONE, Level::TWO, None),
         (Level::ONE, Level::THREE, Some(Level::THREE)),
         (Level::ONE, Level::FOUR, Some(Level::FOUR)),
@@ -141,60 +179,63 @@ fn the_level_rises_to_that_of_the_oldest_member() {
         (Level::SUPPORTED, later, None),
     ] {
         let state = ClusterState {
-            members: World::new().wanted,
-            feature_level: present,
+            members: Cluster::new().wanted,
+            feature_level: current,
             ..ClusterState::default()
         };
         let holdings = BTreeMap::from([
-            (1, of_level(later)),
-            (2, of_level(oldest)),
-            (3, of_level(later)),
+            (1, holdings_at_level(later)),
+            (2, holdings_at_level(oldest)),
+            (3, holdings_at_level(later)),
         ]);
         assert_eq!(
             next_level(&state, &holdings),
-            next,
-            "at {present}, with a member of {oldest}"
+            expected,
+            "at {current}, with a member of {oldest}"
         );
     }
 }
 
 #[test]
 fn a_leaving_leader_hands_over_first() {
-    let mut world = World::new();
-    world.wanted.insert(1, member(MemberState::Leaving));
+    let mut cluster = Cluster::new();
+    cluster.wanted.insert(1, member(MemberState::Leaving));
     assert_eq!(
-        next(world.view()),
+        next_change(cluster.view()),
         Some(MembershipChange::HandOver(3)),
         "the one with the longest log"
     );
-    world.actual.insert(3, info(true, 903, false));
+    cluster.actual.insert(3, unreachable_voter(903));
     assert_eq!(
-        next(world.view()),
+        next_change(cluster.view()),
         Some(MembershipChange::HandOver(2)),
         "a reachable one"
     );
-    world.wanted.insert(2, member(MemberState::Leaving));
-    assert_eq!(next(world.view()), Some(MembershipChange::TakeOut(2)));
-    world.actual.remove(&2);
-    assert_eq!(next(world.view()), None, "no member can take over");
+    cluster.wanted.insert(2, member(MemberState::Leaving));
+    assert_eq!(
+        next_change(cluster.view()),
+        Some(MembershipChange::TakeOut(2))
+    );
+    cluster.actual.remove(&2);
+    assert_eq!(next_change(cluster.view()), None, "no member can take over");
 }
 
 #[test]
 fn a_removal_that_leaves_no_reachable_majority_is_rejected() {
-    let mut world = World::new();
-    assert!(keeps_quorum(world.view(), 2).is_ok());
-    world.actual.insert(3, info(true, 0, false));
+    let mut cluster = Cluster::new();
+    assert!(ensure_quorum_without(cluster.view(), 2).is_ok());
+    cluster.actual.insert(3, unreachable_voter(0));
     assert_eq!(
-        keeps_quorum(world.view(), 2).unwrap_err().code,
+        ensure_quorum_without(cluster.view(), 2).unwrap_err().code,
         Code::MEMBER_QUORUM
     );
     assert!(
-        keeps_quorum(world.view(), 3).is_ok(),
+        ensure_quorum_without(cluster.view(), 3).is_ok(),
         "the unreachable member may be removed"
     );
-    world.wanted.insert(3, member(MemberState::Leaving));
+    cluster.wanted.insert(3, member(MemberState::Leaving));
     assert!(
-        keeps_quorum(world.view(), 2).is_ok(),
+        ensure_quorum_without(cluster.view(), 2).is_ok(),
         "the only voter left reaches itself"
     );
 }

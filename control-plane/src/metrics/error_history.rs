@@ -1,4 +1,6 @@
-//! When plugins had uncaught errors, for the dashboard's charts. It is in memory, so it begins when the member starts.
+//! Records the uncaught errors of plugins over time, for the dashboard's charts.
+//!
+//! Errors are summed in time *slots*. The history is in memory, so it begins when the member starts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,7 +31,7 @@ struct Series {
 
 /// A part of a plugin's history. Times are milliseconds since the Unix epoch.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Recorded {
+pub struct ErrorSlots {
     /// Nothing is known of the time before.
     pub since: u64,
     /// Start of a slot, and its errors.
@@ -47,13 +49,14 @@ impl Default for ErrorHistory {
 
 impl ErrorHistory {
     pub(super) fn add(&self, group: &str, plugin: &str, version: &str, at: Timestamp, errors: u64) {
-        let mut all = self.lock();
-        let series = all
+        let mut all_series = self.lock();
+        let series = all_series
             .entry((group.to_owned(), plugin.to_owned()))
             .or_default();
+        let slot_start = at.0 - at.0 % SLOT_MS;
         let slot = series
             .slots
-            .entry((at.0 - at.0 % SLOT_MS, version.to_owned()))
+            .entry((slot_start, version.to_owned()))
             .or_default();
         *slot = slot.saturating_add(errors);
 
@@ -65,17 +68,18 @@ impl ErrorHistory {
     }
 
     /// The errors of this version of the plugin.
-    pub fn of(&self, group: &str, plugin: &str, version: &str, times: Range<u64>) -> Recorded {
-        let all = self.lock();
-        let series = all.get(&(group.to_owned(), plugin.to_owned()));
+    // RENAME: query
+    pub fn of(&self, group: &str, plugin: &str, version: &str, times: Range<u64>) -> ErrorSlots {
+        let all_series = self.lock();
+        let series = all_series.get(&(group.to_owned(), plugin.to_owned()));
         let keys = (times.start, String::new())..(times.end, String::new());
         let slots = series
             .into_iter()
             .flat_map(|series| series.slots.range(keys.clone()));
-        Recorded {
+        ErrorSlots {
             since: series.map_or(0, |series| series.since).max(self.started.0),
             slots: slots
-                .filter(|((_, of), _)| of == version)
+                .filter(|((_, slot_version), _)| slot_version == version)
                 .map(|((at, _), errors)| (*at, *errors))
                 .collect(),
         }
@@ -96,11 +100,18 @@ mod tests {
             started: Timestamp(0),
             series: Arc::default(),
         };
-        for half in 0..2 * (MAX_SLOTS as u64 + 2) {
-            history.add("eu", "moody", "1.0.0", Timestamp(half * SLOT_MS / 2), 3);
+        // Two reports for each slot, and two slots more than are kept.
+        for half_slot in 0..2 * (MAX_SLOTS as u64 + 2) {
+            history.add(
+                "eu",
+                "moody",
+                "1.0.0",
+                Timestamp(half_slot * SLOT_MS / 2),
+                3,
+            );
         }
 
-        let expected = Recorded {
+        let expected = ErrorSlots {
             since: 2 * SLOT_MS,
             slots: vec![(2 * SLOT_MS, 6)],
         };
@@ -108,7 +119,7 @@ mod tests {
         assert_eq!(history.of("eu", "moody", "2.0.0", 0..3 * SLOT_MS).slots, []);
         assert_eq!(
             history.of("us", "moody", "1.0.0", 0..3 * SLOT_MS),
-            Recorded {
+            ErrorSlots {
                 since: 0,
                 slots: Vec::new()
             }

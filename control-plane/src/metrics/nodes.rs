@@ -37,27 +37,34 @@ impl NodeCounters {
     }
 }
 
-fn of_group(group: &str) -> Labels {
+fn group_labels(group: &str) -> Labels {
     vec![("group", group.into())]
 }
 
-fn of_plugin(group: &str, plugin: &str) -> Labels {
+fn plugin_labels(group: &str, plugin: &str) -> Labels {
     vec![("group", group.into()), ("plugin", plugin.into())]
 }
 
 /// The counts that a node reported last.
 #[derive(Debug, Default)]
-struct Reported {
+struct LastCounts {
     reloads: u64,
     /// By plugin and version. A version stays after an upgrade, because a rollback shows its errors again.
     errors: BTreeMap<(String, String), u64>,
+}
+
+/// The errors of one release on one node.
+#[derive(Default)]
+struct ReleaseErrors {
+    count: u64,
+    is_ongoing: bool,
 }
 
 /// Feeds the counters from one view after the other.
 #[derive(Debug)]
 pub(super) struct Tally {
     counters: NodeCounters,
-    nodes: BTreeMap<String, Reported>,
+    nodes: BTreeMap<String, LastCounts>,
     /// The series that exist.
     groups: BTreeSet<Labels>,
     plugins: BTreeSet<Labels>,
@@ -76,52 +83,54 @@ impl Tally {
     pub(super) fn count(&mut self, view: &StatusView) {
         self.update_series(view);
 
-        let mut before = std::mem::take(&mut self.nodes);
+        let mut previous_counts = std::mem::take(&mut self.nodes);
         for node in &view.nodes {
-            let reports = is_reporting(node);
-            let (id, mut last, is_first) = match before.remove_entry(&node.id) {
-                Some((id, last)) => (id, last, false),
-                None if reports => (node.id.clone(), Reported::default(), true),
-                None => continue,
-            };
-            if reports {
-                self.count_node(node, &mut last, is_first);
+            let has_current_counts = is_reporting(node);
+            let previous = previous_counts.remove_entry(&node.id);
+            let is_first_report = previous.is_none();
+            if is_first_report && !has_current_counts {
+                continue;
+            }
+            let (id, mut last) =
+                previous.unwrap_or_else(|| (node.id.clone(), LastCounts::default()));
+            if has_current_counts {
+                self.count_node(node, &mut last, is_first_report);
             }
             self.nodes.insert(id, last);
         }
     }
 
     /// The first report of a node adds nothing, because its counts may be older than this member.
-    fn count_node(&self, node: &NodeView, last: &mut Reported, is_first: bool) {
-        let reloads = growth(&mut last.reloads, node.reloads);
-        if reloads > 0 && !is_first {
+    fn count_node(&self, node: &NodeView, last: &mut LastCounts, is_first_report: bool) {
+        let reloads = record_growth(&mut last.reloads, node.reloads);
+        if reloads > 0 && !is_first_report {
             self.counters
                 .reloads
-                .get_or_create(&of_group(&node.group))
+                .get_or_create(&group_labels(&node.group))
                 .inc_by(reloads);
         }
 
-        let mut releases: BTreeMap<_, (u64, bool)> = BTreeMap::new();
+        let mut releases: BTreeMap<_, ReleaseErrors> = BTreeMap::new();
         for error in &node.errors {
-            let (count, ongoing) = releases.entry((&error.plugin, &error.version)).or_default();
-            *count += error.count;
-            *ongoing |= error.ongoing;
+            let release = releases.entry((&error.plugin, &error.version)).or_default();
+            release.count += error.count;
+            release.is_ongoing |= error.ongoing;
         }
-        for ((plugin, version), (count, ongoing)) in releases {
-            let errors = growth(
+        for ((plugin, version), ReleaseErrors { count, is_ongoing }) in releases {
+            let errors = record_growth(
                 last.errors
                     .entry((plugin.clone(), version.clone()))
                     .or_default(),
                 count,
             );
             // An agent that restarts finds old errors in Kong's log again.
-            if errors > 0 && ongoing && !is_first {
+            if errors > 0 && is_ongoing && !is_first_report {
                 self.counters
                     .history
                     .add(&node.group, plugin, version, Timestamp::now(), errors);
                 self.counters
                     .errors
-                    .get_or_create(&of_plugin(&node.group, plugin))
+                    .get_or_create(&plugin_labels(&node.group, plugin))
                     .inc_by(errors);
             }
         }
@@ -145,11 +154,14 @@ impl Tally {
             plugins.extend(names.map(|name| (&node.group, name)));
         }
 
-        let groups = groups.into_iter().map(|group| of_group(group)).collect();
+        let groups = groups
+            .into_iter()
+            .map(|group| group_labels(group))
+            .collect();
         replace_series(&self.counters.reloads, &mut self.groups, groups);
         let plugins = plugins
             .into_iter()
-            .map(|(group, plugin)| of_plugin(group, plugin))
+            .map(|(group, plugin)| plugin_labels(group, plugin))
             .collect();
         replace_series(&self.counters.errors, &mut self.plugins, plugins);
     }
@@ -161,9 +173,9 @@ fn is_reporting(node: &NodeView) -> bool {
     node.observed_generation > 0 && node.last_seen.is_none()
 }
 
-/// Stores `now`, and returns by how much it exceeds the former count. A count falls when its agent restarts.
-fn growth(last: &mut u64, now: u64) -> u64 {
-    now.saturating_sub(std::mem::replace(last, now))
+/// Stores `current`, and returns by how much it exceeds the former count. A count falls when its agent restarts.
+fn record_growth(last: &mut u64, current: u64) -> u64 {
+    current.saturating_sub(std::mem::replace(last, current))
 }
 
 fn replace_series(
@@ -217,7 +229,7 @@ mod tests {
         let mut old_errors = node("a", 1, 40);
         old_errors.errors[0].ongoing = false;
 
-        for (what, nodes, expected) in [
+        for (case, nodes, (expected_reloads, expected_errors)) in [
             (
                 "counts from before the member's start",
                 vec![node("a", 5, 100)],
@@ -261,14 +273,15 @@ mod tests {
             let reloads = tally
                 .counters
                 .reloads
-                .get(&of_group("eu"))
+                .get(&group_labels("eu"))
                 .map(|counter| counter.get());
             let errors = tally
                 .counters
                 .errors
-                .get(&of_plugin("eu", "moody"))
+                .get(&plugin_labels("eu", "moody"))
                 .map(|counter| counter.get());
-            assert_eq!(reloads.zip(errors), Some(expected), "{what}");
+            assert_eq!(reloads, Some(expected_reloads), "{case}");
+            assert_eq!(errors, Some(expected_errors), "{case}");
         }
 
         tally.count(&StatusView::default());

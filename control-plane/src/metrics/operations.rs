@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use crate::milestones::{Milestone, rollback_began};
+use crate::milestones::{Milestone, rollback_started_at};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 
 const OUTCOMES: [Phase; 4] = [
@@ -23,6 +23,8 @@ const OPERATION_BUCKETS: [f64; 12] = [
 const NODE_BUCKETS: [f64; 11] = [
     0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0,
 ];
+const CAUSE_ABORT: (&str, &str) = ("cause", "abort");
+const CAUSE_FAILURE: (&str, &str) = ("cause", "failure");
 
 type Labels<const N: usize> = [(&'static str, &'static str); N];
 
@@ -35,7 +37,7 @@ pub(super) struct OperationCounters {
     node_steps: Family<Labels<1>, Histogram>,
 }
 
-/// Creates every series, because `increase` cannot see the first event of a series that begins with it.
+/// Creates every series, because Prometheus's `increase` misses the event that creates a series.
 impl Default for OperationCounters {
     fn default() -> Self {
         let counters = Self {
@@ -54,10 +56,8 @@ impl Default for OperationCounters {
                 counters.ended.get_or_create_owned(&[kind, outcome]);
                 counters.durations.get_or_create_owned(&[kind, outcome]);
             }
-            for aborted in [false, true] {
-                counters
-                    .rollbacks
-                    .get_or_create_owned(&[kind, cause(aborted)]);
+            for cause in [CAUSE_FAILURE, CAUSE_ABORT] {
+                counters.rollbacks.get_or_create_owned(&[kind, cause]);
             }
             counters.rollback_durations.get_or_create_owned(&[kind]);
         }
@@ -106,9 +106,12 @@ impl OperationCounters {
             Milestone::StepOver(_) => {}
             Milestone::RollbackBegan => {
                 let by_person = operation.interventions.aborted && !operation.is_aborted_for_harm();
-                self.rollbacks
-                    .get_or_create(&[kind, cause(by_person)])
-                    .inc();
+                let cause = if by_person {
+                    CAUSE_ABORT
+                } else {
+                    CAUSE_FAILURE
+                };
+                self.rollbacks.get_or_create(&[kind, cause]).inc();
             }
             Milestone::Ended => {
                 let labels = [kind, ("outcome", operation.phase.as_str())];
@@ -119,7 +122,11 @@ impl OperationCounters {
                     operation.finished_at,
                 );
                 let rollbacks = self.rollback_durations.get_or_create(&[kind]);
-                observe(&rollbacks, rollback_began(operation), operation.finished_at);
+                observe(
+                    &rollbacks,
+                    rollback_started_at(operation),
+                    operation.finished_at,
+                );
             }
         }
     }
@@ -134,10 +141,7 @@ impl OperationCounters {
     }
 }
 
-fn cause(aborted: bool) -> (&'static str, &'static str) {
-    ("cause", if aborted { "abort" } else { "failure" })
-}
-
+/// Records the seconds between two times, if both are known.
 fn observe(histogram: &Histogram, from: Option<Timestamp>, to: Option<Timestamp>) {
     if let (Some(from), Some(to)) = (from, to) {
         histogram.observe(to.since(from) as f64 / 1000.0);

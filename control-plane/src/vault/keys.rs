@@ -1,6 +1,8 @@
-//! Decides which key seals, which members have it, and when the cluster changes to another.
+//! Pure decisions about the sealing key: which one is in use, which members lack it, and when to
+//! rotate it.
 //!
-//! The cluster changes its key when every member reports the same new one.
+//! Each member reports the ids of the keys in its `sealing_key_file`. The cluster rotates to a key
+//! once that key comes first in the file of every member.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::attention::names;
@@ -9,12 +11,14 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::Condition;
 
-use crate::artifacts::sealed::{id_of, lacks_key, sealed_with};
-use crate::membership::controller::HoldingsByMember;
+use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
+use crate::membership::HoldingsByMember;
 use crate::state::ClusterState;
 use crate::state::members::MemberState;
 
-/// The id of the key that seals. Until one is recorded, the authority or the cluster's own key tell it.
+/// The id of the current key. Before the first rotation, that is the key that sealed the certificate
+/// authority, or else the key that the cluster created itself.
+// RENAME: current_key_id
 pub fn in_use(state: &ClusterState) -> Option<String> {
     let recorded = state.sealing.as_ref().map(|sealing| sealing.key.clone());
     recorded
@@ -23,6 +27,7 @@ pub fn in_use(state: &ClusterState) -> Option<String> {
 }
 
 /// The id of the key that every member needs in its file; `None` if the replicated state has the key.
+// RENAME: required_file_key_id
 pub fn needed(state: &ClusterState) -> Option<String> {
     in_use(state).filter(|id| {
         state
@@ -32,79 +37,89 @@ pub fn needed(state: &ClusterState) -> Option<String> {
     })
 }
 
-/// Checks that `who`, whose file has the keys `own`, has the `needed` one.
+/// Checks that `member`, whose file has the keys `key_ids`, has the `needed` one.
 ///
 /// # Errors
 /// `SEALING_KEY_WRONG`.
-pub fn check(needed: Option<&str>, who: &str, own: &[String]) -> Result<(), Fault> {
+// RENAME: ensure_has_key
+pub fn check(needed: Option<&str>, member: &str, key_ids: &[String]) -> Result<(), Fault> {
     match needed {
-        Some(id) if own.iter().all(|own| own != id) => Err(lacks_key(who, id)),
+        Some(id) if key_ids.iter().all(|key_id| key_id != id) => Err(missing_key_error(member, id)),
         _ => Ok(()),
     }
 }
 
 /// The members whose files do not begin with the key `id`, or that do not answer.
-fn without(state: &ClusterState, members: &HoldingsByMember, id: &str) -> Vec<String> {
-    let has = |member: &u64| {
-        members
-            .get(member)
-            .and_then(|m| m.sealing_keys.first())
-            .is_some_and(|own| own == id)
-    };
-    let all = state
+fn members_not_ready_for(
+    state: &ClusterState,
+    members: &HoldingsByMember,
+    id: &str,
+) -> Vec<String> {
+    state
         .members
         .iter()
-        .filter(|(_, member)| member.standing != MemberState::Removed);
-    all.filter(|(member, _)| !has(member))
+        .filter(|(_, member)| member.standing != MemberState::Removed)
+        .filter(|(member, _)| {
+            let first_key = members
+                .get(member)
+                .and_then(|report| report.sealing_keys.first());
+            first_key.is_none_or(|key_id| key_id != id)
+        })
         .map(|(member, _)| member.to_string())
         .collect()
 }
 
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
+// RENAME: is_rotation_due
 pub fn is_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> bool {
     state.feature_level >= Level::THREE
         && state
             .sealing
             .as_ref()
             .is_none_or(|sealing| sealing.key != id)
-        && without(state, members, id).is_empty()
+        && members_not_ready_for(state, members, id).is_empty()
 }
 
 /// Members that lack the cluster's key, and a change of the key that is not complete.
 pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condition> {
-    let in_use = in_use(state);
-    let needed = needed(state);
-    let reporting = || {
-        members
-            .iter()
-            .filter(|(_, member)| member.level >= Level::THREE)
-    };
-    let lacking = reporting()
-        .filter_map(|(id, member)| {
-            check(
-                needed.as_deref(),
+    let required_id = needed(state);
+    let mut conditions = Vec::new();
+    for (id, member) in members {
+        // Older members do not report their keys.
+        if member.level >= Level::THREE
+            && let Err(fault) = check(
+                required_id.as_deref(),
                 &format!("member {id}"),
                 &member.sealing_keys,
             )
-            .err()
-        })
-        .map(|fault| Condition {
-            code: fault.code.into(),
-            message: fault.message,
-        });
+        {
+            conditions.push(Condition {
+                code: fault.code.into(),
+                message: fault.message,
+            });
+        }
+    }
+    conditions.extend(pending_rotation(state, members));
+    conditions
+}
 
-    let new = reporting()
-        .filter_map(|(_, m)| m.sealing_keys.first())
-        .find(|id| Some(*id) != in_use.as_ref());
-    let pending = new
-        .map(|id| (id, without(state, members, id)))
-        .filter(|(_, others)| !others.is_empty());
-    let pending = pending.map(|(id, others)| Condition {
+/// A warning if some members have a new key first in their files, but others do not yet.
+fn pending_rotation(state: &ClusterState, members: &HoldingsByMember) -> Option<Condition> {
+    let current_id = in_use(state);
+    let new_id = members
+        .values()
+        .filter(|member| member.level >= Level::THREE)
+        .filter_map(|member| member.sealing_keys.first())
+        .find(|id| Some(*id) != current_id.as_ref())?;
+    let members_behind = members_not_ready_for(state, members, new_id);
+    if members_behind.is_empty() {
+        return None;
+    }
+    Some(Condition {
         code: Code::SEALING_KEY_PENDING.into(),
         message: format!(
-            "the sealing key {id} is not in use yet; members that do not have it first: {}",
-            names(&others)
+            "the sealing key {new_id} is not in use yet; members that do not have it first: {}",
+            names(&members_behind)
         ),
-    });
-    lacking.chain(pending).collect()
+    })
 }

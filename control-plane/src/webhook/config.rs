@@ -10,7 +10,7 @@ use reqwest::Url;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
-const STALLED_AFTER: Duration = Duration::from_secs(15 * 60);
+const DEFAULT_STALLED_AFTER: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -30,8 +30,10 @@ impl fmt::Debug for WebhookConfig {
 }
 
 /// Reads the table. Serde's own error for `webhook = "URL"` would quote the URL.
-pub fn table<'de, D: Deserializer<'de>>(from: D) -> Result<Option<WebhookConfig>, D::Error> {
-    match toml::Value::deserialize(from)? {
+pub fn table<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<WebhookConfig>, D::Error> {
+    match toml::Value::deserialize(deserializer)? {
         toml::Value::Table(table) => table.try_into().map(Some).map_err(D::Error::custom),
         _ => Err(D::Error::custom(
             "expected a table with `url` or `url_file`",
@@ -43,7 +45,7 @@ pub(super) fn invalid(why: impl fmt::Display) -> Fault {
     crate::config::invalid(format!("[webhook] {why}"))
 }
 
-fn read(key: &str, path: &Path) -> Result<String, Fault> {
+fn read_file(key: &str, path: &Path) -> Result<String, Fault> {
     let text =
         std::fs::read_to_string(path).map_err(|e| invalid(format!("cannot read {key}: {e}")))?;
     Ok(text.trim_start_matches('\u{feff}').into())
@@ -53,7 +55,7 @@ impl WebhookConfig {
     pub(super) fn url(&self) -> Result<Url, Fault> {
         let (key, text) = match (&self.url, &self.url_file) {
             (Some(url), None) => ("url", url.clone()),
-            (None, Some(path)) => ("url_file", read("url_file", path)?),
+            (None, Some(path)) => ("url_file", read_file("url_file", path)?),
             _ => return Err(invalid("needs either url or url_file")),
         };
 
@@ -72,14 +74,14 @@ impl WebhookConfig {
         let Some(path) = &self.headers_file else {
             return Ok(HeaderMap::new());
         };
-        let text = read("headers_file", path)?;
+        let text = read_file("headers_file", path)?;
 
         let lines = text
             .lines()
             .zip(1..)
             .filter(|(line, _)| !line.trim().is_empty());
         let headers = lines.map(|(line, number)| {
-            header(line).ok_or_else(|| {
+            parse_header(line).ok_or_else(|| {
                 invalid(format!(
                     "line {number} of headers_file is not `Name: value`"
                 ))
@@ -90,7 +92,7 @@ impl WebhookConfig {
 
     pub(super) fn stalled_after(&self) -> Result<Duration, Fault> {
         let Some(text) = &self.stalled_after else {
-            return Ok(STALLED_AFTER);
+            return Ok(DEFAULT_STALLED_AFTER);
         };
         let parsed = text
             .parse::<jiff::SignedDuration>()
@@ -102,7 +104,7 @@ impl WebhookConfig {
     }
 }
 
-fn header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
     let (name, value) = line.split_once(':')?;
     let mut value: HeaderValue = value.trim().parse().ok()?;
     value.set_sensitive(true);

@@ -14,7 +14,7 @@ use super::event::Event;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Seconds before each retry.
-const BACKOFF: [u64; 7] = [1, 2, 4, 8, 15, 30, 60];
+const BACKOFF_SECONDS: [u64; 7] = [1, 2, 4, 8, 15, 30, 60];
 
 pub(super) struct Receiver {
     client: Client,
@@ -63,7 +63,7 @@ impl Receiver {
     /// # Errors
     /// The reason of the last failure, without the URL.
     pub(super) async fn deliver(&self, event: &Event) -> Result<(), String> {
-        let mut pauses = BACKOFF.into_iter();
+        let mut pauses = BACKOFF_SECONDS.into_iter();
         loop {
             match (self.post(event).await, pauses.next()) {
                 (Ok(()), _) => return Ok(()),
@@ -81,8 +81,8 @@ impl Receiver {
     }
 
     async fn post(&self, event: &Event) -> Result<(), Failure> {
-        let answer = self.client.post(self.url.clone()).json(event).send().await;
-        let status = answer
+        let response = self.client.post(self.url.clone()).json(event).send().await;
+        let status = response
             .map_err(|e| Failure::Transient(reason(&e.without_url())))?
             .status();
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 /// Most entries of a list that can grow with the number of nodes.
 const MAX_ENTRIES: usize = 20;
 /// Most characters of Kong's or an agent's message in `text`.
-const MAX_MESSAGE: usize = 500;
+const MAX_MESSAGE_CHARS: usize = 500;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Event {
@@ -21,39 +21,39 @@ pub(super) struct Event {
 
 impl Event {
     pub(super) fn ended(operation: &OperationView) -> Self {
-        let mut news = format!("ended: {}", operation.phase);
+        let mut summary = format!("ended: {}", operation.phase);
         if operation.partial {
-            news.push_str(", but not on every node");
+            summary.push_str(", but not on every node");
         }
         if let Some(error) = &operation.error {
-            news.push_str(&detail(&error.code, &error.message));
+            summary.push_str(&detail_line(&error.code, &error.message));
         }
         Self::new(
             format!("{}/ended", operation.id),
             "operation.ended",
-            &news,
+            &summary,
             operation,
         )
     }
 
     pub(super) fn stalled(operation: &OperationView, since: Timestamp, now: Timestamp) -> Self {
         let waited = jiff::SignedDuration::from_secs((now.since(since) / 1000).cast_signed());
-        let mut news = format!("has made no progress for {waited:#}");
+        let mut summary = format!("has made no progress for {waited:#}");
         if let Some((first, others)) = operation.waiting_on.split_first() {
-            news.push_str(&detail(&first.reason, &first.message));
+            summary.push_str(&detail_line(&first.reason, &first.message));
             if !others.is_empty() {
-                news.push_str(&format!(" (and {} more)", others.len()));
+                summary.push_str(&format!(" (and {} more)", others.len()));
             }
         }
         Self::new(
             format!("{}/stalled/{}", operation.id, since.0),
             "operation.stalled",
-            &news,
+            &summary,
             operation,
         )
     }
 
-    fn new(id: String, event: &'static str, news: &str, operation: &OperationView) -> Self {
+    fn new(id: String, event: &'static str, summary: &str, operation: &OperationView) -> Self {
         let OperationView {
             kind,
             plugins,
@@ -62,7 +62,7 @@ impl Event {
             ..
         } = operation;
         let text = format!(
-            "kctl: {kind} {} {version} in group {group} {news}\nkctl operation status {}",
+            "kctl: {kind} {} {version} in group {group} {summary}\nkctl operation status {}",
             plugins.join(", "),
             operation.id
         );
@@ -90,11 +90,12 @@ impl Event {
     }
 }
 
-fn detail(code: &str, message: &str) -> String {
+/// A line with a code and its message, which is truncated if it is long.
+fn detail_line(code: &str, message: &str) -> String {
     let mut rest = message.chars();
-    let shown: String = rest.by_ref().take(MAX_MESSAGE).collect();
+    let excerpt: String = rest.by_ref().take(MAX_MESSAGE_CHARS).collect();
     format!(
-        "\n{code}: {shown}{}",
+        "\n{code}: {excerpt}{}",
         if rest.next().is_some() { "…" } else { "" }
     )
 }

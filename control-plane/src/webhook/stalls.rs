@@ -13,15 +13,16 @@ use crate::stall;
 #[derive(Debug)]
 pub(super) struct Stalls {
     limit: Duration,
-    running: BTreeMap<String, Tracked>,
+    running: BTreeMap<String, StallState>,
 }
 
 #[derive(Debug, Default)]
-struct Tracked {
-    /// The last time that the operation waited as planned. The night before a maintenance window is no stall.
-    planned_at: Timestamp,
+struct StallState {
+    /// The last time that the operation waited as planned. Waiting for a maintenance window does not
+    /// count towards a stall.
+    last_planned_wait: Timestamp,
     /// The start of the last stall that was found.
-    found: Option<Timestamp>,
+    reported_stall: Option<Timestamp>,
 }
 
 impl Stalls {
@@ -38,20 +39,22 @@ impl Stalls {
         operations: &'a [OperationView],
         now: Timestamp,
     ) -> Vec<(&'a OperationView, Timestamp)> {
-        let mut before = std::mem::take(&mut self.running);
+        let mut previous = std::mem::take(&mut self.running);
         let mut overdue = Vec::new();
         for operation in operations {
-            let mut tracked = before.remove(&operation.id).unwrap_or_default();
+            let mut state = previous.remove(&operation.id).unwrap_or_default();
             if stall::waits_as_planned(operation) {
-                tracked.planned_at = now;
+                state.last_planned_wait = now;
             }
-            if let Some(since) = stall::since(operation)
-                && Duration::from_millis(now.since(since.max(tracked.planned_at))) >= self.limit
-                && tracked.found.replace(since) != Some(since)
-            {
-                overdue.push((operation, since));
+            if let Some(since) = stall::since(operation) {
+                let stalled_for =
+                    Duration::from_millis(now.since(since.max(state.last_planned_wait)));
+                if stalled_for >= self.limit && state.reported_stall != Some(since) {
+                    state.reported_stall = Some(since);
+                    overdue.push((operation, since));
+                }
             }
-            self.running.insert(operation.id.clone(), tracked);
+            self.running.insert(operation.id.clone(), state);
         }
         overdue
     }
@@ -66,7 +69,7 @@ mod tests {
     #[test]
     fn each_unplanned_stall_is_found_once() {
         let mut stalls = Stalls::new(Duration::from_secs(10));
-        for (what, second, progressed, reason, expected) in [
+        for (case, second, last_progress_second, reason, expected) in [
             ("below the limit", 9, 0, Some("NODE_HELD"), 0),
             ("at the limit", 10, 0, Some("NODE_HELD"), 1),
             ("no leader", 11, 0, None, 0),
@@ -76,7 +79,7 @@ mod tests {
             ("a second stall", 210, 60, Some("IN_PROGRESS"), 1),
         ] {
             let step = StepView {
-                started_at: Some(Timestamp(progressed * 1000).to_proto()),
+                started_at: Some(Timestamp(last_progress_second * 1000).to_proto()),
                 ..Default::default()
             };
             let wait = reason.map(|reason| WaitingOn {
@@ -93,7 +96,7 @@ mod tests {
                     .newly_overdue(&[operation], Timestamp(second * 1000))
                     .len(),
                 expected,
-                "{what}"
+                "{case}"
             );
         }
     }

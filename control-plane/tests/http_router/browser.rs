@@ -6,10 +6,10 @@ use reqwest::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 
-use crate::fixture::{Server, view};
+use crate::fixture::{Server, client, view};
 
 /// Value of the first `attribute="…"` that starts with `prefix`.
-fn linked<'a>(page: &'a str, prefix: &str) -> &'a str {
+fn find_link<'a>(page: &'a str, prefix: &str) -> &'a str {
     let start = page.find(&format!("\"{prefix}")).unwrap() + 1;
     page[start..].split('"').next().unwrap()
 }
@@ -24,11 +24,13 @@ async fn every_response_has_security_headers() {
         "/events",
         "/nope",
         "/metrics",
-        linked(&page, "/assets/style-"),
+        find_link(&page, "/assets/style-"),
     ] {
-        let answer = server.get(path).await;
-        let csp = answer.headers()[CONTENT_SECURITY_POLICY].to_str().unwrap();
-        for part in [
+        let response = server.get(path).await;
+        let csp = response.headers()[CONTENT_SECURITY_POLICY]
+            .to_str()
+            .unwrap();
+        for directive in [
             "default-src 'none'",
             "script-src 'self'",
             "style-src 'self'",
@@ -38,11 +40,14 @@ async fn every_response_has_security_headers() {
             "form-action 'self'",
             "frame-ancestors 'none'",
         ] {
-            assert!(csp.split("; ").any(|p| p == part), "{path}: {part}");
+            assert!(
+                csp.split("; ").any(|p| p == directive),
+                "{path}: {directive}"
+            );
         }
         assert!(!csp.contains("unsafe"));
-        assert_eq!(answer.headers()[X_CONTENT_TYPE_OPTIONS], "nosniff");
-        assert_eq!(answer.headers()[REFERRER_POLICY], "no-referrer");
+        assert_eq!(response.headers()[X_CONTENT_TYPE_OPTIONS], "nosniff");
+        assert_eq!(response.headers()[REFERRER_POLICY], "no-referrer");
     }
 }
 
@@ -65,29 +70,28 @@ async fn assets_are_named_after_their_content_and_cached() {
         ("/assets/style-", "text/css"),
         ("/assets/icon-", "image/svg+xml"),
     ] {
-        let path = linked(&page, prefix);
-        let answer = server.get(path).await;
-        assert_eq!(answer.status(), 200, "{path}");
+        let path = find_link(&page, prefix);
+        let response = server.get(path).await;
+        assert_eq!(response.status(), 200, "{path}");
         assert!(
-            answer.headers()["content-type"]
+            response.headers()["content-type"]
                 .to_str()
                 .unwrap()
                 .starts_with(media)
         );
         assert!(
-            answer.headers()[CACHE_CONTROL]
+            response.headers()[CACHE_CONTROL]
                 .to_str()
                 .unwrap()
                 .contains("immutable")
         );
-        let etag = answer.headers()[ETAG].clone();
-        let again = kctl_net::http::direct()
-            .build()
-            .unwrap()
+        let etag = response.headers()[ETAG].clone();
+
+        let revalidation = client()
             .get(format!("{}{path}", server.url))
             .header(IF_NONE_MATCH, etag);
         assert_eq!(
-            again.send().await.unwrap().status(),
+            revalidation.send().await.unwrap().status(),
             StatusCode::NOT_MODIFIED
         );
     }
@@ -97,7 +101,7 @@ async fn assets_are_named_after_their_content_and_cached() {
 #[tokio::test]
 async fn unknown_host_names_are_rejected_on_loopback() {
     let server = Server::start(view()).await;
-    let client = kctl_net::http::direct().build().unwrap();
+    let client = client();
     for (host, status) in [
         ("localhost", 200),
         ("LOCALHOST:7000", 200),
@@ -108,15 +112,15 @@ async fn unknown_host_names_are_rejected_on_loopback() {
         ("10.0.0.1", 403),
     ] {
         for path in ["/", "/api/v1/status", "/metrics"] {
-            let answer = client
+            let response = client
                 .get(format!("{}{path}", server.url))
                 .header(HOST, host)
                 .send()
                 .await
                 .unwrap();
-            assert_eq!(answer.status(), status, "{host} {path}");
+            assert_eq!(response.status(), status, "{host} {path}");
             if status == 403 {
-                assert!(answer.text().await.unwrap().contains("HOST_NOT_ALLOWED"));
+                assert!(response.text().await.unwrap().contains("HOST_NOT_ALLOWED"));
             }
         }
     }

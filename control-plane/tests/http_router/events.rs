@@ -10,60 +10,63 @@ use crate::fixture::{Server, node, view};
 /// Fails a test that would otherwise hang.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Reader {
-    answer: reqwest::Response,
-    text: String,
+/// Parses a stream of server-sent events.
+struct EventReader {
+    response: reqwest::Response,
+    /// Received text that is not parsed yet.
+    buffer: String,
 }
 
 #[derive(Debug)]
-struct Received {
+struct Event {
     event: String,
     data: String,
 }
 
-impl Reader {
+/// The value of a field of one event. A value with several lines repeats the field's name.
+fn parse_field(block: &str, name: &str) -> String {
+    block
+        .lines()
+        .filter_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+        .map(|value| value.strip_prefix(' ').unwrap_or(value))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+impl EventReader {
     async fn open(server: &Server) -> Self {
-        Self::at(server, "/events").await
+        Self::open_path(server, "/events").await
     }
 
-    async fn at(server: &Server, path: &str) -> Self {
-        let answer = server.get(path).await;
-        assert_eq!(answer.headers()["content-type"], "text/event-stream");
+    async fn open_path(server: &Server, path: &str) -> Self {
+        let response = server.get(path).await;
+        assert_eq!(response.headers()["content-type"], "text/event-stream");
         Self {
-            answer,
-            text: String::new(),
+            response,
+            buffer: String::new(),
         }
     }
 
     /// The next event, or none when the stream ended.
-    async fn next(&mut self) -> Option<Received> {
+    async fn next(&mut self) -> Option<Event> {
         loop {
-            if let Some((block, rest)) = self.text.split_once("\n\n") {
-                let field = |name: &str| {
-                    let lines = block
-                        .lines()
-                        .filter_map(|l| l.strip_prefix(name)?.strip_prefix(':'));
-                    lines
-                        .map(|v| v.strip_prefix(' ').unwrap_or(v))
-                        .collect::<Vec<_>>()
-                        .join("\n")
+            if let Some((block, rest)) = self.buffer.split_once("\n\n") {
+                let received = Event {
+                    event: parse_field(block, "event"),
+                    data: parse_field(block, "data"),
                 };
-                let received = Received {
-                    event: field("event"),
-                    data: field("data"),
-                };
-                self.text = rest.to_owned();
+                self.buffer = rest.to_owned();
                 return Some(received);
             }
-            let chunk = tokio::time::timeout(TIMEOUT, self.answer.chunk())
+            let chunk = tokio::time::timeout(TIMEOUT, self.response.chunk())
                 .await
                 .expect("an event in time");
-            self.text
+            self.buffer
                 .push_str(std::str::from_utf8(&chunk.ok()??).unwrap());
         }
     }
 
-    async fn status(&mut self) -> StatusView {
+    async fn next_status(&mut self) -> StatusView {
         loop {
             let received = self.next().await.expect("the stream goes on");
             if received.event == "status" {
@@ -74,9 +77,9 @@ impl Reader {
 }
 
 #[tokio::test]
-async fn starts_with_the_current_state() {
+async fn a_stream_starts_with_the_current_state() {
     let server = Server::start(view()).await;
-    let mut reader = Reader::open(&server).await;
+    let mut reader = EventReader::open(&server).await;
     let status = reader.next().await.unwrap();
     assert_eq!(status.event, "status");
     assert_eq!(status.data, server.text("/api/v1/status").await);
@@ -89,24 +92,24 @@ async fn starts_with_the_current_state() {
 }
 
 #[tokio::test]
-async fn sends_a_change() {
+async fn a_change_is_sent_as_status_and_as_fragment() {
     let server = Server::start(view()).await;
-    let mut reader = Reader::open(&server).await;
-    assert_eq!(reader.status().await, view());
+    let mut reader = EventReader::open(&server).await;
+    assert_eq!(reader.next_status().await, view());
     let mut changed = view();
     changed.nodes[1] = node("kong-b2", "Live", "healthy");
     server.views.send_replace(Arc::new(changed.clone()));
-    assert_eq!(reader.status().await, changed);
+    assert_eq!(reader.next_status().await, changed);
     let fragment = reader.next().await.unwrap();
     assert_eq!(fragment.event, "fragment");
     assert!(!fragment.data.contains("Suspect"));
 }
 
 #[tokio::test]
-async fn merges_rapid_changes_and_sends_the_newest() {
+async fn rapid_changes_are_merged_and_the_newest_is_sent() {
     let server = Server::start(view()).await;
-    let mut reader = Reader::open(&server).await;
-    reader.status().await;
+    let mut reader = EventReader::open(&server).await;
+    reader.next_status().await;
     let last = 5_000;
     for generation in 1..=last {
         let mut changed = view();
@@ -114,7 +117,7 @@ async fn merges_rapid_changes_and_sends_the_newest() {
         server.views.send_replace(Arc::new(changed));
     }
     let mut received = 0;
-    while reader.status().await.nodes[0].observed_generation != last {
+    while reader.next_status().await.nodes[0].observed_generation != last {
         received += 1;
     }
     assert!(
@@ -128,19 +131,19 @@ async fn every_reader_gets_every_change() {
     let server = Server::start(view()).await;
     let mut readers = Vec::new();
     for _ in 0..8 {
-        readers.push(Reader::open(&server).await);
+        readers.push(EventReader::open(&server).await);
     }
     server.views.send_replace(Arc::default());
     for reader in &mut readers {
-        while reader.status().await != StatusView::default() {}
+        while reader.next_status().await != StatusView::default() {}
     }
 }
 
 #[tokio::test]
-async fn ends_with_the_member() {
+async fn a_stream_ends_when_the_member_shuts_down() {
     let server = Server::start(view()).await;
-    let mut reader = Reader::open(&server).await;
-    reader.status().await;
+    let mut reader = EventReader::open(&server).await;
+    reader.next_status().await;
     server.shutdown.cancel();
     while reader.next().await.is_some() {}
 }
@@ -148,9 +151,9 @@ async fn ends_with_the_member() {
 #[tokio::test]
 async fn a_page_streams_its_own_part_with_its_filters() {
     let server = Server::start(view()).await;
-    let mut reader = Reader::at(&server, "/nodes?state=Lost&live").await;
+    let mut reader = EventReader::open_path(&server, "/nodes?state=Lost&live").await;
     let first = reader.next().await.unwrap();
-    assert!(first.event == "fragment");
+    assert_eq!(first.event, "fragment");
     assert!(
         server
             .text("/nodes?state=Lost")

@@ -1,4 +1,5 @@
-//! Starts a member's HTTP side on a free port, and provides views for it.
+//! Starts a member's HTTP router on a free port, with a fake member behind it, and builds the status
+//! views that it shows.
 
 use std::sync::Arc;
 
@@ -19,11 +20,15 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub fn client() -> reqwest::Client {
+    kctl_net::http::direct().build().unwrap()
+}
+
 pub struct Server {
     pub url: String,
     pub views: watch::Sender<Arc<StatusView>>,
     pub shutdown: CancellationToken,
-    _end: DropGuard,
+    _shutdown_on_drop: DropGuard,
 }
 
 impl Server {
@@ -34,14 +39,14 @@ impl Server {
     pub async fn start_with(view: StatusView, readiness: Readiness) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (views, viewed) = watch::channel(Arc::new(view));
+        let (views, receiver) = watch::channel(Arc::new(view));
         let shutdown = CancellationToken::new();
         let state = HttpState {
-            views: viewed,
+            views: receiver,
             grpc: tonic::service::Routes::default(),
             member: 2,
             version: "0.1.0",
-            reads: Arc::new(Reads(readiness)),
+            reads: Arc::new(FakeMember(readiness)),
             counters: Default::default(),
             authorizer: None,
             vault: None,
@@ -55,15 +60,13 @@ impl Server {
         Self {
             url: format!("http://{address}"),
             views,
-            _end: shutdown.clone().drop_guard(),
+            _shutdown_on_drop: shutdown.clone().drop_guard(),
             shutdown,
         }
     }
 
     pub async fn get(&self, path: &str) -> reqwest::Response {
-        kctl_net::http::direct()
-            .build()
-            .unwrap()
+        client()
             .get(format!("{}{path}", self.url))
             .send()
             .await
@@ -80,10 +83,10 @@ impl Server {
 }
 
 /// A member with one ended operation and one revision.
-struct Reads(Readiness);
+struct FakeMember(Readiness);
 
 #[tonic::async_trait]
-impl MemberReads for Reads {
+impl MemberReads for FakeMember {
     fn readiness(&self) -> Readiness {
         self.0.clone()
     }
@@ -97,7 +100,7 @@ impl MemberReads for Reads {
     }
 
     fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
-        Some(ended())
+        [ended_operation()]
             .into_iter()
             .filter(|o| group.is_none_or(|group| o.group == group))
             .take(limit)
@@ -109,7 +112,7 @@ impl MemberReads for Reads {
     }
 
     fn operation(&self, id: &str) -> Option<OperationView> {
-        Some(ended()).filter(|o| o.id == id)
+        Some(ended_operation()).filter(|o| o.id == id)
     }
 
     fn history(&self, group: Option<&str>, name: &str) -> Vec<RevisionView> {
@@ -118,10 +121,11 @@ impl MemberReads for Reads {
             plugin: name.into(),
             ..RevisionView::default()
         };
-        (group.is_none_or(|g| g == "default") && name == "rate-guard")
-            .then_some(revision)
-            .into_iter()
-            .collect()
+        if group.is_none_or(|g| g == "default") && name == "rate-guard" {
+            vec![revision]
+        } else {
+            Vec::new()
+        }
     }
 
     fn audit(&self, _: &AuditRequest) -> AuditResponse {
@@ -140,17 +144,18 @@ pub fn not_ready() -> Readiness {
     Err(Fault::new(Code::NO_QUORUM, "no leader is known"))
 }
 
-pub fn node(id: &str, state: &str, word: &str) -> NodeView {
+/// A node whose Kong runs, and has the plugin rate-guard in `plugin_state`.
+pub fn node(id: &str, state: &str, plugin_state: &str) -> NodeView {
     let plugin = NodePluginView {
         name: "rate-guard".into(),
         version: "1.2.0".into(),
-        stage: if word == "healthy" {
+        stage: if plugin_state == "healthy" {
             "Enabled"
         } else {
             "Installed"
         }
         .into(),
-        state: word.into(),
+        state: plugin_state.into(),
         ..Default::default()
     };
     NodeView {
@@ -180,7 +185,7 @@ fn step(name: &str, wave: u32, phase: &str, nodes: &[(&str, &str)]) -> StepView 
     }
 }
 
-fn ended() -> OperationView {
+fn ended_operation() -> OperationView {
     let error = ErrorView {
         code: "MISSING_DEPENDENCY".into(),
         message: "module 'resty.foo' not found".into(),

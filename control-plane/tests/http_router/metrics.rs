@@ -7,15 +7,15 @@ use kctl_shared::proto::v1::StatusView;
 use crate::fixture::{Server, view};
 
 /// Maps each sample (name and labels as written) to its value. Panics on anything the text format forbids.
-fn parse(text: &str) -> BTreeMap<String, f64> {
-    let mut helped = BTreeSet::new();
-    let mut typed = BTreeSet::new();
+fn parse_strictly(text: &str) -> BTreeMap<String, f64> {
+    let mut families_with_help = BTreeSet::new();
+    let mut families_with_type = BTreeSet::new();
     let mut samples = BTreeMap::new();
     let mut family = "";
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             family = rest.split(' ').next().unwrap();
-            assert!(helped.insert(family), "{family} is there twice");
+            assert!(families_with_help.insert(family), "{family} is there twice");
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
             let kind = match family {
                 _ if family.ends_with("_total") => "counter",
@@ -23,7 +23,7 @@ fn parse(text: &str) -> BTreeMap<String, f64> {
                 _ => "gauge",
             };
             assert_eq!(rest, format!("{family} {kind}"));
-            typed.insert(family);
+            families_with_type.insert(family);
         } else {
             let (sample, value) = line.rsplit_once(' ').unwrap();
             let name = sample.split('{').next().unwrap();
@@ -49,10 +49,11 @@ fn parse(text: &str) -> BTreeMap<String, f64> {
             );
         }
     }
-    assert_eq!(helped, typed);
+    assert_eq!(families_with_help, families_with_type);
     samples
 }
 
+/// Panics unless `text` is `{name="value",…}` with only the escapes that the format allows.
 fn check_labels(text: &str) {
     let inner = text
         .strip_prefix('{')
@@ -81,14 +82,14 @@ fn check_labels(text: &str) {
 #[tokio::test]
 async fn metrics_match_the_view() {
     let server = Server::start(view()).await;
-    let answer = server.get("/metrics").await;
+    let response = server.get("/metrics").await;
     assert!(
-        answer.headers()["content-type"]
+        response.headers()["content-type"]
             .to_str()
             .unwrap()
             .starts_with("text/plain; version=0.0.4")
     );
-    let samples = parse(&answer.text().await.unwrap());
+    let samples = parse_strictly(&response.text().await.unwrap());
     for (sample, value) in [
         ("kctl_raft_term", 7.0),
         ("kctl_raft_leader", 1.0),
@@ -146,8 +147,8 @@ async fn special_characters_and_duplicates_do_not_break_a_scrape() {
     // The same reason twice: Prometheus rejects a scrape with a duplicate sample.
     let wait = view.operations[0].waiting_on[0].clone();
     view.operations[0].waiting_on.push(wait);
-    parse(&Server::start(view).await.text("/metrics").await);
-    parse(
+    parse_strictly(&Server::start(view).await.text("/metrics").await);
+    parse_strictly(
         &Server::start(StatusView::default())
             .await
             .text("/metrics")
@@ -156,12 +157,12 @@ async fn special_characters_and_duplicates_do_not_break_a_scrape() {
 }
 
 #[tokio::test]
-async fn counts_open_streams() {
+async fn an_open_event_stream_is_counted() {
     let server = Server::start(view()).await;
     let mut stream = server.get("/events").await;
     assert!(stream.chunk().await.unwrap().is_some());
     assert_eq!(
-        parse(&server.text("/metrics").await)["kctl_http_event_streams"],
+        parse_strictly(&server.text("/metrics").await)["kctl_http_event_streams"],
         1.0
     );
 }
@@ -169,10 +170,10 @@ async fn counts_open_streams() {
 #[tokio::test]
 async fn series_that_name_a_node_can_be_left_out() {
     let server = Server::start(view()).await;
-    let mut expected = parse(&server.text("/metrics").await);
+    let mut expected = parse_strictly(&server.text("/metrics").await);
     expected.retain(|sample, _| !sample.contains("\"kong-"));
     assert_eq!(
-        parse(&server.text("/metrics?per_node=false").await),
+        parse_strictly(&server.text("/metrics?per_node=false").await),
         expected
     );
 

@@ -1,17 +1,17 @@
-//! Pages are complete without JavaScript.
+//! The dashboard's pages, as a browser without JavaScript gets them.
 
 use kctl_shared::attention;
 use kctl_shared::proto::v1::{
     Condition, HoldView, NodePluginView, NodeStepView, NodeView, PluginView, StatusView, WaitingOn,
 };
 
-use crate::fixture::{Server, node, view};
+use crate::fixture::{Server, client, node, view};
 
 #[tokio::test]
-async fn shows_nodes_states_and_reasons_for_waiting() {
+async fn the_overview_shows_nodes_states_and_reasons_for_waiting() {
     let server = Server::start(view()).await;
     let page = server.text("/").await;
-    for shown in [
+    for expected in [
         "kong-a1",
         "kong-b2",
         "kong-c3",
@@ -34,7 +34,7 @@ async fn shows_nodes_states_and_reasons_for_waiting() {
         "Member 1 leads and cannot reach member 3",
         "op-1",
     ] {
-        assert!(page.contains(shown), "{shown} is missing");
+        assert!(page.contains(expected), "{expected} is missing");
     }
 }
 
@@ -57,18 +57,18 @@ async fn every_state_has_a_symbol_and_a_word() {
 }
 
 #[tokio::test]
-async fn the_bar_of_an_operation_has_no_gap() {
+async fn the_progress_bar_puts_pending_nodes_last() {
     let mut view = view();
     view.operations[0].steps[2].nodes[1].status = "pending".into();
     let page = Server::start(view).await.text("/").await;
 
-    let at = |tone| page.find(&format!("<rect class=\"{tone}\"")).unwrap();
-    assert!(at("good") < at("busy"));
-    assert!(at("busy") < at("idle"));
+    let position = |tone| page.find(&format!("<rect class=\"{tone}\"")).unwrap();
+    assert!(position("good") < position("busy"));
+    assert!(position("busy") < position("idle"));
 }
 
 #[tokio::test]
-async fn shows_recently_ended_operations() {
+async fn the_overview_shows_recently_ended_operations() {
     let page = Server::start(StatusView::default()).await.text("/").await;
     assert!(page.contains("install broken 0.0.1"));
     assert!(page.contains("MISSING_DEPENDENCY"));
@@ -85,6 +85,8 @@ async fn the_page_works_for_an_empty_cluster() {
 #[tokio::test]
 async fn markup_in_names_is_escaped() {
     let hostile = "<script>alert(1)</script>\"'><img src=x onerror=alert(1)>";
+
+    // Put the markup into every text of the view.
     let mut view = view();
     view.nodes.push(node(hostile, hostile, hostile));
     view.nodes[0].plugins[0].name = hostile.into();
@@ -108,11 +110,13 @@ async fn markup_in_names_is_escaped() {
     view.attention[0].fix = format!("kctl node hold {hostile}");
     let server = Server::start(view).await;
 
+    // Put it into paths and filters too, which pages echo.
     let query: String = hostile.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let filters = ["name", "state", "node", "who", "page"]
         .map(|key| format!("{key}={query}"))
         .join("&");
-    let named = ["nodes", "plugins", "operations"].map(|kind| format!("/{kind}/{query}"));
+    let paths_with_markup =
+        ["nodes", "plugins", "operations"].map(|kind| format!("/{kind}/{query}"));
     let pages = [
         "/",
         "/problems",
@@ -125,10 +129,12 @@ async fn markup_in_names_is_escaped() {
         "/members",
     ];
     let filtered = ["/nodes", "/operations/op-1", "/audit"].map(|path| format!("{path}?{filters}"));
-    for path in pages
-        .into_iter()
-        .chain(named.iter().chain(&filtered).map(String::as_str))
-    {
+    for path in pages.into_iter().chain(
+        paths_with_markup
+            .iter()
+            .chain(&filtered)
+            .map(String::as_str),
+    ) {
         let page = server.text(path).await;
         assert!(!page.contains("<img src=x"), "{path}");
         assert!(!page.contains("href=\"javascript:"), "{path}");
@@ -174,7 +180,7 @@ async fn a_held_node_is_not_counted_as_live() {
 }
 
 #[tokio::test]
-async fn something_that_does_not_exist_is_a_page_with_its_code() {
+async fn a_missing_resource_gets_a_404_page_with_its_code() {
     let server = Server::start(view()).await;
     for (path, code) in [
         ("/nodes/none", "NODE_NOT_FOUND"),
@@ -183,9 +189,9 @@ async fn something_that_does_not_exist_is_a_page_with_its_code() {
         ("/operations/none", "OPERATION_NOT_FOUND"),
         ("/codes/NONE", "CODE_UNKNOWN"),
     ] {
-        let answer = server.get(path).await;
-        assert_eq!(answer.status(), 404, "{path}");
-        assert!(answer.text().await.unwrap().contains(code), "{path}");
+        let response = server.get(path).await;
+        assert_eq!(response.status(), 404, "{path}");
+        assert!(response.text().await.unwrap().contains(code), "{path}");
     }
 }
 
@@ -199,20 +205,18 @@ async fn without_credentials_no_form_changes_anything() {
             .contains("/operations/op-1/abort")
     );
 
-    let post = kctl_net::http::direct()
-        .build()
-        .unwrap()
-        .post(format!("{}/operations/op-1/abort", server.url));
-    let answer = post
+    let post = client().post(format!("{}/operations/op-1/abort", server.url));
+    let response = post
         .header("content-type", "application/x-www-form-urlencoded")
         .body("form=")
         .send()
         .await
         .unwrap();
-    assert!(answer.text().await.unwrap().contains("FORM_OUTDATED"));
+    assert!(response.text().await.unwrap().contains("FORM_OUTDATED"));
 }
 
-/// 10,000 nodes with 12 plugins in the middle of a rollout. Three fail for two reasons, and 2,000 have a third problem, each in other words.
+/// 10,000 nodes with 12 plugins in the middle of a rollout. Every 1,000th node is held. Three nodes
+/// fail for two reasons, and about 2,000 have a third problem, each with its own message.
 fn large_fleet() -> StatusView {
     let mut view = view();
     let names: Vec<_> = (0..12).map(|n| format!("plugin-{n}")).collect();
@@ -256,6 +260,7 @@ fn large_fleet() -> StatusView {
     }
     view.nodes.sort_by(|a, b| a.id.cmp(&b.id));
 
+    // All nodes are in the running wave, and the operation waits for half of them.
     let operation = &mut view.operations[0];
     let step = |id: &String| NodeStepView {
         node: id.clone(),
@@ -281,7 +286,7 @@ fn large_fleet() -> StatusView {
 }
 
 /// The nodes of the table, in their order.
-fn listed(page: &str) -> Vec<&str> {
+fn listed_nodes(page: &str) -> Vec<&str> {
     page.split("<tr data-key=\"node-")
         .skip(1)
         .map(|rest| rest.split('"').next().unwrap())
@@ -317,7 +322,10 @@ async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
             .unwrap()
             .contains("✖</span> DISK_FULL")
     );
-    assert_eq!(listed(&page)[..3], ["kong-8001", "kong-7001", "kong-9001"]);
+    assert_eq!(
+        listed_nodes(&page)[..3],
+        ["kong-8001", "kong-7001", "kong-9001"]
+    );
     assert!(page.contains("Held</span> 10<"));
     assert!(page.contains("Live</span> 9990<"));
 }
@@ -331,41 +339,45 @@ async fn nodes_are_filtered_and_paged_in_natural_order() {
 
     let held = server.text("/nodes?state=Held&name=&group=default").await;
     assert_eq!(
-        listed(&held),
+        listed_nodes(&held),
         (1..=10).map(|n| format!("kong-{n}000")).collect::<Vec<_>>()
     );
     assert_eq!(
-        listed(&server.text("/nodes?code=IN_USE_NOT_ENABLED").await),
+        listed_nodes(&server.text("/nodes?code=IN_USE_NOT_ENABLED").await),
         ["kong-7001", "kong-9001"]
     );
     assert_eq!(
-        listed(&server.text("/nodes?plugin=plugin-3&version=9").await),
+        listed_nodes(&server.text("/nodes?plugin=plugin-3&version=9").await),
         [""; 0]
     );
 
     let first = server.text("/nodes?state=Live&name=kong-2").await;
-    assert_eq!(listed(&first)[..3], ["kong-2", "kong-20", "kong-21"]);
+    assert_eq!(listed_nodes(&first)[..3], ["kong-2", "kong-20", "kong-21"]);
     assert!(first.contains("1–50 of 1110"), "{first}");
     assert!(
         first.contains("/nodes?state=Live&#38;name=kong-2&#38;page=2"),
         "{first}"
     );
     let last = server.text("/nodes?state=Live&name=kong-2&page=99").await;
-    assert_eq!(
-        (listed(&last).len(), listed(&last).last()),
-        (10, Some(&"kong-2999"))
-    );
+    assert_eq!(listed_nodes(&last).len(), 10);
+    assert_eq!(listed_nodes(&last).last(), Some(&"kong-2999"));
 }
 
-#[tokio::test]
-async fn no_plugin_gets_a_tick_where_kong_is_down_or_nothing_is_known() {
+/// Three live nodes that all run the plugin, and no operation.
+fn healthy_fleet() -> StatusView {
     let mut view = view();
     view.operations.clear();
     view.nodes = ["a", "b", "c"].map(|id| node(id, "Live", "healthy")).into();
     let plugin = &mut view.plugins[0];
-    (plugin.stage, plugin.nodes_enabled, plugin.operation) = ("Enabled".into(), 3, String::new());
+    plugin.stage = "Enabled".into();
+    plugin.nodes_enabled = 3;
+    plugin.operation.clear();
+    view
+}
 
-    let mut down = view.clone();
+#[tokio::test]
+async fn a_plugin_is_not_shown_as_healthy_where_kong_is_down() {
+    let mut down = healthy_fleet();
     down.nodes[1].kong_state = "down".into();
     let server = Server::start(down).await;
     let page = server.text("/plugins/rate-guard").await;
@@ -378,9 +390,14 @@ async fn no_plugin_gets_a_tick_where_kong_is_down_or_nothing_is_known() {
             .await
             .contains("1 not loaded on every node")
     );
+}
 
-    // As a member without a leader knows it.
-    (view.plugins[0].stage, view.plugins[0].nodes_enabled) = ("Installed".into(), 0);
+#[tokio::test]
+async fn a_plugin_is_unknown_and_not_absent_on_nodes_without_reports() {
+    // This is the view of a member without a leader.
+    let mut view = healthy_fleet();
+    view.plugins[0].stage = "Installed".into();
+    view.plugins[0].nodes_enabled = 0;
     for node in &mut view.nodes {
         *node = NodeView {
             id: node.id.clone(),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::fixture::{Server, not_ready, view};
+use crate::fixture::{Server, client, not_ready, view};
 
 #[tokio::test]
 async fn reads_return_parts_of_the_status_message() {
@@ -66,9 +66,9 @@ async fn missing_resources_return_404_with_a_code() {
         ("/assets/nope.js", "NOT_FOUND"),
         ("/assets/..%2flive.js", "NOT_FOUND"),
     ] {
-        let answer = server.get(path).await;
-        assert_eq!(answer.status(), 404, "{path}");
-        let body: Value = answer.json().await.unwrap();
+        let response = server.get(path).await;
+        assert_eq!(response.status(), 404, "{path}");
+        let body: Value = response.json().await.unwrap();
         assert_eq!(body["code"], code, "{path}");
         assert!(!body["message"].as_str().unwrap().is_empty());
     }
@@ -94,9 +94,9 @@ async fn a_plugin_in_two_groups_needs_a_group() {
 async fn a_member_without_a_leader_is_alive_but_not_ready() {
     let server = Server::start_with(view(), not_ready()).await;
     assert_eq!(server.get("/healthz").await.status(), 200);
-    let answer = server.get("/readyz").await;
-    assert_eq!(answer.status(), 503);
-    assert_eq!(answer.json::<Value>().await.unwrap()["code"], "NO_QUORUM");
+    let response = server.get("/readyz").await;
+    assert_eq!(response.status(), 503);
+    assert_eq!(response.json::<Value>().await.unwrap()["code"], "NO_QUORUM");
     assert_eq!(
         Server::start(view()).await.get("/readyz").await.status(),
         200
@@ -106,7 +106,7 @@ async fn a_member_without_a_leader_is_alive_but_not_ready() {
 #[tokio::test]
 async fn only_get_and_head_are_allowed() {
     let server = Server::start(view()).await;
-    let client = kctl_net::http::direct().build().unwrap();
+    let client = client();
     for path in ["/", "/api/v1/status", "/healthz"] {
         let url = format!("{}{path}", server.url);
         let head = client.head(&url).send().await.unwrap();

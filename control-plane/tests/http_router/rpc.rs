@@ -3,10 +3,10 @@
 use kctl_control_plane::access::table::TABLE;
 use serde_json::{Value, json};
 
-use crate::fixture::{Server, view};
+use crate::fixture::{Server, client, view};
 
 #[tokio::test]
-async fn the_document_has_every_method_and_read_and_no_other() {
+async fn the_openapi_document_lists_exactly_the_methods_and_get_routes() {
     let server = Server::start(view()).await;
     let document = server.json("/api/v1/openapi.json").await;
     assert_eq!(document["openapi"], "3.1.0");
@@ -22,6 +22,7 @@ async fn the_document_has_every_method_and_read_and_no_other() {
             "{method} has no comment"
         );
     }
+
     let reads = TABLE.iter().filter_map(|row| row.what.strip_prefix("GET "));
     let reads =
         reads.filter(|path| path.starts_with("/api/v1/") && !path.ends_with("openapi.json"));
@@ -33,6 +34,7 @@ async fn the_document_has_every_method_and_read_and_no_other() {
         methods.count() + reads.count()
     );
 
+    // Every reference resolves.
     for reference in document.to_string().split("\"$ref\":\"#").skip(1) {
         let pointer = reference.split('"').next().unwrap();
         assert!(document.pointer(pointer).is_some(), "{pointer}");
@@ -54,12 +56,13 @@ async fn the_document_has_the_comments_the_roles_and_the_fields_of_answers() {
         "Remove the pin instead."
     );
 
+    // The required fields of a schema are exactly those of a real response.
     let status = server.json("/api/v1/status").await;
-    for (name, answer) in [
+    for (name, response) in [
         ("NodeView", &status["nodes"][0]),
         ("OperationView", &status["operations"][0]),
     ] {
-        let mut fields: Vec<&String> = answer.as_object().unwrap().keys().collect();
+        let mut fields: Vec<&String> = response.as_object().unwrap().keys().collect();
         let mut required: Vec<String> =
             serde_json::from_value(schemas[name]["required"].clone()).unwrap();
         fields.sort();
@@ -71,11 +74,11 @@ async fn the_document_has_the_comments_the_roles_and_the_fields_of_answers() {
 #[tokio::test]
 async fn bad_requests_get_a_fault_and_reach_no_service() {
     let server = Server::start(view()).await;
-    let client = kctl_net::http::direct().build().unwrap();
-    let post = |path: &str, kind: &str, body: &'static str| {
+    let client = client();
+    let post = |path: &str, content_type: &str, body: &'static str| {
         client
             .post(format!("{}/api/v1/{path}", server.url))
-            .header("content-type", kind)
+            .header("content-type", content_type)
             .body(body)
     };
     let json = |path, body| post(path, "application/json", body);
@@ -91,6 +94,7 @@ async fn bad_requests_get_a_fault_and_reach_no_service() {
             "INTERNAL",
         ),
         (post(import, "text/plain", "x"), 501, "INTERNAL"),
+        // Requests from browsers, or for another host.
         (
             post(import, "text/plain", "x").header("origin", "https://site.example"),
             403,
@@ -102,6 +106,7 @@ async fn bad_requests_get_a_fault_and_reach_no_service() {
             403,
             "HOST_NOT_ALLOWED",
         ),
+        // Unsupported media types.
         (post(pin, "text/plain", "{}"), 415, invalid),
         (
             post(pin, "application/x-www-form-urlencoded", ""),
@@ -113,11 +118,13 @@ async fn bad_requests_get_a_fault_and_reach_no_service() {
             415,
             invalid,
         ),
+        // Invalid bodies and queries.
         (json(pin, r#"{"dryrun":true}"#), 400, invalid),
         (json(pin, r#"{"name":1}"#), 400, invalid),
         (json(pin, "{} {}"), 400, invalid),
         (json("PluginService/Pin?dry_run=true", "{}"), 400, invalid),
         (json("ArtifactService/Upload", "{}"), 400, invalid),
+        // Unknown or internal methods, and invalid `GET`s.
         (json("PluginService/Nope", "{}"), 404, "NOT_FOUND"),
         (json("AgentService/Session", "{}"), 404, "NOT_FOUND"),
         (
@@ -131,30 +138,26 @@ async fn bad_requests_get_a_fault_and_reach_no_service() {
             invalid,
         ),
     ] {
-        let shown = format!("{request:?}");
-        let answer = request.send().await.unwrap();
-        assert_eq!(answer.status(), status, "{shown}");
+        let case = format!("{request:?}");
+        let response = request.send().await.unwrap();
+        assert_eq!(response.status(), status, "{case}");
         assert_eq!(
-            answer.json::<Value>().await.unwrap()["code"],
+            response.json::<Value>().await.unwrap()["code"],
             code,
-            "{shown}"
+            "{case}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_chosen_request_id_is_returned_even_with_an_error() {
+async fn a_generated_request_id_is_returned_even_with_an_error() {
     let server = Server::start(view()).await;
-    for (body, is_chosen) in [(json!({}), true), (json!({ "request_id": "mine" }), false)] {
+    for (body, is_generated) in [(json!({}), true), (json!({ "request_id": "mine" }), false)] {
         let url = format!("{}/api/v1/PluginService/Install", server.url);
-        let answer = kctl_net::http::direct()
-            .build()
-            .unwrap()
-            .post(url)
-            .json(&body)
-            .send()
-            .await
-            .unwrap();
-        assert_eq!(answer.headers().contains_key("kctl-request-id"), is_chosen);
+        let response = client().post(url).json(&body).send().await.unwrap();
+        assert_eq!(
+            response.headers().contains_key("kctl-request-id"),
+            is_generated
+        );
     }
 }

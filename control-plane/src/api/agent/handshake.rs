@@ -1,4 +1,11 @@
-//! Checks the first message of an agent, and registers its node or rejects it.
+//! Checks an agent's first message (`Hello`), and registers its node or rejects it.
+//!
+//! The checks run in this order:
+//!
+//! 1. The certificate belongs to the node that the agent names.
+//! 2. The agent follows this cluster's epoch, and has seen no later generation than the cluster has.
+//! 3. The agent is the installation that is registered for the node, or a new ephemeral node.
+//! 4. The agent is not a clone of a connected one.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -12,55 +19,115 @@ use tokio::sync::mpsc;
 use super::AgentStream;
 use crate::access::speaks_for;
 use crate::api::ephemeral;
-use crate::api::maintenance::rejection;
+use crate::api::maintenance::approval_required;
 use crate::api::references::ReferenceQueries;
 use crate::inventory::{AgentRequest, SessionHandle};
 use crate::rollout::ephemeral::{Arrival, Newcomer, arrival};
 use crate::rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
 use crate::state::access::check_agent;
 use crate::state::ephemeral::AgentStart;
-use crate::state::{ClusterState, presented};
+use crate::state::{Command, presented};
 
 pub(super) struct ConnectedAgent {
     pub identity: Identity,
     pub handle: SessionHandle,
-    pub asks: mpsc::Receiver<Box<AgentRequest>>,
-    pub questions: ReferenceQueries,
+    /// Requests of API handlers, to be sent to the agent.
+    pub requests: mpsc::Receiver<Box<AgentRequest>>,
+    pub reference_queries: ReferenceQueries,
 }
 
 /// The agent's identity, besides its node id.
 pub(super) struct Identity {
     group: GroupName,
+    /// Identifies the installation of the agent.
     pub nonce: String,
+    /// Counts the starts of the agent.
     boot: u64,
 }
 
 impl AgentStream {
-    pub(super) async fn welcome(&self, hello: pb::Hello) -> Result<ConnectedAgent, Fault> {
+    /// Runs the checks, registers the node and opens its session in the inventory.
+    pub(super) async fn admit(&self, hello: pb::Hello) -> Result<ConnectedAgent, Fault> {
         let node = NodeId::parse(&hello.node)?;
         let group = GroupName::parse(&hello.group)?;
         speaks_for(&self.caller, &hello.node)?;
-        let shown = self.caller.certificate();
-        if let Some(shown) = shown {
-            self.api
-                .consensus
-                .with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
+        let certificate = self.caller.certificate();
+        if let Some(certificate) = certificate {
+            self.api.consensus.with_state(|state| {
+                check_agent(state, &certificate.holder, &group, &hello.install_nonce)
+            })?;
         }
 
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
-        let (epoch, generation, approved) = self.api.consensus.with_state(|s| {
-            (
-                s.epoch,
-                s.generation,
-                s.approved.get(&node) == Some(&hello.epoch),
-            )
+        self.check_epoch(&node, &group, &hello)?;
+        let arrival_command = self.check_installation(&node, &group, &hello, &status)?;
+        self.api.inventory.check_clone(
+            &node,
+            hello.boot_counter,
+            hello.instance,
+            Timestamp::now(),
+        )?;
+
+        // Register only now, so that an agent that fails a check above does not change the cluster's state.
+        let identity = Identity {
+            group,
+            nonce: hello.install_nonce,
+            boot: hello.boot_counter,
+        };
+        if let Some(command) = arrival_command {
+            self.api.propose_as_control_plane(command).await?;
+        }
+        self.register(&node, &identity, &status).await?;
+        // Share one copy of the name between the state, the session and its reports.
+        let node = self
+            .api
+            .consensus
+            .with_state(|state| state.nodes.get_key_value(&node).map(|(id, _)| id.clone()))
+            .unwrap_or(node);
+
+        let now = Timestamp::now();
+        // An agent that presents a certificate supports TLS, which came with level 2.
+        let level = Level::reported(hello.feature_level).or(certificate.map(|_| Level::TWO));
+        let is_supervised = hello.ephemeral.is_some_and(|settings| settings.supervised);
+        let build = AgentBuild {
+            version: hello.agent_version.into(),
+            level,
+            is_supervised,
+        };
+        let (handle, requests) =
+            self.api
+                .inventory
+                .open(node, hello.boot_counter, hello.instance, build, now)?;
+        self.api.inventory.certify(
+            &handle.node,
+            certificate.map(|certificate| certificate.authority),
+        );
+        self.api.inventory.ingest(&handle, status, now);
+        Ok(ConnectedAgent {
+            identity,
+            handle,
+            requests,
+            reference_queries: ReferenceQueries::default(),
+        })
+    }
+
+    /// Rejects an agent that follows another cluster, or that is ahead of this one (I8: an agent
+    /// never goes back to a lower epoch or generation).
+    fn check_epoch(
+        &self,
+        node: &NodeId,
+        group: &GroupName,
+        hello: &pb::Hello,
+    ) -> Result<(), Fault> {
+        let (epoch, generation, is_approved) = self.api.consensus.with_state(|state| {
+            let is_approved = state.approved.get(node) == Some(&hello.epoch);
+            (state.epoch, state.generation, is_approved)
         });
 
         // Epoch 0: the agent never belonged to a cluster, so it joins this one.
-        if hello.epoch != 0 && hello.epoch != epoch && !approved {
-            self.api
-                .inventory
-                .refuse(&node, asks(RejectReason::Epoch, &hello, group));
+        if hello.epoch != 0 && hello.epoch != epoch && !is_approved {
+            let record = rejected_agent(RejectReason::Epoch, hello, group.clone());
+            self.api.inventory.refuse(node, record);
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
@@ -80,113 +147,88 @@ impl AgentStream {
                 ),
             ));
         }
-
-        let mut stranger = self.api.stranger(&node, &hello);
-        let mut arrives = None;
-        match self.arrival(&node, &group, &hello, &status, stranger)? {
-            None | Some(Arrival::Known | Arrival::Rejected(_)) => {}
-            Some(Arrival::New(command)) => (stranger, arrives) = (None, Some(*command)),
-            Some(Arrival::Early(fault)) => return Err(fault),
-            Some(Arrival::Clone(fault)) => {
-                self.api.inventory.found_clone(&node, Timestamp::now());
-                return Err(fault);
-            }
-        }
-        if let Some(why) = stranger {
-            self.api.inventory.refuse(&node, asks(why, &hello, group));
-            return Err(rejection(&node, why));
-        }
-        self.api.inventory.check_clone(
-            &node,
-            hello.boot_counter,
-            hello.instance,
-            Timestamp::now(),
-        )?;
-
-        // Register only now, so that an agent that fails a check above does not change the cluster's state.
-        let identity = Identity {
-            group,
-            nonce: hello.install_nonce,
-            boot: hello.boot_counter,
-        };
-        if let Some(command) = arrives {
-            self.api.propose_as_control_plane(command).await?;
-        }
-        self.register(&node, &identity, &status).await?;
-        // Share one copy of the name between the state, the session and its reports.
-        let known = |s: &ClusterState| s.nodes.get_key_value(&node).map(|(known, _)| known.clone());
-        let node = self.api.consensus.with_state(known).unwrap_or(node);
-
-        let now = Timestamp::now();
-        let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
-        let is_supervised = hello.ephemeral.is_some_and(|told| told.supervised);
-        let build = AgentBuild {
-            version: hello.agent_version.into(),
-            level,
-            is_supervised,
-        };
-        let (handle, asks) =
-            self.api
-                .inventory
-                .open(node, hello.boot_counter, hello.instance, build, now)?;
-        self.api
-            .inventory
-            .certify(&handle.node, shown.map(|shown| shown.authority));
-        self.api.inventory.ingest(&handle, status, now);
-        Ok(ConnectedAgent {
-            identity,
-            handle,
-            asks,
-            questions: ReferenceQueries::default(),
-        })
+        Ok(())
     }
 
-    /// What to do with the agent if it is that of an ephemeral node.
-    fn arrival(
+    /// Rejects an agent that is not the registered one of its node. A new ephemeral node is exempt:
+    /// for it, this returns the command that records its arrival.
+    fn check_installation(
         &self,
         node: &NodeId,
         group: &GroupName,
         hello: &pb::Hello,
         status: &NodeStatus,
-        stranger: Option<RejectReason>,
+    ) -> Result<Option<Command>, Fault> {
+        let reject_reason = self.api.reject_reason(node, hello);
+        match self.classify_arrival(node, group, hello, status, reject_reason)? {
+            None | Some(Arrival::Known | Arrival::Rejected(_)) => {}
+            Some(Arrival::New(command)) => return Ok(Some(*command)),
+            Some(Arrival::Early(fault)) => return Err(fault),
+            Some(Arrival::Clone(fault)) => {
+                self.api.inventory.found_clone(node, Timestamp::now());
+                return Err(fault);
+            }
+        }
+
+        if let Some(reason) = reject_reason {
+            self.api
+                .inventory
+                .refuse(node, rejected_agent(reason, hello, group.clone()));
+            return Err(approval_required(node, reason));
+        }
+        Ok(None)
+    }
+
+    /// Decides how to treat the agent of an ephemeral node; `None` for any other node.
+    fn classify_arrival(
+        &self,
+        node: &NodeId,
+        group: &GroupName,
+        hello: &pb::Hello,
+        status: &NodeStatus,
+        reject_reason: Option<RejectReason>,
     ) -> Result<Option<Arrival>, Fault> {
-        let Some(told) = &hello.ephemeral else {
+        let Some(settings) = &hello.ephemeral else {
             return Ok(None);
         };
         let start = AgentStart {
             nonce: hello.install_nonce.clone(),
             boot: hello.boot_counter,
         };
-        let agent = ephemeral::agent(group.clone(), start, told)?;
+        let agent = ephemeral::parse_agent(group.clone(), start, settings)?;
 
         let connected = self.api.inventory.is_connected(node);
         let newcomer = Newcomer {
             node,
             agent,
             kong: &status.kong,
-            stranger,
+            stranger: reject_reason,
             connected,
         };
-        Ok(Some(
-            self.api
-                .publisher
-                .view(|s| arrival(s.state, s.fleet, s.now, newcomer)),
-        ))
+        Ok(Some(self.api.publisher.view(|sources| {
+            arrival(sources.state, sources.fleet, sources.now, newcomer)
+        })))
     }
 
     /// Commits the node's registration, if it is new or changed.
     pub(super) async fn register(
         &self,
         node: &NodeId,
-        who: &Identity,
+        identity: &Identity,
         status: &NodeStatus,
     ) -> Result<(), Fault> {
-        let command = self
-            .api
-            .consensus
-            .with_state(|s| presented(s, node, &who.group, &who.nonce, who.boot, &status.kong));
+        let command = self.api.consensus.with_state(|state| {
+            presented(
+                state,
+                node,
+                &identity.group,
+                &identity.nonce,
+                identity.boot,
+                &status.kong,
+            )
+        });
         match command {
-            // The session has checked its caller in `welcome`.
+            // The session has checked its caller in `admit`.
             Some(command) => self.api.propose_as_control_plane(command).await.map(drop),
             None => Ok(()),
         }
@@ -194,7 +236,7 @@ impl AgentStream {
 }
 
 /// The record of an agent that is rejected until a person approves it.
-fn asks(why: RejectReason, hello: &pb::Hello, group: GroupName) -> RejectedAgent {
+fn rejected_agent(why: RejectReason, hello: &pb::Hello, group: GroupName) -> RejectedAgent {
     RejectedAgent {
         why,
         epoch: hello.epoch,

@@ -1,6 +1,7 @@
-//! Undoes a revision of plugin configurations that its watch found harmful, as `kctl config undo` would.
+//! The leader's task that undoes harmful revisions of plugin configurations, as `kctl config undo` would.
 //!
-//! The verdict is replicated, so a new leader goes on with it.
+//! After a revision is applied, the leader watches the traffic and commits a verdict. The verdict is
+//! replicated, so a new leader continues the undo. If the undo fails, the task records why.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,54 +17,76 @@ use tokio::time::Instant;
 use super::ConfigUpdate;
 use crate::access::{Caller, Privilege};
 use crate::api::Api;
-use crate::state::CONTROL_PLANE;
 use crate::state::command::Command;
 use crate::state::configs::WatchOutcome;
 use crate::state::operation::TrafficCheck;
+use crate::state::{CONTROL_PLANE, ClusterState};
 
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// After this time of failures, the undo is left to a person.
-const PATIENCE: Duration = Duration::from_secs(60);
+const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+
+/// A group, and the number of one of its revisions.
+type RevisionKey = (GroupName, u32);
+
+/// The revisions that must be undone, each with the harm that it did.
+fn harmful_revisions(state: &ClusterState) -> BTreeMap<RevisionKey, Failure> {
+    let mut revisions = BTreeMap::new();
+    for (name, group) in &state.groups {
+        if let Some(newest) = group.configs.newest()
+            && let Some(harm) = newest.undo_due()
+        {
+            revisions.insert((name.clone(), newest.number), harm.clone());
+        }
+    }
+    revisions
+}
 
 impl Api {
     /// Runs until it is dropped; idle while this member does not lead.
     pub async fn undo_harmful_revisions(self) {
         let mut applied = self.consensus.watch_applied();
-        let mut begun = BTreeMap::new();
+        let mut first_attempts: BTreeMap<RevisionKey, Instant> = BTreeMap::new();
         loop {
-            let due: Vec<_> = self.consensus.with_state(|state| {
-                let newest = state
-                    .groups
-                    .iter()
-                    .filter_map(|(name, group)| Some((name, group.configs.newest()?)));
-                newest
-                    .filter_map(|(name, r)| Some(((name.clone(), r.number), r.undo_due()?.clone())))
-                    .collect()
-            });
-            let leads = self.publisher.leads();
-            begun.retain(|revision, _| leads && due.iter().any(|(other, _)| other == revision));
-            if due.is_empty() && applied.changed().await.is_err() {
-                return;
-            }
+            let revisions = self.consensus.with_state(harmful_revisions);
+            let is_leader = self.publisher.leads();
+            first_attempts.retain(|key, _| is_leader && revisions.contains_key(key));
 
-            let undos = due.iter().filter(|_| leads).map(|(revision, harm)| {
-                let is_last_try = begun
-                    .entry(revision.clone())
-                    .or_insert_with(Instant::now)
-                    .elapsed()
-                    > PATIENCE;
-                self.undo_or_give_up(&revision.0, revision.1, harm, is_last_try)
-            });
-            Caller {
-                name: CONTROL_PLANE.into(),
-                right: Privilege::All,
+            if revisions.is_empty() {
+                if applied.changed().await.is_err() {
+                    return;
+                }
+                continue;
             }
-            .scope(join_all(undos))
-            .await;
-            if !due.is_empty() {
-                tokio::time::sleep(RETRY).await;
+            if is_leader {
+                self.undo_all(&revisions, &mut first_attempts).await;
             }
+            tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Makes one attempt for each revision, all at the same time.
+    async fn undo_all(
+        &self,
+        revisions: &BTreeMap<RevisionKey, Failure>,
+        first_attempts: &mut BTreeMap<RevisionKey, Instant>,
+    ) {
+        let mut undos = Vec::new();
+        for (key, harm) in revisions {
+            let first_attempt = first_attempts
+                .entry(key.clone())
+                .or_insert_with(Instant::now);
+            let is_last_try = first_attempt.elapsed() > GIVE_UP_AFTER;
+            let (group, number) = key;
+            undos.push(self.undo_or_give_up(group, *number, harm, is_last_try));
+        }
+
+        // The undo runs the code of a request, whose access checks need a caller.
+        let caller = Caller {
+            name: CONTROL_PLANE.into(),
+            right: Privilege::All,
+        };
+        caller.scope(join_all(undos)).await;
     }
 
     async fn undo_or_give_up(
@@ -73,11 +96,12 @@ impl Api {
         harm: &Failure,
         is_last_try: bool,
     ) {
-        let why = match self.undo_revision(group, revision, harm).await {
+        let failure = match self.undo_revision(group, revision, harm).await {
             Ok(v1::ConfigsAccepted { revision: 1.., .. }) => return,
+            // Revision 0 means that nothing was stored.
             Ok(accepted) => match accepted
                 .comparison
-                .and_then(|found| found.problems.into_iter().next())
+                .and_then(|comparison| comparison.problems.into_iter().next())
             {
                 Some(problem) => Failure::new(Code::parse(&problem.code), problem.message),
                 None => Failure::new(
@@ -93,7 +117,7 @@ impl Api {
 
         let outcome = WatchOutcome {
             harm: Some(harm.clone()),
-            undo_failure: Some(why),
+            undo_failure: Some(failure),
             ..WatchOutcome::default()
         };
         let command = Command::ConcludeWatch {
@@ -119,7 +143,7 @@ impl Api {
             reason: format!("revision {revision} did harm: {}", harm.code),
             dry_run: false,
         };
-        let update = self.change_for_undo(&request).await?;
+        let update = self.build_undo(&request).await?;
         let update = ConfigUpdate {
             base: Some(revision),
             check: TrafficCheck::Off,

@@ -1,11 +1,11 @@
-//! Shows configurations, their differences and their revisions as messages of the API.
+//! Converts plugin configurations, their differences and their revisions to messages of the API.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::exchange::{ListedConfig, State};
 use kctl_kong_config::problem::EntryProblem;
-use kctl_shared::configs::{ConfigState, DroppedValues};
+use kctl_shared::configs::ConfigState;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 
@@ -14,11 +14,11 @@ use crate::rollout::traffic::summary::OLDER_MEMBER;
 use crate::state::configs::ConfigRevision;
 use crate::views::{ViewSources, error};
 
-/// `changed`: ids of the configurations that Kong does not have as the newest revision changes them.
-pub(super) fn view(
+/// `pending_ids` has the ids of the configurations that the newest revision has yet to change in Kong.
+pub(super) fn config_view(
     listed: ListedConfig,
     suspended: &BTreeSet<String>,
-    changed: &BTreeSet<String>,
+    pending_ids: &BTreeSet<String>,
 ) -> v1::ConfigView {
     let ListedConfig {
         entry,
@@ -26,12 +26,12 @@ pub(super) fn view(
         effective,
     } = listed;
     let managed = state != State::Foreign;
-    let waits = entry.id.as_ref().is_some_and(|id| changed.contains(id));
-    let shown = match state {
+    let is_pending = entry.id.as_ref().is_some_and(|id| pending_ids.contains(id));
+    let view_state = match state {
         State::Foreign => ConfigState::Foreign,
         _ if suspended.contains(&entry.name) => ConfigState::Suspended,
         State::InSync => ConfigState::InSync,
-        State::Drift | State::Missing if waits => ConfigState::Waiting,
+        State::Drift | State::Missing if is_pending => ConfigState::Waiting,
         State::Drift => ConfigState::Drift,
         State::Missing => ConfigState::Missing,
         State::Invalid => ConfigState::Invalid,
@@ -39,13 +39,13 @@ pub(super) fn view(
     v1::ConfigView {
         config: Some(plugin_config::message(&entry)),
         managed,
-        state: shown.into(),
+        state: view_state.into(),
         effective,
     }
 }
 
-pub(super) fn change(c: &Change) -> v1::ConfigChange {
-    let fields = c.fields.iter().map(|field| {
+pub(super) fn change_view(change: &Change) -> v1::ConfigChange {
+    let fields = change.fields.iter().map(|field| {
         let masked = field.masked();
         v1::ConfigFieldChange {
             path: masked.path,
@@ -54,49 +54,49 @@ pub(super) fn change(c: &Change) -> v1::ConfigChange {
         }
     });
     v1::ConfigChange {
-        action: c.action.into(),
-        id: c.id.clone(),
-        plugin: c.plugin.clone(),
-        scope: c.names.describe(),
-        instance_name: c.instance_name.clone().unwrap_or_default(),
+        action: change.action.into(),
+        id: change.id.clone(),
+        plugin: change.plugin.clone(),
+        scope: change.names.describe(),
+        instance_name: change.instance_name.clone().unwrap_or_default(),
         fields: fields.collect(),
     }
 }
 
-pub(super) fn problem(p: &EntryProblem) -> v1::ConfigProblem {
+pub(super) fn problem_view(problem: &EntryProblem) -> v1::ConfigProblem {
     v1::ConfigProblem {
-        code: p.code.to_string(),
-        message: p.message.clone(),
-        index: u32::try_from(p.entry).ok(),
-        other: p.other.and_then(|other| u32::try_from(other).ok()),
-        path: p.field.clone(),
+        code: problem.code.to_string(),
+        message: problem.message.clone(),
+        index: u32::try_from(problem.entry).ok(),
+        other: problem.other.and_then(|other| u32::try_from(other).ok()),
+        path: problem.field.clone(),
     }
 }
 
-pub(super) fn revision(r: &ConfigRevision) -> v1::ConfigRevisionView {
-    let refused = r
+pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView {
+    let refused = revision
         .applied
         .iter()
         .flatten()
-        .map(|(id, why)| v1::ConfigProblem {
-            code: why.code.to_string(),
-            message: format!("{id}: {}", why.message),
+        .map(|(id, failure)| v1::ConfigProblem {
+            code: failure.code.to_string(),
+            message: format!("{id}: {}", failure.message),
             index: None,
             other: None,
             path: String::new(),
         });
-    let outcome = r.outcome().cloned().unwrap_or_default();
+    let outcome = revision.outcome().cloned().unwrap_or_default();
     v1::ConfigRevisionView {
-        number: r.number,
-        count: r.count,
-        summary: r.summary.clone(),
-        reason: r.reason.clone(),
-        created_at: Some(r.at.to_proto()),
-        applied: r.applied.is_some(),
+        number: revision.number,
+        count: revision.count,
+        summary: revision.summary.clone(),
+        reason: revision.reason.clone(),
+        created_at: Some(revision.at.to_proto()),
+        applied: revision.applied.is_some(),
         refused: refused.collect(),
         waiting: None,
         watching: false,
-        checked: if r.watch.is_some() {
+        checked: if revision.watch.is_some() {
             outcome.checked
         } else {
             OLDER_MEMBER.into()
@@ -104,65 +104,60 @@ pub(super) fn revision(r: &ConfigRevision) -> v1::ConfigRevisionView {
         worse: outcome.is_worse,
         harm: outcome.harm.as_ref().map(error),
         undo_error: outcome.undo_failure.as_ref().map(error),
-        undo_to: r.undo_to,
+        undo_to: revision.undo_to,
     }
 }
 
 /// "2 created, 1 deleted"; never a value.
-pub(super) fn summary(comparison: &Comparison) -> String {
-    let count = |action| {
-        comparison
-            .changes
-            .iter()
-            .filter(|c| c.action == action)
-            .count()
-    };
-    let parts = [
+pub(super) fn summarize(comparison: &Comparison) -> String {
+    let mut parts = Vec::new();
+    for (action, word) in [
         (Action::Create, "created"),
         (Action::Update, "updated"),
         (Action::Delete, "deleted"),
-    ];
-    let parts = parts.map(|(action, word)| (count(action), word));
-    let told: Vec<_> = parts
-        .iter()
-        .filter(|(n, _)| *n > 0)
-        .map(|(n, word)| format!("{n} {word}"))
-        .collect();
-    if told.is_empty() {
+    ] {
+        let count = comparison
+            .changes
+            .iter()
+            .filter(|change| change.action == action)
+            .count();
+        if count > 0 {
+            parts.push(format!("{count} {word}"));
+        }
+    }
+    if parts.is_empty() {
         "no change in Kong".into()
     } else {
-        told.join(", ")
+        parts.join(", ")
     }
 }
 
-/// What the last changes of releases have dropped. Nodes share their configurations, so the fullest report stands for all.
-pub(super) fn dropped(s: ViewSources<'_>, group: &GroupName) -> Vec<v1::DroppedValuesView> {
-    let statuses = s
+/// The configuration values that recent changes of release have dropped. Nodes share their
+/// configurations, so the report with the highest count stands for all.
+pub(super) fn dropped_values(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+) -> Vec<v1::DroppedValuesView> {
+    let statuses = sources
         .state
         .nodes_of(group)
-        .filter_map(|(node, _)| s.fleet.status(node));
+        .filter_map(|(node, _)| sources.fleet.status(node));
     let mut reports: Vec<_> = statuses.flat_map(|status| &status.kong.dropped).collect();
+    // In the map, a later report replaces an earlier one with the same key.
     reports.sort_by_key(|report| report.count);
     let fullest: BTreeMap<_, _> = reports
         .into_iter()
         .map(|report| ((&report.plugin, &report.operation), report))
         .collect();
-    let views = fullest.into_values().cloned().map(
-        |DroppedValues {
-             plugin,
-             operation,
-             version,
-             first,
-             count,
-         }| {
-            v1::DroppedValuesView {
-                plugin,
-                operation: operation.into(),
-                version,
-                first,
-                count,
-            }
-        },
-    );
-    views.collect()
+    fullest
+        .into_values()
+        .cloned()
+        .map(|report| v1::DroppedValuesView {
+            plugin: report.plugin,
+            operation: report.operation.into(),
+            version: report.version,
+            first: report.first,
+            count: report.count,
+        })
+        .collect()
 }

@@ -1,4 +1,9 @@
-//! The metrics that follow from one view. Every member reports the whole fleet, so a sum over members counts nodes twice.
+//! Derives gauges from the newest status view, at each scrape.
+//!
+//! A sample is a pair of label values and a number. To count things, each one becomes a sample of 1,
+//! and [`sum_by_labels`] adds those with equal labels.
+//!
+//! Every member reports the whole fleet, so a sum over members counts nodes twice.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +29,7 @@ const NODE_STATES: &[NodeState; 4] = &[
 ];
 const LIVE_PHASES: [&str; 4] = ["Pending", "Progressing", "Paused", "RollingBack"];
 
+/// The inputs of one scrape.
 #[derive(Debug)]
 pub(super) struct Scrape {
     pub view: Arc<StatusView>,
@@ -31,26 +37,28 @@ pub(super) struct Scrape {
     pub version: &'static str,
     pub event_streams: u64,
     pub now: Timestamp,
+    /// Whether to export the series that name a node.
     pub per_node: bool,
 }
 
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let out = &mut Writer(encoder);
-        self.member(out)?;
-        self.cluster(out)?;
-        self.plugins(out)?;
-        self.operations(out)?;
+        self.encode_member(out)?;
+        self.encode_cluster(out)?;
+        self.encode_expiries(out)?;
+        self.encode_plugins(out)?;
+        self.encode_operations(out)?;
         if self.per_node {
-            self.nodes(out)?;
-            self.plugins_on_nodes(out)?;
+            self.encode_nodes(out)?;
+            self.encode_plugins_on_nodes(out)?;
         }
         Ok(())
     }
 }
 
 impl Scrape {
-    fn member(&self, out: &mut Writer<'_>) -> fmt::Result {
+    fn encode_member(&self, out: &mut Writer<'_>) -> fmt::Result {
         out.gauge(
             "kctl_build_info",
             "Version of the member.",
@@ -85,59 +93,72 @@ impl Scrape {
         Ok(())
     }
 
-    fn cluster(&self, out: &mut Writer<'_>) -> fmt::Result {
+    fn encode_cluster(&self, out: &mut Writer<'_>) -> fmt::Result {
         let view = &self.view;
         let members = view
             .cluster
             .iter()
-            .flat_map(|c| &c.members)
-            .map(|m| ([m.state.as_str()], 1));
+            .flat_map(|cluster| &cluster.members)
+            .map(|member| ([member.state.as_str()], 1));
         out.gauge(
             "kctl_members",
             "Control plane members by state.",
             ["state"],
-            summed(members),
+            sum_by_labels(members),
         )?;
-        let always = NODE_STATES.iter().map(|state| ([state.as_str()], 0));
-        let states = always.chain(view.nodes.iter().map(|n| ([n.state.as_str()], 1)));
+        let zeros = NODE_STATES.iter().map(|state| ([state.as_str()], 0));
+        let states = zeros.chain(view.nodes.iter().map(|node| ([node.state.as_str()], 1)));
         out.gauge(
             "kctl_nodes",
             "Nodes by state of their agent.",
             ["state"],
-            summed(states),
+            sum_by_labels(states),
         )?;
 
         let codes = view
             .cluster
             .iter()
-            .flat_map(|c| &c.conditions)
-            .map(|c| ([c.code.as_str()], 1));
+            .flat_map(|cluster| &cluster.conditions)
+            .map(|condition| ([condition.code.as_str()], 1));
         let help = "Warnings about members, the authority and tokens.";
-        out.gauge("kctl_cluster_conditions", help, ["code"], summed(codes))?;
-        let problems = view
-            .attention
-            .iter()
-            .map(|a| ([&*a.severity, &*a.code], a.nodes.len().max(1) as u64));
+        out.gauge(
+            "kctl_cluster_conditions",
+            help,
+            ["code"],
+            sum_by_labels(codes),
+        )?;
+        let problems = view.attention.iter().map(|problem| {
+            (
+                [&*problem.severity, &*problem.code],
+                problem.nodes.len().max(1) as u64,
+            )
+        });
         let help = "Problems that kctl status lists; one for each node that has it.";
         out.gauge(
             "kctl_problems",
             help,
             ["severity", "code"],
-            summed(problems),
-        )?;
+            sum_by_labels(problems),
+        )
+    }
 
-        let of_cluster = view
+    fn encode_expiries(&self, out: &mut Writer<'_>) -> fmt::Result {
+        let mut expiries = Vec::new();
+        for expiry in self
+            .view
             .cluster
             .iter()
-            .flat_map(|c| &c.expiries)
-            .map(|e| ([&*e.kind, &*e.subject], e.expires_at));
-        let of_nodes = view
-            .nodes
-            .iter()
-            .filter(|_| self.per_node)
-            .map(|n| (["node", &*n.id], n.certificate_expires_at));
-        let times = of_cluster
-            .chain(of_nodes)
+            .flat_map(|cluster| &cluster.expiries)
+        {
+            expiries.push(([&*expiry.kind, &*expiry.subject], expiry.expires_at));
+        }
+        if self.per_node {
+            for node in &self.view.nodes {
+                expiries.push((["node", &*node.id], node.certificate_expires_at));
+            }
+        }
+        let times = expiries
+            .into_iter()
             .filter_map(|(labels, at)| Some((labels, u64::try_from(at?.seconds).ok()?)));
         let help = "When a certificate, the authority or a token expires.";
         out.gauge(
@@ -148,20 +169,21 @@ impl Scrape {
         )
     }
 
-    fn plugins(&self, out: &mut Writer<'_>) -> fmt::Result {
+    fn encode_plugins(&self, out: &mut Writer<'_>) -> fmt::Result {
         let labels = ["group", "plugin", "version"];
         let installed = || {
             self.view
                 .plugins
                 .iter()
-                .map(|p| ([&*p.group, &*p.name, &*p.version], p))
+                .map(|plugin| ([&*plugin.group, &*plugin.name, &*plugin.version], plugin))
         };
 
-        let enabled = installed().map(|(labels, p)| (labels, p.nodes_enabled.into()));
-        let enabled = summed(enabled.chain(other_releases(&self.view).map(|labels| (labels, 1))));
+        let enabled = installed().map(|(labels, plugin)| (labels, plugin.nodes_enabled.into()));
+        let enabled =
+            sum_by_labels(enabled.chain(other_releases(&self.view).map(|labels| (labels, 1))));
         let help = "Nodes that have proven that Kong loaded the plugin.";
         out.gauge("kctl_plugin_nodes_enabled", help, labels, enabled)?;
-        let total = installed().map(|(labels, p)| (labels, p.nodes_total.into()));
+        let total = installed().map(|(labels, plugin)| (labels, plugin.nodes_total.into()));
         out.gauge(
             "kctl_plugin_nodes",
             "Nodes that should have the plugin.",
@@ -170,27 +192,30 @@ impl Scrape {
         )
     }
 
-    fn operations(&self, out: &mut Writer<'_>) -> fmt::Result {
+    fn encode_operations(&self, out: &mut Writer<'_>) -> fmt::Result {
         let running = || {
             self.view
                 .operations
                 .iter()
-                .filter(|o| o.finished_at.is_none())
+                .filter(|operation| operation.finished_at.is_none())
         };
-        let always = LIVE_PHASES.into_iter().map(|phase| ([phase], 0));
-        let phases = always.chain(running().map(|o| ([o.phase.as_str()], 1)));
+        let zeros = LIVE_PHASES.into_iter().map(|phase| ([phase], 0));
+        let phases = zeros.chain(running().map(|operation| ([operation.phase.as_str()], 1)));
         out.gauge(
             "kctl_operations",
             "Running operations by phase.",
             ["phase"],
-            summed(phases),
+            sum_by_labels(phases),
         )?;
 
-        let stalls = running().flat_map(|o| {
-            let seconds = stall::since(o).map_or(0, |since| self.now.since(since) / 1000);
-            o.plugins
-                .iter()
-                .map(move |plugin| ([&*o.id, &*o.group, plugin.as_str()], seconds))
+        let stalls = running().flat_map(|operation| {
+            let seconds = stall::since(operation).map_or(0, |since| self.now.since(since) / 1000);
+            operation.plugins.iter().map(move |plugin| {
+                (
+                    [&*operation.id, &*operation.group, plugin.as_str()],
+                    seconds,
+                )
+            })
         });
         let help =
             "Time since the last progress of a running operation; 0 while it waits as planned.";
@@ -201,9 +226,15 @@ impl Scrape {
             stalls,
         )?;
 
-        let waits = running().flat_map(|o| o.waiting_on.iter().map(move |w| (o, w)));
-        let waits = waits.filter(|(_, w)| self.per_node || w.node.is_empty());
-        let waits = waits.map(|(o, w)| ([&*o.id, &*w.node, &*w.reason], 1));
+        let waits = running().flat_map(|operation| {
+            operation
+                .waiting_on
+                .iter()
+                .map(move |wait| (operation, wait))
+        });
+        let waits = waits.filter(|(_, wait)| self.per_node || wait.node.is_empty());
+        let waits =
+            waits.map(|(operation, wait)| ([&*operation.id, &*wait.node, &*wait.reason], 1));
         let help = "1 for each reason why an operation waits.";
         out.gauge(
             "kctl_operation_waiting",
@@ -213,42 +244,55 @@ impl Scrape {
         )
     }
 
-    fn nodes(&self, out: &mut Writer<'_>) -> fmt::Result {
+    fn encode_nodes(&self, out: &mut Writer<'_>) -> fmt::Result {
         let nodes = &self.view.nodes;
-        let each =
-            |value: fn(&NodeView) -> u64| nodes.iter().map(move |n| ([n.id.as_str()], value(n)));
+        let sample_per_node = |value: fn(&NodeView) -> u64| {
+            nodes
+                .iter()
+                .map(move |node| ([node.id.as_str()], value(node)))
+        };
         let help = "1 if the node's Kong is ready for requests.";
-        out.gauge("kctl_node_ready", help, ["node"], each(|n| n.ready.into()))?;
+        out.gauge(
+            "kctl_node_ready",
+            help,
+            ["node"],
+            sample_per_node(|node| node.ready.into()),
+        )?;
         let help = "Kong workers that still run an earlier configuration.";
         out.gauge(
             "kctl_node_old_workers",
             help,
             ["node"],
-            each(|n| n.old_workers.into()),
+            sample_per_node(|node| node.old_workers.into()),
         )?;
         let help = "Generation of the spec that the node last reported on.";
         out.gauge(
             "kctl_node_observed_generation",
             help,
             ["node"],
-            each(|n| n.observed_generation),
+            sample_per_node(|node| node.observed_generation),
         )?;
 
-        let conditions = nodes
-            .iter()
-            .flat_map(|n| n.conditions.iter().map(move |c| ([&*n.id, &*c.code], 1)));
+        let conditions = nodes.iter().flat_map(|node| {
+            node.conditions
+                .iter()
+                .map(move |condition| ([&*node.id, &*condition.code], 1))
+        });
         let help = "1 for each code that the node's agent reports.";
         out.gauge("kctl_node_condition", help, ["node", "code"], conditions)
     }
 
-    fn plugins_on_nodes(&self, out: &mut Writer<'_>) -> fmt::Result {
+    fn encode_plugins_on_nodes(&self, out: &mut Writer<'_>) -> fmt::Result {
         let nodes = &self.view.nodes;
-        let placed = || {
-            nodes
-                .iter()
-                .flat_map(|n| n.plugins.iter().map(move |p| (n.id.as_str(), p)))
+        let node_plugins = || {
+            nodes.iter().flat_map(|node| {
+                node.plugins
+                    .iter()
+                    .map(move |plugin| (node.id.as_str(), plugin))
+            })
         };
-        let stages = placed().map(|(node, p)| ([node, &*p.name, &*p.version, &*p.stage], 1));
+        let stages = node_plugins()
+            .map(|(node, plugin)| ([node, &*plugin.name, &*plugin.version, &*plugin.stage], 1));
         let help = "Last stage of a plugin that the node has proven.";
         out.gauge(
             "kctl_node_plugin_stage",
@@ -256,7 +300,8 @@ impl Scrape {
             ["node", "plugin", "version", "stage"],
             stages,
         )?;
-        let states = placed().map(|(node, p)| ([node, &*p.name, &*p.state], 1));
+        let states =
+            node_plugins().map(|(node, plugin)| ([node, &*plugin.name, &*plugin.state], 1));
         let help = "Current state of a plugin on a node.";
         out.gauge(
             "kctl_node_plugin_state",
@@ -266,13 +311,13 @@ impl Scrape {
         )?;
 
         // A counter that begins at 0 lets `increase` see its first errors.
-        let running = placed()
-            .filter(|(_, p)| p.stage == Stage::Enabled)
-            .map(|(node, p)| ([node, &*p.name, &*p.version], 0));
-        let errors = nodes.iter().flat_map(|n| {
-            n.errors
+        let running = node_plugins()
+            .filter(|(_, plugin)| plugin.stage == Stage::Enabled)
+            .map(|(node, plugin)| ([node, &*plugin.name, &*plugin.version], 0));
+        let errors = nodes.iter().flat_map(|node| {
+            node.errors
                 .iter()
-                .map(move |e| ([&*n.id, &*e.plugin, &*e.version], e.count))
+                .map(move |error| ([&*node.id, &*error.plugin, &*error.version], error.count))
         });
         let name = "kctl_node_plugin_errors";
         let help = "Uncaught Lua errors of a release on a node.";
@@ -281,7 +326,7 @@ impl Scrape {
             name,
             help,
             ["node", "plugin", "version"],
-            summed(running.chain(errors)),
+            sum_by_labels(running.chain(errors)),
         )
     }
 }
@@ -292,26 +337,27 @@ fn other_releases(view: &StatusView) -> impl Iterator<Item = [&str; 3]> {
     let installed: BTreeMap<_, _> = view
         .plugins
         .iter()
-        .map(|p| ((&p.group, &p.name), &p.digest))
+        .map(|plugin| ((&plugin.group, &plugin.name), &plugin.digest))
         .collect();
-    let stays = |n: &&NodeView| n.leaving.is_none() && !(n.ephemeral && n.state == NodeState::Lost);
 
-    let placed = view
+    let node_plugins = view
         .nodes
         .iter()
-        .filter(stays)
-        .flat_map(|n| n.plugins.iter().map(move |p| (&n.group, p)));
-    let others = placed.filter(move |(group, p)| {
-        p.stage == Stage::Enabled
+        .filter(|node| node.leaving.is_none() && !(node.ephemeral && node.state == NodeState::Lost))
+        .flat_map(|node| node.plugins.iter().map(move |plugin| (&node.group, plugin)));
+    let others = node_plugins.filter(move |(group, plugin)| {
+        plugin.stage == Stage::Enabled
             && installed
-                .get(&(*group, &p.name))
-                .is_some_and(|digest| **digest != p.digest)
+                .get(&(*group, &plugin.name))
+                .is_some_and(|digest| **digest != plugin.digest)
     });
-    others.map(|(group, p)| [group.as_str(), &*p.name, &*p.version])
+    others.map(|(group, plugin)| [group.as_str(), &*plugin.name, &*plugin.version])
 }
 
 /// Adds up the values of samples with equal labels.
-fn summed<Labels: Ord>(samples: impl Iterator<Item = (Labels, u64)>) -> BTreeMap<Labels, u64> {
+fn sum_by_labels<Labels: Ord>(
+    samples: impl Iterator<Item = (Labels, u64)>,
+) -> BTreeMap<Labels, u64> {
     let mut sums = BTreeMap::new();
     for (labels, value) in samples {
         *sums.entry(labels).or_default() += value;

@@ -10,19 +10,20 @@ pub(super) fn comment(file: &FileDescriptor, path: &[i32]) -> String {
         .source_code_info
         .iter()
         .flat_map(|info| &info.location);
-    let text = locations
+    let description = locations
         .find(|location| location.path == path)
         .map(|location| location.leading_comments());
-    text.unwrap_or_default()
+    description
+        .unwrap_or_default()
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ")
 }
 
 /// Adds a description to an object, unless it is empty.
-pub(super) fn described(mut object: Value, text: String) -> Value {
-    if !text.is_empty() {
-        object["description"] = text.into();
+pub(super) fn with_description(mut object: Value, description: String) -> Value {
+    if !description.is_empty() {
+        object["description"] = description.into();
     }
     object
 }

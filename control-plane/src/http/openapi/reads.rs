@@ -2,97 +2,112 @@
 
 pub(super) const TAG: &str = "Views";
 
-/// (name, JSON type, description)
-type QueryParameter = (&'static str, &'static str, &'static str);
-
-pub(super) struct Read {
-    pub path: &'static str,
+pub(super) struct QueryParameter {
     pub name: &'static str,
-    pub text: &'static str,
-    pub query: &'static [QueryParameter],
-    /// The name of a message.
-    pub answer: &'static str,
+    pub json_type: &'static str,
+    pub description: &'static str,
 }
 
-const GROUP: &[QueryParameter] = &[("group", "string", "Only this group.")];
+pub(super) struct ReadRoute {
+    pub path: &'static str,
+    pub name: &'static str,
+    pub description: &'static str,
+    pub query: &'static [QueryParameter],
+    /// The name of a message.
+    pub response: &'static str,
+}
 
-pub(super) const READS: &[Read] = &[
-    Read {
+const GROUP: &[QueryParameter] = &[QueryParameter {
+    name: "group",
+    json_type: "string",
+    description: "Only this group.",
+}];
+
+pub(super) const READS: &[ReadRoute] = &[
+    ReadRoute {
         path: "/api/v1/status",
         name: "GetStatus",
-        text: "Members, nodes, plugins, running operations and what needs attention.",
+        description: "Members, nodes, plugins, running operations and what needs attention.",
         query: &[],
-        answer: "StatusView",
+        response: "StatusView",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/cluster",
         name: "GetCluster",
-        text: "Members and leadership.",
+        description: "Members and leadership.",
         query: &[],
-        answer: "ClusterView",
+        response: "ClusterView",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/nodes",
         name: "ListNodes",
-        text: "Nodes.",
+        description: "Nodes.",
         query: GROUP,
-        answer: "ListNodesResponse",
+        response: "ListNodesResponse",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/nodes/{id}",
         name: "GetNode",
-        text: "One node.",
+        description: "One node.",
         query: &[],
-        answer: "NodeView",
+        response: "NodeView",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/plugins",
         name: "ListPlugins",
-        text: "Installed plugins.",
+        description: "Installed plugins.",
         query: GROUP,
-        answer: "ListPluginsResponse",
+        response: "ListPluginsResponse",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/plugins/{name}",
         name: "GetPlugin",
-        text: "One plugin. `group` is required if several groups have it.",
+        description: "One plugin. `group` is required if several groups have it.",
         query: GROUP,
-        answer: "PluginView",
+        response: "PluginView",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/plugins/{name}/history",
         name: "GetPluginHistory",
-        text: "The revisions of a plugin, oldest first.",
+        description: "The revisions of a plugin, oldest first.",
         query: GROUP,
-        answer: "HistoryResponse",
+        response: "HistoryResponse",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/operations",
         name: "ListOperations",
-        text: "Running operations, and the newest ones that ended.",
+        description: "Running operations, and the newest ones that ended.",
         query: GROUP,
-        answer: "ListOperationsResponse",
+        response: "ListOperationsResponse",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/operations/{id}",
         name: "GetOperation",
-        text: "One operation, running or ended.",
+        description: "One operation, running or ended.",
         query: &[],
-        answer: "OperationView",
+        response: "OperationView",
     },
-    Read {
+    ReadRoute {
         path: "/api/v1/audit",
         name: "GetAudit",
-        text: "The audit log, newest last.",
+        description: "The audit log, newest last.",
         query: &[
-            ("plugin", "string", "Only records about this plugin."),
-            ("operation", "string", "Only records about this operation."),
-            (
-                "since_ms",
-                "integer",
-                "Only records of at most this age, in milliseconds.",
-            ),
+            QueryParameter {
+                name: "plugin",
+                json_type: "string",
+                description: "Only records about this plugin.",
+            },
+            QueryParameter {
+                name: "operation",
+                json_type: "string",
+                description: "Only records about this operation.",
+            },
+            QueryParameter {
+                name: "since_ms",
+                json_type: "integer",
+                description: "Only records of at most this age, in milliseconds.",
+            },
         ],
-        answer: "AuditResponse",
+        response: "AuditResponse",
     },
 ];

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value, json};
 
-use super::comments::{comment, described};
+use super::comments::{comment, with_description};
 use crate::http::rpc::json::{TIMESTAMP, is_omitted_when_empty};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Direction {
     Request,
-    Answer,
+    Response,
 }
 
 /// Collects the messages that operations refer to.
@@ -26,8 +26,8 @@ impl Schemas {
         reference(message.name())
     }
 
-    pub fn answer(&mut self, message: &MessageDescriptor) -> Value {
-        self.add(message, Direction::Answer);
+    pub fn response(&mut self, message: &MessageDescriptor) -> Value {
+        self.add(message, Direction::Response);
         reference(message.name())
     }
 
@@ -35,15 +35,14 @@ impl Schemas {
         reference("Error")
     }
 
+    /// Records that the message and all messages in it are used in this direction.
     fn add(&mut self, message: &MessageDescriptor, direction: Direction) {
         let has_schema = !message.is_map_entry() && message.full_name() != TIMESTAMP;
         if has_schema {
             let entry = self.messages.entry(message.name().to_owned());
-            if !entry
-                .or_insert_with(|| (message.clone(), BTreeSet::new()))
-                .1
-                .insert(direction)
-            {
+            let (_, directions) = entry.or_insert_with(|| (message.clone(), BTreeSet::new()));
+            let is_new = directions.insert(direction);
+            if !is_new {
                 return;
             }
         }
@@ -67,46 +66,46 @@ impl Schemas {
         let messages = self
             .messages
             .into_iter()
-            .map(|(name, (message, used))| (name, object(&message, &used)));
+            .map(|(name, (message, directions))| (name, message_schema(&message, &directions)));
         messages.chain([("Error".into(), fault)]).collect()
     }
 }
 
 /// A request may leave out any field, but has no unknown one. An answer has all fields, and more in later versions.
-fn object(message: &MessageDescriptor, used: &BTreeSet<Direction>) -> Value {
+fn message_schema(message: &MessageDescriptor, directions: &BTreeSet<Direction>) -> Value {
     let properties: Map<_, _> = message
         .fields()
-        .map(|field| (field.name().to_owned(), property(&field)))
+        .map(|field| (field.name().to_owned(), field_schema(&field)))
         .collect();
     let mut schema = json!({ "type": "object", "properties": properties });
 
-    if !used.contains(&Direction::Answer) {
+    if !directions.contains(&Direction::Response) {
         schema["additionalProperties"] = false.into();
     }
-    if !used.contains(&Direction::Request) {
+    if !directions.contains(&Direction::Request) {
         let present = message
             .fields()
             .filter(|field| !is_omitted_when_empty(field));
         schema["required"] = present.map(|field| field.name().to_owned()).collect();
     }
-    described(schema, comment(&message.parent_file(), message.path()))
+    with_description(schema, comment(&message.parent_file(), message.path()))
 }
 
-fn property(field: &FieldDescriptor) -> Value {
+fn field_schema(field: &FieldDescriptor) -> Value {
     let schema = match field.kind() {
         Kind::Message(entry) if field.is_map() => {
-            json!({ "type": "object", "additionalProperties": single(&entry.map_entry_value_field().kind()) })
+            json!({ "type": "object", "additionalProperties": value_schema(&entry.map_entry_value_field().kind()) })
         }
-        kind if field.is_list() => json!({ "type": "array", "items": single(&kind) }),
+        kind if field.is_list() => json!({ "type": "array", "items": value_schema(&kind) }),
         kind if field.supports_presence() => {
-            json!({ "anyOf": [single(&kind), { "type": "null" }] })
+            json!({ "anyOf": [value_schema(&kind), { "type": "null" }] })
         }
-        kind => single(&kind),
+        kind => value_schema(&kind),
     };
-    described(schema, comment(&field.parent_file(), field.path()))
+    with_description(schema, comment(&field.parent_file(), field.path()))
 }
 
-fn single(kind: &Kind) -> Value {
+fn value_schema(kind: &Kind) -> Value {
     match kind {
         Kind::Bool => json!({ "type": "boolean" }),
         Kind::String => json!({ "type": "string" }),

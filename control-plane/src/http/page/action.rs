@@ -1,6 +1,9 @@
-//! The buttons. Each leads to a preview, which is the leader's answer to a dry run, and from there to the change.
+//! The dashboard's buttons. Each change takes two requests to the same address:
 //!
-//! Both are the gRPC calls that kctl makes, in the viewer's name, so the same roles and guards decide.
+//! 1. `GET` shows a preview, which is the leader's answer to a dry run, and a form to confirm it.
+//! 2. `POST` repeats the dry run. If the plan is still the same, it makes the change.
+//!
+//! Both use the gRPC calls that kctl makes, with the viewer's credentials, so the same checks apply.
 
 mod hold;
 mod operation;
@@ -22,25 +25,33 @@ pub(super) use self::operation::OperationAction;
 pub(super) use self::plugin::PluginAction;
 use super::badge::StateBadge;
 use super::evidence::Evidence;
-use super::fix::Fix;
-use super::{Content, Visit, snapshot};
-use crate::http::refuse;
+use super::fix::Advice;
+use super::{Content, PageRequest, static_page};
+use crate::http::fault_response;
 use crate::http::session::{status_of, wants_html};
-use crate::http::viewer::check_form;
+use crate::http::viewer::check_csrf_token;
 
 /// A change that the path and the query of a request describe.
 pub(super) trait Action: Sized + Send + Sync + 'static {
-    fn of(visit: &Visit) -> Result<Self, Fault>;
+    fn from_request(request: &PageRequest) -> Result<Self, Fault>;
 
-    /// Changes nothing.
-    fn preview(&self, visit: &Visit) -> impl Future<Output = Result<Preview, Fault>> + Send;
+    /// Describes the change by a dry run.
+    fn preview(&self, request: &PageRequest)
+    -> impl Future<Output = Result<Preview, Fault>> + Send;
 
     /// Makes the change, and returns the address of the page that shows its effect.
     fn perform(
         &self,
-        visit: &Visit,
+        request: &PageRequest,
         reason: String,
     ) -> impl Future<Output = Result<String, Fault>> + Send;
+}
+
+/// Whether a gRPC call of an action changes anything.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    Commit,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +71,7 @@ pub(super) struct Preview {
     terms: String,
     needs_reason: bool,
     /// A name that the person has to type.
-    typed: Option<String>,
+    name_to_type: Option<String>,
 }
 
 #[derive(Template)]
@@ -68,21 +79,24 @@ pub(super) struct Preview {
 struct PreviewPage<'a> {
     preview: &'a Preview,
     verb: &'a str,
-    /// See [`crate::http::viewer::Viewer::form`].
-    form: &'a str,
+    /// See [`crate::http::viewer::Viewer::csrf_token`].
+    csrf_token: &'a str,
     terms: String,
     reason: &'a str,
     /// Why the last confirmation changed nothing.
     objection: &'a str,
 }
 
+/// The fields of the preview's form.
 #[derive(Deserialize)]
 pub(super) struct Confirmation {
+    /// The CSRF token.
     form: String,
     #[serde(default)]
     reason: String,
     /// Hash of [`Preview::terms`]. Absent from the pages of earlier versions.
     terms: Option<String>,
+    /// The user's input for [`Preview::name_to_type`].
     #[serde(default)]
     typed: String,
 }
@@ -92,13 +106,11 @@ impl Preview {
         Digest::of(self.terms.as_bytes()).hex()
     }
 
-    fn content(&self, visit: &Visit, reason: &str, objection: &str) -> Content {
-        let verb = visit.verb.as_str();
-        let form = visit.viewer.form.as_str();
+    fn content(&self, request: &PageRequest, reason: &str, objection: &str) -> Content {
         let page = PreviewPage {
             preview: self,
-            verb,
-            form,
+            verb: &request.verb,
+            csrf_token: &request.viewer.csrf_token,
             terms: self.terms_hash(),
             reason,
             objection,
@@ -114,72 +126,76 @@ impl Preview {
         }
     }
 
-    fn objection(&self, given: &Confirmation) -> Option<String> {
-        match &self.typed {
-            _ if given.terms.as_ref().is_some_and(|terms| *terms != self.terms_hash()) => Some(
-                "Nothing was changed, because the plan has changed since your preview. Check the new plan below."
-                    .into(),
-            ),
-            Some(name) if given.typed.trim() != name => {
-                Some(format!("Nothing was changed: type {name} to confirm."))
-            }
-            _ => None,
+    /// Why the confirmation must not make the change, if there is a reason.
+    fn objection(&self, confirmation: &Confirmation) -> Option<String> {
+        if let Some(terms) = &confirmation.terms
+            && *terms != self.terms_hash()
+        {
+            let message = "Nothing was changed, because the plan has changed since your preview. Check the new plan below.";
+            return Some(message.into());
         }
+        if let Some(name) = &self.name_to_type
+            && confirmation.typed.trim() != name
+        {
+            return Some(format!("Nothing was changed: type {name} to confirm."));
+        }
+        None
     }
 }
 
-pub(super) async fn preview<A: Action>(visit: Visit) -> Response {
-    let shown = async {
-        if visit.viewer.form.is_empty() {
-            let message = "in a cluster without credentials, the buttons work only through kctl";
-            return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl dashboard"));
-        }
-        Ok(A::of(&visit)?
-            .preview(&visit)
-            .await?
-            .content(&visit, "", ""))
-    };
-    let shown = shown.await;
-    snapshot(&visit, shown)
+pub(super) async fn preview<A: Action>(request: PageRequest) -> Response {
+    let content = render_preview::<A>(&request).await;
+    static_page(&request, content)
+}
+
+async fn render_preview<A: Action>(request: &PageRequest) -> Result<Content, Fault> {
+    if request.viewer.csrf_token.is_empty() {
+        let message = "in a cluster without credentials, the buttons work only through kctl";
+        return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl dashboard"));
+    }
+    let preview = A::from_request(request)?.preview(request).await?;
+    Ok(preview.content(request, "", ""))
 }
 
 pub(super) async fn confirm<A: Action>(
-    visit: Visit,
+    request: PageRequest,
     headers: HeaderMap,
-    Form(given): Form<Confirmation>,
+    Form(confirmation): Form<Confirmation>,
 ) -> Response {
-    let answer = async {
-        check_form(&visit.viewer.form, &given.form)?;
-        let action = A::of(&visit)?;
-        let preview = action.preview(&visit).await?;
-        if let Some(objection) = preview.objection(&given) {
-            return Ok(snapshot(
-                &visit,
-                Ok(preview.content(&visit, &given.reason, &objection)),
-            ));
-        }
-
-        tracing::info!(
-            path = visit.uri.path(),
-            name = visit.viewer.name,
-            "asked for on the dashboard"
-        );
-        let next = action
-            .perform(&visit, given.reason.trim().to_owned())
-            .await?;
-        Ok::<_, Fault>(Redirect::to(&next).into_response())
-    };
-    match answer.await {
+    match try_confirm::<A>(&request, &confirmation).await {
         Ok(response) => response,
-        Err(fault) if wants_html(&headers) => snapshot(&visit, Err(fault)),
-        Err(fault) => refuse(status_of(&fault), &fault),
+        Err(fault) if wants_html(&headers) => static_page(&request, Err(fault)),
+        Err(fault) => fault_response(status_of(&fault), &fault),
     }
 }
 
-fn no_such_verb(visit: &Visit) -> Fault {
+async fn try_confirm<A: Action>(
+    request: &PageRequest,
+    confirmation: &Confirmation,
+) -> Result<Response, Fault> {
+    check_csrf_token(&request.viewer.csrf_token, &confirmation.form)?;
+    let action = A::from_request(request)?;
+    let preview = action.preview(request).await?;
+    if let Some(objection) = preview.objection(confirmation) {
+        let content = preview.content(request, &confirmation.reason, &objection);
+        return Ok(static_page(request, Ok(content)));
+    }
+
+    tracing::info!(
+        path = request.uri.path(),
+        name = request.viewer.name,
+        "asked for on the dashboard"
+    );
+    let next_page = action
+        .perform(request, confirmation.reason.trim().to_owned())
+        .await?;
+    Ok(Redirect::to(&next_page).into_response())
+}
+
+fn no_such_verb(request: &PageRequest) -> Fault {
     Fault::new(
         Code::NOT_FOUND,
-        format!("there is no action {:?}", visit.verb),
+        format!("there is no action {:?}", request.verb),
     )
 }
 

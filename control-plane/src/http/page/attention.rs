@@ -1,4 +1,5 @@
-//! Problems that need attention, worst first, each with its fix.
+//! The list of problems that need attention, worst first, each with its fix. It is the page
+//! `/problems`, and a part of several others.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +11,16 @@ use kctl_shared::proto::v1::{AttentionView, StatusView};
 
 use super::badge::{StateBadge, Tone};
 use super::code::CodeLink;
-use super::fix::{Fix, before_commands};
+use super::fix::{Advice, before_commands};
 use super::paging::Paging;
-use super::visit::fits;
-use super::{Content, Visit, clip, link};
+use super::visit::matches_filter;
+use super::{Content, PageRequest, clip, link};
 
 /// Nodes that a problem names.
-const NAMED: usize = 6;
+const MAX_NAMED_NODES: usize = 6;
 /// Longest fix in bytes. A command can name thousands of nodes.
-const MAX_FIX: usize = 400;
-const PAGE: usize = 50;
+const MAX_FIX_BYTES: usize = 400;
+const PAGE_SIZE: usize = 50;
 
 #[derive(Debug, Template)]
 #[template(path = "attention.html")]
@@ -29,28 +30,28 @@ pub(super) struct Attention<'a> {
 
 #[derive(Debug)]
 struct Row<'a> {
-    item: &'a AttentionView,
-    word: StateBadge<'a>,
+    problem: &'a AttentionView,
+    badge: StateBadge<'a>,
     nodes: Vec<&'a str>,
-    message: Fix,
-    fix: Option<Fix>,
+    message: Advice,
+    fix: Option<Advice>,
     /// The command names only the first nodes.
-    is_cut: bool,
+    is_fix_truncated: bool,
     /// Set if an operation has the problem.
     operation: Option<String>,
 }
 
 impl<'a> Attention<'a> {
-    pub fn new(items: impl IntoIterator<Item = &'a AttentionView>) -> Self {
+    pub fn new(problems: impl IntoIterator<Item = &'a AttentionView>) -> Self {
         Self {
-            rows: items.into_iter().map(Row::new).collect(),
+            rows: problems.into_iter().map(Row::new).collect(),
         }
     }
 
-    /// For a page whose cards say how to go on with an operation.
-    pub fn beside_cards(mut self) -> Self {
+    /// Drops the commands from the problems of operations, for a page whose cards show them already.
+    pub fn without_operation_commands(mut self) -> Self {
         for row in self.rows.iter_mut().filter(|row| row.operation.is_some()) {
-            row.message = Fix::new(&clip(before_commands(&row.item.message)));
+            row.message = Advice::new(&clip(before_commands(&row.problem.message)));
         }
         self
     }
@@ -61,67 +62,68 @@ impl<'a> Attention<'a> {
 }
 
 impl<'a> Row<'a> {
-    /// A container that did not start is no node.
+    /// A container that did not start never became a node, so it has no page.
     fn has_node_pages(&self) -> bool {
-        self.item.code != Code::START_FAILED
+        self.problem.code != Code::START_FAILED
     }
 
-    fn new(item: &'a AttentionView) -> Self {
-        let (tone, symbol) = mood(item);
+    fn new(problem: &'a AttentionView) -> Self {
         let operation =
-            (item.code == Code::OPERATION_WAITING).then(|| link::operation(&item.subject));
-        let message = Fix::new(&clip(&item.message));
+            (problem.code == Code::OPERATION_WAITING).then(|| link::operation(&problem.subject));
+        let message = Advice::new(&clip(&problem.message));
         // The reason why an operation waits may name its commands itself.
         let is_repeated = operation.is_some() && message.has_commands();
-        let fix = Some(shortened(&item.fix)).filter(|fix| !fix.is_empty() && !is_repeated);
+        let fix = Some(shorten_command(&problem.fix)).filter(|fix| !fix.is_empty() && !is_repeated);
         Self {
-            item,
-            word: StateBadge {
-                tone,
-                symbol,
-                text: &item.severity,
-            },
-            nodes: first_nodes(item),
+            problem,
+            badge: severity_badge(problem),
+            nodes: first_nodes(problem),
             message,
-            is_cut: fix.is_some_and(|fix| fix.len() < item.fix.len()),
-            fix: fix.map(Fix::new),
+            is_fix_truncated: fix.is_some_and(|fix| fix.len() < problem.fix.len()),
+            fix: fix.map(Advice::new),
             operation,
         }
     }
 }
 
-/// The nodes that stand for all nodes with the problem.
-pub(super) fn first_nodes(item: &AttentionView) -> Vec<&str> {
-    let mut nodes: Vec<&str> = item.nodes.iter().map(String::as_str).collect();
+/// The first few nodes with the problem, in natural order.
+pub(super) fn first_nodes(problem: &AttentionView) -> Vec<&str> {
+    let mut nodes: Vec<&str> = problem.nodes.iter().map(String::as_str).collect();
     nodes.sort_by(|a, b| compare_str(a, b));
-    nodes.truncate(NAMED);
+    nodes.truncate(MAX_NAMED_NODES);
     nodes
 }
 
 /// Cuts a long command between two words, so that it still runs.
-fn shortened(fix: &str) -> &str {
+fn shorten_command(fix: &str) -> &str {
     let cut = fix
         .match_indices(' ')
         .map(|(at, _)| at)
-        .find(|at| *at > MAX_FIX);
+        .find(|at| *at > MAX_FIX_BYTES);
     cut.map_or(fix, |at| fix[..at].trim_end_matches(" --node"))
 }
 
-pub(super) fn mood(item: &AttentionView) -> (Tone, &'static str) {
-    if item.is_grave() {
+/// A badge with the colour and symbol of the problem's severity.
+pub(super) fn problem_badge<'a>(problem: &AttentionView, text: &'a str) -> StateBadge<'a> {
+    let (tone, symbol) = if problem.is_grave() {
         (Tone::Bad, "✖")
     } else {
         (Tone::Warn, "▲")
-    }
+    };
+    StateBadge { tone, symbol, text }
+}
+
+pub(super) fn severity_badge(problem: &AttentionView) -> StateBadge<'_> {
+    problem_badge(problem, &problem.severity)
 }
 
 /// The problems to show where there is room for `limit`. Every code gets a place before one gets a second.
-pub(super) fn most_telling(view: &StatusView, limit: usize) -> Vec<&AttentionView> {
+pub(super) fn select_problems(view: &StatusView, limit: usize) -> Vec<&AttentionView> {
     let mut codes = BTreeSet::new();
     let (first, repeated): (Vec<_>, Vec<_>) = view
         .attention
         .iter()
-        .partition(|item| codes.insert(&item.code));
+        .partition(|problem| codes.insert(&problem.code));
     first.into_iter().chain(repeated).take(limit).collect()
 }
 
@@ -133,17 +135,17 @@ struct ProblemsPage<'a> {
 }
 
 /// `/problems`.
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let items = visit
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let problems = request
         .view
         .attention
         .iter()
-        .filter(|item| fits(&visit.query.code, &item.code));
-    let (items, paging) = Paging::cut(items.collect(), PAGE, visit);
+        .filter(|problem| matches_filter(&request.query.code, &problem.code));
+    let (problems, paging) = Paging::paginate(problems.collect(), PAGE_SIZE, request);
     Ok(Content::new(
         "Problems",
         &ProblemsPage {
-            attention: Attention::new(items),
+            attention: Attention::new(problems),
             paging,
         },
     ))

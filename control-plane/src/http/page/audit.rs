@@ -5,81 +5,95 @@ use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
 
-use super::fix::Fix;
+use super::fix::Advice;
 use super::moment::Moment;
 use super::paging::Paging;
-use super::visit::{Parameters, fits};
-use super::{Content, Visit, clip, link};
+use super::visit::{Parameters, matches_filter};
+use super::{Content, PageRequest, clip, link};
 use crate::state::CONTROL_PLANE;
 
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 
 #[derive(Template)]
 #[template(path = "audit.html")]
 struct AuditPage<'a> {
-    /// Key, label and value.
-    filters: [(&'static str, &'static str, &'a str); 5],
+    filters: [Filter<'a>; 5],
     only_people: bool,
-    /// Number of records of the control plane and the agents that are left out, and the address that includes them.
+    /// Number of records of the control plane and the agents that are left out.
     hidden: usize,
-    all: String,
+    /// Address of the same search with those records.
+    show_all_link: String,
     records: Vec<AuditRecord>,
     paging: Paging,
     /// Number of records that the members have dropped.
     dropped: u64,
 }
 
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let Parameters {
-        who,
-        group,
-        plugin,
-        node,
-        operation,
-        ..
-    } = &visit.query;
-    let [who, group, plugin, node, operation] =
-        [who, group, plugin, node, operation].map(|text| text.trim());
-    let log = visit.shared.state.reads.audit(&AuditRequest::default());
+/// A field of the search form.
+struct Filter<'a> {
+    key: &'static str,
+    label: &'static str,
+    value: &'a str,
+}
+
+impl<'a> Filter<'a> {
+    fn new(key: &'static str, label: &'static str, value: &'a str) -> Self {
+        Self {
+            key,
+            label,
+            value: value.trim(),
+        }
+    }
+}
+
+/// The author matches by substring, the other fields exactly.
+fn matches_query(record: &AuditRecord, query: &Parameters) -> bool {
+    record.who.contains(query.who.trim())
+        && matches_filter(query.group.trim(), &record.group)
+        && matches_filter(query.plugin.trim(), &record.plugin)
+        && matches_filter(query.node.trim(), &record.node)
+        && matches_filter(query.operation.trim(), &record.operation)
+}
+
+fn is_by_machine(record: &AuditRecord) -> bool {
+    record.who == CONTROL_PLANE || record.who.starts_with("node/")
+}
+
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let query = &request.query;
+    let log = request.reads().audit(&AuditRequest::default());
     let dropped = log.count.saturating_sub(log.records.len() as u64);
 
     // A search for an author finds machines too, unless it says otherwise.
-    let only_people = visit.query.by == "people" || (visit.query.by.is_empty() && who.is_empty());
-    let is_machine = |who: &str| who == CONTROL_PLANE || who.starts_with("node/");
-    let is_wanted = |r: &AuditRecord| {
-        let exact = [
-            (group, &r.group),
-            (plugin, &r.plugin),
-            (node, &r.node),
-            (operation, &r.operation),
-        ];
-        r.who.contains(who) && exact.iter().all(|(filter, value)| fits(filter, value))
-    };
-    let wanted = log.records.into_iter().rev().filter(is_wanted);
-    let (hidden, shown): (Vec<_>, Vec<_>) = wanted.partition(|r| only_people && is_machine(&r.who));
-    let (records, paging) = Paging::cut(shown, PAGE, visit);
+    let only_people = query.by == "people" || (query.by.is_empty() && query.who.trim().is_empty());
+    let (hidden, shown): (Vec<_>, Vec<_>) = log
+        .records
+        .into_iter()
+        .rev()
+        .filter(|record| matches_query(record, query))
+        .partition(|record| only_people && is_by_machine(record));
+    let (records, paging) = Paging::paginate(shown, PAGE_SIZE, request);
 
     let filters = [
-        ("who", "Who", who),
-        ("group", "Group", group),
-        ("plugin", "Plugin", plugin),
-        ("node", "Node", node),
-        ("operation", "Operation", operation),
+        Filter::new("who", "Who", &query.who),
+        Filter::new("group", "Group", &query.group),
+        Filter::new("plugin", "Plugin", &query.plugin),
+        Filter::new("node", "Node", &query.node),
+        Filter::new("operation", "Operation", &query.operation),
     ];
-    let all: Vec<_> = filters
+    let mut parameters: Vec<_> = filters
         .iter()
-        .map(|(key, _, value)| (*key, *value))
-        .chain([("by", "all")])
+        .map(|filter| (filter.key, filter.value))
         .collect();
-    let hidden = hidden.len();
-    let all = link::with("/audit", &all);
+    parameters.push(("by", "all"));
+
     Ok(Content::new(
         "Audit",
         &AuditPage {
             filters,
             only_people,
-            hidden,
-            all,
+            hidden: hidden.len(),
+            show_all_link: link::with_query("/audit", &parameters),
             records,
             paging,
             dropped,

@@ -1,4 +1,4 @@
-//! A state, shown as symbol, word and colour.
+//! The badge that shows a state as symbol, word and colour. Its [`Tone`] selects the colour.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ impl<'a> StateBadge<'a> {
     }
 }
 
-/// How soon a state is listed: failures first, and last what needs no look.
+/// The sort key of a state: failures first, healthy states last.
 pub(super) fn urgency(tone: Tone) -> u8 {
     match tone {
         Tone::Bad => 0,
@@ -35,7 +35,9 @@ pub(super) fn urgency(tone: Tone) -> u8 {
 /// How often each state occurs, the most urgent first.
 pub(super) fn count<'a>(words: impl Iterator<Item = &'a str>) -> Vec<(StateBadge<'a>, usize)> {
     let mut counts = BTreeMap::<_, usize>::new();
-    words.for_each(|word| *counts.entry(word).or_default() += 1);
+    for word in words {
+        *counts.entry(word).or_default() += 1;
+    }
     let mut counts: Vec<_> = counts
         .into_iter()
         .map(|(word, count)| (StateBadge::new(word), count))

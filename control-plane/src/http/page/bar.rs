@@ -1,4 +1,5 @@
-//! Bars, as SVG: the content security policy allows no inline styles.
+//! The progress bar of an operation, and the bars of its timeline. They are SVG, because the content
+//! security policy allows no inline styles.
 
 use std::ops::Range;
 
@@ -7,16 +8,22 @@ use askama::Template;
 use super::badge::Tone;
 
 /// Length of a whole bar.
-const FULL: u64 = 1_000;
+const FULL_LENGTH: u64 = 1_000;
 /// Length of the shortest part, so that one node of thousands can be seen.
-const SHORTEST: u64 = 12;
+const MIN_SEGMENT_LENGTH: u64 = 12;
 
 #[derive(Debug, Template)]
 #[template(path = "bar.html")]
 pub(super) struct Bar {
     length: u64,
-    /// Tone, start and length.
-    parts: Vec<(Tone, u64, u64)>,
+    segments: Vec<Segment>,
+}
+
+#[derive(Debug)]
+struct Segment {
+    tone: Tone,
+    start: u64,
+    length: u64,
 }
 
 impl Bar {
@@ -25,11 +32,15 @@ impl Bar {
         let total = counts.iter().map(|(_, count)| *count as u64).sum::<u64>();
         let mut bar = Self {
             length: 0,
-            parts: Vec::new(),
+            segments: Vec::new(),
         };
         for (tone, count) in counts.iter().filter(|(_, count)| *count > 0) {
-            let length = (*count as u64 * FULL / total).max(SHORTEST);
-            bar.parts.push((*tone, bar.length, length));
+            let length = (*count as u64 * FULL_LENGTH / total).max(MIN_SEGMENT_LENGTH);
+            bar.segments.push(Segment {
+                tone: *tone,
+                start: bar.length,
+                length,
+            });
             bar.length += length;
         }
         bar.length = bar.length.max(1);
@@ -38,17 +49,22 @@ impl Bar {
 
     /// A span of time on an axis. It is empty without a start, and reaches to the axis' end without an end.
     pub fn span(axis: &Range<u64>, tone: Tone, start: Option<u64>, end: Option<u64>) -> Self {
-        let whole = axis.end.saturating_sub(axis.start).max(1);
-        let place = |at: u64| at.saturating_sub(axis.start).min(whole) * FULL / whole;
-        let part = start.map(|start| {
-            let length = place(end.unwrap_or(axis.end))
-                .saturating_sub(place(start))
-                .max(SHORTEST);
-            (tone, place(start).min(FULL - length), length)
+        let duration = axis.end.saturating_sub(axis.start).max(1);
+        let position =
+            |at: u64| at.saturating_sub(axis.start).min(duration) * FULL_LENGTH / duration;
+        let segment = start.map(|start| {
+            let length = position(end.unwrap_or(axis.end))
+                .saturating_sub(position(start))
+                .max(MIN_SEGMENT_LENGTH);
+            Segment {
+                tone,
+                start: position(start).min(FULL_LENGTH - length),
+                length,
+            }
         });
         Self {
-            length: FULL,
-            parts: part.into_iter().collect(),
+            length: FULL_LENGTH,
+            segments: segment.into_iter().collect(),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Installed plugins with their progress, and plugins that were put on nodes without kctl.
+//! The table of installed plugins with their progress, and of plugins that were put on nodes without
+//! kctl. It is the page `/plugins`, and a part of the overview.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +11,15 @@ use kctl_shared::proto::v1::StatusView;
 use kctl_shared::reach::Reach;
 
 use super::badge::StateBadge;
-use super::fix::Fix;
-use super::{Content, Visit, link};
+use super::fix::Advice;
+use super::{Content, PageRequest, link};
+
+const SHORT_DIGEST_CHARS: usize = 12;
 
 #[derive(Debug, Template)]
 #[template(path = "catalogue.html")]
 pub(super) struct Catalogue<'a> {
+    /// Each plugin with the number of nodes that run it.
     plugins: Vec<Reach<'a>>,
     by_hand: Vec<UnmanagedPlugin<'a>>,
 }
@@ -24,11 +28,9 @@ impl<'a> Catalogue<'a> {
     /// At most `limit` plugins; a plugin comes first if a node lacks it.
     pub fn new(view: &'a StatusView, limit: usize) -> Self {
         let mut plugins = Reach::all(&view.plugins, &view.nodes);
-        plugins.sort_by_key(|r| {
-            (
-                r.plugin.operation.is_empty() && r.is_whole(),
-                &r.plugin.name,
-            )
+        plugins.sort_by_key(|reach| {
+            let is_settled = reach.plugin.operation.is_empty() && reach.is_whole();
+            (is_settled, &reach.plugin.name)
         });
         plugins.truncate(limit);
         Self {
@@ -39,34 +41,34 @@ impl<'a> Catalogue<'a> {
 }
 
 /// The beginning of a digest, enough to tell releases apart. The tooltip and the API have all of it.
-pub(super) fn short(digest: &str) -> &str {
+pub(super) fn short_digest(digest: &str) -> &str {
     let digest = digest.strip_prefix("sha256:").unwrap_or(digest);
-    digest.get(..12).unwrap_or(digest)
+    digest.get(..SHORT_DIGEST_CHARS).unwrap_or(digest)
 }
 
 #[derive(Template)]
 #[template(path = "plugins.html")]
 struct PluginsPage<'a> {
     catalogue: Catalogue<'a>,
-    /// Name and group of plugins that only operations still know.
+    /// Name and group of plugins that are not installed now, but appear in ended operations.
     former: BTreeSet<(&'a String, &'a String)>,
 }
 
 /// `/plugins`.
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let ended = visit.ended(usize::MAX);
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let ended = request.ended_operations(usize::MAX);
     let named = ended
         .iter()
         .flat_map(|o| o.plugins.iter().map(|name| (name, &o.group)));
     let mut former: BTreeSet<_> = named.collect();
     former.retain(|(name, group)| {
-        !visit
+        !request
             .view
             .plugins
             .iter()
             .any(|p| p.name == **name && p.group == **group)
     });
 
-    let catalogue = Catalogue::new(&visit.view, usize::MAX);
+    let catalogue = Catalogue::new(&request.view, usize::MAX);
     Ok(Content::new("Plugins", &PluginsPage { catalogue, former }))
 }

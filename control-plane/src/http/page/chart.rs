@@ -1,4 +1,9 @@
-//! The uncaught errors of a release around its rollout, and those of the former release before it.
+//! A column chart of a plugin's uncaught errors before, during and after one rollout.
+//!
+//! Before the rollout it shows the errors of the former release, and from then on those of the new
+//! one. Times are milliseconds since the Unix epoch, aligned to the slots of the error history.
+
+use std::ops::Range;
 
 use askama::Template;
 use kctl_shared::operation::OperationKind;
@@ -6,16 +11,18 @@ use kctl_shared::proto::v1::OperationView;
 use kctl_shared::time::Timestamp;
 
 use super::code::CodeLink;
-use super::moment::{Moment, millis, span};
-use super::operation::phase;
-use super::summary::what;
-use super::{Visit, clip, link};
-use crate::metrics::error_history::SLOT_MS;
+use super::moment::{Moment, format_duration, millis};
+use super::operation::phase_badge;
+use super::summary::operation_title;
+use super::{PageRequest, clip, link};
+use crate::metrics::error_history::{ErrorSlots, SLOT_MS};
 
 /// Number of columns, and the size of the drawing.
 const COLUMNS: u64 = 60;
 const WIDTH: u64 = 600;
 const HEIGHT: u64 = 100;
+/// Keeps a column with few errors visible.
+const MIN_COLUMN_HEIGHT: u64 = 2;
 /// The chart shows at least this many milliseconds before and after the rollout.
 const MARGIN_MS: u64 = 120_000;
 
@@ -25,92 +32,174 @@ pub(super) struct Chart<'a> {
     operation: &'a OperationView,
     from: Moment,
     to: Moment,
-    /// The time of one column.
-    column: String,
-    /// Left edge, height and errors of each column that has some.
-    columns: Vec<(u64, u64, u64)>,
+    column_duration: String,
+    /// Only the columns that have errors.
+    columns: Vec<Column>,
+    /// The errors of the highest column.
     highest: u64,
-    /// Left edge and width of the rollout, of the time that is not recorded, and of the time to come.
-    rollout: (u64, u64),
-    unknown: (u64, u64),
-    future: (u64, u64),
-    /// Errors before, during and after the rollout; `None` where nothing is recorded. The flag is set if only a part of that time is.
-    sums: [(&'static str, Option<(u64, bool)>); 3],
+    rollout: Area,
+    /// The time before this member's history begins.
+    unknown: Area,
+    future: Area,
+    /// Errors before, during and after the rollout; `None` where nothing is recorded.
+    totals: [(&'static str, Option<Total>); 3],
+}
+
+#[derive(Debug)]
+struct Column {
+    x: u64,
+    height: u64,
+    errors: u64,
+}
+
+/// A shaded span of time.
+#[derive(Debug)]
+struct Area {
+    x: u64,
+    width: u64,
+}
+
+#[derive(Debug)]
+struct Total {
+    errors: u64,
+    /// Only a part of the period is recorded.
+    is_partial: bool,
+}
+
+/// The time axis.
+struct Axis {
+    from: u64,
+    to: u64,
+    column_ms: u64,
+}
+
+impl Axis {
+    fn around(rollout: &Range<u64>) -> Self {
+        let duration = rollout.end - rollout.start;
+        let margin = duration.max(MARGIN_MS);
+        // A column is a whole number of slots, so that steady errors look steady.
+        let column_ms = (duration + 2 * margin)
+            .div_ceil(COLUMNS)
+            .next_multiple_of(SLOT_MS);
+        let from = rollout.start.saturating_sub(margin);
+        Self {
+            from,
+            to: from + COLUMNS * column_ms,
+            column_ms,
+        }
+    }
+
+    fn column_period(&self, index: u64) -> Range<u64> {
+        let start = self.from + index * self.column_ms;
+        start..start + self.column_ms
+    }
+
+    fn x_at(&self, time: u64) -> u64 {
+        (time.clamp(self.from, self.to) - self.from) * WIDTH / (self.to - self.from)
+    }
+
+    fn area(&self, start: u64, end: u64) -> Area {
+        let x = self.x_at(start);
+        Area {
+            x,
+            width: self.x_at(end).saturating_sub(x),
+        }
+    }
 }
 
 impl<'a> Chart<'a> {
-    pub fn new(operation: &'a OperationView, visit: &Visit) -> Self {
-        let slot = |at: u64| at - at % SLOT_MS;
-        let now = slot(Timestamp::now().0) + SLOT_MS;
-        let start = slot(millis(&operation.created_at).unwrap_or_default());
-        let end = millis(&operation.finished_at)
-            .map_or(now, |at| slot(at) + SLOT_MS)
-            .max(start + SLOT_MS);
+    pub fn new(operation: &'a OperationView, request: &PageRequest) -> Self {
+        let now = slot_start(Timestamp::now().0) + SLOT_MS;
+        let rollout = rollout_period(operation, now);
+        let axis = Axis::around(&rollout);
+        let history = load_errors(operation, &rollout, &axis, request);
 
-        // A column is a whole number of slots, so that steady errors look steady.
-        let margin = (end - start).max(MARGIN_MS);
-        let column = (end - start + 2 * margin)
-            .div_ceil(COLUMNS)
-            .next_multiple_of(SLOT_MS);
-        let from = start.saturating_sub(margin);
-        let to = from + COLUMNS * column;
-        let plugin = operation.plugins.first().map_or("", String::as_str);
-        let history = visit.shared.state.counters.error_history();
-        let mut recorded = history.of(&operation.group, plugin, &operation.version, start..to);
-        let former = if operation.kind == OperationKind::Remove {
-            &operation.version
-        } else {
-            &operation.previous_version
-        };
-        recorded.slots.extend(
-            history
-                .of(&operation.group, plugin, former, from..start)
-                .slots,
-        );
-        // A release that was rolled back has thrown later only in another attempt.
-        recorded
-            .slots
-            .retain(|(at, _)| *at < end || operation.error.is_none());
-
-        let sum = |from: u64, to: u64| -> u64 {
-            recorded
-                .slots
-                .iter()
-                .filter(|(at, _)| (from..to).contains(at))
-                .fold(0, |sum, (_, n)| sum.saturating_add(*n))
-        };
-        let errors: Vec<u64> = (0..COLUMNS)
-            .map(|n| sum(from + n * column, from + (n + 1) * column))
+        let errors_by_column: Vec<u64> = (0..COLUMNS)
+            .map(|index| sum_errors(&history, axis.column_period(index)))
             .collect();
-        let highest = errors.iter().copied().max().unwrap_or_default();
-        let drawn = errors
-            .into_iter()
-            .zip(0..)
-            .filter(|(errors, _)| *errors > 0);
-        let height = |errors: u64| (errors.saturating_mul(HEIGHT) / highest).max(2);
+        let highest = errors_by_column.iter().copied().max().unwrap_or_default();
+        let mut columns = Vec::new();
+        for (index, errors) in errors_by_column.into_iter().enumerate() {
+            if errors > 0 {
+                columns.push(Column {
+                    x: index as u64 * WIDTH / COLUMNS,
+                    height: (errors.saturating_mul(HEIGHT) / highest).max(MIN_COLUMN_HEIGHT),
+                    errors,
+                });
+            }
+        }
 
-        let x = |at: u64| (at.clamp(from, to) - from) * WIDTH / (to - from);
-        let area = |from: u64, to: u64| (x(from), x(to) - x(from.min(to)));
-        let known = |from: u64, to: u64| {
-            (recorded.since < to && from < now).then(|| (sum(from, to), recorded.since > from))
-        };
         Self {
             operation,
-            from: Moment::at(from),
-            to: Moment::at(to),
-            column: span(column),
-            columns: drawn
-                .map(|(errors, n)| (n * WIDTH / COLUMNS, height(errors), errors))
-                .collect(),
+            from: Moment::at(axis.from),
+            to: Moment::at(axis.to),
+            column_duration: format_duration(axis.column_ms),
+            columns,
             highest,
-            rollout: area(start, end),
-            unknown: area(from, recorded.since),
-            future: area(now, to),
-            sums: [
-                ("before", known(from, start)),
-                ("during", known(start, end)),
-                ("after", known(end, to)),
+            rollout: axis.area(rollout.start, rollout.end),
+            unknown: axis.area(axis.from, history.since),
+            future: axis.area(now, axis.to),
+            totals: [
+                ("before", total(&history, axis.from..rollout.start, now)),
+                ("during", total(&history, rollout.clone(), now)),
+                ("after", total(&history, rollout.end..axis.to, now)),
             ],
         }
     }
+}
+
+fn slot_start(time: u64) -> u64 {
+    time - time % SLOT_MS
+}
+
+/// The slots that the operation touches; at least one.
+fn rollout_period(operation: &OperationView, now: u64) -> Range<u64> {
+    let start = slot_start(millis(&operation.created_at).unwrap_or_default());
+    let end = millis(&operation.finished_at).map_or(now, |at| slot_start(at) + SLOT_MS);
+    start..end.max(start + SLOT_MS)
+}
+
+fn load_errors(
+    operation: &OperationView,
+    rollout: &Range<u64>,
+    axis: &Axis,
+    request: &PageRequest,
+) -> ErrorSlots {
+    let group = &operation.group;
+    let plugin = operation.plugins.first().map_or("", String::as_str);
+    let former_version = if operation.kind == OperationKind::Remove {
+        &operation.version
+    } else {
+        &operation.previous_version
+    };
+
+    let history = request.shared.state.counters.error_history();
+    let mut errors = history.of(group, plugin, &operation.version, rollout.start..axis.to);
+    let former_errors = history.of(group, plugin, former_version, axis.from..rollout.start);
+    errors.slots.extend(former_errors.slots);
+
+    // After a rollback, later errors of the release belong to another attempt.
+    if operation.error.is_some() {
+        errors.slots.retain(|(at, _)| *at < rollout.end);
+    }
+    errors
+}
+
+fn sum_errors(history: &ErrorSlots, period: Range<u64>) -> u64 {
+    history
+        .slots
+        .iter()
+        .filter(|(at, _)| period.contains(at))
+        .fold(0, |sum, (_, errors)| sum.saturating_add(*errors))
+}
+
+/// `None` if the period ends before the history begins, or lies in the future.
+fn total(history: &ErrorSlots, period: Range<u64>, now: u64) -> Option<Total> {
+    if period.end <= history.since || period.start >= now {
+        return None;
+    }
+    Some(Total {
+        is_partial: history.since > period.start,
+        errors: sum_errors(history, period),
+    })
 }

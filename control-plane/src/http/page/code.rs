@@ -5,8 +5,8 @@ use axum::response::Response;
 use kctl_shared::codes::{self, Code, Entry};
 use kctl_shared::fault::Fault;
 
-use super::fix::Fix;
-use super::{Content, Visit, link, snapshot};
+use super::fix::Advice;
+use super::{Content, PageRequest, link, static_page};
 
 /// A code, as a link if this version can explain it.
 #[derive(Debug, Template)]
@@ -27,20 +27,20 @@ impl CodeLink {
 #[template(path = "code.html")]
 struct CodePage {
     entry: &'static Entry,
-    command: Fix,
+    command: Advice,
 }
 
-pub(super) async fn show(visit: Visit) -> Response {
+pub(super) async fn show(request: PageRequest) -> Response {
     let unknown = || {
         Fault::new(
             Code::CODE_UNKNOWN,
-            format!("there is no code {:?}", visit.name),
+            format!("there is no code {:?}", request.name),
         )
         .hint("to list all codes: kctl explain")
     };
-    let content = codes::find(&visit.name).ok_or_else(unknown).map(|entry| {
-        let command = Fix::new(&format!("kctl explain {}", entry.code));
+    let content = codes::find(&request.name).ok_or_else(unknown).map(|entry| {
+        let command = Advice::new(&format!("kctl explain {}", entry.code));
         Content::new(entry.code.as_str(), &CodePage { entry, command })
     });
-    snapshot(&visit, content)
+    static_page(&request, content)
 }

@@ -15,21 +15,27 @@ use kctl_shared::proto::v1::{
 
 use super::badge::StateBadge;
 use super::code::CodeLink;
-use super::fix::Fix;
+use super::fix::Advice;
 use super::visit::Cached;
-use super::{Visit, clip};
+use super::{PageRequest, clip};
 use crate::plugin_config::entry;
 
-const LISTED: usize = 50;
+const MAX_ROWS: usize = 50;
 
-/// What a live page compares to see that configurations may have changed: the group, whether an operation runs, and the number
-/// of problems, because drift is one.
-type Key = (Option<GroupView>, bool, usize);
+/// A live page reads the configurations again when one of these values changes.
+#[derive(Clone, PartialEq)]
+struct CacheKey {
+    group: Option<GroupView>,
+    has_running_operation: bool,
+    /// Drift shows up as such a problem.
+    config_problems: usize,
+}
 
+/// The cached answers of one live page.
 #[derive(Default)]
 pub(super) struct ConfigsSource {
-    list: Cached<Key, ListConfigsResponse>,
-    history: Cached<Key, ConfigHistoryResponse>,
+    list: Cached<CacheKey, ListConfigsResponse>,
+    history: Cached<CacheKey, ConfigHistoryResponse>,
 }
 
 #[derive(Debug, Template)]
@@ -40,7 +46,7 @@ pub(super) struct Configs {
     more: usize,
     /// One sentence for each change that was made in Kong without kctl.
     drift: Vec<String>,
-    command: Fix,
+    command: Advice,
 }
 
 #[derive(Debug)]
@@ -52,9 +58,14 @@ struct Row {
 }
 
 impl ConfigsSource {
-    pub async fn read(&mut self, visit: &Visit, group: &str, is_changing: bool) -> Configs {
-        let of_group = visit.view.groups.iter().find(|g| g.name == group);
-        let codes = visit
+    pub async fn read(
+        &mut self,
+        request: &PageRequest,
+        group: &str,
+        has_running_operation: bool,
+    ) -> Configs {
+        let group_view = request.view.groups.iter().find(|g| g.name == group);
+        let codes = request
             .view
             .attention
             .iter()
@@ -62,57 +73,69 @@ impl ConfigsSource {
         let problems = codes
             .filter(|code| code.is_about(Topic::Configs) || is_about_file(code))
             .count();
-        let key = (of_group.cloned(), is_changing, problems);
-        let mut lister = visit.configs();
-        let mut historian = visit.configs();
+        let key = CacheKey {
+            group: group_view.cloned(),
+            has_running_operation,
+            config_problems: problems,
+        };
+
+        let mut list_client = request.config_client();
+        let mut history_client = request.config_client();
         let (list, history) = tokio::join!(
             self.list.get(
                 key.clone(),
-                lister.list(ListConfigsRequest {
+                list_client.list(ListConfigsRequest {
                     group: group.into(),
                     ..Default::default()
                 })
             ),
             self.history.get(
                 key,
-                historian.history(ConfigHistoryRequest {
+                history_client.history(ConfigHistoryRequest {
                     group: group.into()
                 })
             ),
         );
 
-        let is_own = |view: &&ConfigView| {
-            view.config
-                .as_ref()
-                .is_some_and(|config| config.plugin == visit.name)
-        };
-        let mut own: Vec<_> = list
+        let mut plugin_configs: Vec<_> = list
             .iter()
             .flat_map(|list| &list.configs)
-            .filter(is_own)
+            .filter(|view| {
+                view.config
+                    .as_ref()
+                    .is_some_and(|config| config.plugin == request.name)
+            })
             .collect();
-        own.sort_by_key(|view| {
+        // Configurations that need attention come first.
+        plugin_configs.sort_by_key(|view| {
             view.state == ConfigState::Foreign || view.state == ConfigState::InSync
         });
-        let rows = own.iter().take(LISTED).map(|view| Row::new(view)).collect();
+        let rows = plugin_configs
+            .iter()
+            .take(MAX_ROWS)
+            .map(|view| Row::new(view))
+            .collect();
 
-        let names_it = |line: &&String| line.split([' ', ':', ',']).any(|word| word == visit.name);
         Configs {
             rows: list.as_ref().map(|_| rows).map_err(Clone::clone),
-            more: own.len().saturating_sub(LISTED),
+            more: plugin_configs.len().saturating_sub(MAX_ROWS),
             drift: history
                 .iter()
                 .flat_map(|history| &history.drift)
-                .filter(names_it)
+                .filter(|line| mentions_plugin(line, &request.name))
                 .cloned()
                 .collect(),
-            command: Fix::new(&format!(
+            command: Advice::new(&format!(
                 "kctl config list --plugin {}{}",
-                visit.name,
+                request.name,
                 group_flag(group)
             )),
         }
     }
+}
+
+fn mentions_plugin(sentence: &str, plugin: &str) -> bool {
+    sentence.split([' ', ':', ',']).any(|word| word == plugin)
 }
 
 impl Row {

@@ -8,129 +8,133 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::ReleasesRequest;
+use kctl_shared::proto::v1::{ReleaseView, ReleasesRequest};
 use kctl_shared::runtime::spawn_blocking;
 
-use super::catalogue::short;
-use super::fix::Fix;
-use super::visit::answer;
-use super::{Content, Visit, clip, link, snapshot};
+use super::catalogue::short_digest;
+use super::fix::Advice;
+use super::visit::into_message;
+use super::{Content, PageRequest, clip, link, static_page};
 use crate::artifacts::outline;
 
 /// Most lines on the page. Files after them are only named.
-const LINES: usize = 3_000;
+const MAX_LINES: usize = 3_000;
+/// The `---` and `+++` lines of a unified diff.
+const HEADER_LINES: usize = 2;
 
 #[derive(Template)]
 #[template(path = "diff.html")]
 struct DiffPage<'a> {
     name: &'a str,
     group: &'a str,
-    /// Version and digest.
-    from: (&'a str, &'a str),
-    to: (&'a str, &'a str),
+    from: &'a ReleaseView,
+    to: &'a ReleaseView,
     files: Vec<File<'a>>,
-    command: Fix,
+    command: Advice,
 }
 
 struct File<'a> {
     change: &'a FileChange,
-    /// Class and text.
+    /// CSS class and text of each line.
     lines: Vec<(&'static str, &'a str)>,
     /// Number of lines that are not shown.
     more: usize,
 }
 
-pub(super) async fn show(visit: Visit) -> Response {
-    let rendered = render(&visit).await;
-    snapshot(&visit, rendered)
+pub(super) async fn show(request: PageRequest) -> Response {
+    let rendered = render(&request).await;
+    static_page(&request, rendered)
 }
 
-async fn render(visit: &Visit) -> Result<Content, Fault> {
-    let releases = answer(
-        visit
-            .plugins()
-            .releases(ReleasesRequest {
-                name: visit.name.clone(),
-            })
+async fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let name = request.name.clone();
+    let releases = into_message(
+        request
+            .plugin_client()
+            .releases(ReleasesRequest { name })
             .await,
     )?
     .releases;
-    let release = |digest: &str| {
-        let found = releases.iter().find(|release| release.digest == digest);
-        found
-            .map(|release| (release.version.as_str(), release.digest.as_str()))
-            .ok_or_else(|| {
-                Fault::new(
-                    Code::ARTIFACT_NOT_FOUND,
-                    format!("{} has no release with the digest {digest:?}", visit.name),
-                )
-                .hint("open the differences from the page of the plugin")
-            })
-    };
-    let from = release(&visit.query.from)?;
-    let to = release(&visit.query.to)?;
+    let from = find_release(&releases, &request.name, &request.query.from)?;
+    let to = find_release(&releases, &request.name, &request.query.to)?;
 
-    let old = artifact(visit, from.1).await?;
-    let new = artifact(visit, to.1).await?;
+    let old = load_package(request, &from.digest).await?;
+    let new = load_package(request, &to.digest).await?;
     let changes = spawn_blocking(move || diff::changes(&old, &new)).await;
     let changes = changes
         .map_err(|e| Fault::new(Code::INTERNAL, format!("cannot compare the releases: {e}")))?;
 
-    let mut left = LINES;
+    let page = DiffPage {
+        name: &request.name,
+        group: &request.query.group,
+        from,
+        to,
+        files: limit_lines(&changes),
+        command: Advice::new(&format!("kctl plugin pull {}@{}", request.name, to.version)),
+    };
+    let title = format!("{} {} → {}", request.name, from.version, to.version);
+    Ok(Content::new(title, &page))
+}
+
+fn find_release<'a>(
+    releases: &'a [ReleaseView],
+    plugin: &str,
+    digest: &str,
+) -> Result<&'a ReleaseView, Fault> {
+    releases
+        .iter()
+        .find(|release| release.digest == digest)
+        .ok_or_else(|| {
+            Fault::new(
+                Code::ARTIFACT_NOT_FOUND,
+                format!("{plugin} has no release with the digest {digest:?}"),
+            )
+            .hint("open the differences from the page of the plugin")
+        })
+}
+
+/// Splits the changes into lines, of which all files together show at most [`MAX_LINES`].
+fn limit_lines(changes: &[FileChange]) -> Vec<File<'_>> {
+    let mut lines_left = MAX_LINES;
     let mut files = Vec::new();
-    for change in &changes {
+    for change in changes {
         // The heading names the file already.
         let header = if change.diff.starts_with("--- ") {
-            2
+            HEADER_LINES
         } else {
             0
         };
-        let mut all = change.diff.lines().skip(header);
-        let lines: Vec<_> = all
+        let mut diff_lines = change.diff.lines().skip(header);
+        let lines: Vec<_> = diff_lines
             .by_ref()
-            .take(left)
-            .map(|line| (class(line), line))
+            .take(lines_left)
+            .map(|line| (css_class(line), line))
             .collect();
-        left -= lines.len();
+        lines_left -= lines.len();
         files.push(File {
             change,
             lines,
-            more: all.count(),
+            more: diff_lines.count(),
         });
     }
-
-    let command = Fix::new(&format!("kctl plugin pull {}@{}", visit.name, to.0));
-    let page = DiffPage {
-        name: &visit.name,
-        group: &visit.query.group,
-        from,
-        to,
-        files,
-        command,
-    };
-    Ok(Content::new(
-        format!("{} {} → {}", visit.name, from.0, to.0),
-        &page,
-    ))
+    files
 }
 
-async fn artifact(visit: &Visit, digest: &str) -> Result<Package, Fault> {
+async fn load_package(request: &PageRequest, digest: &str) -> Result<Package, Fault> {
     let digest: Digest = digest
         .parse()
         .map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
     outline(
-        visit
-            .shared
-            .state
-            .reads
-            .artifact(digest, visit.caller.clone())
+        request
+            .reads()
+            .artifact(digest, request.caller.clone())
             .await?
             .blob,
     )
     .await
 }
 
-fn class(line: &str) -> &'static str {
+fn css_class(line: &str) -> &'static str {
     match line.as_bytes().first() {
         Some(b'+') => "added",
         Some(b'-') => "removed",

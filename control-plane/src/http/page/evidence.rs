@@ -1,12 +1,15 @@
-//! What clients get from the former release and from the new one, side by side.
+//! Compares the traffic of the former release with that of the new one.
+//!
+//! Each *side* is one row of the table: its figures, and a small chart with one column for each time
+//! step. The charts show requests per node on one scale, so that sides of different size compare.
 
 use askama::Template;
 use kctl_shared::evidence::{self, COLUMNS, Side};
-use kctl_shared::proto::v1::{OperationView, TrafficStep};
+use kctl_shared::proto::v1::OperationView;
 
 /// The height of a chart, and the width of each of its steps.
 const HEIGHT: u64 = 24;
-const STEP: usize = 10;
+const COLUMN_WIDTH: usize = 10;
 
 #[derive(Debug, Template)]
 #[template(path = "evidence.html")]
@@ -14,45 +17,59 @@ pub(super) struct Evidence<'a> {
     sides: Vec<(Side<'a>, Vec<Column>)>,
 }
 
-/// The requests of one step, for each node. The heights are stacked, so 4xx and 5xx lie in front of all requests.
+/// The requests per node in one time step.
 #[derive(Debug)]
 struct Column {
     x: usize,
+    /// CSS class and height of three overlapping bars: all requests, 4xx plus 5xx, and 5xx.
     heights: [(&'static str, u64); 3],
 }
 
 impl<'a> Evidence<'a> {
     pub fn new(operation: &'a OperationView) -> Self {
         let sides = evidence::sides(operation);
-        let nodes = |side: &Side<'_>| u64::from(side.traffic.nodes.max(1));
-        let each = sides.iter().flat_map(|side| {
-            side.traffic
-                .steps
-                .iter()
-                .map(|step| step.requests.div_ceil(nodes(side)))
-        });
-        let highest = each.max().unwrap_or_default().max(1);
+        let peak = sides.iter().map(peak_requests_per_node).max();
+        let peak = peak.unwrap_or_default().max(1);
 
-        let drawn = sides.into_iter().map(|side| {
-            let height = |count: u64| {
-                count
-                    .saturating_mul(HEIGHT)
-                    .div_ceil(highest * nodes(&side))
-                    .min(HEIGHT)
-            };
-            let column = |(at, step): (usize, &TrafficStep)| Column {
-                x: at * STEP,
-                heights: [
-                    ("requests", height(step.requests)),
-                    ("rejected", height(step.client_errors + step.server_errors)),
-                    ("failed", height(step.server_errors)),
-                ],
-            };
-            let columns = side.traffic.steps.iter().enumerate().map(column).collect();
+        let sides = sides.into_iter().map(|side| {
+            let columns = draw_columns(&side, peak);
             (side, columns)
         });
         Self {
-            sides: drawn.collect(),
+            sides: sides.collect(),
         }
     }
+}
+
+fn node_count(side: &Side<'_>) -> u64 {
+    u64::from(side.traffic.nodes.max(1))
+}
+
+fn peak_requests_per_node(side: &Side<'_>) -> u64 {
+    let peak = side.traffic.steps.iter().map(|step| step.requests).max();
+    peak.unwrap_or_default().div_ceil(node_count(side))
+}
+
+/// A column with `peak` requests per node fills the chart's height.
+fn draw_columns(side: &Side<'_>, peak: u64) -> Vec<Column> {
+    let full_scale = peak * node_count(side);
+    let height = |count: u64| {
+        count
+            .saturating_mul(HEIGHT)
+            .div_ceil(full_scale)
+            .min(HEIGHT)
+    };
+    side.traffic
+        .steps
+        .iter()
+        .enumerate()
+        .map(|(index, step)| Column {
+            x: index * COLUMN_WIDTH,
+            heights: [
+                ("requests", height(step.requests)),
+                ("rejected", height(step.client_errors + step.server_errors)),
+                ("failed", height(step.server_errors)),
+            ],
+        })
+        .collect()
 }

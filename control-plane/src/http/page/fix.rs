@@ -1,9 +1,12 @@
-//! Advice for people, whose commands get a button that copies them.
+//! Renders a message or hint so that each shell command in it gets a button that copies it.
+//!
+//! Commands are not marked in the text. One starts at a known prefix, and ends at the punctuation
+//! with which the sentence continues.
 
 use askama::Template;
 
 /// How commands begin. A sentence can begin with "kctl" too, so the word after it counts.
-const COMMANDS: [&str; 16] = [
+const COMMAND_PREFIXES: [&str; 16] = [
     "kctl apply",
     "kctl audit",
     "kctl auth",
@@ -22,22 +25,22 @@ const COMMANDS: [&str; 16] = [
     "systemctl",
 ];
 /// What continues the sentence after a command.
-const ENDS: [&str; 6] = ["; ", ", ", " (", "`", "\n", " or "];
+const COMMAND_ENDS: [&str; 6] = ["; ", ", ", " (", "`", "\n", " or "];
 
 #[derive(Debug, Template)]
 #[template(path = "fix.html")]
-pub(super) struct Fix {
+pub(super) struct Advice {
     /// Words, and the command that follows them. Either may be empty.
     parts: Vec<(String, String)>,
 }
 
-impl Fix {
+impl Advice {
     pub fn new(text: &str) -> Self {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some(start) = next_command(rest) {
             let (words, tail) = rest.split_at(start);
-            let end = ENDS
+            let end = COMMAND_ENDS
                 .iter()
                 .filter_map(|end| tail.find(end))
                 .min()
@@ -54,14 +57,14 @@ impl Fix {
         Self { parts }
     }
 
-    /// Names a button in the place of the command that does the same.
+    /// Replaces `command` with a pointer to the page's button for `verb`, which does the same.
     pub fn with_button(mut self, command: &str, verb: &str) -> Self {
-        for (words, own) in self
+        for (words, part_command) in self
             .parts
             .iter_mut()
-            .filter(|(_, own)| own.as_str() == command)
+            .filter(|(_, part_command)| part_command.as_str() == command)
         {
-            own.clear();
+            part_command.clear();
             words.push_str(&format!("press “{verb}”"));
         }
         self
@@ -78,16 +81,19 @@ pub(super) fn before_commands(text: &str) -> &str {
     &text[..clause.unwrap_or(text.len())]
 }
 
+/// Whether the `len` bytes at `start` begin and end at the boundary of a word.
+fn is_whole_word(text: &str, start: usize, len: usize) -> bool {
+    let before = text[..start].chars().next_back();
+    let after = text[start + len..].chars().next();
+    before.is_none_or(|c| " `".contains(c)) && after.is_none_or(|c| " `;,.".contains(c))
+}
+
+/// The byte offset of the first command.
 fn next_command(text: &str) -> Option<usize> {
-    let is_whole = |&(at, command): &(usize, &str)| {
-        let before = text[..at].chars().next_back();
-        let after = text[at + command.len()..].chars().next();
-        before.is_none_or(|c| " `".contains(c)) && after.is_none_or(|c| " `;,.".contains(c))
-    };
-    COMMANDS
+    COMMAND_PREFIXES
         .iter()
         .flat_map(|command| text.match_indices(command))
-        .filter(is_whole)
+        .filter(|(at, prefix)| is_whole_word(text, *at, prefix.len()))
         .map(|(at, _)| at)
         .min()
 }
@@ -115,7 +121,7 @@ mod tests {
             ("to give up: kctl operation abort 01a …", &[]),
             ("kctl cannot see how kctl configures it", &[]),
         ] {
-            let parts = Fix::new(text).parts;
+            let parts = Advice::new(text).parts;
             let found: Vec<_> = parts
                 .iter()
                 .map(|(_, command)| command)

@@ -8,7 +8,7 @@ use super::badge::StateBadge;
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::nodes::StateCounts;
-use super::{Content, Visit};
+use super::{Content, PageRequest};
 
 #[derive(Template)]
 #[template(path = "groups.html")]
@@ -23,29 +23,29 @@ struct Row<'a> {
     buttons: Buttons,
 }
 
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let rows = visit
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let rows = request
         .view
         .groups
         .iter()
-        .map(|group| Row::new(group, visit))
+        .map(|group| Row::new(group, request))
         .collect();
     Ok(Content::new("Groups", &GroupsPage { rows }))
 }
 
 impl<'a> Row<'a> {
-    fn new(group: &'a GroupView, visit: &'a Visit) -> Self {
-        let view = &*visit.view;
+    fn new(group: &'a GroupView, request: &'a PageRequest) -> Self {
+        let view = &*request.view;
         let name = group.name.as_str();
         let verb = if group.hold.is_some() {
             "unhold"
         } else {
             "hold"
         };
-        let button = visit
+        let button = request
             .viewer
             .may_change(name)
-            .then(|| (verb, link::of_group(name, verb)));
+            .then(|| (verb, link::group_action(name, verb)));
         Self {
             group,
             counts: StateCounts::new(

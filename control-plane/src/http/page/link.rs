@@ -1,4 +1,4 @@
-//! Addresses of pages. Names are encoded, so that they stay one part of an address.
+//! Builds the URLs of the dashboard's pages. Names are percent-encoded, so that each stays one segment.
 
 use std::fmt::Display;
 
@@ -7,15 +7,15 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
-fn encoded(text: &str) -> impl Display {
+fn encode(text: &str) -> impl Display {
     utf8_percent_encode(text, RESERVED)
 }
 
 /// `path` with the parameters that are not empty.
-pub(super) fn with(path: &str, parameters: &[(&str, &str)]) -> String {
-    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let query: Vec<_> = given
-        .map(|(key, value)| format!("{key}={}", encoded(value)))
+pub(super) fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
+    let non_empty = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let query: Vec<_> = non_empty
+        .map(|(key, value)| format!("{key}={}", encode(value)))
         .collect();
     if query.is_empty() {
         path.to_owned()
@@ -25,55 +25,55 @@ pub(super) fn with(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 pub(super) fn node(id: &str) -> String {
-    format!("/nodes/{}", encoded(id))
+    format!("/nodes/{}", encode(id))
 }
 
 /// The nodes that pass one filter.
 pub(super) fn nodes(filter: &str, value: &str) -> String {
-    with("/nodes", &[(filter, value)])
+    with_query("/nodes", &[(filter, value)])
 }
 
 /// What people did to a node, plugin or operation.
 pub(super) fn audit(filter: &str, value: &str) -> String {
-    with("/audit", &[(filter, value)])
+    with_query("/audit", &[(filter, value)])
 }
 
 pub(super) fn code(code: &str) -> String {
-    format!("/codes/{}", encoded(code))
+    format!("/codes/{}", encode(code))
 }
 
 pub(super) fn operation(id: &str) -> String {
-    format!("/operations/{}", encoded(id))
+    format!("/operations/{}", encode(id))
 }
 
 pub(super) fn operations(plugin: &str, group: &str) -> String {
-    with("/operations", &[("plugin", plugin), ("group", group)])
+    with_query("/operations", &[("plugin", plugin), ("group", group)])
 }
 
 pub(super) fn plugin(name: &str, group: &str) -> String {
-    with(&format!("/plugins/{}", encoded(name)), &[("group", group)])
+    with_query(&format!("/plugins/{}", encode(name)), &[("group", group)])
 }
 
 /// A page below that of a plugin.
-pub(super) fn of_plugin(
+pub(super) fn plugin_subpage(
     name: &str,
     group: &str,
     page: &str,
     parameters: &[(&str, &str)],
 ) -> String {
-    with(
-        &format!("/plugins/{}/{page}", encoded(name)),
+    with_query(
+        &format!("/plugins/{}/{page}", encode(name)),
         &[&[("group", group)], parameters].concat(),
     )
 }
 
 /// The differences between two releases; `None` if they are the same.
 pub(super) fn diff(name: &str, group: &str, from: &str, to: &str) -> Option<String> {
-    (from != to).then(|| of_plugin(name, group, "diff", &[("from", from), ("to", to)]))
+    (from != to).then(|| plugin_subpage(name, group, "diff", &[("from", from), ("to", to)]))
 }
 
-pub(super) fn of_group(name: &str, verb: &str) -> String {
-    format!("/groups/{}/{verb}", encoded(name))
+pub(super) fn group_action(name: &str, verb: &str) -> String {
+    format!("/groups/{}/{verb}", encode(name))
 }
 
 /// Links to the previews of changes, each with its verb.

@@ -1,4 +1,5 @@
-//! Nodes × plugins: what each node last proved about each plugin.
+//! The table with one row for each node and one column for each plugin. A cell shows the plugin's
+//! state as the node last reported it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +9,15 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodePluginView, NodeView, StatusView};
 use kctl_shared::reach::{Reach, state_on};
 use kctl_shared::spec::KongState;
-use kctl_shared::word::mark;
 
-use super::attention::mood;
+use super::attention::problem_badge;
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::code::CodeLink;
 use super::moment::Moment;
 use super::{clip, link};
 
 /// Plugins with a column of their own. One more column counts the others.
-const COLUMNS: usize = 6;
+const MAX_COLUMNS: usize = 6;
 
 #[derive(Debug, Template)]
 #[template(path = "matrix.html")]
@@ -49,41 +49,32 @@ struct Row<'a> {
 }
 
 impl<'a> Matrix<'a> {
-    /// The plugin `wanted` gets a column in any case.
-    pub fn new(view: &'a StatusView, nodes: &[&'a NodeView], wanted: &str) -> Self {
+    /// The plugin `selected_plugin` always gets a column.
+    pub fn new(view: &'a StatusView, nodes: &[&'a NodeView], selected_plugin: &str) -> Self {
         let groups: BTreeSet<&String> = nodes.iter().map(|node| &node.group).collect();
-        let reaches = Reach::all(&view.plugins, &view.nodes);
-        let installed = || {
-            reaches
-                .iter()
-                .filter(|reach| groups.contains(&reach.plugin.group))
-        };
+        let mut installed = Reach::all(&view.plugins, &view.nodes);
+        installed.retain(|reach| groups.contains(&reach.plugin.group));
 
-        // Columns go to the plugins that are not healthy on these nodes.
-        let calm = urgency(Tone::Good);
-        let mut ranks: BTreeMap<&str, u8> = installed()
-            .map(|r| (r.plugin.name.as_str(), calm))
+        // Rank each plugin by its worst state on these nodes. The least healthy ones get the columns.
+        let healthy = urgency(Tone::Good);
+        let mut ranks: BTreeMap<&str, u8> = installed
+            .iter()
+            .map(|reach| (reach.plugin.name.as_str(), healthy))
             .collect();
         for plugin in nodes.iter().flat_map(|node| &node.plugins) {
-            let rank = ranks.entry(&plugin.name).or_insert(calm);
-            *rank = urgency(mark(&plugin.state).0).min(*rank);
+            let rank = ranks.entry(&plugin.name).or_insert(healthy);
+            *rank = urgency(StateBadge::new(&plugin.state).tone).min(*rank);
         }
         let mut names: Vec<&str> = ranks.keys().copied().collect();
-        names.sort_by_key(|name| (*name != wanted, ranks[name]));
-        names.truncate(COLUMNS);
+        names.sort_by_key(|name| (*name != selected_plugin, ranks[name]));
+        names.truncate(MAX_COLUMNS);
         names.sort_unstable();
 
-        let column = |name: &&'a str| {
-            let mut found = installed()
-                .filter(|reach| reach.plugin.name == *name)
-                .copied();
-            Column {
-                name,
-                reach: found.next().filter(|_| found.next().is_none()),
-            }
-        };
         Self {
-            columns: names.iter().map(column).collect(),
+            columns: names
+                .iter()
+                .map(|name| Column::new(name, &installed))
+                .collect(),
             others: ranks.len() - names.len(),
             rows: nodes
                 .iter()
@@ -92,6 +83,17 @@ impl<'a> Matrix<'a> {
             has_groups: view.groups.len() > 1,
             has_nodes: !view.nodes.is_empty(),
         }
+    }
+}
+
+impl<'a> Column<'a> {
+    fn new(name: &'a str, installed: &[Reach<'a>]) -> Self {
+        let mut in_groups = installed.iter().filter(|reach| reach.plugin.name == name);
+        let reach = match (in_groups.next(), in_groups.next()) {
+            (Some(only), None) => Some(*only),
+            _ => None,
+        };
+        Self { name, reach }
     }
 }
 
@@ -107,11 +109,7 @@ impl<'a> Row<'a> {
             .filter(|p| !names.contains(&p.name.as_str()));
         Self {
             node,
-            problem: worst.map(|item| StateBadge {
-                tone: mood(item).0,
-                symbol: mood(item).1,
-                text: &item.code,
-            }),
+            problem: worst.map(|item| problem_badge(item, &item.code)),
             kong: kong_state(node),
             cells: names
                 .iter()

@@ -33,20 +33,19 @@ pub(super) fn millis(time: &Option<Timestamp>) -> Option<u64> {
 }
 
 /// The time between two moments; empty if one is missing or the clock went back.
-pub(super) fn took(from: &Option<Timestamp>, to: &Option<Timestamp>) -> String {
-    millis(from)
-        .zip(millis(to))
-        .and_then(|(from, to)| to.checked_sub(from))
-        .map(span)
-        .unwrap_or_default()
+pub(super) fn format_elapsed(from: &Option<Timestamp>, to: &Option<Timestamp>) -> String {
+    match (millis(from), millis(to)) {
+        (Some(from), Some(to)) if from <= to => format_duration(to - from),
+        _ => String::new(),
+    }
 }
 
 /// Formats milliseconds, e.g. `34.9 s` or `2 m 03 s`.
-pub(super) fn span(lasted: u64) -> String {
-    match lasted {
-        0..60_000 => format!("{}.{} s", lasted / 1000, lasted % 1000 / 100),
-        60_000..3_600_000 => format!("{} m {:02} s", lasted / 60_000, lasted / 1000 % 60),
-        _ => format!("{} h {:02} m", lasted / 3_600_000, lasted / 60_000 % 60),
+pub(super) fn format_duration(ms: u64) -> String {
+    match ms {
+        0..60_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
+        60_000..3_600_000 => format!("{} m {:02} s", ms / 60_000, ms / 1000 % 60),
+        _ => format!("{} h {:02} m", ms / 3_600_000, ms / 60_000 % 60),
     }
 }
 
@@ -68,7 +67,7 @@ mod tests {
             (time(0, 0), ""),
             (None, ""),
         ] {
-            assert_eq!(took(&time(1, 0), &to), text);
+            assert_eq!(format_elapsed(&time(1, 0), &to), text);
         }
     }
 

@@ -5,31 +5,40 @@ use std::cmp::Reverse;
 use askama::Template;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_log;
-use kctl_shared::proto::v1::{AttentionView, AuditRequest, GetNodeRequest, NodeView};
+use kctl_shared::proto::v1::{AuditRequest, GetNodeRequest, NodeView};
 use kctl_shared::reach::state_on;
 use prost_types::Timestamp;
 
 use super::attention::Attention;
 use super::badge::StateBadge;
-use super::catalogue::short;
+use super::catalogue::short_digest;
 use super::code::CodeLink;
-use super::fix::Fix;
+use super::fix::Advice;
 use super::link::{self, Buttons};
 use super::matrix::kong_state;
 use super::moment::{Moment, millis};
-use super::summary::what;
+use super::summary::operation_title;
 use super::visit::Cached;
-use super::{Content, Page, Visit};
+use super::{Content, Page, PageRequest};
 use crate::http::lookup;
 use crate::state::model::DETAILED_OPERATIONS;
 
 /// Newest events that the page shows.
-const EVENTS: usize = 50;
+const MAX_EVENTS: usize = 50;
 
 #[derive(Default)]
 pub(super) struct Node {
-    /// What only the leader knows. It changes when Kong reloads or starts.
-    detail: Cached<(u64, u64, String, Vec<String>), NodeView>,
+    /// The details that the status view lacks, which come from the leader.
+    detail: Cached<DetailKey, NodeView>,
+}
+
+/// Changes when Kong reloads or starts, and the node's details with it.
+#[derive(PartialEq)]
+struct DetailKey {
+    reloads: u64,
+    generation: u64,
+    kong_state: String,
+    plugin_states: Vec<String>,
 }
 
 #[derive(Template)]
@@ -55,16 +64,15 @@ struct Event {
 }
 
 impl Page for Node {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let node = lookup::node(&visit.view, &visit.name)?;
-        let states = node.plugins.iter().map(|p| p.state.clone()).collect();
-        let key = (
-            node.reloads,
-            node.observed_generation,
-            node.kong_state.clone(),
-            states,
-        );
-        let mut client = visit.nodes();
+    async fn render(&mut self, request: &PageRequest) -> Result<Content, Fault> {
+        let node = lookup::node(&request.view, &request.name)?;
+        let key = DetailKey {
+            reloads: node.reloads,
+            generation: node.observed_generation,
+            kong_state: node.kong_state.clone(),
+            plugin_states: node.plugins.iter().map(|p| p.state.clone()).collect(),
+        };
+        let mut client = request.node_client();
         let detail = self
             .detail
             .get(
@@ -81,22 +89,23 @@ impl Page for Node {
         } else {
             "hold"
         };
-        let button = (verb, format!("{}/{verb}", link::node(&node.id)));
-        let is_own = |item: &&AttentionView| item.nodes.contains(&node.id);
+        let buttons = if request.viewer.may_change(&node.group) {
+            Buttons(vec![(verb, format!("{}/{verb}", link::node(&node.id)))])
+        } else {
+            Buttons::default()
+        };
+        let problems = request
+            .view
+            .attention
+            .iter()
+            .filter(|problem| problem.nodes.contains(&node.id));
         let page = NodePage {
             node,
             kong: kong_state(node),
-            buttons: Buttons(
-                visit
-                    .viewer
-                    .may_change(&node.group)
-                    .then_some(button)
-                    .into_iter()
-                    .collect(),
-            ),
-            attention: Attention::new(visit.view.attention.iter().filter(is_own)),
+            buttons,
+            attention: Attention::new(problems),
             detail,
-            events: events(visit, &node.id),
+            events: events(request, &node.id),
         };
         Ok(Content::new(
             format!(
@@ -111,14 +120,9 @@ impl Page for Node {
 }
 
 /// What operations and people did to the node, newest first.
-fn events(visit: &Visit, node: &str) -> Vec<Event> {
+fn events(request: &PageRequest, node: &str) -> Vec<Event> {
     let mut events = Vec::new();
-    let records = visit
-        .shared
-        .state
-        .reads
-        .audit(&AuditRequest::default())
-        .records;
+    let records = request.reads().audit(&AuditRequest::default()).records;
     for record in records
         .into_iter()
         .filter(|record| record.node == node && record.operation.is_empty())
@@ -133,8 +137,8 @@ fn events(visit: &Visit, node: &str) -> Vec<Event> {
         });
     }
 
-    let limit = DETAILED_OPERATIONS + visit.view.operations.len();
-    for operation in visit.shared.state.reads.outlines(limit, Some(node)) {
+    let limit = DETAILED_OPERATIONS + request.view.operations.len();
+    for operation in request.reads().outlines(limit, Some(node)) {
         let lines = operation_log::of(std::slice::from_ref(&operation));
         events.extend(
             lines
@@ -143,7 +147,7 @@ fn events(visit: &Visit, node: &str) -> Vec<Event> {
                 .map(|line| Event {
                     at: line.at,
                     operation: operation.id.clone(),
-                    source: what(&operation),
+                    source: operation_title(&operation),
                     what: format!("{} {}", line.step, line.what),
                     code: line.code,
                     message: line.message,
@@ -154,6 +158,6 @@ fn events(visit: &Visit, node: &str) -> Vec<Event> {
     // The sort is stable: of two events at the same moment, the later one has to come first too.
     events.reverse();
     events.sort_by_key(|event| Reverse(millis(&event.at)));
-    events.truncate(EVENTS);
+    events.truncate(MAX_EVENTS);
     events
 }

@@ -1,4 +1,4 @@
-//! `/nodes`: all nodes, exceptions first, with filters in the address.
+//! `/nodes`: all nodes, those with problems first. The query of the address holds the filters.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -6,37 +6,36 @@ use alphanumeric_sort::compare_str;
 use askama::Template;
 use kctl_shared::fault::Fault;
 use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{NodePluginView, NodeView, StatusView};
-use kctl_shared::word::mark;
+use kctl_shared::proto::v1::{NodeView, StatusView};
 
-use super::attention::mood;
+use super::attention::severity_badge;
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::matrix::Matrix;
 use super::paging::Paging;
-use super::visit::{Parameters, fits};
-use super::{Content, Visit, link};
+use super::visit::{Parameters, matches_filter};
+use super::{Content, PageRequest, link};
 
-const PAGE: usize = 50;
+const PAGE_SIZE: usize = 50;
 
 #[derive(Template)]
 #[template(path = "nodes.html")]
 struct NodesPage<'a> {
     query: &'a Parameters,
-    choices: [Choice<'a>; 4],
+    choices: [SelectFilter<'a>; 4],
     counts: StateCounts<'a>,
     matrix: Matrix<'a>,
     paging: Paging,
 }
 
 /// A filter with its possible values.
-struct Choice<'a> {
+struct SelectFilter<'a> {
     key: &'static str,
     label: &'static str,
     chosen: &'a str,
     values: BTreeSet<&'a str>,
 }
 
-impl<'a> Choice<'a> {
+impl<'a> SelectFilter<'a> {
     fn new(
         key: &'static str,
         label: &'static str,
@@ -57,15 +56,15 @@ impl<'a> Choice<'a> {
     }
 }
 
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let view = &*visit.view;
-    let query = &visit.query;
-    let in_any_state = filtered(view, query);
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let view = &*request.view;
+    let query = &request.query;
+    let in_any_state = filter_nodes(view, query);
     let found = in_any_state
         .iter()
         .copied()
-        .filter(|node| fits(&query.state, &node.state));
-    let (nodes, paging) = Paging::cut(exceptions_first(view, found), PAGE, visit);
+        .filter(|node| matches_filter(&query.state, &node.state));
+    let (nodes, paging) = Paging::paginate(sort_by_urgency(view, found), PAGE_SIZE, request);
 
     let Parameters {
         name,
@@ -85,20 +84,20 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
     let page = NodesPage {
         query,
         choices: [
-            Choice::new(
+            SelectFilter::new(
                 "state",
                 "State",
                 &query.state,
                 view.nodes.iter().map(|n| &n.state),
             ),
-            Choice::new("group", "Group", group, view.groups.iter().map(|g| &g.name)),
-            Choice::new(
+            SelectFilter::new("group", "Group", group, view.groups.iter().map(|g| &g.name)),
+            SelectFilter::new(
                 "plugin",
                 "Plugin",
                 plugin,
                 view.plugins.iter().map(|p| &p.name),
             ),
-            Choice::new(
+            SelectFilter::new(
                 "code",
                 "Problem",
                 code,
@@ -120,59 +119,84 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
 }
 
 /// The nodes that pass all filters but that of the state.
-fn filtered<'a>(view: &'a StatusView, query: &Parameters) -> Vec<&'a NodeView> {
-    let with_code = view.attention.iter().filter(|item| item.code == query.code);
-    let with_code: HashSet<&String> = with_code.flat_map(|item| &item.nodes).collect();
-    let is_wanted =
-        |p: &NodePluginView| fits(&query.plugin, &p.name) && fits(&query.version, &p.version);
-    let has_plugin = |node: &NodeView| {
-        (query.plugin.is_empty() && query.version.is_empty()) || node.plugins.iter().any(is_wanted)
-    };
-
-    let nodes = view
-        .nodes
+fn filter_nodes<'a>(view: &'a StatusView, query: &Parameters) -> Vec<&'a NodeView> {
+    let with_code = view
+        .attention
         .iter()
-        .filter(|node| node.id.contains(query.name.trim()) && fits(&query.group, &node.group));
+        .filter(|problem| problem.code == query.code);
+    let with_code: HashSet<&String> = with_code.flat_map(|problem| &problem.nodes).collect();
+    let nodes = view.nodes.iter().filter(|node| {
+        node.id.contains(query.name.trim()) && matches_filter(&query.group, &node.group)
+    });
     nodes
-        .filter(|node| (query.code.is_empty() || with_code.contains(&node.id)) && has_plugin(node))
+        .filter(|node| query.code.is_empty() || with_code.contains(&node.id))
+        .filter(|node| matches_plugin_filter(node, query))
         .collect()
 }
 
-/// Sorts nodes by how urgently they need a look, and then in natural order: kong-2 before kong-10.
-pub(super) fn exceptions_first<'a>(
+fn matches_plugin_filter(node: &NodeView, query: &Parameters) -> bool {
+    if query.plugin.is_empty() && query.version.is_empty() {
+        return true;
+    }
+    node.plugins.iter().any(|plugin| {
+        matches_filter(&query.plugin, &plugin.name)
+            && matches_filter(&query.version, &plugin.version)
+    })
+}
+
+/// The sort key of a node; the lowest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    urgency: u8,
+    /// How many nodes share the problem: three that fail come before a thousand that are lost.
+    affected_nodes: usize,
+}
+
+/// Ranks a node by the worst of its own state and those of its plugins. Such a rank comes after a
+/// listed problem of the same urgency.
+fn rank_by_state(node: &NodeView) -> Rank {
+    let node_urgency = urgency(StateBadge::new(&node.state).tone);
+    let plugin_tones = node
+        .plugins
+        .iter()
+        .map(|plugin| StateBadge::new(&plugin.state).tone)
+        .filter(|tone| *tone != Tone::Idle);
+    Rank {
+        urgency: plugin_tones.map(urgency).fold(node_urgency, u8::min),
+        affected_nodes: usize::MAX,
+    }
+}
+
+/// Sorts nodes by their worst problem or state, and then in natural order: kong-2 before kong-10.
+pub(super) fn sort_by_urgency<'a>(
     view: &StatusView,
     nodes: impl Iterator<Item = &'a NodeView>,
 ) -> Vec<&'a NodeView> {
-    // By the worst problem of a node, and then by how many nodes share it: three that fail come before a thousand that are lost.
-    let mut problems = HashMap::new();
-    for item in &view.attention {
-        let rank = (urgency(mood(item).0), item.nodes.len());
-        for node in &item.nodes {
-            problems
+    let mut worst_problems = HashMap::new();
+    for problem in &view.attention {
+        let rank = Rank {
+            urgency: urgency(severity_badge(problem).tone),
+            affected_nodes: problem.nodes.len(),
+        };
+        for node in &problem.nodes {
+            worst_problems
                 .entry(node)
                 .and_modify(|worst| *worst = rank.min(*worst))
                 .or_insert(rank);
         }
     }
 
-    let rank = |node: &NodeView| {
-        let plugins = node
-            .plugins
-            .iter()
-            .map(|p| mark(&p.state).0)
-            .filter(|tone| *tone != Tone::Idle);
-        let own = (
-            plugins
-                .map(urgency)
-                .fold(urgency(mark(&node.state).0), u8::min),
-            usize::MAX,
-        );
-        problems
-            .get(&node.id)
-            .map_or(own, |problem| own.min(*problem))
-    };
-    let mut ranked: Vec<_> = nodes.map(|node| (rank(node), node)).collect();
-    ranked.sort_by(|(a, one), (b, other)| a.cmp(b).then_with(|| compare_str(&one.id, &other.id)));
+    let mut ranked = Vec::new();
+    for node in nodes {
+        let mut rank = rank_by_state(node);
+        if let Some(problem_rank) = worst_problems.get(&node.id) {
+            rank = rank.min(*problem_rank);
+        }
+        ranked.push((rank, node));
+    }
+    ranked.sort_by(|(rank_a, a), (rank_b, b)| {
+        rank_a.cmp(rank_b).then_with(|| compare_str(&a.id, &b.id))
+    });
     ranked.into_iter().map(|(_, node)| node).collect()
 }
 
@@ -180,9 +204,17 @@ pub(super) fn exceptions_first<'a>(
 #[derive(Debug, Template)]
 #[template(path = "counts.html")]
 pub(super) struct StateCounts<'a> {
-    states: Vec<(StateBadge<'a>, usize, String)>,
+    states: Vec<StateCount<'a>>,
     /// Live nodes with a problem.
-    troubled: usize,
+    live_with_problems: usize,
+}
+
+#[derive(Debug)]
+struct StateCount<'a> {
+    state: StateBadge<'a>,
+    count: usize,
+    /// Address of the list of these nodes.
+    address: String,
 }
 
 impl<'a> StateCounts<'a> {
@@ -193,15 +225,24 @@ impl<'a> StateCounts<'a> {
         filters: &[(&str, &str)],
     ) -> Self {
         let counts = badge::count(nodes.clone().map(|node| node.state.as_str()));
-        let list = |state: &str| link::with("/nodes", &[filters, &[("state", state)]].concat());
-        let with_problem: HashSet<&String> =
-            view.attention.iter().flat_map(|item| &item.nodes).collect();
+        let with_problem: HashSet<&String> = view
+            .attention
+            .iter()
+            .flat_map(|problem| &problem.nodes)
+            .collect();
         Self {
             states: counts
                 .into_iter()
-                .map(|(state, count)| (state, count, list(state.text)))
+                .map(|(state, count)| StateCount {
+                    state,
+                    count,
+                    address: link::with_query(
+                        "/nodes",
+                        &[filters, &[("state", state.text)]].concat(),
+                    ),
+                })
                 .collect(),
-            troubled: nodes
+            live_with_problems: nodes
                 .filter(|node| node.state == NodeState::Live && with_problem.contains(&node.id))
                 .count(),
         }

@@ -1,4 +1,5 @@
-//! The head of an operation: how far it is, why it waits, and what a person can do about it.
+//! The card of an operation, which several pages show: how far it is, why it waits, and the buttons
+//! to intervene.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +16,14 @@ use super::badge::{self, StateBadge, Tone};
 use super::bar::Bar;
 use super::code::CodeLink;
 use super::evidence::Evidence;
-use super::fix::Fix;
+use super::fix::Advice;
 use super::link::{self, Buttons};
-use super::moment::{Moment, took};
-use super::summary::what;
-use super::{Visit, clip};
+use super::moment::{Moment, format_elapsed};
+use super::summary::operation_title;
+use super::{PageRequest, clip};
 
 /// Nodes that are named for each reason to wait.
-const NAMED: usize = 3;
+const MAX_NAMED_NODES: usize = 3;
 
 #[derive(Debug, Template)]
 #[template(path = "operation.html")]
@@ -31,7 +32,7 @@ pub(super) struct OperationCard<'a> {
     title: String,
     phase: StateBadge<'a>,
     /// Empty while it runs.
-    took: String,
+    duration: String,
     waits: Vec<Wait<'a>>,
     buttons: Buttons,
     /// What a failed operation has left behind.
@@ -39,6 +40,11 @@ pub(super) struct OperationCard<'a> {
     evidence: Evidence<'a>,
     /// The step that runs, in words.
     step: String,
+    progress: Progress,
+}
+
+#[derive(Debug)]
+struct Progress {
     bar: Bar,
     done: usize,
     total: usize,
@@ -49,81 +55,94 @@ pub(super) struct OperationCard<'a> {
 /// Everything that the operation waits for with the same reason.
 #[derive(Debug)]
 struct Wait<'a> {
+    /// The entries that the card shows.
     first: Vec<&'a WaitingOn>,
+    /// The number of the others.
     more: usize,
 }
 
-impl<'a> OperationCard<'a> {
-    pub fn new(operation: &'a OperationView, visit: &Visit) -> Self {
+impl Progress {
+    fn new(operation: &OperationView) -> Self {
         // Once nodes are being changed, their number is the progress. The quick steps before would fill the bar.
-        let is_enabling = current(operation).is_some_and(|step| step.name == StepKind::Enable);
-        let is_counted = |step: &&StepView| {
-            step.phase != StepPhase::Skipped
-                && (!is_enabling
-                    || (step.name == StepKind::Enable && step.phase != StepPhase::Failed))
-        };
-        let counted = || operation.steps.iter().filter(is_counted);
+        let is_enabling = current_step(operation).is_some_and(|step| step.name == StepKind::Enable);
+        let mut steps: Vec<&StepView> = operation
+            .steps
+            .iter()
+            .filter(|step| step.phase != StepPhase::Skipped)
+            .collect();
+        if is_enabling {
+            steps.retain(|step| step.name == StepKind::Enable && step.phase != StepPhase::Failed);
+        }
+
         let counts = badge::count(
-            counted()
+            steps
+                .iter()
                 .flat_map(|step| &step.nodes)
                 .map(|node| node.status.as_str()),
         );
         let mut shares: Vec<_> = counts
             .iter()
             .rev()
-            .map(|(word, count)| (word.tone, *count))
+            .map(|(badge, count)| (badge.tone, *count))
             .collect();
         // The bar fills from the left, so nodes that have not begun come last.
         shares.sort_by_key(|(tone, _)| *tone == Tone::Idle);
-        let total: usize = counted()
+
+        let total: usize = steps
+            .iter()
             .map(|step| step.nodes.len() + step.forgotten as usize)
             .sum();
-        let (thing, done) = if is_enabling {
+        let (noun, verb) = if is_enabling {
             ("node", "changed")
         } else {
             ("node step", "verified")
         };
-        let may_change = visit.viewer.may_change(&operation.group);
+        Self {
+            bar: Bar::shares(&shares),
+            done: steps.into_iter().map(verified_count).sum(),
+            total,
+            unit: format!("{} {verb}", plural::noun(total, noun)),
+        }
+    }
+}
+
+impl<'a> OperationCard<'a> {
+    pub fn new(operation: &'a OperationView, request: &PageRequest) -> Self {
+        let may_change = request.viewer.may_change(&operation.group);
 
         Self {
             operation,
-            title: what(operation),
-            phase: phase(operation),
-            took: took(&operation.created_at, &operation.finished_at),
-            waits: waits(operation),
+            title: operation_title(operation),
+            phase: phase_badge(operation),
+            duration: format_elapsed(&operation.created_at, &operation.finished_at),
+            waits: group_waits(operation),
             buttons: if may_change {
-                buttons(operation, visit)
+                buttons(operation, request)
             } else {
                 Buttons::default()
             },
             rolled_back: rolled_back(operation),
             evidence: Evidence::new(operation),
-            unit: format!("{} {done}", plural::noun(total, thing)),
-            step: current(operation)
+            step: current_step(operation)
                 .map(operation_log::title)
                 .unwrap_or_default(),
-            bar: Bar::shares(&shares),
-            done: counted().map(verified).sum(),
-            total,
+            progress: Progress::new(operation),
         }
     }
 
     /// Why the operation waits, without the commands that the card has buttons for.
-    fn advice(&self, on: &WaitingOn) -> Fix {
-        self.buttons
-            .0
-            .iter()
-            .fold(Fix::new(&clip(&on.message)), |fix, (verb, _)| {
-                fix.with_button(
-                    &format!("kctl operation {verb} {}", self.operation.id),
-                    verb,
-                )
-            })
+    fn advice(&self, wait: &WaitingOn) -> Advice {
+        let mut advice = Advice::new(&clip(&wait.message));
+        for (verb, _) in &self.buttons.0 {
+            let command = format!("kctl operation {verb} {}", self.operation.id);
+            advice = advice.with_button(&command, verb);
+        }
+        advice
     }
 }
 
 /// An operation that left nodes out gets no ✔.
-pub(super) fn phase(operation: &OperationView) -> StateBadge<'_> {
+pub(super) fn phase_badge(operation: &OperationView) -> StateBadge<'_> {
     if operation.succeeded_in_part() {
         return StateBadge {
             tone: Tone::Warn,
@@ -135,18 +154,18 @@ pub(super) fn phase(operation: &OperationView) -> StateBadge<'_> {
 }
 
 /// The step that runs, or that waits to begin.
-pub(super) fn current(operation: &OperationView) -> Option<&StepView> {
-    let is_open =
-        |step: &&StepView| step.phase == StepPhase::Running || step.phase == StepPhase::Pending;
+pub(super) fn current_step(operation: &OperationView) -> Option<&StepView> {
+    if operation.finished_at.is_some() {
+        return None;
+    }
     operation
         .steps
         .iter()
-        .find(is_open)
-        .filter(|_| operation.finished_at.is_none())
+        .find(|step| step.phase == StepPhase::Running || step.phase == StepPhase::Pending)
 }
 
-/// Includes nodes whose details were dropped.
-pub(super) fn verified(step: &StepView) -> usize {
+/// The number of verified nodes, including those whose details were dropped.
+pub(super) fn verified_count(step: &StepView) -> usize {
     let forgotten = if step.phase == StepPhase::Done {
         step.forgotten as usize
     } else {
@@ -155,33 +174,34 @@ pub(super) fn verified(step: &StepView) -> usize {
     step.nodes_with(NodeResult::Verified).count() + forgotten
 }
 
-fn waits(operation: &OperationView) -> Vec<Wait<'_>> {
+/// Groups the waits by reason. Nodes that are merely in progress come last.
+fn group_waits(operation: &OperationView) -> Vec<Wait<'_>> {
     let mut reasons = BTreeMap::<_, Vec<_>>::new();
-    for on in &operation.waiting_on {
+    for wait in &operation.waiting_on {
         reasons
-            .entry((on.reason == Code::IN_PROGRESS, &on.reason))
+            .entry((wait.reason == Code::IN_PROGRESS, &wait.reason))
             .or_default()
-            .push(on);
+            .push(wait);
     }
     let mut waits = Vec::new();
     for mut first in reasons.into_values() {
-        let more = first.len().saturating_sub(NAMED);
+        let more = first.len().saturating_sub(MAX_NAMED_NODES);
         first.sort_by(|a, b| compare_str(&a.node, &b.node));
-        first.truncate(NAMED);
+        first.truncate(MAX_NAMED_NODES);
         waits.push(Wait { first, more });
     }
     waits
 }
 
 /// The verbs that make sense now, the likeliest first.
-fn buttons(operation: &OperationView, visit: &Visit) -> Buttons {
+fn buttons(operation: &OperationView, request: &PageRequest) -> Buttons {
     let waits_for = |codes: &[Code]| {
         operation
             .waiting_on
             .iter()
-            .any(|on| codes.contains(&Code::parse(&on.reason)))
+            .any(|wait| codes.contains(&Code::parse(&wait.reason)))
     };
-    let has_failed = current(operation).is_some_and(|step| {
+    let has_failed = current_step(operation).is_some_and(|step| {
         step.nodes
             .iter()
             .any(|node| node.status == NodeResult::Failed)
@@ -197,7 +217,9 @@ fn buttons(operation: &OperationView, visit: &Visit) -> Buttons {
         Some(Phase::Paused) => &["resume", "abort"],
         Some(Phase::Progressing) if waits_for(&[Code::BAKING]) => &["promote", "pause", "abort"],
         Some(Phase::Pending | Phase::Progressing) => &["pause", "abort"],
-        Some(Phase::Succeeded) => return Buttons(undo(operation, visit).into_iter().collect()),
+        Some(Phase::Succeeded) => {
+            return Buttons(undo_button(operation, request).into_iter().collect());
+        }
         _ => &[],
     };
     Buttons(
@@ -209,20 +231,20 @@ fn buttons(operation: &OperationView, visit: &Visit) -> Buttons {
 }
 
 /// The button that takes back an operation, while it is the plugin's last change.
-fn undo(operation: &OperationView, visit: &Visit) -> Option<(&'static str, String)> {
+fn undo_button(operation: &OperationView, request: &PageRequest) -> Option<(&'static str, String)> {
     let plugin = operation.plugins.first()?;
-    let history = visit
-        .shared
-        .state
-        .reads
-        .history(Some(&operation.group), plugin);
+    let history = request.reads().history(Some(&operation.group), plugin);
     let (_, earlier) = history
         .split_last()
         .filter(|(newest, _)| newest.operation == operation.id)?;
+    // Only a removal takes back an install.
     let was_absent = operation.kind != OperationKind::Remove
         && earlier
             .last()
             .is_none_or(|former| former.what == OperationKind::Remove);
     let verb = if was_absent { "remove" } else { "undo" };
-    Some((verb, link::of_plugin(plugin, &operation.group, verb, &[])))
+    Some((
+        verb,
+        link::plugin_subpage(plugin, &operation.group, verb, &[]),
+    ))
 }

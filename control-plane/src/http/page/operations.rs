@@ -5,14 +5,14 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::OperationView;
 
 use super::code::CodeLink;
-use super::moment::{Moment, took};
-use super::operation::{OperationCard, phase};
+use super::moment::{Moment, format_elapsed};
+use super::operation::{OperationCard, phase_badge};
 use super::paging::Paging;
-use super::summary::what;
-use super::visit::fits;
-use super::{Content, Visit, clip, link};
+use super::summary::operation_title;
+use super::visit::matches_filter;
+use super::{Content, PageRequest, clip, link};
 
-const PAGE: usize = 50;
+const PAGE_SIZE: usize = 50;
 
 #[derive(Debug, Template)]
 #[template(path = "operation_table.html")]
@@ -28,24 +28,27 @@ struct OperationsPage<'a> {
     paging: Paging,
 }
 
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let is_wanted = |o: &OperationView| {
-        fits(&visit.query.group, &o.group)
-            && o.plugins.iter().any(|name| fits(&visit.query.plugin, name))
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let matches_query = |operation: &OperationView| {
+        matches_filter(&request.query.group, &operation.group)
+            && operation
+                .plugins
+                .iter()
+                .any(|name| matches_filter(&request.query.plugin, name))
     };
-    let running = visit
-        .running()
-        .filter(|o| is_wanted(o))
-        .map(|o| OperationCard::new(o, visit))
+    let running = request
+        .running_operations()
+        .filter(|operation| matches_query(operation))
+        .map(|operation| OperationCard::new(operation, request))
         .collect();
-    let (ended, paging) = Paging::cut(
-        visit
-            .ended(usize::MAX)
+    let (ended, paging) = Paging::paginate(
+        request
+            .ended_operations(usize::MAX)
             .into_iter()
-            .filter(is_wanted)
+            .filter(matches_query)
             .collect(),
-        PAGE,
-        visit,
+        PAGE_SIZE,
+        request,
     );
 
     Ok(Content::new(

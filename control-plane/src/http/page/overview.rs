@@ -1,24 +1,24 @@
-//! `/`: what is wrong, what runs, and the way to everything else.
+//! `/`: the overview, with the most important problems, operations, nodes and plugins.
 
 use askama::Template;
 use kctl_shared::fault::Fault;
 
-use super::attention::{Attention, most_telling};
+use super::attention::{Attention, select_problems};
 use super::catalogue::Catalogue;
 use super::matrix::Matrix;
-use super::nodes::{StateCounts, exceptions_first};
+use super::nodes::{StateCounts, sort_by_urgency};
 use super::operation::OperationCard;
 use super::operations::OperationTable;
 use super::quorum::Quorum;
 use super::summary::Summary;
-use super::{Content, Visit};
+use super::{Content, PageRequest};
 
 /// How many of each the page shows. Other pages have the rest.
-const PROBLEMS: usize = 8;
-const RUNNING: usize = 5;
-const ENDED: usize = 5;
-const NODES: usize = 15;
-const PLUGINS: usize = 15;
+const MAX_PROBLEMS: usize = 8;
+const MAX_RUNNING: usize = 5;
+const MAX_ENDED: usize = 5;
+const MAX_NODES: usize = 15;
+const MAX_PLUGINS: usize = 15;
 
 #[derive(Template)]
 #[template(path = "overview.html")]
@@ -37,33 +37,33 @@ struct OverviewPage<'a> {
     quorum: Quorum<'a>,
 }
 
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let view = &*visit.view;
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let view = &*request.view;
     let summary = Summary::new(view);
-    let ended = visit.ended(ENDED);
-    let mut nodes = exceptions_first(view, view.nodes.iter());
-    nodes.truncate(NODES);
+    let ended = request.ended_operations(MAX_ENDED);
+    let mut nodes = sort_by_urgency(view, view.nodes.iter());
+    nodes.truncate(MAX_NODES);
 
     let page = OverviewPage {
         summary: &summary,
-        attention: Attention::new(most_telling(view, PROBLEMS)).beside_cards(),
+        attention: Attention::new(select_problems(view, MAX_PROBLEMS)).without_operation_commands(),
         problems: view.attention.len(),
-        running: visit
-            .running()
-            .take(RUNNING)
-            .map(|o| OperationCard::new(o, visit))
+        running: request
+            .running_operations()
+            .take(MAX_RUNNING)
+            .map(|o| OperationCard::new(o, request))
             .collect(),
-        more_running: visit.running().skip(RUNNING).count(),
+        more_running: request.running_operations().skip(MAX_RUNNING).count(),
         ended: OperationTable { operations: &ended },
         counts: StateCounts::new(view, view.nodes.iter(), &[]),
         matrix: Matrix::new(view, &nodes, ""),
         nodes: view.nodes.len(),
-        catalogue: Catalogue::new(view, PLUGINS),
+        catalogue: Catalogue::new(view, MAX_PLUGINS),
         plugins: view.plugins.len(),
-        quorum: Quorum::new(view.cluster.as_ref(), visit.shared.state.member),
+        quorum: Quorum::new(view.cluster.as_ref(), request.shared.state.member),
     };
     Ok(Content {
-        news: summary.sentence.clone(),
+        announcement: summary.sentence.clone(),
         ..Content::new(&summary.title, &page)
     })
 }

@@ -2,7 +2,7 @@
 
 use askama::Template;
 
-use super::Visit;
+use super::PageRequest;
 
 #[derive(Debug, Template)]
 #[template(path = "paging.html")]
@@ -17,23 +17,23 @@ pub(super) struct Paging {
 
 impl Paging {
     /// Returns the items of the requested page. A number out of range gives the first or the last page.
-    pub fn cut<T>(items: Vec<T>, size: usize, visit: &Visit) -> (Vec<T>, Self) {
+    pub fn paginate<T>(items: Vec<T>, size: usize, request: &PageRequest) -> (Vec<T>, Self) {
         let total = items.len();
         let pages = total.div_ceil(size).max(1);
-        let page = visit.query.page.parse().unwrap_or(1).clamp(1, pages);
-        let before = (page - 1) * size;
-        let items: Vec<T> = items.into_iter().skip(before).take(size).collect();
+        let page = request.query.page.parse().unwrap_or(1).clamp(1, pages);
+        let offset = (page - 1) * size;
+        let items: Vec<T> = items.into_iter().skip(offset).take(size).collect();
 
-        let pairs = visit.uri.query().unwrap_or_default().split('&');
-        let is_filter = |pair: &&str| !matches!(pair.split('=').next(), Some("" | "page" | "live"));
+        // The links to other pages keep the request's filters.
+        let pairs = request.uri.query().unwrap_or_default().split('&');
         let filters: String = pairs
-            .filter(is_filter)
+            .filter(|pair| !matches!(pair.split('=').next(), Some("" | "page" | "live")))
             .map(|pair| format!("{pair}&"))
             .collect();
-        let address = |page: usize| format!("{}?{filters}page={page}", visit.uri.path());
+        let address = |page: usize| format!("{}?{filters}page={page}", request.uri.path());
         let paging = Self {
-            first: before + 1,
-            last: before + items.len(),
+            first: offset + 1,
+            last: offset + items.len(),
             total,
             previous: (page > 1).then(|| address(page - 1)),
             next: (page < pages).then(|| address(page + 1)),

@@ -7,14 +7,13 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
-    AttentionView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse,
-    RevisionView,
+    OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse, RevisionView,
 };
 use kctl_shared::reach::{Reach, state_on};
 
 use super::attention::Attention;
 use super::badge::{StateBadge, urgency};
-use super::catalogue::short;
+use super::catalogue::short_digest;
 use super::chart::Chart;
 use super::code::CodeLink;
 use super::configs::{Configs, ConfigsSource};
@@ -22,16 +21,16 @@ use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
 use super::visit::Cached;
-use super::{Content, Page, Visit};
+use super::{Content, Page, PageRequest};
 
 /// The newest rollouts get a chart.
-const CHARTS: usize = 5;
+const MAX_CHARTS: usize = 5;
 /// Most problems and releases on the page.
-const LISTED: usize = 20;
+const MAX_ROWS: usize = 20;
 
 #[derive(Default)]
 pub(super) struct Plugin {
-    /// A new release comes with an operation.
+    /// Keyed by the id of the newest operation, because a new release comes with an operation.
     releases: Cached<Option<String>, ReleasesResponse>,
     configs: ConfigsSource,
 }
@@ -47,16 +46,30 @@ struct PluginPage<'a> {
     buttons: Buttons,
     problems: Option<Attention<'a>>,
     running: Option<OperationCard<'a>>,
-    /// Version, state, number of nodes and their list.
-    on_nodes: Vec<(&'a str, StateBadge<'a>, usize, String)>,
+    on_nodes: Vec<NodeCount<'a>>,
     charts: Vec<Chart<'a>>,
     configs: Configs,
-    history: Vec<Revision<'a>>,
-    /// Newest first, each with its differences to the installed one.
-    releases: Result<Vec<(&'a ReleaseView, Option<String>)>, &'a Fault>,
+    history: Vec<RevisionRow<'a>>,
+    /// Newest first.
+    releases: Result<Vec<ReleaseRow<'a>>, &'a Fault>,
 }
 
-struct Revision<'a> {
+/// The nodes that have one version of the plugin in one state.
+struct NodeCount<'a> {
+    version: &'a str,
+    state: StateBadge<'a>,
+    count: usize,
+    /// Address of the list of these nodes.
+    address: String,
+}
+
+struct ReleaseRow<'a> {
+    release: &'a ReleaseView,
+    /// Address of its differences to the installed release.
+    diff: Option<String>,
+}
+
+struct RevisionRow<'a> {
     revision: &'a RevisionView,
     /// Address of its differences to the revision before.
     diff: Option<String>,
@@ -64,8 +77,8 @@ struct Revision<'a> {
     undo: Option<String>,
 }
 
-/// A plugin in the group that a request means.
-pub(super) struct Subject<'a> {
+/// The plugin and group that a request names. The plugin may have been removed since.
+pub(super) struct PluginInGroup<'a> {
     pub group: String,
     pub installed: Option<&'a PluginView>,
     /// Oldest first.
@@ -76,29 +89,29 @@ pub(super) struct Subject<'a> {
     groups: BTreeSet<String>,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> PluginInGroup<'a> {
     /// Without `?group=`, the first group that has the plugin.
-    pub fn of(visit: &'a Visit) -> Result<Self, Fault> {
-        let name = &visit.name;
-        let asked = &visit.query.group;
-        let mut history = visit.shared.state.reads.history(None, name);
-        let mut operations = visit.shared.state.reads.outlines(usize::MAX, None);
+    pub fn from_request(request: &'a PageRequest) -> Result<Self, Fault> {
+        let name = &request.name;
+        let requested_group = &request.query.group;
+        let mut history = request.reads().history(None, name);
+        let mut operations = request.reads().outlines(usize::MAX, None);
         operations.retain(|o| o.plugins.contains(name));
-        let installed = || visit.view.plugins.iter().filter(|p| p.name == *name);
+        let installed = || request.view.plugins.iter().filter(|p| p.name == *name);
 
-        let known = installed()
+        let known_groups = installed()
             .map(|p| &p.group)
             .chain(history.iter().map(|r| &r.group));
-        let mut known = known.chain(operations.iter().map(|o| &o.group));
-        let groups = known.clone().cloned().collect();
-        let Some(group) = known
-            .find(|group| asked.is_empty() || *group == asked)
+        let mut known_groups = known_groups.chain(operations.iter().map(|o| &o.group));
+        let groups = known_groups.clone().cloned().collect();
+        let Some(group) = known_groups
+            .find(|group| requested_group.is_empty() || *group == requested_group)
             .cloned()
         else {
-            let place = if asked.is_empty() {
+            let place = if requested_group.is_empty() {
                 String::new()
             } else {
-                format!(" in group {asked}")
+                format!(" in group {requested_group}")
             };
             let message = format!("kctl has not installed {name}{place}");
             return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list"));
@@ -117,63 +130,30 @@ impl<'a> Subject<'a> {
 }
 
 impl Page for Plugin {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let subject = Subject::of(visit)?;
-        let name = visit.name.as_str();
+    async fn render(&mut self, request: &PageRequest) -> Result<Content, Fault> {
+        let subject = PluginInGroup::from_request(request)?;
+        let name = request.name.as_str();
         let group = subject.group.as_str();
-        let running = visit
-            .running()
-            .find(|o| o.group == group && o.plugins.contains(&visit.name));
-        let may_change = visit.viewer.may_change(group) && running.is_none();
+        let running = request
+            .running_operations()
+            .find(|o| o.group == group && o.plugins.contains(&request.name));
+        let may_change = request.viewer.may_change(group) && running.is_none();
 
         let newest = subject.operations.first().map(|o| o.id.clone());
-        let mut client = visit.plugins();
+        let mut client = request.plugin_client();
         let (releases, configs) = tokio::join!(
             self.releases.get(
                 newest,
                 client.releases(ReleasesRequest { name: name.into() })
             ),
-            self.configs.read(visit, group, running.is_some()),
+            self.configs.read(request, group, running.is_some()),
         );
-        let diff = |from: &str, to: &str| link::diff(name, group, from, to);
-        let releases = releases.as_ref().map(|all| {
-            let newest = all.releases.iter().rev().take(LISTED);
-            newest
-                .map(|r| {
-                    (
-                        r,
-                        subject.installed.and_then(|p| diff(&p.digest, &r.digest)),
-                    )
-                })
-                .collect()
-        });
 
-        let history = subject
-            .history
-            .iter()
-            .enumerate()
-            .rev()
-            .map(|(place, revision)| {
-                let is_present = subject
-                    .installed
-                    .is_some_and(|p| p.digest == revision.digest && p.method == revision.method);
-                let is_restorable =
-                    may_change && revision.what != OperationKind::Remove && !is_present;
-                let to = revision.revision.to_string();
-                Revision {
-                    revision,
-                    diff: subject.history[..place]
-                        .last()
-                        .and_then(|before| diff(&before.digest, &revision.digest)),
-                    undo: is_restorable
-                        .then(|| link::of_plugin(name, group, "undo", &[("to", &to)])),
-                }
-            });
         let page = PluginPage {
             name,
             group,
             groups: &subject.groups,
-            installed: Reach::all(&visit.view.plugins, &visit.view.nodes)
+            installed: Reach::all(&request.view.plugins, &request.view.nodes)
                 .into_iter()
                 .find(|r| r.plugin.name == name && r.plugin.group == group),
             buttons: if may_change {
@@ -181,91 +161,139 @@ impl Page for Plugin {
             } else {
                 Buttons::default()
             },
-            problems: problems(visit, group),
-            running: running.map(|operation| OperationCard::new(operation, visit)),
-            on_nodes: on_nodes(visit, group),
+            problems: problems(request, group),
+            running: running.map(|operation| OperationCard::new(operation, request)),
+            on_nodes: count_nodes(request, group),
             charts: subject
                 .operations
                 .iter()
-                .take(CHARTS)
-                .map(|o| Chart::new(o, visit))
+                .take(MAX_CHARTS)
+                .map(|o| Chart::new(o, request))
                 .collect(),
             configs,
-            history: history.collect(),
-            releases,
+            history: history_rows(name, &subject, may_change),
+            releases: releases
+                .as_ref()
+                .map(|response| release_rows(name, &subject, &response.releases)),
         };
         Ok(Content::new(name, &page))
     }
 }
 
-fn buttons(name: &str, subject: &Subject<'_>) -> Buttons {
-    let can_undo = subject
-        .history
+fn release_rows<'a>(
+    name: &str,
+    subject: &PluginInGroup<'_>,
+    releases: &'a [ReleaseView],
+) -> Vec<ReleaseRow<'a>> {
+    releases
         .iter()
         .rev()
-        .take(2)
-        .enumerate()
-        .any(|(age, r)| (r.what == OperationKind::Remove) == (age == 0));
-    let verbs = [
-        can_undo.then_some("undo"),
-        subject.installed.map(|_| "remove"),
-    ];
+        .take(MAX_ROWS)
+        .map(|release| ReleaseRow {
+            release,
+            diff: subject.installed.and_then(|installed| {
+                link::diff(name, &subject.group, &installed.digest, &release.digest)
+            }),
+        })
+        .collect()
+}
+
+/// The revisions, newest first.
+fn history_rows<'a>(
+    name: &str,
+    subject: &'a PluginInGroup<'_>,
+    may_change: bool,
+) -> Vec<RevisionRow<'a>> {
+    let group = &subject.group;
+    let mut rows = Vec::new();
+    for (index, revision) in subject.history.iter().enumerate().rev() {
+        let previous = subject.history[..index].last();
+        let is_installed = subject.installed.is_some_and(|plugin| {
+            plugin.digest == revision.digest && plugin.method == revision.method
+        });
+        let can_restore = may_change && revision.what != OperationKind::Remove && !is_installed;
+        let number = revision.revision.to_string();
+        rows.push(RevisionRow {
+            revision,
+            diff: previous
+                .and_then(|previous| link::diff(name, group, &previous.digest, &revision.digest)),
+            undo: can_restore
+                .then(|| link::plugin_subpage(name, group, "undo", &[("to", &number)])),
+        });
+    }
+    rows
+}
+
+/// An undo takes back a removal, or returns to the release before the newest revision.
+fn can_undo(history: &[RevisionView]) -> bool {
+    match history {
+        [.., newest] if newest.what == OperationKind::Remove => true,
+        [.., previous, _newest] => previous.what != OperationKind::Remove,
+        _ => false,
+    }
+}
+
+fn buttons(name: &str, subject: &PluginInGroup<'_>) -> Buttons {
+    let mut verbs = Vec::new();
+    if can_undo(&subject.history) {
+        verbs.push("undo");
+    }
+    if subject.installed.is_some() {
+        verbs.push("remove");
+    }
     Buttons(
         verbs
             .into_iter()
-            .flatten()
-            .map(|verb| (verb, link::of_plugin(name, &subject.group, verb, &[])))
+            .map(|verb| (verb, link::plugin_subpage(name, &subject.group, verb, &[])))
             .collect(),
     )
 }
 
 /// The problems of this plugin in this group.
-fn problems<'a>(visit: &'a Visit, group: &str) -> Option<Attention<'a>> {
+fn problems<'a>(request: &'a PageRequest, group: &str) -> Option<Attention<'a>> {
     let is_in_group = |id: &String| {
-        visit
+        request
             .view
             .nodes
             .iter()
             .any(|node| node.id == *id && node.group == group)
     };
-    let is_own = |item: &&AttentionView| {
-        item.subject == visit.name && item.nodes.first().is_none_or(is_in_group)
-    };
-    let items: Vec<_> = visit
+    let items: Vec<_> = request
         .view
         .attention
         .iter()
-        .filter(is_own)
-        .take(LISTED)
+        .filter(|problem| problem.subject == request.name)
+        .filter(|problem| problem.nodes.first().is_none_or(is_in_group))
+        .take(MAX_ROWS)
         .collect();
     (!items.is_empty()).then(|| Attention::new(items))
 }
 
-fn on_nodes<'a>(visit: &'a Visit, group: &str) -> Vec<(&'a str, StateBadge<'a>, usize, String)> {
+fn count_nodes<'a>(request: &'a PageRequest, group: &str) -> Vec<NodeCount<'a>> {
     let mut counts = BTreeMap::<_, usize>::new();
-    let nodes = visit.view.nodes.iter().filter(|node| node.group == group);
+    let nodes = request.view.nodes.iter().filter(|node| node.group == group);
     for node in nodes {
-        for plugin in node.plugins.iter().filter(|p| p.name == visit.name) {
+        for plugin in node.plugins.iter().filter(|p| p.name == request.name) {
             *counts
                 .entry((plugin.version.as_str(), state_on(node, plugin)))
                 .or_default() += 1;
         }
     }
 
-    let list = |version| {
-        link::with(
-            "/nodes",
-            &[
-                ("group", group),
-                ("plugin", &visit.name),
-                ("version", version),
-            ],
-        )
-    };
-    let rows = counts
-        .into_iter()
-        .map(|((version, state), n)| (version, StateBadge::new(state), n, list(version)));
-    let mut rows: Vec<_> = rows.collect();
-    rows.sort_by_key(|(_, state, ..)| urgency(state.tone));
+    let mut rows = Vec::new();
+    for ((version, state), count) in counts {
+        let filters = [
+            ("group", group),
+            ("plugin", &request.name),
+            ("version", version),
+        ];
+        rows.push(NodeCount {
+            version,
+            state: StateBadge::new(state),
+            count,
+            address: link::with_query("/nodes", &filters),
+        });
+    }
+    rows.sort_by_key(|row| urgency(row.state.tone));
     rows
 }

@@ -1,4 +1,5 @@
-//! Members, leader and quorum.
+//! The table of members, with the leader and the state of the quorum. It is the main part of
+//! `/members`, and a part of the overview.
 
 use askama::Template;
 use kctl_shared::fault::Fault;
@@ -9,7 +10,10 @@ use kctl_shared::proto::v1::{ClusterView, MemberView};
 use super::badge::{StateBadge, Tone};
 use super::code::CodeLink;
 use super::moment::Moment;
-use super::{Content, Visit};
+use super::{Content, PageRequest};
+
+const NO_LEADER: &str = "The cluster accepts no changes until a majority of the voting members \
+    elects a leader. Kong nodes keep running unchanged.";
 
 #[derive(Debug, Template)]
 #[template(path = "quorum.html")]
@@ -26,15 +30,16 @@ struct Row<'a> {
     state: StateBadge<'a>,
     /// Address of the member's dashboard, if it is an http or https URL.
     link: Option<&'a str>,
-    answers: bool,
+    /// This member serves the page.
+    is_self: bool,
 }
 
 impl<'a> Quorum<'a> {
-    pub fn new(cluster: Option<&'a ClusterView>, answering: u64) -> Self {
+    pub fn new(cluster: Option<&'a ClusterView>, own_id: u64) -> Self {
         let members = cluster.map_or(&[][..], |c| &c.members);
         let voters = members.iter().filter(|m| m.role != MemberRole::Learner);
-        let needed = voters.clone().count() / 2 + 1;
-        let missing: Vec<_> = voters
+        let majority = voters.clone().count() / 2 + 1;
+        let unreachable: Vec<_> = voters
             .clone()
             .filter(|m| m.state == MemberState::Unreachable)
             .map(|m| m.id.to_string())
@@ -42,23 +47,33 @@ impl<'a> Quorum<'a> {
 
         let (verdict, explanation) = match cluster.and_then(|c| c.leader) {
             None => (
-                StateBadge { tone: Tone::Bad, symbol: "✖", text: "no leader" },
-                "The cluster accepts no changes until a majority of the voting members elects a leader. \
-                 Kong nodes keep running unchanged."
-                    .into(),
+                StateBadge {
+                    tone: Tone::Bad,
+                    symbol: "✖",
+                    text: "no leader",
+                },
+                NO_LEADER.into(),
             ),
-            Some(leader) if missing.is_empty() => (
-                StateBadge { tone: Tone::Good, symbol: "✔", text: "quorum" },
+            Some(leader) if unreachable.is_empty() => (
+                StateBadge {
+                    tone: Tone::Good,
+                    symbol: "✔",
+                    text: "quorum",
+                },
                 format!(
-                    "Member {leader} leads; a change needs {needed} of {}.",
+                    "Member {leader} leads; a change needs {majority} of {}.",
                     plural::count(voters.count(), "voting member")
                 ),
             ),
             Some(leader) => (
-                StateBadge { tone: Tone::Warn, symbol: "▲", text: "quorum, members unreachable" },
+                StateBadge {
+                    tone: Tone::Warn,
+                    symbol: "▲",
+                    text: "quorum, members unreachable",
+                },
                 format!(
-                    "Member {leader} leads and cannot reach member {}; a change needs {needed} of {}.",
-                    missing.join(", "),
+                    "Member {leader} leads and cannot reach member {}; a change needs {majority} of {}.",
+                    unreachable.join(", "),
                     plural::count(voters.count(), "voting member")
                 ),
             ),
@@ -69,7 +84,7 @@ impl<'a> Quorum<'a> {
             state: StateBadge::new(&member.state),
             link: (member.http.starts_with("http://") || member.http.starts_with("https://"))
                 .then_some(member.http.as_str()),
-            answers: member.id == answering,
+            is_self: member.id == own_id,
         });
         Self {
             verdict,
@@ -88,8 +103,8 @@ struct MembersPage<'a> {
 }
 
 /// `/members`.
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let cluster = &visit.view.cluster.clone().unwrap_or_default();
-    let quorum = Quorum::new(Some(cluster), visit.shared.state.member);
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let cluster = &request.view.cluster.clone().unwrap_or_default();
+    let quorum = Quorum::new(Some(cluster), request.shared.state.member);
     Ok(Content::new("Members", &MembersPage { quorum, cluster }))
 }

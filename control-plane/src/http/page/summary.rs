@@ -13,7 +13,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
 use kctl_shared::reach::Reach;
 
-use super::attention::{first_nodes, mood};
+use super::attention::{first_nodes, severity_badge};
 use super::badge::{self, Tone};
 use super::clip;
 use super::fix::before_commands;
@@ -38,64 +38,73 @@ pub(super) struct Tile {
 
 impl Summary {
     pub fn new(view: &StatusView) -> Self {
-        let mut tiles = vec![members(view), nodes(view), plugins(view), operations(view)];
+        let mut tiles = vec![
+            members_tile(view),
+            nodes_tile(view),
+            plugins_tile(view),
+            operations_tile(view),
+        ];
         if view.attention.iter().any(AttentionView::is_grave) {
-            tiles
-                .iter_mut()
-                .filter(|t| t.tone == Tone::Good)
-                .for_each(|t| t.tone = Tone::Idle);
+            for tile in tiles.iter_mut().filter(|tile| tile.tone == Tone::Good) {
+                tile.tone = Tone::Idle;
+            }
         }
-        let first = view.attention.first();
-        let tile = |t: &Tile| format!("{}: {}, {}.", t.label, t.value, t.note);
-        let parts: Vec<_> = first
-            .map(headline)
-            .into_iter()
-            .chain(tiles.iter().map(tile))
-            .collect();
-        let worst = tiles
-            .iter()
-            .find(|t| t.tone == Tone::Bad)
-            .or_else(|| tiles.iter().find(|t| t.tone == Tone::Warn));
-        let title = match (first, worst, running(view).next()) {
-            (Some(first), ..) => in_short(view, first),
-            (None, Some(tile), _) => format!("{} {}: {}", tile.symbol, tile.label, tile.note),
-            (None, None, Some(operation)) => format!("◐ {}", what(operation)),
-            (None, None, None) => "✔ no problems".into(),
-        };
+
+        let mut sentences = Vec::new();
+        sentences.extend(view.attention.first().map(headline));
+        for tile in &tiles {
+            sentences.push(format!("{}: {}, {}.", tile.label, tile.value, tile.note));
+        }
         Self {
-            sentence: parts.join(" "),
+            sentence: sentences.join(" "),
+            title: tab_title(view, &tiles),
             tiles,
-            title,
         }
     }
 }
 
+/// Names the worst problem, or else the worst tile, or else a running operation.
+fn tab_title(view: &StatusView, tiles: &[Tile]) -> String {
+    if let Some(problem) = view.attention.first() {
+        return short_headline(view, problem);
+    }
+    for tone in [Tone::Bad, Tone::Warn] {
+        if let Some(tile) = tiles.iter().find(|tile| tile.tone == tone) {
+            return format!("{} {}: {}", tile.symbol, tile.label, tile.note);
+        }
+    }
+    match running(view).next() {
+        Some(operation) => format!("◐ {}", operation_title(operation)),
+        None => "✔ no problems".into(),
+    }
+}
+
 /// E.g. `✖ kong-2, kong-3: rate-guard is in use but not enabled in kong.conf`.
-fn headline(item: &AttentionView) -> String {
-    let named = first_nodes(item);
-    let nodes = match item.nodes.len() - named.len() {
+fn headline(problem: &AttentionView) -> String {
+    let named = first_nodes(problem);
+    let nodes = match problem.nodes.len() - named.len() {
         _ if named.is_empty() => String::new(),
         0 => format!("{}: ", named.join(", ")),
         more => format!("{} and {more} more: ", named.join(", ")),
     };
     format!(
         "{} {nodes}{}",
-        mood(item).1,
-        clip(before_commands(&item.message))
+        severity_badge(problem).symbol,
+        clip(before_commands(&problem.message))
     )
 }
 
 /// What fits into a tab, e.g. `✖ DISK_FULL on 2 nodes` or `▲ upgrade rate-guard 1.2.0 waits`.
-fn in_short(view: &StatusView, item: &AttentionView) -> String {
+fn short_headline(view: &StatusView, problem: &AttentionView) -> String {
     let waiting =
-        running(view).find(|o| item.code == Code::OPERATION_WAITING && o.id == item.subject);
-    let words = match (waiting, item.nodes.as_slice()) {
-        (Some(operation), _) => format!("{} waits", what(operation)),
-        (None, []) => item.code.clone(),
-        (None, [node]) => format!("{} on {node}", item.code),
-        (None, nodes) => format!("{} on {}", item.code, plural::count(nodes.len(), "node")),
+        running(view).find(|o| problem.code == Code::OPERATION_WAITING && o.id == problem.subject);
+    let words = match (waiting, problem.nodes.as_slice()) {
+        (Some(operation), _) => format!("{} waits", operation_title(operation)),
+        (None, []) => problem.code.clone(),
+        (None, [node]) => format!("{} on {node}", problem.code),
+        (None, nodes) => format!("{} on {}", problem.code, plural::count(nodes.len(), "node")),
     };
-    format!("{} {words}", mood(item).1)
+    format!("{} {words}", severity_badge(problem).symbol)
 }
 
 fn running(view: &StatusView) -> impl Iterator<Item = &OperationView> {
@@ -103,7 +112,7 @@ fn running(view: &StatusView) -> impl Iterator<Item = &OperationView> {
 }
 
 /// E.g. `install rate-guard 1.2.0`.
-pub(super) fn what(operation: &OperationView) -> String {
+pub(super) fn operation_title(operation: &OperationView) -> String {
     format!(
         "{} {} {}",
         operation.kind,
@@ -120,7 +129,7 @@ const BAD: (Tone, &str) = (Tone::Bad, "✖");
 const BUSY: (Tone, &str) = (Tone::Busy, "◐");
 const IDLE: (Tone, &str) = (Tone::Idle, "–");
 
-fn members(view: &StatusView) -> Tile {
+fn members_tile(view: &StatusView) -> Tile {
     let members = view.cluster.as_ref().map_or(&[][..], |c| &c.members);
     let reachable = members
         .iter()
@@ -144,14 +153,15 @@ fn members(view: &StatusView) -> Tile {
     }
 }
 
-fn nodes(view: &StatusView) -> Tile {
+fn nodes_tile(view: &StatusView) -> Tile {
     let count = |state: &NodeState| view.nodes.iter().filter(|n| n.state == *state).count();
     let live = count(&NodeState::Live);
     let value = format!("{live}/{}", view.nodes.len());
-    let broken = view.nodes.iter().filter(|n| !would_restart(n)).count();
-    let grave = view.attention.iter().filter(|item| item.is_grave());
-    let troubled = grave
-        .flat_map(|item| &item.nodes)
+
+    let would_not_restart = view.nodes.iter().filter(|n| !would_restart(n)).count();
+    let errors = view.attention.iter().filter(|problem| problem.is_grave());
+    let nodes_with_errors = errors
+        .flat_map(|problem| &problem.nodes)
         .collect::<BTreeSet<_>>()
         .len();
     let states = badge::count(
@@ -160,25 +170,30 @@ fn nodes(view: &StatusView) -> Tile {
             .filter(|n| n.state != NodeState::Live)
             .map(|n| n.state.as_str()),
     );
-    let in_words = |state: &str| match NodeState::parse(state) {
+
+    let describe_state = |state: &str| match NodeState::parse(state) {
         NodeState::Unknown => "not connected yet".into(),
         _ => state.to_lowercase(),
     };
-    let mut others: Vec<_> = states
+    let mut remarks: Vec<_> = states
         .iter()
-        .map(|(state, count)| format!("{count} {}", in_words(state.text)))
+        .map(|(state, count)| format!("{count} {}", describe_state(state.text)))
         .collect();
-    if broken > 0 {
-        others.push(format!("{broken} would not restart"));
-    } else if troubled > count(&NodeState::Lost) {
-        others.push(format!("{troubled} with errors"));
+    if would_not_restart > 0 {
+        remarks.push(format!("{would_not_restart} would not restart"));
+    } else if nodes_with_errors > count(&NodeState::Lost) {
+        remarks.push(format!("{nodes_with_errors} with errors"));
     }
+
     let (note, (tone, symbol)) = if view.nodes.is_empty() {
         ("none registered yet".into(), IDLE)
-    } else if others.is_empty() {
+    } else if remarks.is_empty() {
         ("all live".into(), GOOD)
     } else {
-        (others.join(", "), if troubled > 0 { BAD } else { WARN })
+        (
+            remarks.join(", "),
+            if nodes_with_errors > 0 { BAD } else { WARN },
+        )
     };
     Tile {
         label: "Nodes",
@@ -190,22 +205,22 @@ fn nodes(view: &StatusView) -> Tile {
     }
 }
 
-fn plugins(view: &StatusView) -> Tile {
+fn plugins_tile(view: &StatusView) -> Tile {
     let value = view.plugins.len().to_string();
-    let (changing, resting): (Vec<_>, Vec<_>) = Reach::all(&view.plugins, &view.nodes)
+    let (changing, settled): (Vec<_>, Vec<_>) = Reach::all(&view.plugins, &view.nodes)
         .into_iter()
         .partition(|r| !r.plugin.operation.is_empty());
-    let short = resting.iter().filter(|reach| reach.is_short()).count();
+    let incomplete = settled.iter().filter(|reach| reach.is_short()).count();
     let (note, (tone, symbol)) = if view.plugins.is_empty() {
         ("none installed".into(), IDLE)
-    } else if short == 0 && !changing.is_empty() {
+    } else if incomplete == 0 && !changing.is_empty() {
         (format!("{} being changed", changing.len()), BUSY)
-    } else if short == 0 && !resting.iter().all(Reach::is_whole) {
+    } else if incomplete == 0 && !settled.iter().all(Reach::is_whole) {
         ("unknown on nodes that do not report".into(), IDLE)
-    } else if short == 0 {
+    } else if incomplete == 0 {
         ("loaded on all their nodes".into(), GOOD)
     } else {
-        (format!("{short} not loaded on every node"), WARN)
+        (format!("{incomplete} not loaded on every node"), WARN)
     };
     Tile {
         label: "Plugins",
@@ -217,16 +232,16 @@ fn plugins(view: &StatusView) -> Tile {
     }
 }
 
-fn operations(view: &StatusView) -> Tile {
+fn operations_tile(view: &StatusView) -> Tile {
     let value = running(view).count().to_string();
     let (note, (tone, symbol)) = match running(view).next() {
         None => ("none running".into(), IDLE),
         Some(first)
             if running(view).any(|o| o.phase == Phase::RollingBack || o.phase == Phase::Paused) =>
         {
-            (what(first), WARN)
+            (operation_title(first), WARN)
         }
-        Some(first) => (what(first), BUSY),
+        Some(first) => (operation_title(first), BUSY),
     };
     Tile {
         label: "Operations",

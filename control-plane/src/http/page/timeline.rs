@@ -12,26 +12,25 @@ use kctl_shared::operation_log::{self, Line};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView};
 use kctl_shared::time::Timestamp;
-use kctl_shared::word::mark;
 
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::bar::Bar;
 use super::code::CodeLink;
-use super::fix::Fix;
-use super::moment::{Moment, millis, span, took};
-use super::operation::{OperationCard, current, phase, verified};
+use super::fix::Advice;
+use super::moment::{Moment, format_duration, format_elapsed, millis};
+use super::operation::{OperationCard, current_step, phase_badge, verified_count};
 use super::paging::Paging;
-use super::summary::what;
-use super::visit::fits;
-use super::{Content, Visit, link};
+use super::summary::operation_title;
+use super::visit::matches_filter;
+use super::{Content, PageRequest, link};
 use crate::http::lookup;
 
 /// Nodes that a step lists. The others are counted.
-const NODES: usize = 20;
+const MAX_NODES_PER_STEP: usize = 20;
 /// Lines of the log on one page.
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 /// The steps of a removal, and what each does.
-const REMOVAL: [(StepKind, &str); 3] = [
+const REMOVAL_STEPS: [(StepKind, &str); 3] = [
     (
         StepKind::Detach,
         "Delete its configurations in Kong, once for the group. They are kept for undo.",
@@ -51,66 +50,92 @@ const REMOVAL: [(StepKind, &str); 3] = [
 struct OperationPage<'a> {
     operation: &'a OperationView,
     card: OperationCard<'a>,
-    /// Empty unless it is a removal: name, meaning and state of each step.
-    removal: Vec<(&'a str, &'a str, StateBadge<'a>)>,
+    /// Empty unless the operation is a removal.
+    removal: Vec<RemovalStep<'a>>,
+    /// The node to which the page is filtered; empty for all.
     node: &'a str,
     timeline: Timeline<'a>,
     log: Vec<Line>,
     paging: Paging,
-    command: Fix,
+    command: Advice,
     /// Address of the differences to the release before.
     diff: Option<String>,
 }
 
-pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
-    let operation = &*lookup::operation(&visit.shared.state, &visit.view, &visit.name)?;
-    let node = visit.query.node.trim();
-    let mut log = operation_log::of(std::slice::from_ref(operation));
-    log.retain(|line| fits(node, &line.node));
-    log.reverse();
-    let (log, paging) = Paging::cut(log, PAGE, visit);
+struct RemovalStep<'a> {
+    name: &'a str,
+    description: &'a str,
+    phase: StateBadge<'a>,
+}
 
-    let removal = REMOVAL
-        .iter()
-        .filter(|_| operation.kind == OperationKind::Remove);
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let operation = &*lookup::operation(&request.shared.state, &request.view, &request.name)?;
+    let node = request.query.node.trim();
+    let mut log = operation_log::of(std::slice::from_ref(operation));
+    log.retain(|line| matches_filter(node, &line.node));
+    log.reverse();
+    let (log, paging) = Paging::paginate(log, PAGE_SIZE, request);
+
     let page = OperationPage {
         operation,
-        card: OperationCard::new(operation, visit),
-        removal: removal
-            .map(|(kind, does)| (kind.as_str(), *does, phase_of(operation, *kind)))
-            .collect(),
+        card: OperationCard::new(operation, request),
+        removal: removal_steps(operation),
         node,
-        timeline: Timeline::new(operation, node, visit.viewer.may_change(&operation.group)),
+        timeline: Timeline::new(operation, node, request.viewer.may_change(&operation.group)),
         log,
         paging,
-        diff: diff(operation, visit),
-        command: Fix::new(&format!("kctl operation status {}", operation.id)),
+        diff: diff_link(operation, request),
+        command: Advice::new(&format!("kctl operation status {}", operation.id)),
     };
-    let phase = phase(operation);
+    let phase = phase_badge(operation);
     Ok(Content::new(
-        format!("{} {}: {}", phase.symbol, what(operation), phase.text),
+        format!(
+            "{} {}: {}",
+            phase.symbol,
+            operation_title(operation),
+            phase.text
+        ),
         &page,
     ))
 }
 
-/// A release whose rollout failed leaves the catalogue, so it has no differences to show.
-fn diff(operation: &OperationView, visit: &Visit) -> Option<String> {
+fn removal_steps(operation: &OperationView) -> Vec<RemovalStep<'_>> {
+    if operation.kind != OperationKind::Remove {
+        return Vec::new();
+    }
+    REMOVAL_STEPS
+        .iter()
+        .map(|(kind, description)| RemovalStep {
+            name: kind.as_str(),
+            description,
+            phase: combined_phase(operation, *kind),
+        })
+        .collect()
+}
+
+/// The address of the differences between the operation's release and the one before it.
+fn diff_link(operation: &OperationView, request: &PageRequest) -> Option<String> {
     let plugin = operation.plugins.first()?;
-    let history = visit
-        .shared
-        .state
-        .reads
-        .history(Some(&operation.group), plugin);
-    let place = history
+    let history = request.reads().history(Some(&operation.group), plugin);
+    let position = history
         .iter()
         .position(|revision| revision.operation == operation.id);
-    let before =
-        history[..place.or(operation.finished_at.is_none().then_some(history.len()))?].last()?;
-    link::diff(plugin, &operation.group, &before.digest, &operation.digest)
+    let previous = match position {
+        Some(index) => history[..index].last()?,
+        None if operation.finished_at.is_none() => history.last()?,
+        // A release whose rollout failed leaves the catalogue, so it has no differences to show.
+        None => return None,
+    };
+    link::diff(
+        plugin,
+        &operation.group,
+        &previous.digest,
+        &operation.digest,
+    )
 }
 
 /// The phase of all waves of a step together.
-fn phase_of(operation: &OperationView, kind: StepKind) -> StateBadge<'_> {
+fn combined_phase(operation: &OperationView, kind: StepKind) -> StateBadge<'_> {
     let is_mixed = |last: &StepView| {
         operation
             .steps_of(kind)
@@ -131,15 +156,15 @@ fn phase_of(operation: &OperationView, kind: StepKind) -> StateBadge<'_> {
 pub(super) struct Timeline<'a> {
     start: Moment,
     length: String,
-    steps: Vec<Step<'a>>,
+    steps: Vec<StepRow<'a>>,
 }
 
 #[derive(Debug)]
-struct Step<'a> {
+struct StepRow<'a> {
     step: &'a StepView,
     phase: StateBadge<'a>,
     bar: Bar,
-    nodes: Vec<Node<'a>>,
+    nodes: Vec<NodeRow<'a>>,
     /// The states of the nodes that are not listed.
     others: Vec<(StateBadge<'a>, usize)>,
     /// Whether the list of nodes is open by default.
@@ -147,88 +172,105 @@ struct Step<'a> {
 }
 
 #[derive(Debug)]
-struct Node<'a> {
+struct NodeRow<'a> {
     node: &'a NodeStepView,
-    word: StateBadge<'a>,
+    badge: StateBadge<'a>,
     bar: Bar,
     /// Address of the preview of its excuse.
     excuse: Option<String>,
 }
 
 impl<'a> Timeline<'a> {
-    /// With a name in `only`, steps list just that node.
-    pub fn new(operation: &'a OperationView, only: &str, may_change: bool) -> Self {
+    /// With a name in `node_filter`, steps list just that node.
+    pub fn new(operation: &'a OperationView, node_filter: &str, may_change: bool) -> Self {
         let start = millis(&operation.created_at).unwrap_or_default();
         let axis = start..millis(&operation.finished_at).unwrap_or(Timestamp::now().0);
-        let stuck = operation
+        let stuck_nodes = operation
             .waiting_on
             .iter()
-            .filter(|on| on.reason != Code::IN_PROGRESS);
-        let stuck: BTreeSet<&String> = stuck.map(|on| &on.node).collect();
+            .filter(|wait| wait.reason != Code::IN_PROGRESS);
+        let stuck_nodes: BTreeSet<&String> = stuck_nodes.map(|wait| &wait.node).collect();
 
-        let is_current =
-            |step: &StepView| current(operation).is_some_and(|current| std::ptr::eq(current, step));
-        let excuse = |step: &StepView, node: &NodeStepView| {
-            let holds_it_up = node.status == NodeResult::Failed
-                || (node.finished_at.is_none() && stuck.contains(&node.node));
-            let address = format!("{}/excuse", link::operation(&operation.id));
-            (may_change && holds_it_up && is_current(step))
-                .then(|| link::with(&address, &[("node", &node.node)]))
-        };
+        let steps = operation.steps.iter().map(|step| {
+            let is_current = current_step(operation).is_some_and(|open| std::ptr::eq(open, step));
+            StepRow::new(step, &axis, node_filter, |node| {
+                let can_excuse = may_change && is_current && is_blocking(node, &stuck_nodes);
+                can_excuse.then(|| excuse_link(operation, &node.node))
+            })
+        });
         Self {
             start: Moment::of(&operation.created_at),
-            length: span(axis.end.saturating_sub(start)),
-            steps: operation
-                .steps
-                .iter()
-                .map(|step| Step::new(step, &axis, only, |node| excuse(step, node)))
-                .collect(),
+            length: format_duration(axis.end.saturating_sub(start)),
+            steps: steps.collect(),
         }
     }
 }
 
-impl<'a> Step<'a> {
+/// Whether the node keeps its step from ending.
+fn is_blocking(node: &NodeStepView, stuck_nodes: &BTreeSet<&String>) -> bool {
+    node.status == NodeResult::Failed
+        || (node.finished_at.is_none() && stuck_nodes.contains(&node.node))
+}
+
+fn excuse_link(operation: &OperationView, node: &str) -> String {
+    let path = format!("{}/excuse", link::operation(&operation.id));
+    link::with_query(&path, &[("node", node)])
+}
+
+/// A step that left nodes out gets no ✔.
+fn step_badge(step: &StepView) -> StateBadge<'_> {
+    if step.phase == StepPhase::Done
+        && step
+            .nodes
+            .iter()
+            .any(|node| node.status != NodeResult::Verified)
+    {
+        return StateBadge {
+            tone: Tone::Warn,
+            symbol: "▲",
+            text: "Done in part",
+        };
+    }
+    StateBadge::new(&step.phase)
+}
+
+impl<'a> StepRow<'a> {
     fn new(
         step: &'a StepView,
         axis: &Range<u64>,
-        only: &str,
+        node_filter: &str,
         excuse: impl Fn(&NodeStepView) -> Option<String>,
     ) -> Self {
-        let nodes = step.nodes.iter().filter(|node| fits(only, &node.node));
+        // List the most urgent nodes, and only count the others.
+        let nodes = step
+            .nodes
+            .iter()
+            .filter(|node| matches_filter(node_filter, &node.node));
         let mut nodes: Vec<_> = nodes
-            .map(|node| (urgency(mark(&node.status).0), node))
+            .map(|node| (urgency(StateBadge::new(&node.status).tone), node))
             .collect();
-        nodes.sort_by(|(a, one), (b, other)| {
-            a.cmp(b).then_with(|| compare_str(&one.node, &other.node))
+        nodes.sort_by(|(urgency_a, a), (urgency_b, b)| {
+            urgency_a
+                .cmp(urgency_b)
+                .then_with(|| compare_str(&a.node, &b.node))
         });
-        let others = nodes.split_off(nodes.len().min(NODES));
+        let others = nodes.split_off(nodes.len().min(MAX_NODES_PER_STEP));
 
-        let listed = |(_, node): (u8, &'a NodeStepView)| {
-            let word = StateBadge::new(&node.status);
-            let end = millis(&node.finished_at).or(millis(&step.finished_at));
-            Node {
-                node,
-                word,
-                bar: Bar::span(axis, word.tone, millis(&node.started_at), end),
-                excuse: excuse(node),
-            }
-        };
-        let nodes: Vec<_> = nodes.into_iter().map(listed).collect();
-        let phase = match StepPhase::parse(&step.phase) {
-            Some(StepPhase::Done)
-                if step
-                    .nodes
-                    .iter()
-                    .any(|node| node.status != NodeResult::Verified) =>
-            {
-                StateBadge {
-                    tone: Tone::Warn,
-                    symbol: "▲",
-                    text: "Done in part",
+        let nodes: Vec<_> = nodes
+            .into_iter()
+            .map(|(_, node)| {
+                let badge = StateBadge::new(&node.status);
+                let end = millis(&node.finished_at).or(millis(&step.finished_at));
+                NodeRow {
+                    node,
+                    badge,
+                    bar: Bar::span(axis, badge.tone, millis(&node.started_at), end),
+                    excuse: excuse(node),
                 }
-            }
-            _ => StateBadge::new(&step.phase),
-        };
+            })
+            .collect();
+
+        let phase = step_badge(step);
         Self {
             step,
             phase,
@@ -240,9 +282,9 @@ impl<'a> Step<'a> {
             ),
             others: badge::count(others.into_iter().map(|(_, node)| node.status.as_str())),
             open: step.phase == StepPhase::Running
-                || nodes
-                    .iter()
-                    .any(|n| n.word.tone == Tone::Bad || n.excuse.is_some() || !only.is_empty()),
+                || nodes.iter().any(|row| {
+                    row.badge.tone == Tone::Bad || row.excuse.is_some() || !node_filter.is_empty()
+                }),
             nodes,
         }
     }

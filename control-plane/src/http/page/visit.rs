@@ -1,4 +1,5 @@
-//! One request for a page: who asks, for what, and the ways to the data.
+//! The extractor that every dashboard page gets: the viewer, the path and query, the newest status
+//! view, and gRPC clients that act with the viewer's credentials.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +24,15 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 use crate::access::Caller;
-use crate::http::HandlerState;
 use crate::http::viewer::{Credentials, Viewer};
+use crate::http::{HandlerState, MemberReads};
 
 /// A page waits this long for a part that comes from the leader or from Kong, and then shows the rest.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// A live page asks for such a part again after this time.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
-pub(in crate::http) struct Visit {
+pub(in crate::http) struct PageRequest {
     pub(in crate::http) shared: Arc<HandlerState>,
     pub(in crate::http) view: Arc<StatusView>,
     pub(super) viewer: Viewer,
@@ -39,7 +40,7 @@ pub(in crate::http) struct Visit {
     pub(super) uri: Uri,
     /// The id or name in the path.
     pub(super) name: String,
-    /// The button in the path.
+    /// The action in the path, such as `abort`.
     pub(super) verb: String,
     pub(super) query: Parameters,
 }
@@ -64,7 +65,7 @@ pub(super) struct Parameters {
     pub to: String,
 }
 
-impl FromRequestParts<Arc<HandlerState>> for Visit {
+impl FromRequestParts<Arc<HandlerState>> for PageRequest {
     type Rejection = Response;
 
     async fn from_request_parts(
@@ -105,16 +106,21 @@ macro_rules! clients {
     )+ };
 }
 
-impl Visit {
+impl PageRequest {
     clients!(
-        plugins: PluginServiceClient,
-        operations: OperationServiceClient,
-        nodes: NodeServiceClient,
-        groups: GroupServiceClient,
-        configs: ConfigServiceClient
+        plugin_client: PluginServiceClient,
+        operation_client: OperationServiceClient,
+        node_client: NodeServiceClient,
+        group_client: GroupServiceClient,
+        config_client: ConfigServiceClient
     );
 
-    pub(super) fn running(&self) -> impl Iterator<Item = &OperationView> {
+    /// This member's local state.
+    pub(super) fn reads(&self) -> &dyn MemberReads {
+        &*self.shared.state.reads
+    }
+
+    pub(super) fn running_operations(&self) -> impl Iterator<Item = &OperationView> {
         self.view
             .operations
             .iter()
@@ -122,7 +128,7 @@ impl Visit {
     }
 
     /// The newest operations that have ended, without their nodes.
-    pub(super) fn ended(&self, limit: usize) -> Vec<OperationView> {
+    pub(super) fn ended_operations(&self, limit: usize) -> Vec<OperationView> {
         let mut ended = self
             .shared
             .state
@@ -130,7 +136,7 @@ impl Visit {
             .outlines(limit.saturating_add(self.view.operations.len()), None);
         // The view and the state are read at different moments, so an operation may have ended in only one of them.
         ended.retain(|o| {
-            o.finished_at.is_some() && self.running().all(|running| running.id != o.id)
+            o.finished_at.is_some() && self.running_operations().all(|running| running.id != o.id)
         });
         ended.truncate(limit);
         ended
@@ -138,20 +144,27 @@ impl Visit {
 }
 
 /// Whether `value` passes a filter.
-pub(super) fn fits(filter: &str, value: &str) -> bool {
+pub(super) fn matches_filter(filter: &str, value: &str) -> bool {
     filter.is_empty() || filter == value
 }
 
 /// The message or the fault of a gRPC call.
-pub(super) fn answer<T>(called: Result<tonic::Response<T>, Status>) -> Result<T, Fault> {
-    called
+pub(super) fn into_message<T>(response: Result<tonic::Response<T>, Status>) -> Result<T, Fault> {
+    response
         .map(tonic::Response::into_inner)
         .map_err(|status| Fault::from_status(&status).0)
 }
 
 /// An answer that is too expensive to ask for after every change of the cluster.
 #[derive(Debug)]
-pub(super) struct Cached<K, T>(Option<(K, Instant, Result<T, Fault>)>);
+pub(super) struct Cached<K, T>(Option<CacheEntry<K, T>>);
+
+#[derive(Debug)]
+struct CacheEntry<K, T> {
+    key: K,
+    fetched_at: Instant,
+    result: Result<T, Fault>,
+}
 
 impl<K, T> Default for Cached<K, T> {
     fn default() -> Self {
@@ -166,25 +179,23 @@ impl<K: PartialEq, T> Cached<K, T> {
         key: K,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> &Result<T, Fault> {
-        let known = match self
-            .0
-            .take()
-            .filter(|(known, at, _)| *known == key && at.elapsed() < MAX_AGE)
-        {
-            Some(known) => known,
-            None => {
-                let late = |_| {
-                    Err(Fault::new(
+        let entry = match self.0.take() {
+            Some(entry) if entry.key == key && entry.fetched_at.elapsed() < MAX_AGE => entry,
+            _ => {
+                let result = match tokio::time::timeout(TIMEOUT, call).await {
+                    Ok(response) => into_message(response),
+                    Err(_) => Err(Fault::new(
                         Code::UNREACHABLE,
                         format!("no answer within {} s", TIMEOUT.as_secs()),
-                    ))
+                    )),
                 };
-                let answered = tokio::time::timeout(TIMEOUT, call)
-                    .await
-                    .map_or_else(late, answer);
-                (key, Instant::now(), answered)
+                CacheEntry {
+                    key,
+                    fetched_at: Instant::now(),
+                    result,
+                }
             }
         };
-        &self.0.insert(known).2
+        &self.0.insert(entry).result
     }
 }

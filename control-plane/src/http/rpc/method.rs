@@ -59,38 +59,45 @@ impl Method {
 
     /// The field that a body other than JSON fills: the first one of the request, if it holds bytes.
     pub fn file_field(&self) -> Option<FieldDescriptor> {
-        leading_bytes(&self.descriptor.input()).filter(|_| !self.descriptor.is_client_streaming())
+        if self.descriptor.is_client_streaming() {
+            return None;
+        }
+        leading_bytes(&self.descriptor.input())
     }
 
     /// The fields that the query may set: the strings beside a file. Other requests have all fields in the body.
     pub fn query_fields(&self) -> Vec<FieldDescriptor> {
-        let takes_file = self.file_field().is_some();
-        let is_text = |field: &FieldDescriptor| field.kind() == Kind::String && !field.is_list();
+        if self.file_field().is_none() {
+            return Vec::new();
+        }
         self.descriptor
             .input()
             .fields()
-            .filter(|field| takes_file && is_text(field))
+            .filter(|field| field.kind() == Kind::String && !field.is_list())
             .collect()
     }
 
-    /// The fields that lead to `request_id`, which is in the request itself or in one of its parts.
+    /// The path of fields to `request_id`, which is in the request itself or in a nested message.
     pub fn request_id_path(&self) -> Option<Vec<FieldDescriptor>> {
         let input = self.descriptor.input();
-        let id = |message: &MessageDescriptor| message.get_field_by_name("request_id");
-        let nested =
-            |part: FieldDescriptor| Some(vec![part.clone(), id(part.kind().as_message()?)?]);
-        id(&input).map(|id| vec![id]).or_else(|| {
-            input
-                .fields()
-                .filter(|part| !part.is_list())
-                .find_map(nested)
-        })
+        if let Some(id) = input.get_field_by_name("request_id") {
+            return Some(vec![id]);
+        }
+        input
+            .fields()
+            .filter(|field| !field.is_list())
+            .find_map(|field| {
+                let id = field.kind().as_message()?.get_field_by_name("request_id")?;
+                Some(vec![field, id])
+            })
     }
 
     pub fn output(&self) -> Output {
+        if !self.descriptor.is_server_streaming() {
+            return Output::Json;
+        }
         let message = self.descriptor.output();
         match leading_bytes(&message) {
-            _ if !self.descriptor.is_server_streaming() => Output::Json,
             Some(field) if message.fields().len() == 1 => Output::Bytes(field),
             _ => Output::JsonLines,
         }

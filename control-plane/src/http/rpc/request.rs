@@ -1,4 +1,7 @@
 //! Turns the body and query of a request into the messages of a call.
+//!
+//! The body is JSON: one message, or an array for a client's stream. A method that takes a file also
+//! accepts the raw file as the body, with its other fields in the query.
 
 use std::fmt::Display;
 
@@ -26,7 +29,7 @@ pub(super) async fn read(
     limit: usize,
 ) -> Result<Vec<DynamicMessage>, Rejection> {
     let (head, body) = request.into_parts();
-    let query = query(method, &head.uri)?;
+    let query = parse_query(method, &head.uri)?;
     let body = match Limited::new(body, limit).collect().await {
         Ok(body) => body.to_bytes(),
         Err(e) if e.is::<LengthLimitError>() => {
@@ -37,8 +40,8 @@ pub(super) async fn read(
 
     let mut messages = match (media_type(&head.headers).as_str(), method.file_field()) {
         ("" | JSON, _) if body.is_empty() => vec![DynamicMessage::new(method.descriptor.input())],
-        (JSON, _) => parse(method, body).await?,
-        // curl calls the content of `--data-binary` a form, so the type says little.
+        (JSON, _) => parse_json(method, body).await?,
+        // curl labels the content of `--data-binary` as a form, so nearly any type counts as a file.
         (kind, Some(file)) if !kind.starts_with("multipart/") => {
             let mut message = DynamicMessage::new(method.descriptor.input());
             message.set_field(&file, Value::Bytes(body));
@@ -59,33 +62,36 @@ pub(super) async fn read(
     };
 
     if let Some(message) = messages.first_mut() {
-        query
-            .into_iter()
-            .for_each(|(field, text)| message.set_field(&field, Value::String(text)));
+        for (field, text) in query {
+            message.set_field(&field, Value::String(text));
+        }
     }
     Ok(messages)
 }
 
 /// Rejects unknown parameters: an ignored `?dry_run=true` would turn a dry run into a change.
-fn query(method: &Method, uri: &Uri) -> Result<Vec<(FieldDescriptor, String)>, Fault> {
+fn parse_query(method: &Method, uri: &Uri) -> Result<Vec<(FieldDescriptor, String)>, Fault> {
     let Query(pairs) =
         Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|e| invalid(e.body_text()))?;
     let fields = method.query_fields();
-    let resolve =
-        |(name, text): (String, String)| match fields.iter().find(|field| field.name() == name) {
-            Some(field) => Ok((field.clone(), text)),
-            None => Err(invalid(format!(
-                "this method has no query parameter {name:?}"
-            ))),
-        };
-    pairs.into_iter().map(resolve).collect()
+    pairs
+        .into_iter()
+        .map(
+            |(name, text)| match fields.iter().find(|field| field.name() == name) {
+                Some(field) => Ok((field.clone(), text)),
+                None => Err(invalid(format!(
+                    "this method has no query parameter {name:?}"
+                ))),
+            },
+        )
+        .collect()
 }
 
 fn media_type(headers: &HeaderMap) -> String {
-    let given = headers
+    let content_type = headers
         .get(header::CONTENT_TYPE)
         .map(|value| String::from_utf8_lossy(value.as_bytes()));
-    given
+    content_type
         .unwrap_or_default()
         .split(';')
         .next()
@@ -95,7 +101,7 @@ fn media_type(headers: &HeaderMap) -> String {
 }
 
 /// Reads one message, or the array of a client's stream. A large body takes long, so it uses another thread.
-async fn parse(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>, Fault> {
+async fn parse_json(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>, Fault> {
     let input = method.descriptor.input();
     let is_stream = method.descriptor.is_client_streaming();
     let parsed = spawn_blocking(move || {

@@ -23,11 +23,11 @@ enum Line<'a> {
 
 pub(super) async fn write(
     method: &Method,
-    mut answers: Streaming<DynamicMessage>,
+    mut messages: Streaming<DynamicMessage>,
 ) -> Result<Response, Rejection> {
-    // Until the first message, an error can still have its own status.
-    let first = answers.message().await?;
-    let all = |first: Option<DynamicMessage>| stream::iter(first.map(Ok)).chain(answers);
+    // Wait for the first message, so that an early error can still set the HTTP status.
+    let first = messages.message().await?;
+    let whole_stream = |first: Option<DynamicMessage>| stream::iter(first.map(Ok)).chain(messages);
 
     Ok(match method.output() {
         Output::Json => {
@@ -36,12 +36,12 @@ pub(super) async fn write(
         }
         Output::JsonLines => (
             [(CONTENT_TYPE, JSON_LINES)],
-            Body::from_stream(all(first).map(line)),
+            Body::from_stream(whole_stream(first).map(encode_line)),
         )
             .into_response(),
         Output::Bytes(field) => {
             // An error breaks the connection, so that no client takes a part of the file for all of it.
-            let pieces = all(first).map_ok(move |chunk| {
+            let pieces = whole_stream(first).map_ok(move |chunk| {
                 chunk
                     .get_field(&field)
                     .as_bytes()
@@ -53,8 +53,8 @@ pub(super) async fn write(
     })
 }
 
-fn line(answer: Result<DynamicMessage, Status>) -> serde_json::Result<Vec<u8>> {
-    let mut line = serde_json::to_vec(&match &answer {
+fn encode_line(result: Result<DynamicMessage, Status>) -> serde_json::Result<Vec<u8>> {
+    let mut line = serde_json::to_vec(&match &result {
         Ok(message) => Line::Result(MessageJson(message)),
         Err(status) => Line::Error(Fault::from_status(status).0),
     })?;

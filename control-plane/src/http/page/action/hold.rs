@@ -4,56 +4,63 @@ use kctl_shared::fault::Fault;
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{HoldNodesRequest, SetGroupRequest};
 
-use super::{Action, Preview, no_such_verb};
-use crate::http::page::visit::answer;
-use crate::http::page::{Visit, link};
+use super::{Action, Mode, Preview, no_such_verb};
+use crate::http::page::visit::into_message;
+use crate::http::page::{PageRequest, link};
 
 #[derive(Debug)]
 pub(in crate::http::page) struct HoldAction {
     change: HoldChange,
-    is_of_group: bool,
+    targets_group: bool,
 }
 
 impl HoldAction {
     /// Returns the address of the page that shows the hold.
-    async fn send(&self, visit: &Visit, reason: String, dry_run: bool) -> Result<String, Fault> {
-        let name = visit.name.clone();
+    async fn send(
+        &self,
+        request: &PageRequest,
+        reason: String,
+        mode: Mode,
+    ) -> Result<String, Fault> {
+        let dry_run = mode == Mode::DryRun;
+        let name = request.name.clone();
         let change = self.change.into();
-        if self.is_of_group {
-            let asked = SetGroupRequest {
+        if self.targets_group {
+            let message = SetGroupRequest {
                 group: name,
                 hold: change,
                 reason,
                 dry_run,
                 ..SetGroupRequest::default()
             };
-            return answer(visit.groups().set(asked).await).map(|_| "/groups".into());
+            return into_message(request.group_client().set(message).await)
+                .map(|_| "/groups".into());
         }
-        let asked = HoldNodesRequest {
+        let message = HoldNodesRequest {
             nodes: vec![name],
             what: change,
             reason,
             dry_run,
         };
-        answer(visit.nodes().hold(asked).await).map(|_| link::node(&visit.name))
+        into_message(request.node_client().hold(message).await).map(|_| link::node(&request.name))
     }
 }
 
 impl Action for HoldAction {
-    fn of(visit: &Visit) -> Result<Self, Fault> {
-        let change = HoldChange::parse(&visit.verb).filter(|change| *change != HoldChange::Drain);
-        let is_of_group = visit.uri.path().starts_with("/groups/");
+    fn from_request(request: &PageRequest) -> Result<Self, Fault> {
+        let change = HoldChange::parse(&request.verb).filter(|change| *change != HoldChange::Drain);
+        let targets_group = request.uri.path().starts_with("/groups/");
         Ok(Self {
-            change: change.ok_or_else(|| no_such_verb(visit))?,
-            is_of_group,
+            change: change.ok_or_else(|| no_such_verb(request))?,
+            targets_group,
         })
     }
 
-    async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
-        let back = self.send(visit, String::new(), true).await?;
-        let noun = if self.is_of_group { "group" } else { "node" };
+    async fn preview(&self, request: &PageRequest) -> Result<Preview, Fault> {
+        let back = self.send(request, String::new(), Mode::DryRun).await?;
+        let noun = if self.targets_group { "group" } else { "node" };
         let verb = self.change;
-        let name = &visit.name;
+        let name = &request.name;
         let text = if self.change == HoldChange::Unhold {
             format!(
                 "kctl may change {noun} {name} again. Operations that wait for it continue at once."
@@ -73,7 +80,7 @@ impl Action for HoldAction {
         })
     }
 
-    async fn perform(&self, visit: &Visit, reason: String) -> Result<String, Fault> {
-        self.send(visit, reason, false).await
+    async fn perform(&self, request: &PageRequest, reason: String) -> Result<String, Fault> {
+        self.send(request, reason, Mode::Commit).await
     }
 }

@@ -4,10 +4,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
 use kctl_shared::word_enum;
 
-use super::{Action, Preview, no_such_verb, request_id};
-use crate::http::page::summary::what;
-use crate::http::page::visit::answer;
-use crate::http::page::{Visit, link};
+use super::{Action, Mode, Preview, no_such_verb, request_id};
+use crate::http::page::summary::operation_title;
+use crate::http::page::visit::into_message;
+use crate::http::page::{PageRequest, link};
 
 word_enum! {
     pub(in crate::http::page) enum OperationAction {
@@ -23,25 +23,25 @@ word_enum! {
 impl OperationAction {
     async fn send(
         self,
-        visit: &Visit,
+        request: &PageRequest,
         reason: String,
-        dry_run: bool,
+        mode: Mode,
     ) -> Result<OperationView, Fault> {
-        let asked = StepInRequest {
+        let message = StepInRequest {
             request_id: request_id(),
-            id: subject(visit).into(),
+            id: target_id(request).into(),
             reason,
-            dry_run,
+            dry_run: mode == Mode::DryRun,
         };
-        let mut client = visit.operations();
-        answer(match self {
-            Self::Pause => client.pause(asked).await,
-            Self::Resume => client.resume(asked).await,
-            Self::Promote => client.promote(asked).await,
+        let mut client = request.operation_client();
+        into_message(match self {
+            Self::Pause => client.pause(message).await,
+            Self::Resume => client.resume(message).await,
+            Self::Promote => client.promote(message).await,
             Self::Retry => {
                 client
                     .retry(RetryRequest {
-                        step_in: Some(asked),
+                        step_in: Some(message),
                         failed_only: false,
                     })
                     .await
@@ -49,12 +49,12 @@ impl OperationAction {
             Self::Excuse => {
                 client
                     .excuse(ExcuseRequest {
-                        step_in: Some(asked),
-                        node: visit.query.node.clone(),
+                        step_in: Some(message),
+                        node: request.query.node.clone(),
                     })
                     .await
             }
-            Self::Abort => client.abort(asked).await,
+            Self::Abort => client.abort(message).await,
         })
     }
 
@@ -77,57 +77,63 @@ impl OperationAction {
 }
 
 /// The id that a verb applies to. The operations of a batch move together, so it is that of the batch if there is one.
-fn subject(visit: &Visit) -> &str {
-    let batch = visit
-        .running()
-        .find(|o| o.id == visit.name)
+fn target_id(request: &PageRequest) -> &str {
+    let batch = request
+        .running_operations()
+        .find(|o| o.id == request.name)
         .map(|o| o.batch.as_str());
     batch
         .filter(|batch| !batch.is_empty())
-        .unwrap_or(&visit.name)
+        .unwrap_or(&request.name)
+}
+
+/// A warning if the verb also reaches other operations of the plan's batch.
+fn batch_warning(request: &PageRequest, plan: &OperationView) -> Option<String> {
+    let titles: Vec<_> = request
+        .running_operations()
+        .filter(|operation| !operation.batch.is_empty() && operation.batch == plan.batch)
+        .map(operation_title)
+        .collect();
+    if titles.len() <= 1 {
+        return None;
+    }
+    Some(format!(
+        "This applies to each operation of the batch that allows it: {}.",
+        titles.join(", ")
+    ))
 }
 
 impl Action for OperationAction {
-    fn of(visit: &Visit) -> Result<Self, Fault> {
-        Self::parse(&visit.verb).ok_or_else(|| no_such_verb(visit))
+    fn from_request(request: &PageRequest) -> Result<Self, Fault> {
+        Self::parse(&request.verb).ok_or_else(|| no_such_verb(request))
     }
 
-    async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
-        let plan = self.send(visit, "preview".into(), true).await?;
-        let verb = &visit.verb;
-        let node = &visit.query.node;
+    async fn preview(&self, request: &PageRequest) -> Result<Preview, Fault> {
+        // An excuse needs a reason, even in a dry run.
+        let plan = self.send(request, "preview".into(), Mode::DryRun).await?;
+        let verb = &request.verb;
+        let node = &request.query.node;
         let is_excuse = *self == Self::Excuse;
-        let (whom, flags) = match self {
+        let (node_prefix, flags) = match self {
             Self::Excuse => (format!("{node} from "), format!(" --node {node} -m REASON")),
             _ => Default::default(),
         };
 
         // Another person may have approved this wave meanwhile. The confirmation must not approve the next one.
-        let step = plan
+        let finished_steps = plan
             .steps
             .iter()
             .filter(|step| step.finished_at.is_some())
             .count();
-        let approves = matches!(self, Self::Promote | Self::Resume);
-        let of_batch: Vec<_> = visit
-            .running()
-            .filter(|o| !o.batch.is_empty() && o.batch == plan.batch)
-            .map(what)
-            .collect();
-        let warning = (of_batch.len() > 1).then(|| {
-            format!(
-                "This applies to each operation of the batch that allows it: {}.",
-                of_batch.join(", ")
-            )
-        });
+        let approves_wave = matches!(self, Self::Promote | Self::Resume);
         Ok(Preview {
-            warnings: warning.into_iter().collect(),
-            title: format!("{verb} {whom}{}", what(&plan)),
+            warnings: batch_warning(request, &plan).into_iter().collect(),
+            title: format!("{verb} {node_prefix}{}", operation_title(&plan)),
             text: self.text().into(),
-            command: format!("kctl operation {verb} {}{flags}", subject(visit)),
-            back: link::operation(&visit.name),
-            terms: if approves {
-                step.to_string()
+            command: format!("kctl operation {verb} {}{flags}", target_id(request)),
+            back: link::operation(&request.name),
+            terms: if approves_wave {
+                finished_steps.to_string()
             } else {
                 String::new()
             },
@@ -137,9 +143,9 @@ impl Action for OperationAction {
         })
     }
 
-    async fn perform(&self, visit: &Visit, reason: String) -> Result<String, Fault> {
-        self.send(visit, reason, false)
+    async fn perform(&self, request: &PageRequest, reason: String) -> Result<String, Fault> {
+        self.send(request, reason, Mode::Commit)
             .await
-            .map(|_| link::operation(&visit.name))
+            .map(|_| link::operation(&request.name))
     }
 }

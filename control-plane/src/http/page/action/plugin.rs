@@ -10,10 +10,10 @@ use kctl_shared::proto::v1::{
     OperationAccepted, OperationView, RemoveRequest, RevisionView, Target, UndoRequest,
 };
 
-use super::{Action, Preview, no_such_verb, request_id};
-use crate::http::page::plugin::Subject;
-use crate::http::page::visit::answer;
-use crate::http::page::{Visit, link};
+use super::{Action, Mode, Preview, no_such_verb, request_id};
+use crate::http::page::plugin::PluginInGroup;
+use crate::http::page::visit::into_message;
+use crate::http::page::{PageRequest, link};
 
 #[derive(Debug)]
 pub(in crate::http::page) struct PluginAction {
@@ -35,19 +35,20 @@ enum Verb {
 impl PluginAction {
     async fn send(
         &self,
-        visit: &Visit,
+        request: &PageRequest,
         reason: String,
-        dry_run: bool,
+        mode: Mode,
     ) -> Result<OperationAccepted, Fault> {
+        let dry_run = mode == Mode::DryRun;
         let request_id = request_id();
-        let plugin = visit.name.clone();
+        let plugin = request.name.clone();
         let group = self.group.clone();
         let target = Some(Target {
             all_nodes: self.nodes.is_empty(),
             nodes: self.nodes.clone(),
         });
-        let mut client = visit.plugins();
-        answer(match self.verb {
+        let mut client = request.plugin_client();
+        into_message(match self.verb {
             Verb::Undo(to) => {
                 client
                     .undo(UndoRequest {
@@ -64,7 +65,7 @@ impl PluginAction {
                     .await
             }
             Verb::Remove => {
-                let asked = RemoveRequest {
+                let message = RemoveRequest {
                     request_id,
                     plugin,
                     group,
@@ -73,37 +74,57 @@ impl PluginAction {
                     dry_run,
                     ..Default::default()
                 };
-                client.remove(asked).await
+                client.remove(message).await
             }
         })
     }
 
     /// The warning that an undo brings a removed plugin to more nodes than its removal took it from.
-    fn widening(&self, visit: &Visit, plan: &OperationView) -> Option<String> {
-        let size = |operation: &OperationView| {
-            operation
-                .steps
-                .iter()
-                .map(|s| s.nodes.len() + s.forgotten as usize)
-                .max()
-        };
-        let removal = visit
-            .shared
-            .state
-            .reads
+    fn more_nodes_warning(&self, request: &PageRequest, plan: &OperationView) -> Option<String> {
+        let removal = request
+            .reads()
             .operation(&self.removal.as_ref()?.operation)?;
-        let before = size(&removal)?;
-        let now = size(plan)?;
+        let removed_count = node_count(&removal)?;
+        let install_count = node_count(plan)?;
+        if install_count <= removed_count {
+            return None;
+        }
         let command = format!(
             "kctl plugin undo {} --node NODE{}",
-            visit.name,
+            request.name,
             group_flag(&self.group)
         );
-        let nodes = plural::count(now, "node");
-        (now > before).then(|| format!("This installs it on {nodes}, but it was removed from {before}. To choose the nodes: {command}"))
+        let nodes = plural::count(install_count, "node");
+        Some(format!(
+            "This installs it on {nodes}, but it was removed from {removed_count}. To choose the nodes: {command}"
+        ))
     }
 
-    fn flags(&self) -> String {
+    fn describe_undo(&self, name: &str, plan: &OperationView) -> String {
+        let group = &self.group;
+        let nodes = if self.nodes.is_empty() {
+            "all nodes".into()
+        } else {
+            names(&self.nodes)
+        };
+        let revision = match &self.removal {
+            Some(removal) if removal.revision == plan.undo_to => "as before its removal".into(),
+            _ => format!("revision {}", plan.undo_to),
+        };
+        let restores_configs = plan.steps_of(StepKind::Attach).next().is_some();
+        let configs = if restores_configs {
+            " The configurations that its removal deleted are created again."
+        } else {
+            ""
+        };
+        format!(
+            "{name} returns to {} ({revision}) on {nodes} of group {group}.{configs}",
+            plan.version
+        )
+    }
+
+    /// The command line flags that select the same nodes and group.
+    fn target_flags(&self) -> String {
         let nodes: String = self
             .nodes
             .iter()
@@ -121,10 +142,19 @@ impl PluginAction {
     }
 }
 
+/// The number of nodes in the operation's largest step.
+fn node_count(operation: &OperationView) -> Option<usize> {
+    operation
+        .steps
+        .iter()
+        .map(|step| step.nodes.len() + step.forgotten as usize)
+        .max()
+}
+
 impl Action for PluginAction {
-    fn of(visit: &Visit) -> Result<Self, Fault> {
-        let to = &visit.query.to;
-        let verb = match visit.verb.as_str() {
+    fn from_request(request: &PageRequest) -> Result<Self, Fault> {
+        let to = &request.query.to;
+        let verb = match request.verb.as_str() {
             "remove" => Verb::Remove,
             "undo" if to.is_empty() => Verb::Undo(0),
             "undo" => Verb::Undo(to.parse().map_err(|_| {
@@ -133,10 +163,10 @@ impl Action for PluginAction {
                     format!("{to:?} is not the number of a revision"),
                 )
             })?),
-            _ => return Err(no_such_verb(visit)),
+            _ => return Err(no_such_verb(request)),
         };
 
-        let subject = Subject::of(visit)?;
+        let subject = PluginInGroup::from_request(request)?;
         let nodes = subject
             .installed
             .map(|plugin| plugin.target_nodes.clone())
@@ -154,9 +184,9 @@ impl Action for PluginAction {
         })
     }
 
-    async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
-        let accepted = self.send(visit, String::new(), true).await?;
-        let name = &visit.name;
+    async fn preview(&self, request: &PageRequest) -> Result<Preview, Fault> {
+        let accepted = self.send(request, String::new(), Mode::DryRun).await?;
+        let name = &request.name;
         let group = &self.group;
         let Some(plan) = accepted.operation else {
             let message =
@@ -165,63 +195,42 @@ impl Action for PluginAction {
                 .hint(format!("kctl plugin history {name}")));
         };
 
-        let (text, command, typed) = match (self.verb, &accepted.preview) {
-            (Verb::Remove, removal) => (
-                removal.as_ref().map(preview::plan).unwrap_or_default(),
-                format!("kctl plugin remove {name}"),
-                Some(name.clone()),
-            ),
-            (Verb::Undo(_), _) => {
-                let nodes = if self.nodes.is_empty() {
-                    "all nodes".into()
-                } else {
-                    names(&self.nodes)
-                };
-                let revision = match &self.removal {
-                    Some(removal) if removal.revision == plan.undo_to => {
-                        "as before its removal".into()
-                    }
-                    _ => format!("revision {}", plan.undo_to),
-                };
-                let restores = plan.steps_of(StepKind::Attach).next().is_some();
-                let more = if restores {
-                    " The configurations that its removal deleted are created again."
-                } else {
-                    ""
-                };
-                (
-                    format!(
-                        "{name} returns to {} ({revision}) on {nodes} of group {group}.{more}",
-                        plan.version
-                    ),
-                    format!("kctl plugin undo {name} --to {}", plan.undo_to),
-                    None,
-                )
-            }
+        let text = match self.verb {
+            Verb::Remove => accepted
+                .preview
+                .as_ref()
+                .map(preview::plan)
+                .unwrap_or_default(),
+            Verb::Undo(_) => self.describe_undo(name, &plan),
         };
-        let note = Some(accepted.note).filter(|note| !note.is_empty());
+        let command = match self.verb {
+            Verb::Remove => format!("kctl plugin remove {name}"),
+            Verb::Undo(_) => format!("kctl plugin undo {name} --to {}", plan.undo_to),
+        };
+
+        let mut warnings = accepted.warnings;
+        if !accepted.note.is_empty() {
+            warnings.push(accepted.note);
+        }
+        warnings.extend(self.more_nodes_warning(request, &plan));
+
         Ok(Preview {
-            title: format!("{} {name} in group {group}", visit.verb),
-            terms: format!("{text} {} {}", plan.digest, self.flags()),
+            title: format!("{} {name} in group {group}", request.verb),
+            terms: format!("{text} {} {}", plan.digest, self.target_flags()),
             text,
-            warnings: accepted
-                .warnings
-                .into_iter()
-                .chain(note)
-                .chain(self.widening(visit, &plan))
-                .collect(),
-            command: command + &self.flags(),
+            warnings,
+            command: command + &self.target_flags(),
             back: link::plugin(name, group),
             plan: Some(plan),
-            typed,
+            name_to_type: matches!(self.verb, Verb::Remove).then(|| name.clone()),
             needs_reason: false,
         })
     }
 
-    async fn perform(&self, visit: &Visit, reason: String) -> Result<String, Fault> {
-        let started = self.send(visit, reason, false).await?.operation;
+    async fn perform(&self, request: &PageRequest, reason: String) -> Result<String, Fault> {
+        let started = self.send(request, reason, Mode::Commit).await?.operation;
         Ok(started.map_or_else(
-            || link::plugin(&visit.name, &self.group),
+            || link::plugin(&request.name, &self.group),
             |o| link::operation(&o.id),
         ))
     }

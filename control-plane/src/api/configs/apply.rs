@@ -1,0 +1,200 @@
+//! Turns a requested change of plugin configurations into a new revision.
+//!
+//! The leader compares the request with Kong, seals the resulting set, and commits a revision that
+//! refers to it. Agents change Kong afterwards. If another request commits first, all this is retried.
+
+use kctl_kong_config::{Entry, exchange};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1;
+use kctl_shared::time::Timestamp;
+
+use super::compare::ComparedRequest;
+use super::views::summarize;
+use crate::admission;
+use crate::api::Api;
+use crate::api::comparisons::sealing_context;
+use crate::state::command::{Command, Event};
+use crate::state::configs::{ConfigRevision, RevisionWatch};
+use crate::state::operation::{RequestKey, TrafficCheck};
+
+/// How often a request is merged anew when others commit first.
+const MAX_ATTEMPTS: usize = 8;
+
+/// A validated request for a change.
+#[derive(Clone)]
+pub(super) struct ConfigUpdate {
+    pub group: GroupName,
+    pub request: exchange::Request,
+    pub key: RequestKey,
+    pub reason: String,
+    /// The revision that an undo restores; 0 is the time before the first one.
+    pub undo_to: Option<u32>,
+    pub dry_run: bool,
+    /// Identifies the comparison that the user has seen. If it is empty, any comparison is accepted.
+    pub fingerprint: String,
+    /// The revision that must still be the newest, if any.
+    pub base: Option<u32>,
+    pub check: TrafficCheck,
+}
+
+impl Api {
+    /// Applies the update. Retries if another request commits first, unless the user has approved
+    /// one exact comparison.
+    pub(super) async fn apply_configs(
+        &self,
+        update: ConfigUpdate,
+    ) -> Result<v1::ConfigsAccepted, Fault> {
+        for _ in 1..MAX_ATTEMPTS {
+            match self.try_apply(update.clone()).await {
+                Err(fault)
+                    if update.fingerprint.is_empty() && fault.code == Code::CONFIG_CHANGED => {}
+                result => return result,
+            }
+        }
+        self.try_apply(update).await
+    }
+
+    /// Makes one attempt. Revision 0 in the response means that nothing was stored.
+    pub(super) async fn try_apply(
+        &self,
+        update: ConfigUpdate,
+    ) -> Result<v1::ConfigsAccepted, Fault> {
+        // Recognize a retry first: its own revision may have changed Kong, which would make its plan look out of date.
+        if let Some(known) = self.known_revision(&update.group, &update.key) {
+            return Ok(v1::ConfigsAccepted {
+                comparison: None,
+                revision: known,
+            });
+        }
+        if !update.dry_run {
+            self.publisher
+                .view(|sources| admission::configs::can_write(sources, &update.group))?;
+        }
+
+        let compared = self
+            .compare_with_kong(update.group.clone(), update.request.clone(), None)
+            .await?;
+        if update.base.is_some_and(|base| base != compared.base) {
+            return Err(Fault::new(
+                Code::CONFIG_CHANGED,
+                "a newer revision has come",
+            ));
+        }
+        let mut comparison = compared.view();
+        if update.undo_to.is_some() {
+            name_entries_in_problems(&mut comparison.problems, &update.request.entries);
+        }
+
+        let is_plan_current = update.fingerprint.is_empty()
+            || update.fingerprint == comparison.fingerprint
+            || update.fingerprint == compared.masked_fingerprint();
+        if !is_plan_current {
+            let message = "Kong or its configurations changed since the plan was made";
+            return Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message)
+                .hint("make a new plan: kctl config diff"));
+        }
+
+        let set = &compared.answer.set;
+        let is_unchanged = set.has_entries_of(&compared.stored) && comparison.changes.is_empty();
+        if update.dry_run || is_unchanged || !comparison.problems.is_empty() {
+            return Ok(v1::ConfigsAccepted {
+                comparison: Some(comparison),
+                revision: 0,
+            });
+        }
+
+        // An undo may end harm, so it does not wait for an operation on the plugin.
+        if update.undo_to.is_none() {
+            let changed = comparison
+                .changes
+                .iter()
+                .map(|change| change.plugin.as_str());
+            self.publisher.view(|sources| {
+                admission::configs::ensure_not_busy(sources, &update.group, changed)
+            })?;
+        }
+
+        let revision = self.commit_revision(update, &compared).await?;
+        Ok(v1::ConfigsAccepted {
+            comparison: Some(comparison),
+            revision,
+        })
+    }
+
+    /// Stores the new set and commits its revision. Returns the revision's number.
+    async fn commit_revision(
+        &self,
+        update: ConfigUpdate,
+        compared: &ComparedRequest,
+    ) -> Result<u32, Fault> {
+        let set = &compared.answer.set;
+        let summary = summarize(&compared.answer.comparison);
+
+        // Store the set before proposing the revision, which only refers to it.
+        let bytes =
+            serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+        let can_watch = self
+            .consensus
+            .with_state(|state| state.feature_level >= Level::FOUR);
+        let revision = ConfigRevision {
+            number: compared.base + 1,
+            set: self
+                .vault
+                .keep(&sealing_context(&update.group), &bytes)
+                .await?,
+            count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
+            plugins: set.entries.iter().map(|e| e.name.clone()).collect(),
+            summary: match update.undo_to {
+                Some(0) => format!("undo all: {summary}"),
+                Some(number) => format!("undo to {number}: {summary}"),
+                None => summary,
+            },
+            undo_to: update.undo_to,
+            request: update.key,
+            reason: update.reason,
+            at: Timestamp::now(),
+            applied: None,
+            watch: can_watch.then(|| RevisionWatch {
+                check: update.check,
+                ..RevisionWatch::default()
+            }),
+        };
+
+        let command = Command::SetConfigs {
+            group: update.group,
+            revision: Box::new(revision),
+        };
+        let events = self.propose(command).await?;
+        let revision = events.into_iter().find_map(|event| match event {
+            Event::ConfigsSet { revision, .. } => Some(revision),
+            _ => None,
+        });
+        Ok(revision.unwrap_or_default())
+    }
+
+    /// The revision that an earlier try of the same request made.
+    fn known_revision(&self, group: &GroupName, key: &RequestKey) -> Option<u32> {
+        self.consensus.with_state(|state| {
+            let revisions = &state.groups.get(group)?.configs.revisions;
+            revisions
+                .iter()
+                .find(|revision| revision.request == *key)
+                .map(|revision| revision.number)
+        })
+    }
+}
+
+/// Prefixes each problem with the configuration that it is about. An undo needs this, because the
+/// user has no file in which the entry's position would mean anything.
+fn name_entries_in_problems(problems: &mut [v1::ConfigProblem], entries: &[Entry]) {
+    for problem in problems {
+        if let Some(index) = problem.index
+            && let Some(entry) = entries.get(index as usize)
+        {
+            problem.message = format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Compares a requested change of plugin configurations with what Kong has.
+//!
+//! The leader loads the group's newest set, and an agent compares it, merged with the request, with
+//! Kong. A *fingerprint* identifies the result, so that a later apply can detect an outdated plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_kong_config::Entry;
+use kctl_kong_config::compare::Comparison;
+use kctl_kong_config::exchange::{self, Answer, ConfigSet, Listing, Question};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1;
+use sha2::{Digest as _, Sha256};
+
+use super::views::{change_view, problem_view};
+use crate::access::require;
+use crate::admission;
+use crate::api::Api;
+use crate::state::access::Role;
+use crate::state::configs::{ConfigRevision, is_outdated, is_suspended};
+
+/// The result of comparing a request with Kong.
+pub(super) struct ComparedRequest {
+    pub group: GroupName,
+    /// The number of the newest revision; 0 if there is none.
+    pub base: u32,
+    /// The set of that revision.
+    pub stored: ConfigSet,
+    /// The differences, and the set that the request leads to.
+    pub answer: Answer,
+}
+
+impl ComparedRequest {
+    /// Covers secret values too, so it would let its reader check guesses.
+    fn fingerprint(&self) -> String {
+        let Answer {
+            comparison, digest, ..
+        } = &self.answer;
+        self.hash(&(comparison, digest))
+    }
+
+    /// Covers only the changes as a viewer sees them.
+    pub fn masked_fingerprint(&self) -> String {
+        self.hash(
+            &self
+                .answer
+                .comparison
+                .changes
+                .iter()
+                .map(change_view)
+                .collect::<Vec<_>>(),
+        )
+    }
+
+    fn hash(&self, content: &impl serde::Serialize) -> String {
+        let body = serde_json::to_vec(&(self.group.as_str(), self.base, content));
+        hex::encode(Sha256::digest(body.unwrap_or_default()))
+    }
+
+    pub fn view(&self) -> v1::ConfigComparison {
+        let Comparison {
+            changes,
+            problems,
+            unchanged,
+            ..
+        } = &self.answer.comparison;
+        v1::ConfigComparison {
+            changes: changes.iter().map(change_view).collect(),
+            problems: problems.iter().map(problem_view).collect(),
+            unchanged: u32::try_from(*unchanged).unwrap_or(u32::MAX),
+            fingerprint: if can_read_secrets() {
+                self.fingerprint()
+            } else {
+                self.masked_fingerprint()
+            },
+        }
+    }
+}
+
+impl Api {
+    /// Has an agent compare the request, applied to the newest revision, with Kong. With `list`, the
+    /// agent also lists the configurations.
+    pub(super) async fn compare_with_kong(
+        &self,
+        group: GroupName,
+        request: exchange::Request,
+        list: Option<Listing>,
+    ) -> Result<ComparedRequest, Fault> {
+        let plugins: BTreeSet<String> = request
+            .entries
+            .iter()
+            .map(|entry| entry.name.clone())
+            .collect();
+        let (is_read_only, in_files) = self.publisher.view(|sources| {
+            admission::configs::check(sources, &group, &plugins)?;
+            let is_read_only = admission::configs::can_write(sources, &group).is_err();
+            Ok::<_, Fault>((is_read_only, sources.state.configures_files(&group)))
+        })?;
+
+        let (newest, secrets) = self
+            .consensus
+            .with_state(|state| {
+                let configs = &state.groups.get(&group)?.configs;
+                Some((configs.newest().cloned(), configs.secrets.clone()))
+            })
+            .unwrap_or_default();
+        let mut stored = self.load_current_set(&group, newest.as_ref()).await?;
+
+        // Without their plugin, suspended configurations cannot be compared, so they are skipped.
+        let skipped = if list.is_none() {
+            self.take_suspended_entries(&group, &mut stored, &request)
+        } else {
+            Vec::new()
+        };
+        let skipped_ids: BTreeSet<String> = skipped
+            .iter()
+            .filter_map(|entry| entry.id.clone())
+            .collect();
+        stored.owned.retain(|id| !skipped_ids.contains(id));
+
+        let blind = !can_read_secrets() && !request.entries.is_empty();
+        let mut question = Question {
+            stored,
+            request,
+            list,
+            secrets,
+            only_shown: is_read_only,
+            in_files,
+            blind,
+        };
+        let mut answer = self.ask_about_configs(&group, &question).await?;
+
+        // Put the skipped entries into both sets, so that they are kept and do not count as a change.
+        for set in [&mut answer.set, &mut question.stored] {
+            set.entries.extend(skipped.iter().cloned());
+            set.owned.extend(skipped_ids.iter().cloned());
+        }
+
+        Ok(ComparedRequest {
+            group,
+            base: newest.map_or(0, |revision| revision.number),
+            stored: question.stored,
+            answer,
+        })
+    }
+
+    /// Loads the set of the newest revision, and updates it with what has happened since it was stored.
+    async fn load_current_set(
+        &self,
+        group: &GroupName,
+        newest: Option<&ConfigRevision>,
+    ) -> Result<ConfigSet, Fault> {
+        let mut set = self
+            .load_config_set(group, newest.map(|revision| revision.set))
+            .await?;
+        if let Some(revision) = newest
+            && let Some(refused_by_kong) = &revision.applied
+        {
+            set.settle(|id| refused_by_kong.contains_key(id));
+        }
+        self.consensus.with_state(|state| {
+            if let Some(record) = state.groups.get(group) {
+                let stored_at = record
+                    .configs
+                    .newest()
+                    .map(|revision| revision.at)
+                    .unwrap_or_default();
+                set.forget(|entry| is_outdated(record, &entry.name, stored_at));
+            }
+        });
+        Ok(set)
+    }
+
+    /// Moves the entries of suspended plugins out of `set`, except those that the request deletes.
+    fn take_suspended_entries(
+        &self,
+        group: &GroupName,
+        set: &mut ConfigSet,
+        request: &exchange::Request,
+    ) -> Vec<Entry> {
+        let plugins = self.suspended_plugins(group, set);
+        let (suspended, others) = std::mem::take(&mut set.entries)
+            .into_iter()
+            .partition(|entry| {
+                let is_deleted = entry
+                    .id
+                    .as_ref()
+                    .is_some_and(|id| request.delete.contains(id));
+                plugins.contains(&entry.name) && !is_deleted
+            });
+        set.entries = others;
+        suspended
+    }
+
+    /// The plugins of the set whose configurations kctl leaves alone now.
+    pub(super) fn suspended_plugins(&self, group: &GroupName, set: &ConfigSet) -> BTreeSet<String> {
+        self.consensus.with_state(|state| {
+            let Some(record) = state.groups.get(group) else {
+                return BTreeSet::new();
+            };
+            let plugins = set
+                .entries
+                .iter()
+                .map(|e| &e.name)
+                .collect::<BTreeSet<_>>()
+                .into_iter();
+            plugins
+                .filter(|plugin| is_suspended(state, record, plugin))
+                .cloned()
+                .collect()
+        })
+    }
+
+    /// Rejects secret fields that their plugins do not have. Accepts those of plugins that are not enabled yet, or if no agent
+    /// can tell.
+    pub(in crate::api) async fn check_secret_fields(
+        &self,
+        group: &GroupName,
+        fields: &[v1::SecretFields],
+    ) -> Result<(), Fault> {
+        let named = fields.iter().filter(|fields| !fields.paths.is_empty());
+        let secrets: BTreeMap<_, _> = named
+            .map(|f| (f.plugin.clone(), f.paths.iter().cloned().collect()))
+            .collect();
+        if secrets.is_empty() {
+            return Ok(());
+        }
+        let question = Question {
+            secrets,
+            ..Question::default()
+        };
+        let Ok(answer) = self.ask_about_configs(group, &question).await else {
+            return Ok(());
+        };
+        match answer.unknown_secrets.first() {
+            None => Ok(()),
+            Some(first) => Err(Fault::new(Code::CONFIG_FIELD_UNKNOWN, first)
+                .hint("see the fields: kctl config get PLUGIN, or the plugin's schema.lua")),
+        }
+    }
+}
+
+/// Whether the caller may see the secret values of its group.
+fn can_read_secrets() -> bool {
+    require(Role::Operator, "").is_ok()
+}

@@ -1,0 +1,147 @@
+//! Builds the update that restores an earlier revision of a group's plugin configurations.
+//!
+//! An undo is an ordinary update: it requests the entries of the earlier set, and prunes the others.
+
+use std::collections::BTreeSet;
+
+use kctl_kong_config::exchange;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1;
+use kctl_shared::time::Timestamp;
+
+use super::{ConfigUpdate, parse_allowed_group};
+use crate::api::{Api, request};
+use crate::state::ClusterState;
+use crate::state::configs::is_outdated;
+use crate::state::operation::{RequestKey, TrafficCheck};
+
+/// The revision that an undo restores.
+struct UndoTarget {
+    /// 0 is the time before the first revision, which has no set.
+    number: u32,
+    set: Option<Digest>,
+    stored_at: Timestamp,
+    /// The set that the undo replaces.
+    newest_set: Digest,
+}
+
+impl Api {
+    pub(super) async fn build_undo(
+        &self,
+        request: &v1::UndoConfigsRequest,
+    ) -> Result<ConfigUpdate, Fault> {
+        let key = RequestKey {
+            id: request::parse_request_id(&request.request_id)?,
+            body: request::body_hash(request),
+        };
+        let group = parse_allowed_group(&request.group)?;
+        let reason = request::parse_reason(&request.reason)?;
+        let target = self
+            .consensus
+            .with_state(|state| find_target(state, &group, request.to))
+            .ok_or_else(|| revision_not_found(&group, request.to))?;
+
+        Ok(ConfigUpdate {
+            request: self.build_restore_request(&group, &target).await?,
+            group,
+            key,
+            reason,
+            undo_to: Some(target.number),
+            dry_run: request.dry_run,
+            fingerprint: String::new(),
+            base: None,
+            // An undo is never rolled back: that would restore what a person wants to get rid of.
+            check: TrafficCheck::Report,
+        })
+    }
+
+    async fn build_restore_request(
+        &self,
+        group: &GroupName,
+        target: &UndoTarget,
+    ) -> Result<exchange::Request, Fault> {
+        let mut old_set = self.load_config_set(group, target.set).await?;
+        let mut current_set = self.load_config_set(group, Some(target.newest_set)).await?;
+        let old_ids: BTreeSet<_> = old_set
+            .entries
+            .iter()
+            .filter_map(|entry| entry.id.clone())
+            .collect();
+
+        self.consensus.with_state(|state| {
+            let Some(record) = state.groups.get(group) else {
+                return;
+            };
+            old_set.forget(|entry| is_outdated(record, &entry.name, target.stored_at));
+            let newest_at = record
+                .configs
+                .newest()
+                .map(|revision| revision.at)
+                .unwrap_or_default();
+            current_set.forget(|entry| is_outdated(record, &entry.name, newest_at));
+        });
+
+        // kctl did not create adopted configurations, so it does not delete them either. They go back
+        // to their values from before the adoption.
+        for (id, before_adoption) in current_set.adopted {
+            let is_managed = current_set
+                .entries
+                .iter()
+                .any(|entry| entry.id.as_ref() == Some(&id));
+            if is_managed && !old_ids.contains(&id) {
+                old_set.entries.push(before_adoption);
+            }
+        }
+
+        let suspended_plugins = self.suspended_plugins(group, &old_set);
+        old_set
+            .entries
+            .retain(|entry| !suspended_plugins.contains(&entry.name));
+
+        let parents = current_set.parents.into_iter().chain(old_set.parents);
+        Ok(exchange::Request {
+            entries: old_set.entries,
+            prune: Some(BTreeSet::new()),
+            parents: Some(parents.collect()),
+            ..exchange::Request::default()
+        })
+    }
+}
+
+/// Finds revision `to`, or with 0 the one before the newest.
+fn find_target(state: &ClusterState, group: &GroupName, to: u32) -> Option<UndoTarget> {
+    let revisions = &state.groups.get(group)?.configs.revisions;
+    let newest = revisions.last()?;
+    if to == 0 && newest.number == 1 {
+        return Some(UndoTarget {
+            number: 0,
+            set: None,
+            stored_at: newest.at,
+            newest_set: newest.set,
+        });
+    }
+
+    let revision = match to {
+        0 => revisions.iter().rev().nth(1)?,
+        to => revisions.iter().find(|revision| revision.number == to)?,
+    };
+    Some(UndoTarget {
+        number: revision.number,
+        set: Some(revision.set),
+        stored_at: revision.at,
+        newest_set: newest.set,
+    })
+}
+
+fn revision_not_found(group: &GroupName, to: u32) -> Fault {
+    let message = match to {
+        0 => format!("group {group} has no earlier revision of its configurations"),
+        to => format!(
+            "group {group} has no revision {to} of its configurations, or it is no longer kept"
+        ),
+    };
+    Fault::new(Code::REVISION_NOT_FOUND, message).hint("kctl config history")
+}

@@ -1,4 +1,4 @@
-//! The faults of a run and their repair: network, hosts and Kongs.
+//! Injects random faults into the network, the hosts and the Kongs, and schedules a repair for each.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,7 +8,7 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use turmoil::Sim;
 
-use crate::world::{Shared, lock};
+use crate::world::{SharedWorld, lock};
 
 pub const MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -17,40 +17,50 @@ pub const PEOPLE: [&str; 2] = ["ann", "bob"];
 /// Milliseconds between two faults.
 const PAUSE_MS: Range<u64> = 200..1_600;
 /// Maximum latency of a message while the network is slow, and normally.
-const SLOW: Duration = Duration::from_millis(600);
-pub const BRISK: Duration = Duration::from_millis(20);
+const SLOW_LATENCY: Duration = Duration::from_millis(600);
+pub const NORMAL_LATENCY: Duration = Duration::from_millis(20);
+
+// The names under which faults are counted and traced.
+const PARTITION: &str = "two hosts cut off from each other";
+const ONE_WAY_PARTITION: &str = "messages lost in one direction";
+const ISOLATION: &str = "a host cut off from all others";
+const HELD_MESSAGES: &str = "messages held back";
+const BROKEN_CONNECTIONS: &str = "connections break at random";
+const SLOW_NETWORK: &str = "a slow network";
+const HOST_CRASH: &str = "a host crashes";
+const KONG_STOP: &str = "Kong stops";
 
 /// Faults that must happen at least once in a set of runs.
-pub const WANTED: [&str; 8] = [
-    "two hosts cut off from each other",
-    "messages lost in one direction",
-    "a host cut off from all others",
-    "messages held back",
-    "connections break at random",
-    "a slow network",
-    "a host crashes",
-    "Kong stops",
+pub const FAULT_KINDS: [&str; 8] = [
+    PARTITION,
+    ONE_WAY_PARTITION,
+    ISOLATION,
+    HELD_MESSAGES,
+    BROKEN_CONNECTIONS,
+    SLOW_NETWORK,
+    HOST_CRASH,
+    KONG_STOP,
 ];
 
 #[derive(Clone, Copy, Debug)]
-enum Undo {
-    Repair(&'static str, &'static str),
-    Release(&'static str, &'static str),
+enum Repair {
+    Reconnect(&'static str, &'static str),
+    ReleaseMessages(&'static str, &'static str),
     Rejoin(&'static str),
-    Reliable,
-    Brisk,
-    Bounce(&'static str),
+    ResetFailRate,
+    ResetLatency,
+    RestartHost(&'static str),
     StartKong(&'static str),
 }
 
 #[derive(Debug)]
 pub struct Chaos {
     rng: SmallRng,
-    next_ms: u64,
+    next_fault_ms: u64,
     /// Repairs by time, then in the order of the faults.
-    undo: BTreeMap<(u64, u64), Undo>,
+    repairs: BTreeMap<(u64, u64), Repair>,
     serial: u64,
-    world: Shared,
+    world: SharedWorld,
 }
 
 fn hosts() -> impl Iterator<Item = &'static str> {
@@ -58,11 +68,11 @@ fn hosts() -> impl Iterator<Item = &'static str> {
 }
 
 impl Chaos {
-    pub fn new(rng: SmallRng, world: Shared) -> Self {
+    pub fn new(rng: SmallRng, world: SharedWorld) -> Self {
         Self {
             rng,
-            next_ms: 0,
-            undo: BTreeMap::new(),
+            next_fault_ms: 0,
+            repairs: BTreeMap::new(),
             serial: 0,
             world,
         }
@@ -72,34 +82,34 @@ impl Chaos {
         from[self.rng.random_range(0..from.len())]
     }
 
-    fn later(&mut self, now: u64, after: Range<u64>, undo: Undo) {
+    fn schedule_repair(&mut self, now: u64, delay_ms: Range<u64>, repair: Repair) {
         self.serial += 1;
-        self.undo
-            .insert((now + self.rng.random_range(after), self.serial), undo);
+        self.repairs
+            .insert((now + self.rng.random_range(delay_ms), self.serial), repair);
     }
 
-    fn tell(&self, what: &'static str, whom: &str) {
+    fn record_fault(&self, fault: &'static str, targets: &str) {
         let mut world = lock(&self.world);
-        world.count(what);
-        world.say(format!("{what} {whom}"));
+        world.count(fault);
+        world.log(format!("{fault} {targets}"));
     }
 
     /// Makes the repairs and faults that are due at `now`, in milliseconds of the run.
     pub fn step(&mut self, sim: &mut Sim<'_>, now: u64) {
-        while let Some(due) = self.undo.first_entry().filter(|e| e.key().0 <= now) {
-            let undo = due.remove();
-            self.mend(sim, undo);
+        while let Some(due) = self.repairs.first_entry().filter(|e| e.key().0 <= now) {
+            let repair = due.remove();
+            self.apply_repair(sim, repair);
         }
-        if now >= self.next_ms {
-            self.next_ms = now + self.rng.random_range(PAUSE_MS);
-            self.fault(sim, now);
+        if now >= self.next_fault_ms {
+            self.next_fault_ms = now + self.rng.random_range(PAUSE_MS);
+            self.inject_fault(sim, now);
         }
     }
 
     /// Repairs everything and ends the faults.
     pub fn stop(&mut self, sim: &mut Sim<'_>) {
-        for undo in std::mem::take(&mut self.undo).into_values() {
-            self.mend(sim, undo);
+        for repair in std::mem::take(&mut self.repairs).into_values() {
+            self.apply_repair(sim, repair);
         }
         let all: Vec<_> = hosts().collect();
         for (n, a) in all.iter().enumerate() {
@@ -109,93 +119,94 @@ impl Chaos {
             }
         }
         let mut world = lock(&self.world);
-        world.calm = true;
-        world.say("the faults stop");
+        world.faults_stopped = true;
+        world.log("the faults stop");
     }
 
-    fn fault(&mut self, sim: &mut Sim<'_>, now: u64) {
+    fn inject_fault(&mut self, sim: &mut Sim<'_>, now: u64) {
         let all: Vec<_> = hosts().collect();
         let a = self.pick(&all);
         let b = self.pick(&all);
         let pair = format!("{a} {b}");
+        // The width of a range is the fault's probability in percent.
         match self.rng.random_range(0..100) {
             0..22 if a != b => {
                 sim.partition(a, b);
-                self.tell(WANTED[0], &pair);
-                self.later(now, 300..6_000, Undo::Repair(a, b));
+                self.record_fault(PARTITION, &pair);
+                self.schedule_repair(now, 300..6_000, Repair::Reconnect(a, b));
             }
             22..32 if a != b => {
                 sim.partition_oneway(a, b);
-                self.tell(WANTED[1], &pair);
-                self.later(now, 300..6_000, Undo::Repair(a, b));
+                self.record_fault(ONE_WAY_PARTITION, &pair);
+                self.schedule_repair(now, 300..6_000, Repair::Reconnect(a, b));
             }
             32..42 => {
                 hosts()
                     .filter(|other| *other != a)
                     .for_each(|other| sim.partition(a, other));
-                self.tell(WANTED[2], a);
-                self.later(now, 300..6_000, Undo::Rejoin(a));
+                self.record_fault(ISOLATION, a);
+                self.schedule_repair(now, 300..6_000, Repair::Rejoin(a));
             }
             42..56 if a != b => {
                 sim.hold(a, b);
-                self.tell(WANTED[3], &pair);
-                self.later(now, 200..4_000, Undo::Release(a, b));
+                self.record_fault(HELD_MESSAGES, &pair);
+                self.schedule_repair(now, 200..4_000, Repair::ReleaseMessages(a, b));
             }
             56..62 => {
                 sim.set_fail_rate(0.02);
-                self.tell(WANTED[4], "");
-                self.later(now, 300..3_000, Undo::Reliable);
+                self.record_fault(BROKEN_CONNECTIONS, "");
+                self.schedule_repair(now, 300..3_000, Repair::ResetFailRate);
             }
             62..70 => {
-                sim.set_max_message_latency(SLOW);
-                self.tell(WANTED[5], "");
-                self.later(now, 500..4_000, Undo::Brisk);
+                sim.set_max_message_latency(SLOW_LATENCY);
+                self.record_fault(SLOW_NETWORK, "");
+                self.schedule_repair(now, 500..4_000, Repair::ResetLatency);
             }
             70..90 => {
-                let software: Vec<_> = MEMBERS.into_iter().chain(NODES).collect();
-                let host = self.pick(&software);
+                let daemons: Vec<_> = MEMBERS.into_iter().chain(NODES).collect();
+                let host = self.pick(&daemons);
                 if sim.is_host_running(host) {
                     sim.crash(host);
-                    self.tell(WANTED[6], host);
-                    self.later(now, 50..7_000, Undo::Bounce(host));
+                    self.record_fault(HOST_CRASH, host);
+                    self.schedule_repair(now, 50..7_000, Repair::RestartHost(host));
                 }
             }
             90..100 => {
                 let node = self.pick(&NODES);
                 let mut world = lock(&self.world);
-                if world.node(node).up {
+                if world.node(node).is_up {
                     world.node(node).stop();
                     drop(world);
-                    self.tell(WANTED[7], node);
-                    self.later(now, 100..6_000, Undo::StartKong(node));
+                    self.record_fault(KONG_STOP, node);
+                    self.schedule_repair(now, 100..6_000, Repair::StartKong(node));
                 }
             }
             _ => {}
         }
     }
 
-    fn mend(&mut self, sim: &mut Sim<'_>, undo: Undo) {
-        match undo {
-            Undo::Repair(a, b) => sim.repair(a, b),
-            Undo::Release(a, b) => sim.release(a, b),
-            Undo::Rejoin(a) => hosts().filter(|b| *b != a).for_each(|b| sim.repair(a, b)),
-            Undo::Reliable => sim.set_fail_rate(0.0),
-            Undo::Brisk => sim.set_max_message_latency(BRISK),
-            Undo::Bounce(host) => {
+    fn apply_repair(&mut self, sim: &mut Sim<'_>, repair: Repair) {
+        match repair {
+            Repair::Reconnect(a, b) => sim.repair(a, b),
+            Repair::ReleaseMessages(a, b) => sim.release(a, b),
+            Repair::Rejoin(a) => hosts().filter(|b| *b != a).for_each(|b| sim.repair(a, b)),
+            Repair::ResetFailRate => sim.set_fail_rate(0.0),
+            Repair::ResetLatency => sim.set_max_message_latency(NORMAL_LATENCY),
+            Repair::RestartHost(host) => {
                 sim.bounce(host);
-                lock(&self.world).say(format!("{host} starts again"));
+                lock(&self.world).log(format!("{host} starts again"));
             }
-            Undo::StartKong(name) => self.start(name),
+            Repair::StartKong(name) => self.start_kong(name),
         }
     }
 
-    fn start(&self, name: &str) {
+    fn start_kong(&self, name: &str) {
         let mut world = lock(&self.world);
-        world.judge_load(name);
+        world.check_before_load(name);
         let in_use = world.in_use();
         let runs = world.node(name).start(&in_use);
-        world.judge_loaded(name);
-        world.say(format!(
+        world.check_after_load(name);
+        world.log(format!(
             "Kong of {name} {}",
             if runs { "starts" } else { "does not start" }
         ));

@@ -11,12 +11,12 @@ use kctl_shared::fault::Fault;
 
 /// All disks of one member, by directory.
 #[derive(Debug)]
-pub struct Memory {
+pub struct MemoryDisks {
     latency: Duration,
     disks: Mutex<BTreeMap<PathBuf, Arc<MemoryDisk>>>,
 }
 
-impl Memory {
+impl MemoryDisks {
     /// A write to the log takes `latency`.
     pub fn new(latency: Duration) -> Self {
         Self {
@@ -26,7 +26,7 @@ impl Memory {
     }
 }
 
-impl Disks for Memory {
+impl Disks for MemoryDisks {
     fn open(&self, path: &Path) -> Result<Arc<dyn Disk>, Fault> {
         let mut disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || {
@@ -59,10 +59,10 @@ impl Disk for MemoryDisk {
 
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
         let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
-        let from = records
+        let matching = records
             .range(prefix.to_vec()..)
             .take_while(|(key, _)| key.starts_with(prefix));
-        Ok(from
+        Ok(matching
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect())
     }

@@ -19,8 +19,8 @@ pub fn seed_thread(seed: u64) {
     STATE.set(Some(seed));
 }
 
-/// splitmix64.
-fn next(state: u64) -> (u64, u64) {
+/// One step of the generator: returns the next state and the random number.
+fn splitmix64(state: u64) -> (u64, u64) {
     let state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut z = state;
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -47,7 +47,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_
     };
     for piece in target.chunks_mut(8) {
         let number;
-        (state, number) = next(state);
+        (state, number) = splitmix64(state);
         for (byte, value) in piece.iter_mut().zip(number.to_le_bytes()) {
             byte.write(value);
         }

@@ -1,4 +1,4 @@
-//! The gateway port to a node's simulated Kong. It follows the steps of the real gateway (edit, prepare, reload,
+//! Implements the agent's gateway traits for a simulated Kong. It follows the steps of the real gateway (edit, prepare, reload,
 //! verify, roll back) with pauses, in which the agent's host can crash and Kong can stop.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use kctl_shared::spec::{Entity, Failure, LatePlane, StepWord};
 use rand::RngExt as _;
 
 use crate::node::{Conf, Node};
-use crate::world::{PluginRequest, Shared, World, lock, now_ms};
+use crate::world::{PluginRequest, SharedWorld, World, lock, now_ms};
 
 /// How long workers of a former configuration keep serving, in milliseconds.
 const LINGER_MS: Range<u64> = 0..1_500;
@@ -27,10 +27,10 @@ const LINGER_MS: Range<u64> = 0..1_500;
 #[derive(Clone, Debug)]
 pub struct Kong {
     pub node: String,
-    pub world: Shared,
+    pub world: SharedWorld,
 }
 
-fn down() -> Failure {
+fn kong_down() -> Failure {
     Failure::new(Code::KONG_DOWN, "no master process lives")
 }
 
@@ -41,17 +41,14 @@ fn no_configurations() -> Failure {
     )
 }
 
-fn settle(node: &mut Node) {
-    node.unproven.clear();
-}
-
 impl Kong {
-    fn with<R>(&self, look: impl FnOnce(&mut Node) -> R) -> R {
+    /// Runs `action` on this Kong's node, after ending the old workers whose time is over.
+    fn with_node<R>(&self, action: impl FnOnce(&mut Node) -> R) -> R {
         let mut world = lock(&self.world);
         let node = world.node(&self.node);
         let now = now_ms();
-        node.old.retain(|(_, until)| *until > now);
-        look(node)
+        node.old_worker_sets.retain(|(_, until)| *until > now);
+        action(node)
     }
 
     async fn pause(&self, ms: Range<u64>) {
@@ -60,27 +57,28 @@ impl Kong {
     }
 
     /// Checks that Kong could reload to `conf`: Kong runs, and `conf` lists every plugin that has entities.
-    fn in_the_way(&self, conf: &Conf) -> Result<(), Failure> {
+    fn ensure_can_reload(&self, conf: &Conf) -> Result<(), Failure> {
         let mut world = lock(&self.world);
         let in_use = world.in_use();
         let node = world.node(&self.node);
-        if !node.up {
-            return Err(down());
+        if !node.is_up {
+            return Err(kong_down());
         }
-        let lacking: Vec<_> = in_use
+        let missing_plugins: Vec<_> = in_use
             .iter()
             .filter(|name| !conf.listed.contains(*name))
             .collect();
-        if node.has_admin_api() && !lacking.is_empty() {
-            let message = format!("{lacking:?} in use");
-            world.broken("I2", format!("{} is to drop {message}", self.node));
+        if node.has_admin_api() && !missing_plugins.is_empty() {
+            let message = format!("{missing_plugins:?} in use");
+            world.report_violation("I2", format!("{} is to drop {message}", self.node));
             return Err(Failure::new(Code::IN_USE_NOT_ENABLED, message));
         }
         Ok(())
     }
 
-    fn write(&self, wanted: &WantedPlugins) {
-        self.with(|node| {
+    /// Edits kong.conf.
+    fn write_conf(&self, wanted: &WantedPlugins) {
+        self.with_node(|node| {
             let conf = node.conf.edited(wanted);
             node.unproven
                 .extend(node.conf.listed.symmetric_difference(&conf.listed).cloned());
@@ -89,52 +87,54 @@ impl Kong {
     }
 
     fn prepare(&self) {
-        self.with(|node| node.prepared = node.conf.clone());
+        self.with_node(|node| node.prepared = node.conf.clone());
     }
 
     fn reload(&self) {
         let mut world = lock(&self.world);
-        if !world.node(&self.node).up {
+        if !world.node(&self.node).is_up {
             return;
         }
-        world.judge_load(&self.node);
+        world.check_before_load(&self.node);
         let in_use = world.in_use();
         let until = now_ms() + world.rng.random_range(LINGER_MS);
         let node = world.node(&self.node);
-        let taken = node.hup(&in_use, until);
+        let is_accepted = node.reload(&in_use, until);
         let loaded: Vec<String> = node.loaded.keys().map(ToString::to_string).collect();
-        world.judge_loaded(&self.node);
-        world.count(if taken {
+        world.check_after_load(&self.node);
+        world.count(if is_accepted {
             "reloads"
         } else {
             "reloads thrown away by Kong"
         });
         let loaded = loaded.join(",");
-        world.say(format!(
+        world.log(format!(
             "{} reloads: {}",
             self.node,
-            if taken { &loaded } else { "thrown away" }
+            if is_accepted { &loaded } else { "thrown away" }
         ));
     }
 
     /// The last verified configuration, without the names of unfinished edits.
     fn rollback_target(&self, before: &WantedPlugins) -> WantedPlugins {
-        let mut back = before.clone();
-        let open: BTreeSet<PluginName> = self.with(|node| node.unproven.clone());
-        back.unlisted.extend(
-            open.into_iter()
+        let mut target = before.clone();
+        let unproven: BTreeSet<PluginName> = self.with_node(|node| node.unproven.clone());
+        target.unlisted.extend(
+            unproven
+                .into_iter()
                 .filter(|name| !before.listed.contains_key(name)),
         );
-        back
+        target
     }
 
-    fn proves(&self, wanted: &WantedPlugins) -> bool {
-        self.with(|node| {
-            let proves = node.proves(wanted);
-            if proves {
-                settle(node);
+    /// If Kong runs `wanted`, marks all edits as proven and returns true.
+    fn try_prove(&self, wanted: &WantedPlugins) -> bool {
+        self.with_node(|node| {
+            let is_proven = node.is_proven(wanted);
+            if is_proven {
+                node.unproven.clear();
             }
-            proves
+            is_proven
         })
     }
 }
@@ -143,18 +143,18 @@ impl Kong {
 impl Runtime for Kong {
     async fn observe(&self) -> KongObservation {
         let in_use = lock(&self.world).in_use();
-        self.with(|node| node.observe(&in_use))
+        self.with_node(|node| node.observe(&in_use))
     }
 
     fn old_workers(&self) -> u32 {
-        self.with(|node| u32::try_from(node.old.len()).unwrap_or(u32::MAX))
+        self.with_node(|node| u32::try_from(node.old_worker_sets.len()).unwrap_or(u32::MAX))
     }
 
     async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        let proves = self.with(|node| node.proves(wanted));
-        proves
-            .then_some(())
-            .ok_or_else(|| Failure::new(Code::NOT_PROVEN, "something else runs"))
+        if !self.with_node(|node| node.is_proven(wanted)) {
+            return Err(Failure::new(Code::NOT_PROVEN, "something else runs"));
+        }
+        Ok(())
     }
 }
 
@@ -168,10 +168,10 @@ impl Changes for Kong {
         _: &ConfigChecks,
     ) -> Result<(), Failure> {
         self.pause(20..150).await;
-        let loads = self.with(|node| node.tries(wanted));
-        loads
-            .then_some(())
-            .ok_or_else(|| Failure::new(Code::PREFLIGHT_FAILED, "files are missing"))
+        if !self.with_node(|node| node.passes_preflight(wanted)) {
+            return Err(Failure::new(Code::PREFLIGHT_FAILED, "files are missing"));
+        }
+        Ok(())
     }
 
     async fn preflight_start(
@@ -186,13 +186,13 @@ impl Changes for Kong {
     async fn arrange_start(&self, wanted: &WantedPlugins, _: &PluginName) -> Result<(), Failure> {
         self.preflight(wanted, Preflight::Parse, &ConfigChecks::new())
             .await?;
-        if self.with(|node| node.up) {
+        if self.with_node(|node| node.is_up) {
             return Err(Failure::new(
                 Code::KONG_RUNNING,
                 "Kong has started meanwhile",
             ));
         }
-        self.write(wanted);
+        self.write_conf(wanted);
         // A real start prepares by itself.
         self.prepare();
         Ok(())
@@ -205,29 +205,33 @@ impl Changes for Kong {
         _: &Intent,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
-        if self.proves(wanted) {
+        if self.try_prove(wanted) {
             return Ok(());
         }
-        self.in_the_way(&self.with(|node| node.conf.edited(wanted)))
+        self.ensure_can_reload(&self.with_node(|node| node.conf.edited(wanted)))
             .map_err(EnactError::Waiting)?;
+
         progress(StepWord::Configuring);
         self.pause(5..60).await;
-        self.write(wanted);
+        self.write_conf(wanted);
         self.pause(10..120).await;
         self.prepare();
         self.pause(5..60).await;
-        if let Err(failure) = self.in_the_way(&self.with(|node| node.prepared.clone())) {
-            self.write(&self.rollback_target(before));
+        if let Err(failure) = self.ensure_can_reload(&self.with_node(|node| node.prepared.clone()))
+        {
+            self.write_conf(&self.rollback_target(before));
             self.prepare();
             return Err(EnactError::Waiting(failure));
         }
+
         progress(StepWord::Reloading);
         self.reload();
         progress(StepWord::Proving);
         self.pause(20..300).await;
-        if self.proves(wanted) {
+        if self.try_prove(wanted) {
             return Ok(());
         }
+
         let failure = Failure::new(
             Code::parse("RELOAD_UNPROVEN"),
             "what was wanted does not run",
@@ -239,29 +243,29 @@ impl Changes for Kong {
         }
     }
 
-    /// A proof ends by itself after a moment.
     async fn tend_servers(&self) {}
 
+    /// A proof ends by itself after a moment.
     fn give_up_proof(&self) {}
 
     async fn roll_back(&self, before: &WantedPlugins, _: Progress<'_>) -> Result<(), Failure> {
-        let back = self.rollback_target(before);
-        if !self.proves(&back) {
-            self.write(&back);
+        let target = self.rollback_target(before);
+        if !self.try_prove(&target) {
+            self.write_conf(&target);
             self.pause(10..120).await;
             self.prepare();
-            self.in_the_way(&self.with(|node| node.prepared.clone()))?;
+            self.ensure_can_reload(&self.with_node(|node| node.prepared.clone()))?;
             self.reload();
             self.pause(20..300).await;
         }
-        if self.proves(&back) {
+        if self.try_prove(&target) {
             lock(&self.world).count("rolled back on a node");
             return Ok(());
         }
-        Err(if self.with(|node| node.up) {
+        Err(if self.with_node(|node| node.is_up) {
             Failure::new(Code::parse("RELOAD_UNPROVEN"), "not back yet")
         } else {
-            down()
+            kong_down()
         })
     }
 
@@ -276,10 +280,14 @@ impl Changes for Kong {
 impl Entities for Kong {
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
         self.pause(5..40).await;
-        self.reachable()?;
+        self.ensure_admin_api()?;
         let world = lock(&self.world);
-        let of = world.entities.values().filter(|(of, _)| of == plugin);
-        Ok(of.map(|(_, entity)| entity.clone()).collect())
+        Ok(world
+            .entities
+            .values()
+            .filter(|(name, _)| name == plugin)
+            .map(|(_, entity)| entity.clone())
+            .collect())
     }
 
     fn declared_in(&self) -> Option<String> {
@@ -296,16 +304,16 @@ impl Entities for Kong {
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
         self.pause(5..40).await;
-        self.reachable()?;
+        self.ensure_admin_api()?;
         let mut world = lock(&self.world);
         let Some((plugin, _)) = world.entities.remove(id) else {
             return Ok(());
         };
         if !matches!(
-            world.expected(&plugin).asked,
+            world.expectation(&plugin).request,
             Some(PluginRequest::Remove(_))
         ) {
-            world.broken(
+            world.report_violation(
                 "I9",
                 format!(
                     "{} deleted {id} of {plugin}, which is not being removed",
@@ -314,23 +322,23 @@ impl Entities for Kong {
             );
         }
         world.count("entities deleted");
-        world.say(format!("{} deletes {id} of {plugin}", self.node));
+        world.log(format!("{} deletes {id} of {plugin}", self.node));
         Ok(())
     }
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
         self.pause(5..40).await;
-        self.reachable()?;
+        self.ensure_admin_api()?;
         let mut world = lock(&self.world);
         let plugin = plugin_of(entity)?;
-        if let Some(lacks) = lacking(&world, &plugin) {
-            world.broken(
+        if let Some(node) = find_node_without(&world, &plugin) {
+            world.report_violation(
                 "I2",
-                format!("an entity of {plugin} was re-created, but {lacks} lacks the plugin"),
+                format!("an entity of {plugin} was re-created, but {node} lacks the plugin"),
             );
         }
         world.count("entities re-created");
-        world.say(format!(
+        world.log(format!(
             "{} re-creates {} of {plugin}",
             self.node, entity.id
         ));
@@ -401,18 +409,21 @@ impl Traffic for Kong {
 }
 
 impl Kong {
-    fn reachable(&self) -> Result<(), Failure> {
-        let answers = self.with(|node| node.has_admin_api());
-        answers
-            .then_some(())
-            .ok_or_else(|| Failure::new(Code::ADMIN_API_UNREACHABLE, "nobody answers"))
+    fn ensure_admin_api(&self) -> Result<(), Failure> {
+        if !self.with_node(|node| node.has_admin_api()) {
+            return Err(Failure::new(Code::ADMIN_API_UNREACHABLE, "nobody answers"));
+        }
+        Ok(())
     }
 }
 
 /// The name of a node that runs without the plugin.
-fn lacking(world: &World, plugin: &PluginName) -> Option<String> {
-    let lacks = |n: &&Node| n.up && !n.loaded.contains_key(plugin);
-    world.nodes.values().find(lacks).map(|n| n.name.clone())
+fn find_node_without(world: &World, plugin: &PluginName) -> Option<String> {
+    world
+        .nodes
+        .values()
+        .find(|node| node.is_up && !node.loaded.contains_key(plugin))
+        .map(|node| node.name.clone())
 }
 
 fn plugin_of(entity: &Entity) -> Result<PluginName, Failure> {

@@ -1,7 +1,16 @@
 //! Invariants that can be checked from outside of the product. Their numbers are those of ARCHITECTURE.md.
 //!
-//! I1, I2, I3, I8, I14 and I16 are here. I4 (acknowledged operations exist), I9 (only entities of plugins that are
-//! being removed are deleted) and convergence are in [`crate::people`] and [`crate::kong`]. The others concern internal
+//! | | Checked here |
+//! |---|---|
+//! | I1 | A release's files exist while a worker runs it |
+//! | I2 | Kong drops a plugin only in a removal, after its entities are gone |
+//! | I3 | Kong loads only files that have the release's digest |
+//! | I8 | An agent never goes back to an older spec |
+//! | I14 | A plugin that kctl does not manage stays listed |
+//! | I16 | Kong loads only releases that were requested |
+//!
+//! I4 (acknowledged operations exist), I9 (only entities of plugins that are being removed are
+//! deleted) and convergence are in [`crate::people`] and [`crate::kong`]. The others concern internal
 //! state; see the simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,102 +19,145 @@ use kctl_node_agent::ledger::Ledger;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 
-use crate::node::FOREIGN;
+use crate::node::{Node, UNMANAGED_PLUGIN};
 use crate::world::{PluginRequest, World};
 
-/// The state at the last check.
+/// The number of an invariant, and how it was violated.
+type Violation = (&'static str, String);
+
+/// Checks the nodes' files after each step, and remembers them for the next.
 #[derive(Debug, Default)]
-pub struct Ghost {
-    stored: BTreeMap<(String, PluginName), BTreeSet<Digest>>,
-    fences: BTreeMap<String, (u64, u64)>,
+pub struct DiskChecker {
+    /// By node and plugin.
+    stored_releases: BTreeMap<(String, PluginName), BTreeSet<Digest>>,
+    /// Epoch and generation of each node's spec.
+    spec_versions: BTreeMap<String, (u64, u64)>,
 }
 
-impl Ghost {
-    /// Checks all disks and, if `fences`, the ledgers too, which takes longer.
-    pub fn look(&mut self, world: &mut World, fences: bool) {
-        let mut broken = Vec::new();
+impl DiskChecker {
+    /// Checks all disks. Reading the agents' ledgers takes longer, so it is optional.
+    pub fn check(&mut self, world: &mut World, with_ledgers: bool) {
+        let mut violations = Vec::new();
         for node in world.nodes.values() {
-            for (plugin, digest) in node.running() {
-                if !node.release(plugin, digest).join("handler.lua").exists() {
-                    broken.push((
-                        "I1",
-                        format!("{} runs {plugin} {digest} without its files", node.name),
-                    ));
-                }
-            }
-            for (plugin, expected) in &world.expectations {
-                let stored = node.stored(plugin);
-                let key = (node.name.clone(), plugin.clone());
-                let former = self.stored.insert(key, stored.clone()).unwrap_or_default();
-                let Some(PluginRequest::Remove(digest)) = expected.asked else {
-                    continue;
-                };
-                if former.contains(&digest) && !stored.contains(&digest) {
-                    let runs = |n: &&crate::node::Node| n.running().any(|r| r == (plugin, &digest));
-                    if let Some(other) = world.nodes.values().find(runs) {
-                        let message = format!(
-                            "{} deleted {plugin} {digest} while {} runs it",
-                            node.name, other.name
-                        );
-                        broken.push(("I1", message));
-                    }
-                }
-            }
-            if fences && let Ok(record) = Ledger::peek(&node.state_dir) {
-                let fence = record
-                    .spec
-                    .map(|s| (s.epoch, s.generation))
-                    .unwrap_or_default();
-                let former = self
-                    .fences
-                    .insert(node.name.clone(), fence)
-                    .unwrap_or_default();
-                if fence < former {
-                    broken.push((
-                        "I8",
-                        format!("{} went from {former:?} back to {fence:?}", node.name),
-                    ));
-                }
+            check_running_releases(node, &mut violations);
+            self.check_deleted_releases(world, node, &mut violations);
+            if with_ledgers {
+                self.check_spec_version(node, &mut violations);
             }
         }
-        broken
-            .into_iter()
-            .for_each(|(law, detail)| world.broken(law, detail));
+        for (invariant, detail) in violations {
+            world.report_violation(invariant, detail);
+        }
+    }
+
+    /// A removal deletes no files while any node still runs the release.
+    fn check_deleted_releases(
+        &mut self,
+        world: &World,
+        node: &Node,
+        violations: &mut Vec<Violation>,
+    ) {
+        for (plugin, expected) in &world.expectations {
+            let stored = node.stored_releases(plugin);
+            let key = (node.name.clone(), plugin.clone());
+            let former = self
+                .stored_releases
+                .insert(key, stored.clone())
+                .unwrap_or_default();
+            let Some(PluginRequest::Remove(digest)) = expected.request else {
+                continue;
+            };
+            let was_deleted = former.contains(&digest) && !stored.contains(&digest);
+            if !was_deleted {
+                continue;
+            }
+
+            let still_running = world.nodes.values().find(|other| {
+                other
+                    .running_releases()
+                    .any(|release| release == (plugin, &digest))
+            });
+            if let Some(other) = still_running {
+                let message = format!(
+                    "{} deleted {plugin} {digest} while {} runs it",
+                    node.name, other.name
+                );
+                violations.push(("I1", message));
+            }
+        }
+    }
+
+    fn check_spec_version(&mut self, node: &Node, violations: &mut Vec<Violation>) {
+        let Ok(record) = Ledger::peek(&node.state_dir) else {
+            return;
+        };
+        let current = record
+            .spec
+            .map(|spec| (spec.epoch, spec.generation))
+            .unwrap_or_default();
+        let former = self
+            .spec_versions
+            .insert(node.name.clone(), current)
+            .unwrap_or_default();
+        if current < former {
+            let message = format!("{} went from {former:?} back to {current:?}", node.name);
+            violations.push(("I8", message));
+        }
+    }
+}
+
+fn check_running_releases(node: &Node, violations: &mut Vec<Violation>) {
+    for (plugin, digest) in node.running_releases() {
+        if !node
+            .release_dir(plugin, digest)
+            .join("handler.lua")
+            .exists()
+        {
+            let message = format!("{} runs {plugin} {digest} without its files", node.name);
+            violations.push(("I1", message));
+        }
     }
 }
 
 impl World {
     /// Checks the configuration that a Kong is about to load.
-    pub fn judge_load(&mut self, name: &str) {
+    pub fn check_before_load(&mut self, name: &str) {
         let Some(node) = self.nodes.get(name) else {
             return;
         };
         let prepared = node.prepared.clone();
         let loaded = node.loaded.clone();
-        if let Some(lacking) = self
+        if let Some(plugin) = self
             .in_use()
             .iter()
             .find(|plugin| !prepared.listed.contains(*plugin))
         {
-            self.broken(
+            self.report_violation(
                 "I2",
-                format!("{name} loads a list without {lacking}, which is in use"),
+                format!("{name} loads a list without {plugin}, which is in use"),
             );
         }
-        if !prepared.listed.iter().any(|p| p.as_str() == FOREIGN) {
-            self.broken(
+        if !prepared
+            .listed
+            .iter()
+            .any(|plugin| plugin.as_str() == UNMANAGED_PLUGIN)
+        {
+            self.report_violation(
                 "I14",
                 format!("{name} loads a list without the plugin that was listed by hand"),
             );
         }
-        for (plugin, digest) in loaded.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
+        for (plugin, digest) in loaded
+            .iter()
+            .filter_map(|(plugin, digest)| Some((plugin, digest.as_ref()?)))
+        {
             let Some(expected) = self.expectations.get(plugin) else {
                 continue;
             };
-            let stays = expected.present == Some(*digest)
-                && !matches!(expected.asked, Some(PluginRequest::Remove(_)));
-            if stays && !prepared.listed.contains(plugin) {
-                self.broken(
+            let must_stay = expected.installed == Some(*digest)
+                && !matches!(expected.request, Some(PluginRequest::Remove(_)));
+            if must_stay && !prepared.listed.contains(plugin) {
+                self.report_violation(
                     "I2",
                     format!("{name} drops {plugin}, which is not being removed"),
                 );
@@ -114,35 +166,36 @@ impl World {
     }
 
     /// Checks what a Kong has just loaded.
-    pub fn judge_loaded(&mut self, name: &str) {
+    pub fn check_after_load(&mut self, name: &str) {
         let Some(node) = self.nodes.get(name) else {
             return;
         };
-        let mut broken = Vec::new();
+        let mut violations = Vec::new();
         for (plugin, digest) in node
             .loaded
             .iter()
-            .filter_map(|(p, d)| Some((p, d.as_ref()?)))
+            .filter_map(|(plugin, digest)| Some((plugin, digest.as_ref()?)))
         {
-            let file = std::fs::read(node.release(plugin, digest).join("handler.lua")).ok();
+            let file = std::fs::read(node.release_dir(plugin, digest).join("handler.lua")).ok();
             if file.is_none() || file.as_ref() != self.releases.get(digest) {
-                broken.push((
+                violations.push((
                     "I3",
                     format!("{name} loads {plugin} from files that are not {digest}"),
                 ));
             }
             let expected = self.expectations.get(plugin);
-            let known =
-                expected.is_some_and(|w| w.present == Some(*digest) || w.tried.contains(digest));
-            if !known {
-                broken.push((
+            let was_requested = expected.is_some_and(|expected| {
+                expected.installed == Some(*digest) || expected.attempted_releases.contains(digest)
+            });
+            if !was_requested {
+                violations.push((
                     "I16",
                     format!("{name} loads {plugin} {digest}, which was not requested"),
                 ));
             }
         }
-        broken
-            .into_iter()
-            .for_each(|(law, detail)| self.broken(law, detail));
+        for (invariant, detail) in violations {
+            self.report_violation(invariant, detail);
+        }
     }
 }

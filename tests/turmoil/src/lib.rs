@@ -1,10 +1,8 @@
 //! The real members and agents in a simulated network. One seed gives one run, on one thread.
 //!
-//! ```text
-//! run ── chaos (cuts, delays, crashes, stops) ──▶ turmoil: m1 m2 m3 (server::run)   n1 n2 n3 (entry::run)   people
-//!   └─── laws ◀── world (Kongs, entities, what people asked for) ◀── kong (the gateway port) ─┘               │
-//!                    └────────────────────────────────────────────────────────────────────────────────────────┘
-//! ```
+//! [`run`] starts three members and three agents on turmoil's hosts. While [`people`] install and
+//! remove plugins, [`chaos`] cuts links, delays messages, crashes hosts and stops Kongs. The [`world`]
+//! records what each Kong runs and what the people asked for, and [`laws`] checks it after each step.
 //!
 //! The product's ports connect it to simulated parts: [`network`], [`disks`], [`kong`], the clock
 //! (`kctl_shared::runtime`) and randomness ([`entropy`]). The agents' files and the artifacts are real files.

@@ -1,14 +1,19 @@
-//! Runs one seed and prints the result as JSON. Each seed needs a process of its own, because the runtime counts the
-//! seeds of its own choices in a global number.
+//! Runs one seed and prints the result as JSON.
+//!
+//! Each seed needs its own process: tokio derives the seeds of its random choices from a global
+//! counter, so a second run in one process would not be reproducible.
 
 use std::process::ExitCode;
+
+/// `EX_USAGE` of sysexits.h.
+const EXIT_USAGE: u8 = 64;
 
 fn main() -> ExitCode {
     let Some(seed) = std::env::args().nth(1).and_then(|text| text.parse().ok()) else {
         eprintln!(
             "usage: turmoil-run SEED; KCTL_LOG filters the log; KCTL_LOG=turmoil_trace=info shows the events"
         );
-        return ExitCode::from(64);
+        return ExitCode::from(EXIT_USAGE);
     };
     if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_env("KCTL_LOG") {
         let log = tracing_subscriber::fmt()

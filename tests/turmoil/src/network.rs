@@ -8,14 +8,14 @@ use tonic::transport::Uri;
 use turmoil::net::{TcpListener, TcpStream};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Simulated;
+pub struct SimulatedNetwork;
 
-impl Network for Simulated {
+impl Network for SimulatedNetwork {
     fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
         Box::pin(async move {
-            let nobody = || io::Error::new(io::ErrorKind::InvalidInput, "no host and port");
-            let host = uri.host().ok_or_else(nobody)?.to_owned();
-            let port = uri.port_u16().ok_or_else(nobody)?;
+            let invalid_uri = || io::Error::new(io::ErrorKind::InvalidInput, "no host and port");
+            let host = uri.host().ok_or_else(invalid_uri)?.to_owned();
+            let port = uri.port_u16().ok_or_else(invalid_uri)?;
             Ok(Box::new(TcpStream::connect((host, port)).await?) as Io)
         })
     }
@@ -23,14 +23,14 @@ impl Network for Simulated {
     fn listen(&self, address: SocketAddr) -> IoFuture<'static, Box<dyn Listener>> {
         Box::pin(async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await?;
-            Ok(Box::new(Ear(listener)) as Box<dyn Listener>)
+            Ok(Box::new(SimulatedListener(listener)) as Box<dyn Listener>)
         })
     }
 }
 
-struct Ear(TcpListener);
+struct SimulatedListener(TcpListener);
 
-impl Listener for Ear {
+impl Listener for SimulatedListener {
     fn accept(&mut self) -> IoFuture<'_, (Io, SocketAddr)> {
         Box::pin(async {
             let (stream, peer) = self.0.accept().await?;

@@ -1,4 +1,7 @@
-//! A node without its agent: Kong's written and prepared configurations, and the plugins of its workers.
+//! The model of one node's Kong.
+//!
+//! A list of plugins passes three stages, as in a real Kong: it is written to kong.conf, *prepared*
+//! into the prefix, and *loaded* by a reload or a start. The plugins' files are real.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,16 +10,24 @@ use std::path::{Path, PathBuf};
 use kctl_node_agent::gateway::{KongObservation, WantedPlugins};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{KongFacts, KongState, ReleaseRef};
+use kctl_shared::spec::{KongFacts, KongState};
 
 /// A plugin that is listed by hand on every node and not managed by kctl.
-pub const FOREIGN: &str = "byhand";
+pub const UNMANAGED_PLUGIN: &str = "byhand";
 /// Time until every worker knows that an entity was deleted.
 const PROPAGATION_MS: u64 = 200;
 
 /// The plugins that a set of workers has loaded, with the digest of those that kctl manages.
-pub type Workers = BTreeMap<PluginName, Option<Digest>>;
+pub type WorkerSet = BTreeMap<PluginName, Option<Digest>>;
 
+/// How Kong comes to load a configuration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Start,
+    Reload,
+}
+
+/// The settings of kong.conf that the agent edits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conf {
     pub listed: BTreeSet<PluginName>,
@@ -46,16 +57,16 @@ impl Conf {
 #[derive(Debug)]
 pub struct Node {
     pub name: String,
-    pub admin: bool,
-    pub up: bool,
+    pub is_admin_enabled: bool,
+    pub is_up: bool,
     pub pid: u32,
     /// kong.conf.
     pub conf: Conf,
     /// The prepared configuration, which the next reload or start loads.
     pub prepared: Conf,
-    pub loaded: Workers,
+    pub loaded: WorkerSet,
     /// Workers of former configurations that still serve, and when they end, in milliseconds of the run.
-    pub old: Vec<(Workers, u64)>,
+    pub old_worker_sets: Vec<(WorkerSet, u64)>,
     /// Names from an edit that was neither verified nor rolled back.
     pub unproven: BTreeSet<PluginName>,
     pub state_dir: PathBuf,
@@ -63,21 +74,21 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(name: &str, admin: bool, root: &Path) -> Self {
-        let foreign: PluginName = FOREIGN.parse().expect("a valid name");
+    pub fn new(name: &str, is_admin_enabled: bool, root: &Path) -> Self {
+        let foreign: PluginName = UNMANAGED_PLUGIN.parse().expect("a valid name");
         let conf = Conf {
             listed: BTreeSet::from([foreign.clone()]),
             link_dir: None,
         };
         Self {
             name: name.to_owned(),
-            admin,
-            up: true,
+            is_admin_enabled,
+            is_up: true,
             pid: 1,
             prepared: conf.clone(),
             conf,
-            loaded: Workers::from([(foreign, None)]),
-            old: Vec::new(),
+            loaded: WorkerSet::from([(foreign, None)]),
+            old_worker_sets: Vec::new(),
             unproven: BTreeSet::new(),
             state_dir: root.join(name).join("state"),
             lua_dir: root.join(name).join("lua"),
@@ -85,11 +96,11 @@ impl Node {
     }
 
     pub fn has_admin_api(&self) -> bool {
-        self.admin && self.up
+        self.is_admin_enabled && self.is_up
     }
 
     /// Where the agent keeps a release.
-    pub fn release(&self, plugin: &PluginName, digest: &Digest) -> PathBuf {
+    pub fn release_dir(&self, plugin: &PluginName, digest: &Digest) -> PathBuf {
         let slot = self
             .lua_dir
             .join("store")
@@ -99,7 +110,7 @@ impl Node {
     }
 
     /// Releases on the disk, by digest.
-    pub fn stored(&self, plugin: &PluginName) -> BTreeSet<Digest> {
+    pub fn stored_releases(&self, plugin: &PluginName) -> BTreeSet<Digest> {
         let entries = fs::read_dir(self.lua_dir.join("store").join(plugin.as_str()))
             .into_iter()
             .flatten();
@@ -110,72 +121,77 @@ impl Node {
     }
 
     /// The plugins that workers would load with this configuration; `None` if Kong rejects it.
-    fn resolve(&self, conf: &Conf, in_use: &BTreeSet<PluginName>, poison: bool) -> Option<Workers> {
+    fn resolve(&self, conf: &Conf, in_use: &BTreeSet<PluginName>, load: Load) -> Option<WorkerSet> {
         if !in_use.is_subset(&conf.listed) {
             return None;
         }
-        let load = |name: &PluginName| {
-            if name.as_str() == FOREIGN {
-                return Some((name.clone(), None));
+        let mut workers = WorkerSet::new();
+        for name in &conf.listed {
+            if name.as_str() == UNMANAGED_PLUGIN {
+                workers.insert(name.clone(), None);
+                continue;
             }
-            let digest = linked(conf.link_dir.as_deref()?, name)?;
-            (!poison || !self.is_poisoned(name, &digest)).then(|| (name.clone(), Some(digest)))
-        };
-        conf.listed.iter().map(load).collect()
+            let digest = linked_release(conf.link_dir.as_deref()?, name)?;
+            if load == Load::Reload && self.is_poisoned(name, &digest) {
+                return None;
+            }
+            workers.insert(name.clone(), Some(digest));
+        }
+        Some(workers)
     }
 
     /// Whether the release passes every preflight, but does not load in a reload on this node.
     fn is_poisoned(&self, plugin: &PluginName, digest: &Digest) -> bool {
-        let handler = fs::read_to_string(self.release(plugin, digest).join("handler.lua"));
+        let handler = fs::read_to_string(self.release_dir(plugin, digest).join("handler.lua"));
         handler.is_ok_and(|text| text.contains(&format!("poison for {}\n", self.name)))
     }
 
     /// Whether a scratch Kong loads `wanted`.
-    pub fn tries(&self, wanted: &WantedPlugins) -> bool {
-        let links = |(name, release): (&PluginName, &ReleaseRef)| {
-            let link_dir = wanted.link_dir.as_deref();
-            link_dir.and_then(|g| linked(g, name)) == Some(release.digest)
-        };
-        wanted.listed.iter().all(links)
+    pub fn passes_preflight(&self, wanted: &WantedPlugins) -> bool {
+        let link_dir = wanted.link_dir.as_deref();
+        wanted.listed.iter().all(|(name, release)| {
+            link_dir.and_then(|dir| linked_release(dir, name)) == Some(release.digest)
+        })
     }
 
     /// Reloads Kong. Returns `false` if Kong rejects the new configuration. The old workers end at `until`.
-    pub fn hup(&mut self, in_use: &BTreeSet<PluginName>, until: u64) -> bool {
-        let Some(new) = self
-            .resolve(&self.prepared, in_use, true)
-            .filter(|_| self.up)
-        else {
+    pub fn reload(&mut self, in_use: &BTreeSet<PluginName>, until: u64) -> bool {
+        if !self.is_up {
+            return false;
+        }
+        let Some(new) = self.resolve(&self.prepared, in_use, Load::Reload) else {
             return false;
         };
         let former = std::mem::replace(&mut self.loaded, new);
-        self.old.push((former, until));
+        self.old_worker_sets.push((former, until));
         true
     }
 
     pub fn stop(&mut self) {
-        self.up = false;
+        self.is_up = false;
         self.loaded.clear();
-        self.old.clear();
+        self.old_worker_sets.clear();
     }
 
     /// Starts Kong, if its configuration loads. Returns whether it runs now.
     pub fn start(&mut self, in_use: &BTreeSet<PluginName>) -> bool {
-        if let Some(loaded) = self.resolve(&self.prepared, in_use, false) {
-            (self.up, self.loaded) = (true, loaded);
+        if let Some(loaded) = self.resolve(&self.prepared, in_use, Load::Start) {
+            self.is_up = true;
+            self.loaded = loaded;
             self.pid += 1;
         }
-        self.up
+        self.is_up
     }
 
     /// The agent's verification: the loaded, the prepared and the written configuration all match `wanted`.
-    pub fn proves(&self, wanted: &WantedPlugins) -> bool {
-        let is_loaded = |(name, release): (&PluginName, &ReleaseRef)| {
-            self.loaded.get(name) == Some(&Some(release.digest))
-        };
-        self.up
+    pub fn is_proven(&self, wanted: &WantedPlugins) -> bool {
+        self.is_up
             && self.conf == self.prepared
             && self.conf.link_dir == wanted.link_dir
-            && wanted.listed.iter().all(is_loaded)
+            && wanted
+                .listed
+                .iter()
+                .all(|(name, release)| self.loaded.get(name) == Some(&Some(release.digest)))
             && !wanted
                 .unlisted
                 .iter()
@@ -183,8 +199,9 @@ impl Node {
     }
 
     /// All releases that workers of any age run.
-    pub fn running(&self) -> impl Iterator<Item = (&PluginName, &Digest)> {
-        let all = std::iter::once(&self.loaded).chain(self.old.iter().map(|(workers, _)| workers));
+    pub fn running_releases(&self) -> impl Iterator<Item = (&PluginName, &Digest)> {
+        let all = std::iter::once(&self.loaded)
+            .chain(self.old_worker_sets.iter().map(|(workers, _)| workers));
         all.flatten()
             .filter_map(|(name, digest)| Some((name, digest.as_ref()?)))
     }
@@ -194,16 +211,16 @@ impl Node {
         KongObservation {
             facts: KongFacts {
                 version: "3.9.1".into(),
-                state: if self.up {
+                state: if self.is_up {
                     KongState::Running
                 } else {
                     KongState::Down
                 },
-                ready: self.up,
+                ready: self.is_up,
                 has_admin_api: self.has_admin_api(),
                 database: "postgres".into(),
                 datastore: "d".into(),
-                old_workers: u32::try_from(self.old.len()).unwrap_or(u32::MAX),
+                old_workers: u32::try_from(self.old_worker_sets.len()).unwrap_or(u32::MAX),
                 propagation_ms: PROPAGATION_MS,
                 master_pid: self.pid,
                 ..KongFacts::default()
@@ -214,7 +231,7 @@ impl Node {
             prepared_link_dir: self.prepared.link_dir.clone(),
             conf_nginx: Some(BTreeSet::new()),
             loaded: self
-                .up
+                .is_up
                 .then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
             enabled_in_cluster: self.has_admin_api().then(|| names(in_use)),
             unproven: names(&self.unproven),
@@ -224,7 +241,7 @@ impl Node {
 }
 
 /// The release that a link directory links under a name, if its files are there.
-fn linked(link_dir: &Path, plugin: &PluginName) -> Option<Digest> {
+fn linked_release(link_dir: &Path, plugin: &PluginName) -> Option<Digest> {
     let dir = fs::canonicalize(link_dir.join("kong/plugins").join(plugin.as_str())).ok()?;
     dir.ancestors()
         .filter_map(Path::file_name)

@@ -1,4 +1,6 @@
-//! A user who installs, upgrades, configures and removes one plugin again and again, whatever happens. After the faults
+//! A simulated user, who installs, upgrades, configures and removes one plugin again and again.
+//!
+//! During the faults an operation may fail. Once they have stopped, the next one must succeed, and
 //! the user checks that every node has what the control plane reported.
 
 mod calls;
@@ -18,24 +20,35 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use crate::chaos::{MEMBERS, NODES};
-use crate::network::Simulated;
-use crate::node::Node;
+use crate::network::SimulatedNetwork;
 use crate::run::url;
-use crate::world::{PluginRequest, Shared, World, lock, now_ms};
+use crate::world::{PluginRequest, SharedWorld, World, lock, now_ms};
 
 /// After the faults every request must be done within this time.
-const CALM_MS: u64 = 150_000;
+const LIVENESS_TIMEOUT_MS: u64 = 150_000;
+
+/// The probability that the next operation on an installed plugin is a removal, not an upgrade.
+const REMOVE_PROBABILITY: f64 = 0.5;
+/// The probability that the user configures the plugin after an install.
+const CONFIGURE_PROBABILITY: f64 = 0.7;
+/// The probability that a release does not load on one node.
+const POISON_PROBABILITY: f64 = 0.12;
+/// The probability that the user means to abort a removal, and then that of doing so at each poll.
+const ABORT_PROBABILITY: f64 = 0.2;
+const ABORT_NOW_PROBABILITY: f64 = 0.3;
 
 /// A violated invariant, which ends the run.
-type Broken = String;
+type Violation = String;
 
 pub struct Person {
     plugin: PluginName,
-    world: Shared,
+    world: SharedWorld,
     rng: SmallRng,
     dialer: Dialer,
+    /// The URL of the member that probably leads.
     leader: String,
-    turn: usize,
+    /// Selects the next member to try.
+    failed_calls: usize,
     /// Minor version of the newest release.
     minor: u32,
 }
@@ -47,14 +60,14 @@ impl std::fmt::Debug for Person {
 }
 
 impl Person {
-    pub fn new(plugin: &str, world: Shared, rng: SmallRng) -> Self {
+    pub fn new(plugin: &str, world: SharedWorld, rng: SmallRng) -> Self {
         Self {
             plugin: plugin.parse().expect("a valid name"),
             world,
             rng,
-            dialer: dialer(Arc::new(Simulated), true),
+            dialer: dialer(Arc::new(SimulatedNetwork), true),
             leader: url(MEMBERS[0]),
-            turn: 0,
+            failed_calls: 0,
             minor: 0,
         }
     }
@@ -63,20 +76,20 @@ impl Person {
     ///
     /// # Errors
     /// The invariant that was violated.
-    pub async fn live(mut self) -> Result<(), Broken> {
-        self.until_nodes_are_there().await?;
+    pub async fn run(mut self) -> Result<(), Violation> {
+        self.wait_for_nodes().await?;
         loop {
-            let calm = self.world().calm;
-            let ended = self.operate(calm).await?;
+            let faults_stopped = self.world().faults_stopped;
+            let ended = self.run_operation(faults_stopped).await?;
             match ended {
-                Some(view) if calm && view.phase != "Succeeded" => {
+                Some(view) if faults_stopped && view.phase != "Succeeded" => {
                     return Err(format!(
                         "liveness: without faults {} ended {}: {:?}",
                         view.kind, view.phase, view.error
                     ));
                 }
-                Some(_) if calm => return self.verify().await,
-                _ => self.rest(50..2_000).await,
+                Some(_) if faults_stopped => return self.wait_for_convergence().await,
+                _ => self.sleep_random(50..2_000).await,
             }
         }
     }
@@ -85,95 +98,103 @@ impl Person {
         lock(&self.world)
     }
 
-    async fn rest(&mut self, ms: std::ops::Range<u64>) {
+    async fn sleep_random(&mut self, ms: std::ops::Range<u64>) {
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(ms))).await;
     }
 
     /// Whether a request takes too long, although the faults have ended.
-    fn late(&self, since: u64) -> bool {
-        self.world().calm && now_ms() > since + CALM_MS
+    fn is_overdue(&self, since: u64) -> bool {
+        self.world().faults_stopped && now_ms() > since + LIVENESS_TIMEOUT_MS
     }
 
-    async fn until_nodes_are_there(&mut self) -> Result<(), Broken> {
+    async fn wait_for_nodes(&mut self) -> Result<(), Violation> {
         let since = now_ms();
         loop {
-            let listed = self.call(|c| async {
-                NodeServiceClient::new(c)
+            let listed = self.call(|channel| async {
+                NodeServiceClient::new(channel)
                     .list(ListNodesRequest::default())
                     .await
             });
             if listed.await.is_ok_and(|l| l.nodes.len() == NODES.len()) {
                 return Ok(());
             }
-            if self.late(since) {
+            if self.is_overdue(since) {
                 return Err("liveness: not all nodes are known".into());
             }
-            self.rest(100..500).await;
+            self.sleep_random(100..500).await;
         }
     }
 
     /// Runs one operation to its end; `None` if it was rejected.
-    async fn operate(&mut self, calm: bool) -> Result<Option<OperationView>, Broken> {
-        let present = self.world().expected(&self.plugin.clone()).present;
+    async fn run_operation(
+        &mut self,
+        faults_stopped: bool,
+    ) -> Result<Option<OperationView>, Violation> {
+        let installed = self.world().expectation(&self.plugin.clone()).installed;
         let request_id = uuid(self.rng.random());
-        let (asked, id) = match present.filter(|_| self.rng.random_bool(0.5)) {
-            Some(digest) => {
-                self.ask(PluginRequest::Remove(digest));
+        let (request, id) = match installed {
+            Some(digest) if self.rng.random_bool(REMOVE_PROBABILITY) => {
+                self.record_request(PluginRequest::Remove(digest));
                 (
                     PluginRequest::Remove(digest),
                     self.remove(request_id).await?,
                 )
             }
-            None => {
-                let package = self.package(calm);
-                let asked = PluginRequest::Install(package.digest());
-                self.ask(asked);
-                (asked, self.install(&package, request_id, calm).await?)
+            _ => {
+                let package = self.new_package(faults_stopped);
+                let request = PluginRequest::Install(package.digest());
+                self.record_request(request);
+                (
+                    request,
+                    self.install(&package, request_id, faults_stopped).await?,
+                )
             }
         };
         let Some(id) = id else {
-            self.world().expected(&self.plugin.clone()).asked = None;
+            self.world().expectation(&self.plugin.clone()).request = None;
             return Ok(None);
         };
-        let view = self.until_ended(&id, asked, calm).await?;
-        self.learn(asked, &view);
+
+        let view = self.wait_for_end(&id, request, faults_stopped).await?;
+        self.record_result(request, &view);
         if view.phase == "Succeeded"
-            && matches!(asked, PluginRequest::Install(_))
-            && self.rng.random_bool(0.7)
+            && matches!(request, PluginRequest::Install(_))
+            && self.rng.random_bool(CONFIGURE_PROBABILITY)
         {
             self.configure();
         }
         Ok(Some(view))
     }
 
-    fn ask(&self, asked: PluginRequest) {
+    fn record_request(&self, request: PluginRequest) {
         let mut world = self.world();
-        world.say(format!("{}: {asked:?}", self.plugin));
-        let expected = world.expected(&self.plugin);
-        expected.asked = Some(asked);
-        if let PluginRequest::Install(digest) = asked {
-            expected.tried.insert(digest);
+        world.log(format!("{}: {request:?}", self.plugin));
+        let expected = world.expectation(&self.plugin);
+        expected.request = Some(request);
+        if let PluginRequest::Install(digest) = request {
+            expected.attempted_releases.insert(digest);
         }
     }
 
-    fn learn(&self, asked: PluginRequest, view: &OperationView) {
+    /// Updates the expectations with an ended operation, and checks the plugin's entities.
+    fn record_result(&self, request: PluginRequest, view: &OperationView) {
         let mut world = self.world();
-        let why = view
+        let error_code = view
             .error
             .as_ref()
             .map(|e| e.code.clone())
             .unwrap_or_default();
-        world.say(format!(
-            "{}: {} {} {why}",
+        world.log(format!(
+            "{}: {} {} {error_code}",
             self.plugin, view.kind, view.phase
         ));
-        let expected = world.expected(&self.plugin);
-        expected.asked = None;
-        let configured = expected.configured.clone();
-        let what = match (view.phase.as_str(), asked) {
+        let expected = world.expectation(&self.plugin);
+        expected.request = None;
+        let entity_ids = expected.entity_ids.clone();
+        let outcome = match (view.phase.as_str(), request) {
             ("Succeeded", PluginRequest::Install(digest)) => {
-                let upgraded = expected.present.replace(digest).is_some();
-                expected.tried.clear();
+                let upgraded = expected.installed.replace(digest).is_some();
+                expected.attempted_releases.clear();
                 if upgraded {
                     "upgrades succeeded"
                 } else {
@@ -181,31 +202,39 @@ impl Person {
                 }
             }
             ("Succeeded", PluginRequest::Remove(_)) => {
-                expected.present = None;
-                expected.configured.clear();
-                expected.tried.clear();
+                expected.installed = None;
+                expected.entity_ids.clear();
+                expected.attempted_releases.clear();
                 "removals succeeded"
             }
             (_, PluginRequest::Install(_)) => "installs and upgrades rolled back",
             (_, PluginRequest::Remove(_)) => "removals aborted by a person",
         };
-        world.count(what);
+        world.count(outcome);
+
         // A successful removal deletes the entities. After any other result they must still exist.
-        let gone = what == "removals succeeded";
-        let wrong = configured
+        let is_removed = outcome == "removals succeeded";
+        let unexpected_entity = entity_ids
             .into_iter()
-            .find(|id| world.entities.contains_key(id) == gone);
-        if let Some(id) = wrong {
-            let is = if gone { "is there" } else { "is not there" };
-            world.broken("I9", format!("{id} of {} {is} after {what}", self.plugin));
+            .find(|id| world.entities.contains_key(id) == is_removed);
+        if let Some(id) = unexpected_entity {
+            let presence = if is_removed {
+                "is there"
+            } else {
+                "is not there"
+            };
+            world.report_violation(
+                "I9",
+                format!("{id} of {} {presence} after {outcome}", self.plugin),
+            );
         }
     }
 
     /// A new release. Before the faults end, it sometimes does not load on one of the nodes.
-    fn package(&mut self, calm: bool) -> Package {
+    fn new_package(&mut self, faults_stopped: bool) -> Package {
         self.minor += 1;
         let version = format!("0.{}.0", self.minor);
-        let poison = if !calm && self.rng.random_bool(0.12) {
+        let poison = if !faults_stopped && self.rng.random_bool(POISON_PROBABILITY) {
             format!(
                 "-- poison for {}\n",
                 NODES[self.rng.random_range(0..NODES.len())]
@@ -227,10 +256,10 @@ impl Person {
         package
     }
 
-    fn policy(&mut self, calm: bool) -> RolloutPolicy {
-        let waves: &[&str] =
-            [&["100%"] as &[_], &["1", "100%"], &["1", "25%", "100%"]][self.rng.random_range(0..3)];
-        let deadline = if calm {
+    fn random_policy(&mut self, faults_stopped: bool) -> RolloutPolicy {
+        let wave_plans: [&[&str]; 3] = [&["100%"], &["1", "100%"], &["1", "25%", "100%"]];
+        let waves = wave_plans[self.rng.random_range(0..wave_plans.len())];
+        let deadline = if faults_stopped {
             300_000
         } else {
             [8_000, 60_000, 300_000][self.rng.random_range(0..3)]
@@ -243,22 +272,24 @@ impl Person {
         }
     }
 
-    async fn until_ended(
+    /// Polls an operation until it ends. Retries it when it pauses, and sometimes aborts a removal.
+    async fn wait_for_end(
         &mut self,
         id: &str,
-        asked: PluginRequest,
-        calm: bool,
-    ) -> Result<OperationView, Broken> {
+        request: PluginRequest,
+        faults_stopped: bool,
+    ) -> Result<OperationView, Violation> {
         let since = now_ms();
-        let mut aborts =
-            !calm && matches!(asked, PluginRequest::Remove(_)) && self.rng.random_bool(0.2);
+        let mut wants_to_abort = !faults_stopped
+            && matches!(request, PluginRequest::Remove(_))
+            && self.rng.random_bool(ABORT_PROBABILITY);
         loop {
-            self.rest(200..600).await;
+            self.sleep_random(200..600).await;
             let get = GetOperationRequest { id: id.to_owned() };
-            let got = self
-                .call(|c| async { OperationServiceClient::new(c).get(get).await })
+            let result = self
+                .call(|channel| async { OperationServiceClient::new(channel).get(get).await })
                 .await;
-            match got {
+            match result {
                 Ok(view)
                     if matches!(
                         view.phase.as_str(),
@@ -267,15 +298,15 @@ impl Person {
                 {
                     return Ok(view);
                 }
-                Ok(view) if view.phase == "Paused" => self.again(id).await,
-                Ok(view) if self.late(since) => {
+                Ok(view) if view.phase == "Paused" => self.retry(id).await,
+                Ok(view) if self.is_overdue(since) => {
                     return Err(format!(
                         "liveness: {} {} stands at {}: {:?}",
                         self.plugin, view.kind, view.phase, view.waiting_on
                     ));
                 }
-                Ok(_) if aborts && self.rng.random_bool(0.3) => {
-                    aborts = false;
+                Ok(_) if wants_to_abort && self.rng.random_bool(ABORT_NOW_PROBABILITY) => {
+                    wants_to_abort = false;
                     self.abort(id).await;
                 }
                 Ok(_) => {}
@@ -285,7 +316,7 @@ impl Person {
                         self.plugin
                     ));
                 }
-                Err(fault) if self.late(since) => {
+                Err(fault) if self.is_overdue(since) => {
                     return Err(format!("liveness: no member knows {id}: {fault}"));
                 }
                 Err(_) => {}
@@ -297,8 +328,11 @@ impl Person {
     fn configure(&mut self) {
         let id = uuid(self.rng.random());
         let mut world = self.world();
-        let takes = |n: &&Node| n.has_admin_api() && n.loaded.contains_key(&self.plugin);
-        if world.nodes.values().find(takes).is_none() {
+        let can_configure = world
+            .nodes
+            .values()
+            .any(|node| node.has_admin_api() && node.loaded.contains_key(&self.plugin));
+        if !can_configure {
             return;
         }
         let entity = Entity {
@@ -308,15 +342,19 @@ impl Person {
             body: serde_json::json!({ "id": id, "name": self.plugin.as_str() }).to_string(),
             workspace: "default".into(),
         };
-        world.say(format!("{}: configured as {id}", self.plugin));
+        world.log(format!("{}: configured as {id}", self.plugin));
         world.count("plugins configured");
-        world.expected(&self.plugin).configured.insert(id.clone());
+        world
+            .expectation(&self.plugin)
+            .entity_ids
+            .insert(id.clone());
         world.entities.insert(id, (self.plugin.clone(), entity));
     }
 }
 
 /// A UUID of version 4.
 fn uuid(bits: u128) -> String {
+    // Set the version (4) and the variant (binary 10).
     let bits = (bits & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
     let hex = format!("{bits:032x}");
     format!(

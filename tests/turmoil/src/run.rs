@@ -22,33 +22,36 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
 
-use crate::chaos::{BRISK, Chaos, MEMBERS, NODES, PEOPLE};
-use crate::disks::Memory;
+use crate::chaos::{Chaos, MEMBERS, NODES, NORMAL_LATENCY, PEOPLE};
+use crate::disks::MemoryDisks;
 use crate::entropy;
 use crate::kong::Kong;
-use crate::laws::Ghost;
-use crate::network::Simulated;
+use crate::laws::DiskChecker;
+use crate::network::SimulatedNetwork;
 use crate::node::Node;
 use crate::people::Person;
-use crate::world::{EPOCH_MS, Shared, World, lock, now_ms};
+use crate::world::{EPOCH_MS, SharedWorld, World, lock, now_ms};
 
-const GRPC: u16 = 7101;
-const HTTP: u16 = 7102;
-const RAFT: u16 = 7103;
+const GRPC_PORT: u16 = 7101;
+const HTTP_PORT: u16 = 7102;
+const RAFT_PORT: u16 = 7103;
 /// Duration of one step of the simulation.
 const TICK: Duration = Duration::from_millis(10);
 /// Duration of the faults in milliseconds.
 const CHAOS_MS: std::ops::Range<u64> = 12_000..30_000;
 /// After the faults everything must converge within so many milliseconds.
-const CALM_MS: u64 = 400_000;
+const CONVERGENCE_TIMEOUT_MS: u64 = 400_000;
 /// The ledgers are checked only once in so many steps.
-const FENCES: u64 = 20;
+const STEPS_PER_LEDGER_CHECK: u64 = 20;
 /// Stack size of a run. Futures of a debug build are large.
-const STACK: usize = 64 << 20;
+const STACK_BYTES: usize = 64 << 20;
+/// The last node has no Admin API.
+const NODES_WITH_ADMIN_API: usize = 2;
+const DISK_LATENCY_MS: std::ops::Range<u64> = 1..30;
 
 thread_local! {
     /// The time for code that runs between two steps, outside of any host.
-    static BETWEEN: Cell<u64> = const { Cell::new(EPOCH_MS) };
+    static LAST_STEP_MS: Cell<u64> = const { Cell::new(EPOCH_MS) };
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -64,13 +67,13 @@ pub struct Outcome {
 
 /// The gRPC URL of a host.
 pub fn url(host: &str) -> String {
-    format!("http://{host}:{GRPC}")
+    format!("http://{host}:{GRPC_PORT}")
 }
 
 fn clock() -> Timestamp {
     let now =
         turmoil::since_epoch().map(|since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
-    Timestamp(now.unwrap_or_else(|| BETWEEN.get()))
+    Timestamp(now.unwrap_or_else(|| LAST_STEP_MS.get()))
 }
 
 /// Runs one seed on a thread of its own. The first run of a process depends only on the seed.
@@ -81,12 +84,12 @@ pub fn run(seed: u64) -> Outcome {
     remember_panics();
     let thread = std::thread::Builder::new()
         .name(format!("seed {seed}"))
-        .stack_size(STACK);
-    let played = thread
+        .stack_size(STACK_BYTES);
+    let result = thread
         .spawn(move || run_seed(seed))
         .expect("a thread")
         .join();
-    played.unwrap_or_else(|_| Outcome {
+    result.unwrap_or_else(|_| Outcome {
         violated: Some("the simulation itself panicked".into()),
         trace: Vec::new(),
         counts: BTreeMap::new(),
@@ -98,62 +101,68 @@ pub fn run(seed: u64) -> Outcome {
 fn remember_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let before = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             PANICS.with_borrow_mut(|panics| panics.push(info.to_string()));
-            before(info);
+            previous_hook(info);
         }));
     });
+}
+
+/// A directory for the real files of a run, in memory if possible.
+fn create_run_dir() -> tempfile::TempDir {
+    let memory = Path::new("/dev/shm");
+    let parent = if memory.is_dir() {
+        memory.to_owned()
+    } else {
+        std::env::temp_dir()
+    };
+    tempfile::Builder::new()
+        .prefix(&format!("kctl-turmoil-{}-", std::process::id()))
+        .tempdir_in(parent)
+        .expect("a directory")
 }
 
 fn run_seed(seed: u64) -> Outcome {
     entropy::seed_thread(seed);
     runtime::enter(clock);
     let mut rng = SmallRng::seed_from_u64(seed);
-    let memory = Path::new("/dev/shm");
-    let root = if memory.is_dir() {
-        memory.to_owned()
-    } else {
-        std::env::temp_dir()
-    };
-    let root = tempfile::Builder::new()
-        .prefix(&format!("kctl-turmoil-{}-", std::process::id()))
-        .tempdir_in(root)
-        .expect("a directory");
-    let nodes = NODES.into_iter().enumerate();
-    let nodes = nodes
-        .map(|(n, name)| (name.to_owned(), Node::new(name, n < 2, root.path())))
-        .collect();
-    let mut fork = || SmallRng::seed_from_u64(rng.random());
-    let world: Shared = Arc::new(Mutex::new(World::new(fork(), nodes)));
-    let mut chaos = Chaos::new(fork(), world.clone());
-    let people = PEOPLE.map(|name| (name, fork()));
-    let mut sim = build(seed);
-    for (n, name) in MEMBERS.into_iter().enumerate() {
-        member(
-            &mut sim,
-            n as u64 + 1,
-            name,
-            root.path(),
-            Duration::from_millis(fork().random_range(1..30)),
-        );
+    let root = create_run_dir();
+    let mut nodes = BTreeMap::new();
+    for (index, name) in NODES.into_iter().enumerate() {
+        let node = Node::new(name, index < NODES_WITH_ADMIN_API, root.path());
+        nodes.insert(name.to_owned(), node);
     }
-    NODES
-        .into_iter()
-        .for_each(|name| agent(&mut sim, name, root.path(), &world));
+
+    // Each part gets its own generator. Reordering these calls changes the run of every seed.
+    let mut fork_rng = || SmallRng::seed_from_u64(rng.random());
+    let world: SharedWorld = Arc::new(Mutex::new(World::new(fork_rng(), nodes)));
+    let mut chaos = Chaos::new(fork_rng(), world.clone());
+    let people = PEOPLE.map(|name| (name, fork_rng()));
+
+    let mut sim = build_sim(seed);
+    for (index, name) in MEMBERS.into_iter().enumerate() {
+        let disk_latency = Duration::from_millis(fork_rng().random_range(DISK_LATENCY_MS));
+        add_member(&mut sim, index as u64 + 1, name, root.path(), disk_latency);
+    }
+    for name in NODES {
+        add_agent(&mut sim, name, root.path(), &world);
+    }
     for ((name, rng), plugin) in people.into_iter().zip(["rate-guard", "audit-trail"]) {
         let person = Person::new(plugin, world.clone(), rng);
         let world = world.clone();
         sim.client(name, async move {
-            if let Err(broken) = person.live().await {
-                lock(&world).broken("", broken);
+            if let Err(violation) = person.run().await {
+                lock(&world).report_violation("", violation);
             }
             Ok(())
         });
     }
-    let chaos_ms = fork().random_range(CHAOS_MS);
-    let violated = events(&mut sim, &world, &mut chaos, chaos_ms).err();
+
+    let chaos_ms = fork_rng().random_range(CHAOS_MS);
+    let violated = run_steps(&mut sim, &world, &mut chaos, chaos_ms).err();
     drop(sim);
+
     let mut world = lock(&world);
     Outcome {
         violated: world.violated.take().or(violated),
@@ -167,14 +176,14 @@ fn run_seed(seed: u64) -> Outcome {
     }
 }
 
-fn build<'a>(seed: u64) -> Sim<'a> {
+fn build_sim<'a>(seed: u64) -> Sim<'a> {
     turmoil::Builder::new()
         .rng_seed(seed)
         .epoch(SystemTime::UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
         .simulation_duration(Duration::from_secs(24 * 3_600))
         .tick_duration(TICK)
         .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(BRISK)
+        .max_message_latency(NORMAL_LATENCY)
         .repair_rate(0.1)
         .tcp_capacity(4_096)
         .enable_random_order()
@@ -182,44 +191,47 @@ fn build<'a>(seed: u64) -> Sim<'a> {
 }
 
 /// Runs the simulation until all users are done.
-fn events(
+fn run_steps(
     sim: &mut Sim<'_>,
-    world: &Shared,
+    world: &SharedWorld,
     chaos: &mut Chaos,
     chaos_ms: u64,
 ) -> Result<(), String> {
-    let mut ghost = Ghost::default();
+    let mut checker = DiskChecker::default();
     for step in 0_u64.. {
         let done = sim.step().map_err(|e| format!("a host ended: {e}"))?;
-        BETWEEN.set(u64::try_from(sim.since_epoch().as_millis()).unwrap_or(u64::MAX));
+        LAST_STEP_MS.set(u64::try_from(sim.since_epoch().as_millis()).unwrap_or(u64::MAX));
         let now = now_ms();
-        let calm = lock(world).calm;
+        let faults_stopped = lock(world).faults_stopped;
         if now < chaos_ms {
             chaos.step(sim, now);
-        } else if !calm {
+        } else if !faults_stopped {
             chaos.stop(sim);
         }
-        ghost.look(&mut lock(world), step.is_multiple_of(FENCES));
+        checker.check(
+            &mut lock(world),
+            step.is_multiple_of(STEPS_PER_LEDGER_CHECK),
+        );
         if let Some(first) = PANICS.with_borrow_mut(|panics| panics.drain(..).next()) {
             return Err(format!("panic: {first}"));
         }
         if lock(world).violated.is_some() || done {
             return Ok(());
         }
-        if now > chaos_ms + CALM_MS {
+        if now > chaos_ms + CONVERGENCE_TIMEOUT_MS {
             return Err("liveness: users still wait".into());
         }
     }
     Ok(())
 }
 
-fn member(sim: &mut Sim<'_>, id: u64, name: &str, root: &Path, latency: Duration) {
-    let disks = Arc::new(Memory::new(latency));
+fn add_member(sim: &mut Sim<'_>, id: u64, name: &str, root: &Path, latency: Duration) {
+    let disks = Arc::new(MemoryDisks::new(latency));
     let data_dir = root.join(name);
     sim.host(name, move || {
         let config = member_config(id, data_dir.clone());
         let ports = MemberPorts {
-            network: Arc::new(Simulated),
+            network: Arc::new(SimulatedNetwork),
             disks: disks.clone(),
         };
         async move { Ok(server::run(config, ports, CancellationToken::new()).await?) }
@@ -228,9 +240,9 @@ fn member(sim: &mut Sim<'_>, id: u64, name: &str, root: &Path, latency: Duration
 
 fn member_config(id: u64, data_dir: PathBuf) -> MemberConfig {
     let address = |name: &str| MemberAddress {
-        raft: format!("http://{name}:{RAFT}"),
+        raft: format!("http://{name}:{RAFT_PORT}"),
         grpc: url(name),
-        http: format!("http://{name}:{HTTP}"),
+        http: format!("http://{name}:{HTTP_PORT}"),
         ..MemberAddress::default()
     };
     let any = |port| ([0, 0, 0, 0], port).into();
@@ -241,9 +253,9 @@ fn member_config(id: u64, data_dir: PathBuf) -> MemberConfig {
         join_token: None,
         tls: Default::default(),
         listen: Listen {
-            grpc: any(GRPC),
-            http: any(HTTP),
-            raft: any(RAFT),
+            grpc: any(GRPC_PORT),
+            http: any(HTTP_PORT),
+            raft: any(RAFT_PORT),
         },
         members: (1..)
             .zip(MEMBERS)
@@ -256,7 +268,7 @@ fn member_config(id: u64, data_dir: PathBuf) -> MemberConfig {
     }
 }
 
-fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
+fn add_agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &SharedWorld) {
     let node = name.to_owned();
     let world = world.clone();
     let root = root.join(name);
@@ -289,7 +301,7 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
         });
         let ports = AgentPorts {
             gateway,
-            network: Arc::new(Simulated),
+            network: Arc::new(SimulatedNetwork),
             rejection: Default::default(),
         };
         async move { Ok(entry::run(config, ports, CancellationToken::new()).await?) }

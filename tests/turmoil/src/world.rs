@@ -18,13 +18,13 @@ pub const EPOCH_MS: u64 = 1_767_225_600_000;
 #[derive(Debug, Default)]
 pub struct PluginExpectation {
     /// The release that is installed after the last ended operation.
-    pub present: Option<Digest>,
+    pub installed: Option<Digest>,
     /// Releases that were tried since then. A node that was unreachable may still load one of them.
-    pub tried: BTreeSet<Digest>,
+    pub attempted_releases: BTreeSet<Digest>,
     /// Entities that the user created and has not removed.
-    pub configured: BTreeSet<String>,
+    pub entity_ids: BTreeSet<String>,
     /// The current request.
-    pub asked: Option<PluginRequest>,
+    pub request: Option<PluginRequest>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,16 +43,16 @@ pub struct World {
     /// The handler of each release that was ever requested.
     pub releases: BTreeMap<Digest, Vec<u8>>,
     /// The faults have stopped.
-    pub calm: bool,
+    pub faults_stopped: bool,
     /// The first violated invariant.
     pub violated: Option<String>,
     pub trace: Vec<String>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-pub type Shared = Arc<Mutex<World>>;
+pub type SharedWorld = Arc<Mutex<World>>;
 
-pub fn lock(world: &Shared) -> MutexGuard<'_, World> {
+pub fn lock(world: &SharedWorld) -> MutexGuard<'_, World> {
     world.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -69,30 +69,31 @@ impl World {
             entities: BTreeMap::new(),
             expectations: BTreeMap::new(),
             releases: BTreeMap::new(),
-            calm: false,
+            faults_stopped: false,
             violated: None,
             trace: Vec::new(),
             counts: BTreeMap::new(),
         }
     }
 
-    pub fn say(&mut self, what: impl AsRef<str>) {
-        let line = format!("{:>7} {}", now_ms(), what.as_ref());
+    pub fn log(&mut self, event: impl AsRef<str>) {
+        let line = format!("{:>7} {}", now_ms(), event.as_ref());
         tracing::info!(target: "turmoil_trace", "{line}");
         self.trace.push(line);
     }
 
-    pub fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    pub fn count(&mut self, event: &'static str) {
+        *self.counts.entry(event).or_default() += 1;
     }
 
     /// Records a violated invariant. Only the first one counts.
-    pub fn broken(&mut self, law: &str, detail: impl AsRef<str>) {
-        let what = format!("{law}: {}", detail.as_ref());
-        self.say(format!("BROKEN {what}"));
-        self.violated.get_or_insert(what);
+    pub fn report_violation(&mut self, invariant: &str, detail: impl AsRef<str>) {
+        let event = format!("{invariant}: {}", detail.as_ref());
+        self.log(format!("BROKEN {event}"));
+        self.violated.get_or_insert(event);
     }
 
+    /// The plugins that have entities.
     pub fn in_use(&self) -> BTreeSet<PluginName> {
         self.entities
             .values()
@@ -100,7 +101,7 @@ impl World {
             .collect()
     }
 
-    pub fn expected(&mut self, plugin: &PluginName) -> &mut PluginExpectation {
+    pub fn expectation(&mut self, plugin: &PluginName) -> &mut PluginExpectation {
         self.expectations.entry(plugin.clone()).or_default()
     }
 

@@ -14,7 +14,7 @@ use kctl_shared::mutant::Mutant;
 use kctl_turmoil::run::Outcome;
 
 /// Each bug must be caught within so many seeds; most need only a few.
-const WITHIN: u64 = 20;
+const MAX_SEEDS: u64 = 20;
 
 /// Other bugs need orders of events that are too rare here, such as a missed entity or reports from before an agent's
 /// restart. The simulation covers them.
@@ -26,53 +26,59 @@ const MUTANTS: [Mutant; 3] = [
 
 fn run(mutant: &str, seed: u64) -> Outcome {
     let mut command = Command::new(env!("CARGO_BIN_EXE_turmoil-run"));
-    let ended = command
+    let command = command
         .env("KCTL_MUTANT", mutant)
         .arg(seed.to_string())
         .stderr(Stdio::null());
-    serde_json::from_slice(&ended.output().unwrap().stdout).unwrap()
+    serde_json::from_slice(&command.output().unwrap().stdout).unwrap()
 }
 
 /// The lowest seed that revealed the bug, and the violated invariant.
-fn caught(mutant: &str, within: u64) -> Option<(u64, String)> {
-    let next = AtomicU64::new(0);
-    let found = Mutex::new(None::<(u64, String)>);
-    let work = || {
+fn find_failing_seed(mutant: &str, max_seeds: u64) -> Option<(u64, String)> {
+    let next_seed = AtomicU64::new(0);
+    let first_failure = Mutex::new(None::<(u64, String)>);
+    // Each thread takes the next seed, until one of them sees a violation.
+    let worker = || {
         loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= within {
+            let seed = next_seed.fetch_add(1, Ordering::Relaxed);
+            if seed >= max_seeds {
                 return;
             }
-            if let Some(law) = run(mutant, seed).violated {
-                next.store(within, Ordering::Relaxed);
-                let mut found = found.lock().unwrap();
-                if found.as_ref().is_none_or(|(first, _)| seed < *first) {
-                    *found = Some((seed, law));
+            if let Some(violation) = run(mutant, seed).violated {
+                next_seed.store(max_seeds, Ordering::Relaxed);
+                let mut first_failure = first_failure.lock().unwrap();
+                if first_failure
+                    .as_ref()
+                    .is_none_or(|(first, _)| seed < *first)
+                {
+                    *first_failure = Some((seed, violation));
                 }
             }
         }
     };
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|threads| (0..workers).for_each(|_| drop(threads.spawn(work))));
-    found.into_inner().unwrap()
+    std::thread::scope(|threads| (0..workers).for_each(|_| drop(threads.spawn(worker))));
+    first_failure.into_inner().unwrap()
 }
 
 #[test]
 fn every_planted_bug_is_caught() {
-    let only = std::env::var("KCTL_TURMOIL_MUTANT").ok();
-    let within = std::env::var("KCTL_TURMOIL_SEEDS").map_or(WITHIN, |n| n.parse().unwrap());
+    let selected_mutant = std::env::var("KCTL_TURMOIL_MUTANT").ok();
+    let max_seeds = std::env::var("KCTL_TURMOIL_SEEDS").map_or(MAX_SEEDS, |n| n.parse().unwrap());
     let mut missed = Vec::new();
     println!("{:<28} {:>6}  what was seen", "bug", "seed");
-    for name in MUTANTS
-        .map(Mutant::name)
-        .into_iter()
-        .filter(|name| only.as_ref().is_none_or(|o| o == name))
-    {
-        match caught(name, within) {
-            Some((seed, law)) => {
+    for name in MUTANTS.map(Mutant::name) {
+        if selected_mutant
+            .as_ref()
+            .is_some_and(|selected| selected != name)
+        {
+            continue;
+        }
+        match find_failing_seed(name, max_seeds) {
+            Some((seed, violation)) => {
                 println!(
                     "{name:<28} {seed:>6}  {}",
-                    law.chars().take(150).collect::<String>()
+                    violation.chars().take(150).collect::<String>()
                 );
             }
             None => {
@@ -83,6 +89,6 @@ fn every_planted_bug_is_caught() {
     }
     assert!(
         missed.is_empty(),
-        "not caught in {within} seeds: {missed:?}"
+        "not caught in {max_seeds} seeds: {missed:?}"
     );
 }

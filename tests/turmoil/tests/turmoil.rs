@@ -7,21 +7,24 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use kctl_turmoil::chaos::WANTED;
+use kctl_turmoil::chaos::FAULT_KINDS;
 use kctl_turmoil::run::Outcome;
 
-const SEEDS: u64 = 20;
+const DEFAULT_SEEDS: u64 = 20;
 /// A long run prints its progress after every so many seeds.
-const REPORT: u64 = 500;
+const PROGRESS_INTERVAL: u64 = 500;
 /// In so many runs, every fault and every result must happen at least once.
-const MANY: u64 = 100;
+const SEEDS_FOR_COVERAGE: u64 = 100;
+/// How many of its last events a failed run shows.
+const TRACE_TAIL: usize = 60;
 /// Results that must happen, in addition to the faults.
-const DONE: [&str; 6] = [
+const EXPECTED_RESULTS: [&str; 6] = [
     "installs succeeded",
     "upgrades succeeded",
     "removals succeeded",
@@ -30,97 +33,128 @@ const DONE: [&str; 6] = [
     "rolled back on a node",
 ];
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|n| n.parse().unwrap())
 }
 
-/// Runs a seed in a process of its own. With `shown` it also prints the events.
-fn run(seed: u64, shown: bool) -> Outcome {
+/// Whether a run prints its events.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Events {
+    Print,
+    Hide,
+}
+
+/// Runs a seed in a process of its own.
+fn run(seed: u64, events: Events) -> Outcome {
     let mut command = Command::new(env!("CARGO_BIN_EXE_turmoil-run"));
-    if shown && std::env::var_os("KCTL_LOG").is_none() {
+    if events == Events::Print && std::env::var_os("KCTL_LOG").is_none() {
         command.env("KCTL_LOG", "turmoil_trace=info");
     }
-    let ended = command
+    let output = command
         .arg(seed.to_string())
         .stderr(Stdio::inherit())
         .output()
         .unwrap();
-    serde_json::from_slice(&ended.stdout)
-        .unwrap_or_else(|e| panic!("seed {seed}: {}: {e}", ended.status))
+    serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|e| panic!("seed {seed}: {}: {e}", output.status))
 }
 
-fn replay(seed: u64) -> String {
+fn replay_command(seed: u64) -> String {
     format!("KCTL_TURMOIL_SEED={seed} ./tests/run -E 'test(converges_after_faults)' --no-capture")
+}
+
+/// The results of many runs.
+#[derive(Default)]
+struct Summary {
+    /// How often each fault and result happened.
+    counts: BTreeMap<String, u64>,
+    /// By seed.
+    failures: BTreeMap<u64, Outcome>,
+}
+
+impl Summary {
+    fn add(&mut self, seed: u64, outcome: Outcome) {
+        for (event, count) in &outcome.counts {
+            *self.counts.entry(event.clone()).or_default() += count;
+        }
+        *self.counts.entry("seconds of the runs".into()).or_default() += outcome.lasted_ms / 1_000;
+        if let Some(violation) = &outcome.violated {
+            // Print it at once, because a long run may be cut short.
+            println!("seed {seed} violates {violation}");
+            self.failures.insert(seed, outcome);
+        }
+    }
+}
+
+/// Runs the seeds on all cores.
+fn run_seeds(seeds: Range<u64>, events: Events) -> Summary {
+    let started_at = Instant::now();
+    let next_seed = AtomicU64::new(seeds.start);
+    let summary = Mutex::new(Summary::default());
+    let worker = || {
+        loop {
+            let seed = next_seed.fetch_add(1, Ordering::Relaxed);
+            if seed >= seeds.end {
+                return;
+            }
+            let done = seed - seeds.start;
+            if done > 0 && done.is_multiple_of(PROGRESS_INTERVAL) {
+                println!("{done} seeds, {:.0} s", started_at.elapsed().as_secs_f64());
+            }
+            let outcome = run(seed, events);
+            summary.lock().unwrap().add(seed, outcome);
+        }
+    };
+    std::thread::scope(|threads| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            threads.spawn(worker);
+        }
+    });
+    summary.into_inner().unwrap()
 }
 
 #[test]
 fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
-    let one = number("KCTL_TURMOIL_SEED");
-    let from = one.or(number("KCTL_TURMOIL_FROM")).unwrap_or_default();
-    let count = if one.is_some() {
+    let single_seed = env_number("KCTL_TURMOIL_SEED");
+    let from = single_seed
+        .or(env_number("KCTL_TURMOIL_FROM"))
+        .unwrap_or_default();
+    let count = if single_seed.is_some() {
         1
     } else {
-        number("KCTL_TURMOIL_SEEDS").unwrap_or(SEEDS)
+        env_number("KCTL_TURMOIL_SEEDS").unwrap_or(DEFAULT_SEEDS)
     };
-    let begun = Instant::now();
-    let seeds = from..from + count;
-    let next = AtomicU64::new(seeds.start);
-    let counts = Mutex::new(BTreeMap::<String, u64>::new());
-    let failed = Mutex::new(Vec::<(u64, Outcome)>::new());
-    let work = || {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
-                return;
-            }
-            if seed > seeds.start && (seed - seeds.start).is_multiple_of(REPORT) {
-                println!(
-                    "{} seeds, {:.0} s",
-                    seed - seeds.start,
-                    begun.elapsed().as_secs_f64()
-                );
-            }
-            let outcome = run(seed, one.is_some());
-            {
-                let mut counts = counts.lock().unwrap();
-                outcome
-                    .counts
-                    .iter()
-                    .for_each(|(what, n)| *counts.entry(what.clone()).or_default() += n);
-                *counts.entry("seconds of the runs".into()).or_default() +=
-                    outcome.lasted_ms / 1_000;
-            }
-            if let Some(violated) = &outcome.violated {
-                // Print it at once, because a long run may be cut short.
-                println!("seed {seed} violates {violated}");
-                failed.lock().unwrap().push((seed, outcome));
-            }
-        }
+    let events = if single_seed.is_some() {
+        Events::Print
+    } else {
+        Events::Hide
     };
-    let workers = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|threads| (0..workers).for_each(|_| drop(threads.spawn(work))));
-    let counts = counts.into_inner().unwrap();
-    let mut failed = failed.into_inner().unwrap();
-    println!("{count} seeds in {:.1} s", begun.elapsed().as_secs_f64());
-    counts
-        .iter()
-        .for_each(|(what, n)| println!("{n:>9} {what}"));
-    failed.sort_by_key(|(seed, _)| *seed);
-    if let Some((seed, outcome)) = failed.first() {
-        let all: Vec<u64> = failed.iter().map(|(seed, _)| *seed).collect();
-        let last = outcome.trace.len().saturating_sub(60);
+
+    let started_at = Instant::now();
+    let Summary { counts, failures } = run_seeds(from..from + count, events);
+    println!(
+        "{count} seeds in {:.1} s",
+        started_at.elapsed().as_secs_f64()
+    );
+    for (event, times) in &counts {
+        println!("{times:>9} {event}");
+    }
+
+    if let Some((seed, outcome)) = failures.first_key_value() {
+        let failed_seeds: Vec<&u64> = failures.keys().collect();
+        let tail_start = outcome.trace.len().saturating_sub(TRACE_TAIL);
         panic!(
-            "{}\n\nseed {seed} violates {}\nagain: {}\nall that failed: {all:?}",
-            outcome.trace[last..].join("\n"),
+            "{}\n\nseed {seed} violates {}\nagain: {}\nall that failed: {failed_seeds:?}",
+            outcome.trace[tail_start..].join("\n"),
             outcome.violated.as_deref().unwrap_or_default(),
-            replay(*seed)
+            replay_command(*seed)
         );
     }
-    if one.is_none() && count >= MANY {
-        let missing: Vec<_> = WANTED
+    if single_seed.is_none() && count >= SEEDS_FOR_COVERAGE {
+        let missing: Vec<_> = FAULT_KINDS
             .iter()
-            .chain(&DONE)
-            .filter(|what| !counts.contains_key(**what))
+            .chain(&EXPECTED_RESULTS)
+            .filter(|event| !counts.contains_key(**event))
             .collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
@@ -129,17 +163,17 @@ fn the_cluster_keeps_its_invariants_and_converges_after_faults() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in [1_000_001, 1_000_002] {
-        let first = run(seed, false);
-        let second = run(seed, false);
-        let differs = first
+        let first = run(seed, Events::Hide);
+        let second = run(seed, Events::Hide);
+        let first_difference = first
             .trace
             .iter()
             .zip(&second.trace)
             .position(|(a, b)| a != b);
         assert_eq!(
-            differs.map(|n| (&first.trace[n], &second.trace[n])),
+            first_difference.map(|n| (&first.trace[n], &second.trace[n])),
             None,
-            "seed {seed}, line {differs:?}"
+            "seed {seed}, line {first_difference:?}"
         );
         assert_eq!(first.trace.len(), second.trace.len());
         assert!(first.trace.len() > 20, "the run must have events");

@@ -15,7 +15,7 @@ use kctl_shared::proto::v1::{InstallRequest, RemoveRequest, RetryRequest, StepIn
 use rand::RngExt as _;
 use tonic::transport::Channel;
 
-use super::{Broken, Person, uuid};
+use super::{Person, Violation, uuid};
 use crate::chaos::MEMBERS;
 use crate::run::url;
 use crate::world::now_ms;
@@ -25,9 +25,9 @@ const TIMEOUTS: Timeouts = Timeouts {
     keepalive: Duration::from_secs(2),
 };
 /// Timeout of one call.
-const CALL: Duration = Duration::from_secs(6);
+const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// After so many rejections the user does something else.
-const TRIES: u32 = 25;
+const MAX_REJECTIONS: u32 = 25;
 
 impl Person {
     /// Makes one call to the member that probably leads.
@@ -41,27 +41,31 @@ impl Person {
                 .dialer
                 .connect(&leader, TIMEOUTS)
                 .await
-                .map_err(|f| (f, None))?;
-            match tokio::time::timeout(CALL, call(channel)).await {
+                .map_err(|fault| (fault, None))?;
+            match tokio::time::timeout(CALL_TIMEOUT, call(channel)).await {
                 Ok(Ok(answer)) => Ok(answer.into_inner()),
                 Ok(Err(status)) => Err(Fault::from_status(&status)),
                 Err(_) => Err((Fault::new(Code::UNREACHABLE, "no answer in time"), None)),
             }
         };
-        answer.await.map_err(|(fault, hint)| {
-            self.turn += 1;
-            self.leader = hint.unwrap_or_else(|| url(MEMBERS[self.turn % MEMBERS.len()]));
+        answer.await.map_err(|(fault, leader_hint)| {
+            self.failed_calls += 1;
+            self.leader =
+                leader_hint.unwrap_or_else(|| url(MEMBERS[self.failed_calls % MEMBERS.len()]));
             fault
         })
     }
 
     /// Repeats a call until it succeeds. Returns `None` if the control plane keeps rejecting it.
-    pub(super) async fn insist<T, F: Future<Output = Result<tonic::Response<T>, tonic::Status>>>(
+    pub(super) async fn call_with_retries<
+        T,
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    >(
         &mut self,
         call: impl Fn(Channel) -> F,
-    ) -> Result<Option<T>, Broken> {
+    ) -> Result<Option<T>, Violation> {
         let since = now_ms();
-        let mut told = 0;
+        let mut rejections = 0;
         loop {
             let fault = match self.call(&call).await {
                 Ok(answer) => return Ok(Some(answer)),
@@ -71,19 +75,19 @@ impl Person {
                 fault.code.as_str(),
                 "UNREACHABLE" | "NOT_LEADER" | "NO_QUORUM"
             ) {
-                told += 1;
-                self.world().say(format!("{}: told {fault}", self.plugin));
+                rejections += 1;
+                self.world().log(format!("{}: told {fault}", self.plugin));
             }
-            if told >= TRIES {
+            if rejections >= MAX_REJECTIONS {
                 return Ok(None);
             }
-            if self.late(since) {
+            if self.is_overdue(since) {
                 return Err(format!(
                     "liveness: {} gets no answer without faults: {fault}",
                     self.plugin
                 ));
             }
-            self.rest(100..1_000).await;
+            self.sleep_random(100..1_000).await;
         }
     }
 
@@ -91,13 +95,13 @@ impl Person {
         &mut self,
         package: &Package,
         request_id: String,
-        calm: bool,
-    ) -> Result<Option<String>, Broken> {
+        faults_stopped: bool,
+    ) -> Result<Option<String>, Violation> {
         let bytes = Bytes::from(package.to_artifact());
         let upload = Vec::from_iter(messages(package, &bytes, ""));
-        let sent = self.insist(move |c| {
+        let sent = self.call_with_retries(move |channel| {
             let sent = tokio_stream::iter(upload.clone());
-            async move { ArtifactServiceClient::new(c).upload(sent).await }
+            async move { ArtifactServiceClient::new(channel).upload(sent).await }
         });
         if sent.await?.is_none() {
             return Ok(None);
@@ -112,18 +116,18 @@ impl Person {
                 all_nodes: true,
                 nodes: Vec::new(),
             }),
-            policy: Some(self.policy(calm)),
+            policy: Some(self.random_policy(faults_stopped)),
             ..InstallRequest::default()
         };
-        let accepted = self.insist(move |c| {
+        let accepted = self.call_with_retries(move |channel| {
             let request = request.clone();
-            async move { PluginServiceClient::new(c).install(request).await }
+            async move { PluginServiceClient::new(channel).install(request).await }
         });
         Ok(accepted.await?.and_then(|a| a.operation).map(|o| o.id))
     }
 
-    pub(super) async fn remove(&mut self, request_id: String) -> Result<Option<String>, Broken> {
-        let calm = self.world().calm;
+    pub(super) async fn remove(&mut self, request_id: String) -> Result<Option<String>, Violation> {
+        let faults_stopped = self.world().faults_stopped;
         let request = RemoveRequest {
             request_id,
             plugin: self.plugin.to_string(),
@@ -132,17 +136,17 @@ impl Person {
                 all_nodes: true,
                 nodes: Vec::new(),
             }),
-            policy: Some(self.policy(calm)),
+            policy: Some(self.random_policy(faults_stopped)),
             ..RemoveRequest::default()
         };
-        let accepted = self.insist(move |c| {
+        let accepted = self.call_with_retries(move |channel| {
             let request = request.clone();
-            async move { PluginServiceClient::new(c).remove(request).await }
+            async move { PluginServiceClient::new(channel).remove(request).await }
         });
         Ok(accepted.await?.and_then(|a| a.operation).map(|o| o.id))
     }
 
-    fn step_in(&mut self, id: &str) -> StepInRequest {
+    fn intervention_request(&mut self, id: &str) -> StepInRequest {
         StepInRequest {
             request_id: uuid(self.rng.random()),
             id: id.to_owned(),
@@ -151,28 +155,29 @@ impl Person {
     }
 
     /// Retries an operation that paused because nodes failed.
-    pub(super) async fn again(&mut self, id: &str) {
-        let step_in = self.step_in(id);
+    pub(super) async fn retry(&mut self, id: &str) {
+        let step_in = self.intervention_request(id);
         let request = RetryRequest {
             step_in: Some(step_in),
             failed_only: false,
         };
         if let Err(fault) = self
-            .call(|c| async { OperationServiceClient::new(c).retry(request).await })
+            .call(|channel| async { OperationServiceClient::new(channel).retry(request).await })
             .await
         {
             self.world()
-                .say(format!("{}: no retry: {fault}", self.plugin));
+                .log(format!("{}: no retry: {fault}", self.plugin));
         }
         self.world().count("operations tried again");
     }
 
     pub(super) async fn abort(&mut self, id: &str) {
-        let request = self.step_in(id);
+        let request = self.intervention_request(id);
         let answer = self
-            .call(|c| async { OperationServiceClient::new(c).abort(request).await })
+            .call(|channel| async { OperationServiceClient::new(channel).abort(request).await })
             .await;
-        let told = answer.map_or_else(|f| f.code.into(), |v| v.phase);
-        self.world().say(format!("{}: abort: {told}", self.plugin));
+        let outcome = answer.map_or_else(|fault| fault.code.into(), |v| v.phase);
+        self.world()
+            .log(format!("{}: abort: {outcome}", self.plugin));
     }
 }

@@ -6,73 +6,81 @@ use kctl_shared::digest::Digest;
 use kctl_shared::proto::v1::ListPluginsRequest;
 use kctl_shared::proto::v1::plugin_service_client::PluginServiceClient;
 
-use super::{Broken, Person};
+use super::{Person, Violation};
 use crate::node::Node;
 use crate::world::now_ms;
 
 impl Person {
     /// Waits until every node, and the control plane's view of it, matches the results of the ended operations.
-    pub(super) async fn verify(&mut self) -> Result<(), Broken> {
+    pub(super) async fn wait_for_convergence(&mut self) -> Result<(), Violation> {
         let since = now_ms();
         loop {
-            let listed = self.call(|c| async {
-                PluginServiceClient::new(c)
+            let listed = self.call(|channel| async {
+                PluginServiceClient::new(channel)
                     .list(ListPluginsRequest {
                         group: "default".into(),
                     })
                     .await
             });
-            let differs = match listed.await {
+            let difference = match listed.await {
                 Ok(list) => {
                     let plugin = list.plugins.iter().find(|p| p.name == self.plugin.as_str());
                     let digest = plugin.and_then(|p| p.digest.parse().ok());
-                    self.differs(digest)
+                    self.find_difference(digest)
                 }
                 Err(fault) => Some(fault.to_string()),
             };
-            match differs {
+            match difference {
                 None => return Ok(()),
-                Some(what) if self.late(since) => return Err(format!("convergence: {what}")),
-                Some(_) => self.rest(200..600).await,
+                Some(difference) if self.is_overdue(since) => {
+                    return Err(format!("convergence: {difference}"));
+                }
+                Some(_) => self.sleep_random(200..600).await,
             }
         }
     }
 
-    fn differs(&self, told: Option<Digest>) -> Option<String> {
+    /// Describes the first difference from the expected state. `reported` is the control plane's release.
+    fn find_difference(&self, reported: Option<Digest>) -> Option<String> {
         let mut world = self.world();
-        let present = world.expected(&self.plugin).present;
-        if told != present {
+        let installed = world.expectation(&self.plugin).installed;
+        if reported != installed {
             return Some(format!(
-                "{} is {told:?} in the control plane's list, but operations left {present:?}",
+                "{} is {reported:?} in the control plane's list, but operations left {installed:?}",
                 self.plugin
             ));
         }
-        let used = world
+        let has_entities = world
             .entities
             .values()
             .any(|(plugin, _)| *plugin == self.plugin);
-        if present.is_none() && used {
+        if installed.is_none() && has_entities {
             return Some(format!(
                 "{} was removed but still has entities",
                 self.plugin
             ));
         }
-        let wanted: BTreeSet<Digest> = present.into_iter().collect();
-        let differs = |node: &&Node| {
-            let loaded = node.loaded.get(&self.plugin).copied().flatten();
-            !node.up
-                || loaded != present
-                || node.conf.listed.contains(&self.plugin) != present.is_some()
-                || node.conf != node.prepared
-                || node.stored(&self.plugin) != wanted
-        };
-        world.nodes.values().find(differs).map(|n| {
-            format!(
-                "{}: {} should be {present:?}; stored {:?}, {n:?}",
-                n.name,
-                self.plugin,
-                n.stored(&self.plugin)
-            )
-        })
+        world
+            .nodes
+            .values()
+            .find(|node| !self.has_converged(node, installed))
+            .map(|node| {
+                format!(
+                    "{}: {} should be {installed:?}; stored {:?}, {node:?}",
+                    node.name,
+                    self.plugin,
+                    node.stored_releases(&self.plugin)
+                )
+            })
+    }
+
+    /// Whether the node runs, lists and stores exactly `release`, or with `None` nothing of the plugin.
+    fn has_converged(&self, node: &Node, release: Option<Digest>) -> bool {
+        let loaded = node.loaded.get(&self.plugin).copied().flatten();
+        node.is_up
+            && loaded == release
+            && node.conf.listed.contains(&self.plugin) == release.is_some()
+            && node.conf == node.prepared
+            && node.stored_releases(&self.plugin) == BTreeSet::from_iter(release)
     }
 }

@@ -8,6 +8,7 @@
 //! or streams it. Many imports of the modules are used only by their askama templates.
 
 mod action;
+mod advice;
 mod attention;
 mod audit;
 mod badge;
@@ -18,7 +19,6 @@ mod code;
 mod configs;
 mod diff;
 mod evidence;
-mod fix;
 mod groups;
 mod link;
 mod matrix;
@@ -31,9 +31,9 @@ mod overview;
 mod paging;
 mod plugin;
 mod quorum;
+mod request;
 mod summary;
 mod timeline;
-mod visit;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,9 +46,9 @@ use axum::routing::get;
 use kctl_shared::fault::Fault;
 
 use self::action::{Action, HoldAction, OperationAction, PluginAction};
+use self::advice::Advice;
 use self::code::CodeLink;
-use self::fix::Advice;
-pub(super) use self::visit::PageRequest;
+pub(super) use self::request::PageRequest;
 use super::assets::Assets;
 use super::session::status_of;
 use super::viewer::Viewer;

@@ -2,7 +2,7 @@
 //!
 //! [`run`] starts three members and three agents on turmoil's hosts. While [`people`] install and
 //! remove plugins, [`chaos`] cuts links, delays messages, crashes hosts and stops Kongs. The [`world`]
-//! records what each Kong runs and what the people asked for, and [`laws`] checks it after each step.
+//! records what each Kong runs and what the people asked for, and [`invariants`] checks it after each step.
 //!
 //! The product's ports connect it to simulated parts: [`network`], [`disks`], [`kong`], the clock
 //! (`kctl_shared::runtime`) and randomness ([`entropy`]). The agents' files and the artifacts are real files.
@@ -10,8 +10,8 @@
 pub mod chaos;
 pub mod disks;
 pub mod entropy;
+pub mod invariants;
 pub mod kong;
-pub mod laws;
 pub mod network;
 pub mod node;
 pub mod people;

@@ -9,11 +9,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{AttentionView, StatusView};
 
+use super::advice::{Advice, before_commands};
 use super::badge::{StateBadge, Tone};
 use super::code::CodeLink;
-use super::fix::{Advice, before_commands};
 use super::paging::Paging;
-use super::visit::matches_filter;
+use super::request::matches_filter;
 use super::{Content, PageRequest, clip, link};
 
 /// Nodes that a problem names.

@@ -5,10 +5,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
 
-use super::fix::Advice;
+use super::advice::Advice;
 use super::moment::Moment;
 use super::paging::Paging;
-use super::visit::{Parameters, matches_filter};
+use super::request::{Parameters, matches_filter};
 use super::{Content, PageRequest, clip, link};
 use crate::state::CONTROL_PLANE;
 

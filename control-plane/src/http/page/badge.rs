@@ -6,7 +6,7 @@ use askama::Template;
 pub(super) use kctl_shared::word::Tone;
 
 #[derive(Clone, Copy, Debug, Template)]
-#[template(path = "word.html")]
+#[template(path = "badge.html")]
 pub(super) struct StateBadge<'a> {
     pub tone: Tone,
     pub symbol: &'static str,

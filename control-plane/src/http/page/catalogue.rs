@@ -10,8 +10,8 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::StatusView;
 use kctl_shared::reach::Reach;
 
+use super::advice::Advice;
 use super::badge::StateBadge;
-use super::fix::Advice;
 use super::{Content, PageRequest, link};
 
 const SHORT_DIGEST_CHARS: usize = 12;

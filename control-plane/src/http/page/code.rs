@@ -5,7 +5,7 @@ use axum::response::Response;
 use kctl_shared::codes::{self, Code, Entry};
 use kctl_shared::fault::Fault;
 
-use super::fix::Advice;
+use super::advice::Advice;
 use super::{Content, PageRequest, link, static_page};
 
 /// A code, as a link if this version can explain it.

@@ -13,10 +13,10 @@ use kctl_shared::proto::v1::{
     ListConfigsResponse, PluginConfig,
 };
 
+use super::advice::Advice;
 use super::badge::StateBadge;
 use super::code::CodeLink;
-use super::fix::Advice;
-use super::visit::Cached;
+use super::request::Cached;
 use super::{PageRequest, clip};
 use crate::plugin_config::entry;
 

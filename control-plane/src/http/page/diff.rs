@@ -11,9 +11,9 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{ReleaseView, ReleasesRequest};
 use kctl_shared::runtime::spawn_blocking;
 
+use super::advice::Advice;
 use super::catalogue::short_digest;
-use super::fix::Advice;
-use super::visit::into_message;
+use super::request::into_message;
 use super::{Content, PageRequest, clip, link, static_page};
 use crate::artifacts::outline;
 

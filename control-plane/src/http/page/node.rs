@@ -9,16 +9,16 @@ use kctl_shared::proto::v1::{AuditRequest, GetNodeRequest, NodeView};
 use kctl_shared::reach::state_on;
 use prost_types::Timestamp;
 
+use super::advice::Advice;
 use super::attention::Attention;
 use super::badge::StateBadge;
 use super::catalogue::short_digest;
 use super::code::CodeLink;
-use super::fix::Advice;
 use super::link::{self, Buttons};
 use super::matrix::kong_state;
 use super::moment::{Moment, millis};
+use super::request::Cached;
 use super::summary::operation_title;
-use super::visit::Cached;
 use super::{Content, Page, PageRequest};
 use crate::http::lookup;
 use crate::state::model::DETAILED_OPERATIONS;

@@ -12,7 +12,7 @@ use super::attention::severity_badge;
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::matrix::Matrix;
 use super::paging::Paging;
-use super::visit::{Parameters, matches_filter};
+use super::request::{Parameters, matches_filter};
 use super::{Content, PageRequest, link};
 
 const PAGE_SIZE: usize = 50;

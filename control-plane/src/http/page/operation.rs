@@ -12,11 +12,11 @@ use kctl_shared::operation_log;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
+use super::advice::Advice;
 use super::badge::{self, StateBadge, Tone};
 use super::bar::Bar;
 use super::code::CodeLink;
 use super::evidence::Evidence;
-use super::fix::Advice;
 use super::link::{self, Buttons};
 use super::moment::{Moment, format_elapsed};
 use super::summary::operation_title;

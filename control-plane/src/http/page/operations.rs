@@ -8,8 +8,8 @@ use super::code::CodeLink;
 use super::moment::{Moment, format_elapsed};
 use super::operation::{OperationCard, phase_badge};
 use super::paging::Paging;
+use super::request::matches_filter;
 use super::summary::operation_title;
-use super::visit::matches_filter;
 use super::{Content, PageRequest, clip, link};
 
 const PAGE_SIZE: usize = 50;

@@ -20,7 +20,7 @@ use super::configs::{Configs, ConfigsSource};
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
-use super::visit::Cached;
+use super::request::Cached;
 use super::{Content, Page, PageRequest};
 
 /// The newest rollouts get a chart.

@@ -13,15 +13,15 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView};
 use kctl_shared::time::Timestamp;
 
+use super::advice::Advice;
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::bar::Bar;
 use super::code::CodeLink;
-use super::fix::Advice;
 use super::moment::{Moment, format_duration, format_elapsed, millis};
 use super::operation::{OperationCard, current_step, phase_badge, verified_count};
 use super::paging::Paging;
+use super::request::matches_filter;
 use super::summary::operation_title;
-use super::visit::matches_filter;
 use super::{Content, PageRequest, link};
 use crate::http::lookup;
 

@@ -5,7 +5,7 @@ use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{HoldNodesRequest, SetGroupRequest};
 
 use super::{Action, Mode, Preview, no_such_verb};
-use crate::http::page::visit::into_message;
+use crate::http::page::request::into_message;
 use crate::http::page::{PageRequest, link};
 
 #[derive(Debug)]

@@ -5,8 +5,8 @@ use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInR
 use kctl_shared::word_enum;
 
 use super::{Action, Mode, Preview, no_such_verb, request_id};
+use crate::http::page::request::into_message;
 use crate::http::page::summary::operation_title;
-use crate::http::page::visit::into_message;
 use crate::http::page::{PageRequest, link};
 
 word_enum! {

@@ -12,7 +12,7 @@ use kctl_shared::proto::v1::{
 
 use super::{Action, Mode, Preview, no_such_verb, request_id};
 use crate::http::page::plugin::PluginInGroup;
-use crate::http::page::visit::into_message;
+use crate::http::page::request::into_message;
 use crate::http::page::{PageRequest, link};
 
 #[derive(Debug)]

@@ -28,7 +28,7 @@ const COMMAND_PREFIXES: [&str; 16] = [
 const COMMAND_ENDS: [&str; 6] = ["; ", ", ", " (", "`", "\n", " or "];
 
 #[derive(Debug, Template)]
-#[template(path = "fix.html")]
+#[template(path = "advice.html")]
 pub(super) struct Advice {
     /// Words, and the command that follows them. Either may be empty.
     parts: Vec<(String, String)>,

@@ -24,10 +24,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub use self::changes::boot::LoadVerdict;
+pub use self::changes::boot_check::LoadVerdict;
 use self::changes::migrate;
 use self::changes::servers::ServerGroups;
-use self::entities::{declare, detach, fileless};
+use self::entities::{declare, detach, memory_only};
 use self::runtime::{dialect, servers, upgrade};
 use self::traffic::gauges;
 use super::adapter_state::AdapterStateFile;
@@ -115,7 +115,7 @@ pub struct Kong {
     known: Mutex<Option<dialect::Answer>>,
     following: detach::DetachWatches,
     readable: Mutex<declare::KnownNames>,
-    posted: fileless::PostedCache,
+    posted: memory_only::PostedCache,
     cached: ConfigCache,
     directory: working_directory::WorkingDirCache,
     sampler: Mutex<traffic::Sampler>,
@@ -168,7 +168,7 @@ impl Kong {
             known: Mutex::default(),
             following: detach::DetachWatches::default(),
             readable: Mutex::default(),
-            posted: fileless::PostedCache::default(),
+            posted: memory_only::PostedCache::default(),
             cached: ConfigCache::default(),
             directory: working_directory::WorkingDirCache::default(),
             sampler: Mutex::default(),

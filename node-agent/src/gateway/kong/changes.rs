@@ -1,21 +1,21 @@
 //! Tests a change of plugins, makes it, proves it, and rolls it back.
 
-pub(super) mod boot;
+pub(super) mod boot_check;
+mod broken_workers;
 mod database;
-mod distress;
-mod down;
-mod dropped;
+mod dropped_values;
 pub(super) mod enact;
-mod load;
+mod fast_prepare;
 pub(super) mod migrate;
+mod next_start;
 pub(super) mod prove;
-mod refit;
 mod reload;
 mod render;
-mod repoint;
 mod restart;
+mod schema_change;
+mod scratch_setup;
 pub(super) mod servers;
-mod trial;
+mod without_spec;
 
 use async_trait::async_trait;
 use kctl_shared::codes::Code;

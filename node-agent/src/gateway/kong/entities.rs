@@ -3,8 +3,8 @@
 mod data_planes;
 pub(super) mod declare;
 pub(super) mod detach;
-pub(super) mod fileless;
-mod posted;
+mod file_drift;
+pub(super) mod memory_only;
 
 use async_trait::async_trait;
 use kctl_kong_config::fit::fit;

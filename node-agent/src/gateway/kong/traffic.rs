@@ -1,7 +1,7 @@
 //! Samples Kong's traffic: answers from its access log, errors and crashes from its error logs, and its workers.
 
 pub(super) mod gauges;
-mod past;
+mod history;
 mod probe;
 
 use std::collections::BTreeSet;

@@ -19,7 +19,7 @@ use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
-use crate::gateway::kong::entities::fileless::IfBroken;
+use crate::gateway::kong::entities::memory_only::IfBroken;
 use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::process::ProcessTree;
 use crate::gateway::{EnactError, Progress, WantedPlugins};

@@ -2,8 +2,8 @@
 
 mod groups;
 mod identity;
+mod lifecycle;
 mod renew;
-mod tend;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

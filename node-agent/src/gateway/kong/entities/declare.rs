@@ -19,7 +19,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{ConfigHome, Failure};
 
-use super::posted;
+use super::file_drift;
 use crate::gateway::Configurations;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_file::DeclarativeFile;
@@ -88,7 +88,7 @@ impl Kong {
 
         // This error comes first, because an edit also fails for a route that was only posted.
         let text = edited.as_ref().unwrap_or(&file.text);
-        posted::load_changes_only(edit, &self.entities_api()?, &file.place(), &file.text, text)
+        file_drift::load_changes_only(edit, &self.entities_api()?, &file.place(), &file.text, text)
             .await?;
         let text = edited.map_err(|why| invalid(file.place(), why))?;
         Ok(Some((file, text)))

@@ -16,7 +16,7 @@ use super::own_servers;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
-use crate::gateway::kong::changes::repoint::Repointing;
+use crate::gateway::kong::changes::fast_prepare::Repointing;
 use crate::gateway::process::ProcessTree;
 use crate::guarded;
 use crate::packages::blocking;

@@ -9,7 +9,7 @@ use super::reload::ReloadFailure;
 use crate::durable::ensure_room;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::kong::Kong;
-use crate::gateway::kong::entities::fileless::IfBroken;
+use crate::gateway::kong::entities::memory_only::IfBroken;
 use crate::gateway::process::ProcessTree;
 use crate::gateway::{WantedPlugins, admin_api};
 

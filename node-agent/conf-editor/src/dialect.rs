@@ -1,6 +1,6 @@
 //! File format, reload and tests of each Kong version: a pure function of the answer of `kong version`.
 //!
-//! Every row comes from Kong's sources at its tags. A version that is not in the table is an error, because a guess
+//! Every rule here comes from Kong's sources at its tags. An unknown version is an error, because a guess
 //! could write a file that Kong cannot read.
 
 mod version;
@@ -74,9 +74,12 @@ pub enum PreflightSupport {
 pub struct Dialect {
     pub version: KongVersion,
     pub grammar: Grammar,
+    // RENAME: reload_method
     pub takes: ReloadMethod,
+    // RENAME: preflight_support
     pub trials: PreflightSupport,
     /// File in the prefix with the settings in force; none before 0.9, where nginx reads the node's own file.
+    // RENAME: prepared_file
     pub prepared: Option<&'static str>,
     /// First line of an empty declarative configuration.
     pub format_version: &'static str,
@@ -87,7 +90,7 @@ pub struct Dialect {
 impl Default for Dialect {
     /// The newest known version, for a node whose version is not known yet.
     fn default() -> Self {
-        Self::table(KongVersion::new(3, 9, 1))
+        Self::for_version(KongVersion::new(3, 9, 1))
     }
 }
 
@@ -97,26 +100,27 @@ impl Dialect {
     /// # Errors
     /// `KONG_VERSION_UNKNOWN` when the answer names no version, or one that is newer than this program;
     /// `KONG_VERSION_UNSUPPORTED` for versions that kctl cannot manage.
-    pub fn of(answer: &str) -> Result<Self, Failure> {
-        let version = KongVersion::parse(answer)?;
-        if let Some(why) = not_driven(version) {
+    pub fn of(version_output: &str) -> Result<Self, Failure> {
+        let version = KongVersion::parse(version_output)?;
+        if let Some(reason) = unsupported_reason(version) {
             return Err(Failure::new(
                 Code::KONG_VERSION_UNSUPPORTED,
-                format!("Kong {version} {why}"),
+                format!("Kong {version} {reason}"),
             ));
         }
-        Ok(Self::table(version))
+        Ok(Self::for_version(version))
     }
 
     /// Only the file format, to edit a file by hand. Also for versions that kctl cannot manage.
     ///
     /// # Errors
     /// `KONG_VERSION_UNKNOWN`.
-    pub fn grammar_of(answer: &str) -> Result<Grammar, Failure> {
-        Ok(Self::table(KongVersion::parse(answer)?).grammar)
+    pub fn grammar_of(version_output: &str) -> Result<Grammar, Failure> {
+        Ok(Self::for_version(KongVersion::parse(version_output)?).grammar)
     }
 
     /// The key that lists plugins, for messages.
+    // RENAME: plugins_key
     pub fn key(&self) -> &'static str {
         match self.grammar {
             Grammar::Conf(style) => style.lists.key(),
@@ -125,34 +129,40 @@ impl Dialect {
     }
 
     /// Whether the plugin comes with this Kong.
+    // RENAME: bundles
     pub fn has(&self, plugin: &str) -> bool {
         self.bundled.contains(plugin)
     }
 
     /// A list with `bundled` replaced by the names of the plugins that come with this Kong.
+    // RENAME: expand_bundled
     pub fn expanded(&self, names: &[String]) -> BTreeSet<String> {
-        let bundled = names.iter().any(|name| name == "bundled");
-        let told = names.iter().filter(|name| *name != "bundled").cloned();
-        told.chain(self.bundled.iter().filter(|_| bundled).cloned())
-            .collect()
+        let mut plugins: BTreeSet<String> = names.iter().cloned().collect();
+        if plugins.remove("bundled") {
+            plugins.extend(self.bundled.iter().cloned());
+        }
+        plugins
     }
 
     /// Whether the exit code of `kong migrations list` shows pending migrations.
+    // RENAME: can_list_migrations
     pub fn tells_migrations(&self) -> bool {
         self.version >= KongVersion::new(1, 0, 0)
     }
 
     /// Whether this Kong reads `daos.lua`, schemas and handlers only in the form of 3.0.
+    // RENAME: is_3_or_later
     pub fn is_modern(&self) -> bool {
         self.version >= KongVersion::new(3, 0, 0)
     }
 
     /// Whether this Kong passes `nginx_<block>_<directive>` settings to nginx.
+    // RENAME: can_inject_directives
     pub fn injects(&self) -> bool {
         self.version >= KongVersion::new(0, 15, 0)
     }
 
-    fn table(version: KongVersion) -> Self {
+    fn for_version(version: KongVersion) -> Self {
         let since = |major, minor, patch| version >= KongVersion::new(major, minor, patch);
         let bundled = BUNDLED.iter().filter(|(_, since)| *since <= version.line());
         Self {
@@ -219,7 +229,7 @@ fn grammar(version: KongVersion) -> Grammar {
     })
 }
 
-fn not_driven(version: KongVersion) -> Option<&'static str> {
+fn unsupported_reason(version: KongVersion) -> Option<&'static str> {
     let before = |major, minor, patch| version < KongVersion::new(major, minor, patch);
     if before(0, 5, 0) {
         Some("is not supported; the oldest supported version is 0.5")

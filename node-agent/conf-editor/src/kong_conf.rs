@@ -16,6 +16,7 @@ mod names;
 mod nginx;
 mod repeated;
 pub mod servers;
+mod splice;
 mod style;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +94,7 @@ impl KongConf {
     }
 
     /// Copies the lines whose key passes `keep` into a new file, byte for byte.
+    // RENAME: filter_lines
     pub fn only(&self, keep: impl Fn(&str) -> bool) -> Vec<u8> {
         let kept = self.parsed.entries.iter().filter(|entry| keep(&entry.key));
         kept.flat_map(|entry| self.text[entry.line.span.clone()].iter().copied())
@@ -100,6 +102,7 @@ impl KongConf {
     }
 
     /// Whether this Kong takes plugins from the list `key`.
+    // RENAME: reads_plugins_from
     pub fn reads(&self, key: &str) -> bool {
         self.style.lists.keys().contains(&key)
     }
@@ -108,23 +111,23 @@ impl KongConf {
     pub fn to_map(&self) -> BTreeMap<String, String> {
         let entries = self.parsed.entries.iter();
         entries
-            .map(|e| {
+            .map(|entry| {
                 (
-                    e.key.clone(),
-                    String::from_utf8_lossy(&e.value).into_owned(),
+                    entry.key.clone(),
+                    String::from_utf8_lossy(&entry.value).into_owned(),
                 )
             })
             .collect()
     }
 
     /// Our link directory at the head of `lua_package_path`, if any of ours is in it.
-    pub fn link_dir(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
-        ours.link_dir_in(&self.get("lua_package_path").unwrap_or_default())
+    pub fn link_dir(&self, managed_path: &ManagedLuaPath) -> Option<PathBuf> {
+        managed_path.link_dir_in(&self.get("lua_package_path").unwrap_or_default())
     }
 
     /// `lua_package_path` without our entries; Kong's default when the file has none.
-    pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
-        ours.without(
+    pub fn users_lua_path(&self, managed_path: &ManagedLuaPath) -> String {
+        managed_path.without(
             &self
                 .get("lua_package_path")
                 .unwrap_or_else(|| self.style.lua_path.into()),
@@ -167,7 +170,7 @@ impl KongConf {
             b"\n",
         ]
         .concat();
-        let added = self.again(self.spliced(vec![(at..at, line)]))?;
+        let added = self.reparse(self.spliced(vec![(at..at, line)]))?;
         if added.get(key).as_deref() == Some(value) {
             Ok(added)
         } else {
@@ -180,48 +183,43 @@ impl KongConf {
     /// # Errors
     /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`, `PLUGINS_OFF`, `PLUGINS_EMPTY`, `PLUGINS_QUOTED`, `PLUGINS_MALFORMED`,
     /// `PLUGINS_WOULD_BE_EMPTY`, `LUA_DIR_UNUSABLE`, `CONF_EDIT_UNSAFE`. In each case, the owner must edit the file.
-    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
-        let expected = directive::expected(self, change)?;
-        let listed = directive::edit(self, change)?;
-        let mut edited =
-            listed.again(lua_path::edit(&listed, change.link_dir.as_deref(), ours)?)?;
-        let mut touched = BTreeSet::new();
+    pub fn edit(
+        &self,
+        change: &ConfChange,
+        managed_path: &ManagedLuaPath,
+    ) -> Result<Vec<u8>, Failure> {
+        let expected_plugins = directive::expected_plugins(self, change)?;
+        let mut edited = directive::edit(self, change)?;
+        edited = edited.reparse(lua_path::edit(
+            &edited,
+            change.link_dir.as_deref(),
+            managed_path,
+        )?)?;
+
+        let mut edited_keys = BTreeSet::from(["lua_package_path".to_owned()]);
+        edited_keys.extend(self.style.lists.keys().iter().map(ToString::to_string));
         if let Some(wanted) = &change.nginx {
-            touched = self.own_nginx_keys();
-            touched.extend(wanted.iter().map(|s| s.key.clone()));
+            edited_keys.extend(self.own_nginx_keys());
+            edited_keys.extend(wanted.iter().map(|setting| setting.key.clone()));
             edited = nginx::edit(&edited, wanted)?;
         }
         if let Some(wanted) = &change.servers {
-            let former = edited.to_map();
+            edited_keys.extend(edited.server_keys());
             edited = servers::edit(edited, wanted, change)?;
-            touched.extend(
-                former
-                    .into_keys()
-                    .chain(edited.to_map().into_keys())
-                    .filter(|key| key.starts_with("pluginserver_")),
-            );
+            edited_keys.extend(edited.server_keys());
         }
 
-        let others = |conf: &Self| {
-            let mut map = conf.to_map();
-            map.retain(|key, _| {
-                key != "lua_package_path"
-                    && !touched.contains(key)
-                    && !self.style.lists.keys().contains(&key.as_str())
-            });
-            (map, conf.parsed.sections.clone())
-        };
-        let got: BTreeSet<String> = edited.plugins().unwrap_or_default().into_iter().collect();
-        let path_kept = edited.users_lua_path(ours) == self.users_lua_path(ours);
-        let given = change.nginx.as_ref().is_none_or(|wanted| {
+        // Check that Kong would read exactly the intended change from the result.
+        let has_plugins =
+            BTreeSet::from_iter(edited.plugins().unwrap_or_default()) == expected_plugins;
+        let has_lua_path = edited.link_dir(managed_path) == change.link_dir
+            && edited.users_lua_path(managed_path) == self.users_lua_path(managed_path);
+        let has_nginx = change.nginx.as_ref().is_none_or(|wanted| {
             wanted.is_subset(&edited.nginx()) && edited.users_nginx() == self.users_nginx()
         });
-        if others(self) != others(&edited)
-            || !given
-            || got != expected
-            || !path_kept
-            || edited.link_dir(ours) != change.link_dir
-        {
+        let keeps_the_rest = edited.parsed.sections == self.parsed.sections
+            && edited.settings_except(&edited_keys) == self.settings_except(&edited_keys);
+        if !(has_plugins && has_lua_path && has_nginx && keeps_the_rest) {
             return Err(Failure::new(
                 Code::CONF_EDIT_UNSAFE,
                 format!(
@@ -234,8 +232,20 @@ impl KongConf {
         Ok(edited.text)
     }
 
+    fn settings_except(&self, keys: &BTreeSet<String>) -> BTreeMap<String, String> {
+        let mut settings = self.to_map();
+        settings.retain(|key, _| !keys.contains(key));
+        settings
+    }
+
+    fn server_keys(&self) -> impl Iterator<Item = String> {
+        self.to_map()
+            .into_keys()
+            .filter(|key| key.starts_with("pluginserver_"))
+    }
+
     /// Reads another text in the same style.
-    fn again(&self, text: Vec<u8>) -> Result<Self, Failure> {
+    fn reparse(&self, text: Vec<u8>) -> Result<Self, Failure> {
         Self::parse_as(&text, self.style)
     }
 
@@ -248,99 +258,17 @@ impl KongConf {
     }
 
     /// Whether the value of `key` is known from the text alone.
-    fn is_managed(&self, key: &str) -> bool {
-        let section = self.parsed.sections.iter().any(|name| name == key);
+    fn is_plain_text(&self, key: &str) -> bool {
+        let is_section = self.parsed.sections.iter().any(|name| name == key);
         let entry = self.entry(key);
-        !section && entry.is_none_or(|e| !e.transformed && !has_reference(&e.value))
-    }
-
-    /// The text with the given places replaced, in ascending order.
-    fn spliced(&self, mut splices: Vec<(std::ops::Range<usize>, Vec<u8>)>) -> Vec<u8> {
-        splices.sort_by_key(|(range, _)| (range.start, range.end));
-        let mut text = Vec::with_capacity(self.text.len() + 256);
-        let mut at = 0;
-        for (range, insert) in splices {
-            text.extend_from_slice(&self.text[at..range.start]);
-            text.extend_from_slice(&insert);
-            at = range.end;
-        }
-        text.extend_from_slice(&self.text[at..]);
-        text
-    }
-
-    /// The text with a marked line added at the top level, below the comment that documents `key` if there is one.
-    fn with_line(&self, key: &str, value: &[u8]) -> Vec<u8> {
-        let place = grammar::after_comment(&self.text, key).or(self.parsed.insert_before);
-        self.with_line_at(place, key, value)
-    }
-
-    /// As [`Self::with_line`], but at `place`, or at the end of the file without one.
-    fn with_line_at(&self, place: Option<usize>, key: &str, value: &[u8]) -> Vec<u8> {
-        let crlf = self
-            .text
-            .iter()
-            .position(|b| *b == b'\n')
-            .is_some_and(|i| i > 0 && self.text[i - 1] == b'\r');
-        let newline: &[u8] = if crlf { b"\r\n" } else { b"\n" };
-        let (above, behind) = if self.marks_above() {
-            ([MARK.as_bytes(), newline].concat(), Vec::new())
-        } else {
-            (Vec::new(), format!(" {MARK}").into_bytes())
-        };
-        let mut line = [&above, key.as_bytes(), b" = ", value, &behind].concat();
-        let end = self.text.len();
-        let at = place.unwrap_or(end);
-        match at {
-            at if at == end && end > 0 && !self.text.ends_with(b"\n") => {
-                line.insert(0, b'\n');
-                self.spliced(vec![(end..end, line)])
-            }
-            at => {
-                line.extend_from_slice(newline);
-                self.spliced(vec![(at..at, line)])
-            }
-        }
-    }
-
-    /// The text without the line of `entry`, which [`Self::with_line`] once added.
-    fn without_line(&self, entry: &grammar::Entry) -> Vec<u8> {
-        let mut span = entry.line.span.clone();
-        if self.marks_above() {
-            span.start = self.line_above(entry).start;
-        }
-        if !self.text[span.clone()].ends_with(b"\n") && span.start > 0 {
-            span.start -= 1;
-        }
-        self.spliced(vec![(span, Vec::new())])
-    }
-
-    fn is_marked(&self, entry: &grammar::Entry) -> bool {
-        if self.marks_above() {
-            let above = &self.text[self.line_above(entry)];
-            return &above[grammar::trim(above)] == MARK.as_bytes();
-        }
-        let joined = entry.line.joined(&self.text);
-        let comment = &joined[entry.raw.end..];
-        &comment[grammar::trim(comment)] == MARK.as_bytes()
-    }
-
-    /// Whether the mark stands above the line, because this Kong reads a comment after a list as part of it.
-    fn marks_above(&self) -> bool {
-        self.style.comments == Comments::FirstButNotInLists
-    }
-
-    fn line_above(&self, entry: &grammar::Entry) -> std::ops::Range<usize> {
-        let end = entry.line.span.start;
-        let start = self.text[..end.saturating_sub(1)]
-            .iter()
-            .rposition(|b| *b == b'\n')
-            .map_or(0, |i| i + 1);
-        start..end
+        !is_section
+            && entry.is_none_or(|entry| !entry.is_transformed && !has_vault_reference(&entry.value))
     }
 }
 
-fn has_reference(value: &[u8]) -> bool {
-    value.windows(9).any(|w| w == b"{vault://")
+fn has_vault_reference(value: &[u8]) -> bool {
+    const PREFIX: &[u8] = b"{vault://";
+    value.windows(PREFIX.len()).any(|window| window == PREFIX)
 }
 
 fn unmanaged(key: &str) -> Failure {

@@ -79,12 +79,12 @@ impl KongYml {
             YmlKey::CustomPlugins => vec!["bundled".to_owned()],
             YmlKey::PluginsAvailable => Vec::new(),
         };
-        names.extend(self.listed()?);
+        names.extend(self.listed_names()?);
         Ok(names)
     }
 
     /// Names in the list itself.
-    fn listed(&self) -> Result<Vec<String>, Failure> {
+    fn listed_names(&self) -> Result<Vec<String>, Failure> {
         let key = self.key.as_str();
         let unmanaged = || {
             let message = format!(
@@ -103,13 +103,13 @@ impl KongYml {
     }
 
     /// Our link directory, if one is in the nginx configuration's `lua_package_path`.
-    pub fn link_dir(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
-        ours.link_dir_in(&self.lua_path())
+    pub fn link_dir(&self, managed_path: &ManagedLuaPath) -> Option<PathBuf> {
+        managed_path.link_dir_in(&self.lua_path())
     }
 
     /// `lua_package_path` without our entries.
-    pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
-        ours.without(&self.lua_path())
+    pub fn users_lua_path(&self, managed_path: &ManagedLuaPath) -> String {
+        managed_path.without(&self.lua_path())
     }
 
     fn lua_path(&self) -> String {
@@ -126,53 +126,62 @@ impl KongYml {
     ///
     /// # Errors
     /// `UNMANAGED_VALUE`, `CONF_YAML_UNSAFE`, `LUA_DIR_UNUSABLE`, `LUA_PATH_NOT_FOUND`.
-    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
-        let listed = self.again(self.with_names(change)?)?;
-        let edited = listed.again(nginx::edit(&listed.text, change.link_dir.as_deref(), ours)?)?;
-        let expected: BTreeSet<String> = {
-            let mut set: BTreeSet<String> = self.listed().unwrap_or_default().into_iter().collect();
-            set.retain(|name| !change.remove.contains(name));
-            set.extend(change.add.iter().cloned());
-            set
-        };
-        let got: BTreeSet<String> = edited.listed().unwrap_or_default().into_iter().collect();
-        let others = |yml: &Self| {
-            let mut values = yml.values.clone();
-            values.remove(self.key.as_str());
-            if let Some(Value::String(nginx)) = values.get_mut("nginx") {
-                *nginx = nginx::without_lua_path(nginx);
-            }
-            values
-        };
-        if got != expected
-            || others(self) != others(&edited)
-            || edited.link_dir(ours) != change.link_dir
-            || edited.users_lua_path(ours) != self.users_lua_path(ours)
+    pub fn edit(
+        &self,
+        change: &ConfChange,
+        managed_path: &ManagedLuaPath,
+    ) -> Result<Vec<u8>, Failure> {
+        let with_names = self.reparse(self.with_names(change)?)?;
+        let edited = self.reparse(nginx::edit(
+            &with_names.text,
+            change.link_dir.as_deref(),
+            managed_path,
+        )?)?;
+
+        // Check that a YAML parser reads exactly the intended change from the result.
+        let old_names = BTreeSet::from_iter(self.listed_names().unwrap_or_default());
+        let new_names = BTreeSet::from_iter(edited.listed_names().unwrap_or_default());
+        let kept_names = &old_names - &change.remove;
+        if new_names != &kept_names | &change.add
+            || edited.other_settings() != self.other_settings()
+            || edited.link_dir(managed_path) != change.link_dir
+            || edited.users_lua_path(managed_path) != self.users_lua_path(managed_path)
         {
             return Err(unsafe_yaml("the edit would change other settings as well"));
         }
         Ok(edited.text.into_bytes())
     }
 
+    /// Everything apart from the list of plugins and the Lua path.
+    fn other_settings(&self) -> Mapping {
+        let mut values = self.values.clone();
+        values.remove(self.key.as_str());
+        if let Some(Value::String(nginx)) = values.get_mut("nginx") {
+            *nginx = nginx::without_lua_path(nginx);
+        }
+        values
+    }
+
     fn with_names(&self, change: &ConfChange) -> Result<String, Failure> {
         if change.add.is_empty() && change.remove.is_empty() {
             return Ok(self.text.clone());
         }
-        let listed = self.listed()?;
+        let listed = self.listed_names()?;
         let add: Vec<&str> = change
             .add
             .iter()
             .map(String::as_str)
-            .filter(|name| !listed.iter().any(|l| l == name))
+            .filter(|name| !listed.iter().any(|existing| existing == name))
             .collect();
         if add.is_empty() && !listed.iter().any(|name| change.remove.contains(name)) {
             return Ok(self.text.clone());
         }
-        let place = lines::find(&self.text, self.key.as_str())?;
+
+        let notation = lines::find(&self.text, self.key.as_str())?;
         // The lines and the YAML parser must agree.
-        let seen: Vec<&str> = place.names();
-        if seen != listed
-            || (matches!(place, ListNotation::Absent { .. })
+        let names_in_lines: Vec<&str> = notation.names();
+        if names_in_lines != listed
+            || (matches!(notation, ListNotation::Absent { .. })
                 && self.values.contains_key(self.key.as_str()))
         {
             return Err(unsafe_yaml(&format!(
@@ -183,13 +192,13 @@ impl KongYml {
         Ok(items::edit(
             &self.text,
             self.key.as_str(),
-            &place,
+            &notation,
             &add,
             &change.remove,
         ))
     }
 
-    fn again(&self, text: impl Into<String>) -> Result<Self, Failure> {
+    fn reparse(&self, text: impl Into<String>) -> Result<Self, Failure> {
         Self::parse(text.into().as_bytes(), self.key)
             .map_err(|_| unsafe_yaml("the file could not be read after the edit"))
     }

@@ -59,18 +59,18 @@ impl NodeConf {
     }
 
     /// Our link directory, if one is on the Lua path.
-    pub fn link_dir(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
+    pub fn link_dir(&self, managed_path: &ManagedLuaPath) -> Option<PathBuf> {
         match self {
-            Self::Conf(conf) => conf.link_dir(ours),
-            Self::Yml(yml) => yml.link_dir(ours),
+            Self::Conf(conf) => conf.link_dir(managed_path),
+            Self::Yml(yml) => yml.link_dir(managed_path),
         }
     }
 
     /// The Lua path without our entries.
-    pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
+    pub fn users_lua_path(&self, managed_path: &ManagedLuaPath) -> String {
         match self {
-            Self::Conf(conf) => conf.users_lua_path(ours),
-            Self::Yml(yml) => yml.users_lua_path(ours),
+            Self::Conf(conf) => conf.users_lua_path(managed_path),
+            Self::Yml(yml) => yml.users_lua_path(managed_path),
         }
     }
 
@@ -97,11 +97,15 @@ impl NodeConf {
     ///
     /// # Errors
     /// As [`KongConf::edit`] and [`KongYml::edit`].
-    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
+    pub fn edit(
+        &self,
+        change: &ConfChange,
+        managed_path: &ManagedLuaPath,
+    ) -> Result<Vec<u8>, Failure> {
         match self {
-            Self::Conf(conf) => conf.edit(change, ours),
+            Self::Conf(conf) => conf.edit(change, managed_path),
             // Callers check the version before they ask for nginx settings.
-            Self::Yml(yml) => yml.edit(change, ours),
+            Self::Yml(yml) => yml.edit(change, managed_path),
         }
     }
 }

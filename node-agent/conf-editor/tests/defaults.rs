@@ -26,8 +26,8 @@ fn lines(text: &[u8]) -> Vec<&[u8]> {
     text.split_inclusive(|b| *b == b'\n').collect()
 }
 
-/// Lines that one text has and the other has not, when all the rest is the same in the same order.
-fn changed<'a>(old: &'a [u8], new: &'a [u8]) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
+/// The removed and the added lines, between the common beginning and the common end of both texts.
+fn diff_lines<'a>(old: &'a [u8], new: &'a [u8]) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
     let old = lines(old);
     let new = lines(new);
     let before = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
@@ -45,12 +45,12 @@ fn changed<'a>(old: &'a [u8], new: &'a [u8]) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
     )
 }
 
-/// Adds a name, adds another, removes both.
-fn check(path: &Path, text: &[u8], grammar: Grammar) {
-    let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
-    let shown = path.display();
+/// Checks that edits of `text` change as few lines as possible, and that undoing them restores it.
+fn assert_edits_are_reversible(path: &Path, text: &[u8], grammar: Grammar) {
+    let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
+    let file_name = path.display();
     let parse =
-        |text: &[u8]| NodeConf::parse(text, grammar).unwrap_or_else(|e| panic!("{shown}: {e}"));
+        |text: &[u8]| NodeConf::parse(text, grammar).unwrap_or_else(|e| panic!("{file_name}: {e}"));
     let edit = |text: &[u8], add: &[&str], remove: &[&str], link_dir: Option<&str>| {
         let set = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
         let change = ConfChange {
@@ -61,8 +61,8 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
             nginx: None,
         };
         parse(text)
-            .edit(&change, &ours)
-            .unwrap_or_else(|e| panic!("{shown}: {e}"))
+            .edit(&change, &managed_path)
+            .unwrap_or_else(|e| panic!("{file_name}: {e}"))
     };
     let names = |text: &[u8]| {
         parse(text)
@@ -72,36 +72,59 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
             .collect::<BTreeSet<_>>()
     };
 
-    let one = edit(text, &["hello-world"], &[], None);
-    let (gone, come) = changed(text, &one);
-    // A key with an item. In 0.9.0, where nothing may follow a list, also a comment above it.
-    let alone =
+    // The first name only adds lines.
+    let with_one = edit(text, &["hello-world"], &[], None);
+    let (removed, added) = diff_lines(text, &with_one);
+    // YAML needs a key and an item. Kong 0.9.0 allows no comment after a list, so the mark gets a line too.
+    let fits_one_line =
         matches!(grammar, Grammar::Conf(style) if style.comments != Comments::FirstButNotInLists);
-    let list = if alone { 1 } else { 2 };
-    assert!(gone.is_empty(), "{shown}: {come:?}");
-    assert!((1..=list).contains(&come.len()), "{shown}: {come:?}");
+    let max_added = if fits_one_line { 1 } else { 2 };
+    assert!(removed.is_empty(), "{file_name}: {added:?}");
+    assert!(
+        (1..=max_added).contains(&added.len()),
+        "{file_name}: {added:?}"
+    );
     let mut expected = names(text);
     expected.insert("hello-world".into());
-    assert_eq!(names(&one), expected, "{shown}");
-    assert_eq!(edit(&one, &["hello-world"], &[], None), one, "{shown}");
-    assert_eq!(edit(&one, &[], &["hello-world"], None), text, "{shown}");
+    assert_eq!(names(&with_one), expected, "{file_name}");
+    assert_eq!(
+        edit(&with_one, &["hello-world"], &[], None),
+        with_one,
+        "{file_name}"
+    );
+    assert_eq!(
+        edit(&with_one, &[], &["hello-world"], None),
+        text,
+        "{file_name}"
+    );
 
-    let two = edit(&one, &["Other_1"], &[], None);
-    let (gone, come) = changed(&one, &two);
-    assert!(gone.len() <= 1, "{shown}: {gone:?} {come:?}");
-    assert!(come.len() == 1, "{shown}: {gone:?} {come:?}");
-    let back = edit(&two, &[], &["hello-world"], None);
-    assert_eq!(edit(&back, &[], &["Other_1"], None), text, "{shown}");
+    // A second name changes or adds one line.
+    let with_two = edit(&with_one, &["Other_1"], &[], None);
+    let (removed, added) = diff_lines(&with_one, &with_two);
+    assert!(removed.len() <= 1, "{file_name}: {removed:?} {added:?}");
+    assert_eq!(added.len(), 1, "{file_name}: {removed:?} {added:?}");
+    let with_other = edit(&with_two, &[], &["hello-world"], None);
+    assert_eq!(
+        edit(&with_other, &[], &["Other_1"], None),
+        text,
+        "{file_name}"
+    );
 
+    // Another link directory changes one line.
     let linked = edit(text, &["hello-world"], &[], Some("/opt/kctl/gen/1"));
     assert_eq!(
-        parse(&linked).link_dir(&ours),
+        parse(&linked).link_dir(&managed_path),
         Some("/opt/kctl/gen/1".into()),
-        "{shown}"
+        "{file_name}"
     );
     let next = edit(&linked, &["hello-world"], &[], Some("/opt/kctl/gen/2"));
-    assert_eq!(changed(&linked, &next).1.len(), 1, "{shown}");
-    assert_eq!(edit(&next, &[], &["hello-world"], None), text, "{shown}");
+    let (_, added) = diff_lines(&linked, &next);
+    assert_eq!(added.len(), 1, "{file_name}");
+    assert_eq!(
+        edit(&next, &[], &["hello-world"], None),
+        text,
+        "{file_name}"
+    );
 }
 
 #[test]
@@ -117,9 +140,9 @@ fn edits_of_kongs_default_files_can_be_undone() {
             continue;
         };
         let text = std::fs::read(&path).unwrap();
-        check(&path, &text, Dialect::grammar_of(&version).unwrap());
+        assert_edits_are_reversible(&path, &text, Dialect::grammar_of(&version).unwrap());
         let crlf = String::from_utf8(text).unwrap().replace('\n', "\r\n");
-        check(
+        assert_edits_are_reversible(
             &path,
             crlf.as_bytes(),
             Dialect::grammar_of(&version).unwrap(),
@@ -153,16 +176,18 @@ fn edits_of_files_like_kongs_own_can_be_undone() {
             text.replace('\n', "\r\n"),
             text.trim_end().to_owned(),
         ] {
-            check(Path::new(version), text.as_bytes(), grammar);
+            assert_edits_are_reversible(Path::new(version), text.as_bytes(), grammar);
         }
+
+        // The new line goes below the comment that documents its key.
         let change = ConfChange {
             add: BTreeSet::from(["x".to_owned()]),
             ..ConfChange::default()
         };
-        let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
+        let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
         let edited = NodeConf::parse(text.as_bytes(), grammar)
             .unwrap()
-            .edit(&change, &ours)
+            .edit(&change, &managed_path)
             .unwrap();
         let edited = String::from_utf8(edited).unwrap();
         let list = if key == "plugins" { "bundled,x" } else { "x" };

@@ -12,7 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use proptest::prelude::*;
 
-fn ours() -> ManagedLuaPath {
+fn managed_path() -> ManagedLuaPath {
     ManagedLuaPath::new(Path::new("/opt/kctl"))
 }
 
@@ -24,6 +24,7 @@ fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|n| (*n).to_owned()).collect()
 }
 
+/// A change that lists `names`, and uses the link directory with the number `n`.
 fn add(names: &[&str], n: u64) -> ConfChange {
     ConfChange {
         add: set(names),
@@ -32,7 +33,8 @@ fn add(names: &[&str], n: u64) -> ConfChange {
     }
 }
 
-fn take(names: &[&str]) -> ConfChange {
+/// A change that removes `names` and the link directory.
+fn remove(names: &[&str]) -> ConfChange {
     ConfChange {
         remove: set(names),
         ..ConfChange::default()
@@ -41,7 +43,7 @@ fn take(names: &[&str]) -> ConfChange {
 
 fn edit(text: &str, change: &ConfChange) -> Result<String, Code> {
     let conf = KongConf::parse(text.as_bytes()).map_err(|e| e.code)?;
-    let edited = conf.edit(change, &ours()).map_err(|e| e.code)?;
+    let edited = conf.edit(change, &managed_path()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
 }
 
@@ -49,7 +51,7 @@ fn plugins(text: &str) -> Vec<String> {
     KongConf::parse(text.as_bytes()).unwrap().plugins().unwrap()
 }
 
-const PATHS: &str = "/opt/kctl/gen/1/?.lua;/opt/kctl/gen/1/?/init.lua;";
+const LINK_DIR_1_ENTRIES: &str = "/opt/kctl/gen/1/?.lua;/opt/kctl/gen/1/?/init.lua;";
 
 #[test]
 fn values_are_read_as_kong_reads_them() {
@@ -78,6 +80,10 @@ fn values_are_read_as_kong_reads_them() {
         value("lua-package-path = x", "lua_package_path").as_deref(),
         Some("x")
     );
+}
+
+#[test]
+fn unreadable_and_oversized_files_are_errors() {
     assert_eq!(
         KongConf::parse(b"[\nx = 1").unwrap_err().code,
         Code::CONF_UNPARSABLE
@@ -103,6 +109,10 @@ fn names_are_the_ones_kong_would_load() {
     ] {
         assert_eq!(plugins(text), expected, "{text:?}");
     }
+}
+
+#[test]
+fn a_list_that_is_not_plain_text_is_an_error() {
     for text in [
         "plugins = {vault://env/plugins}",
         "plugins = 1e3",
@@ -144,12 +154,17 @@ fn existing_lines_are_edited_in_place() {
         };
         assert_eq!(edit(text, &change).as_deref(), Ok(expected), "{text:?}");
     }
+}
+
+#[test]
+fn the_link_dir_goes_before_the_users_lua_path() {
     let text = "lua_package_path = ./?.lua;;  # mine\nplugins = bundled\n";
-    let expected = format!("lua_package_path = {PATHS}./?.lua;;  # mine\nplugins = bundled,x\n");
+    let expected =
+        format!("lua_package_path = {LINK_DIR_1_ENTRIES}./?.lua;;  # mine\nplugins = bundled,x\n");
     assert_eq!(edit(text, &add(&["x"], 1)), Ok(expected.clone()));
     let second = edit(&expected, &add(&["x"], 2)).unwrap();
     assert_eq!(second, expected.replace("gen/1", "gen/2"));
-    assert_eq!(edit(&second, &take(&["x"])), Ok(text.to_owned()));
+    assert_eq!(edit(&second, &remove(&["x"])), Ok(text.to_owned()));
 }
 
 #[test]
@@ -175,7 +190,7 @@ fn names_are_removed_with_their_comma() {
         ("nothing = here\n", "nothing = here\n"),
     ] {
         assert_eq!(
-            edit(text, &take(&["x"])).as_deref(),
+            edit(text, &remove(&["x"])).as_deref(),
             Ok(expected),
             "{text:?}"
         );
@@ -186,9 +201,13 @@ fn names_are_removed_with_their_comma() {
 fn unsafe_edits_are_errors() {
     for (text, change, code) in [
         ("plugins = off\n", add(&["x"], 1), Code::PLUGINS_OFF),
-        ("plugins = x,off,a\n", take(&["x"]), Code::PLUGINS_OFF),
+        ("plugins = x,off,a\n", remove(&["x"]), Code::PLUGINS_OFF),
         ("plugins =\n", add(&["x"], 1), Code::PLUGINS_EMPTY),
-        ("plugins = x\n", take(&["x"]), Code::PLUGINS_WOULD_BE_EMPTY),
+        (
+            "plugins = x\n",
+            remove(&["x"]),
+            Code::PLUGINS_WOULD_BE_EMPTY,
+        ),
         (
             "plugins = \"bundled\"\n",
             add(&["x"], 1),
@@ -196,17 +215,17 @@ fn unsafe_edits_are_errors() {
         ),
         (
             "plugins = \"bundled,x\"\n",
-            take(&["x"]),
+            remove(&["x"]),
             Code::PLUGINS_QUOTED,
         ),
         (
             "plugins = bundled,'x'\n",
-            take(&["x"]),
+            remove(&["x"]),
             Code::PLUGINS_QUOTED,
         ),
         (
             "plugins = bundled x\n",
-            take(&["x"]),
+            remove(&["x"]),
             Code::PLUGINS_MALFORMED,
         ),
         (
@@ -216,12 +235,12 @@ fn unsafe_edits_are_errors() {
         ),
         (
             "plugins = bundled\n",
-            take(&["bundled"]),
+            remove(&["bundled"]),
             Code::PLUGINS_WOULD_BE_EMPTY,
         ),
         (
             "database = off\n",
-            take(&["bundled"]),
+            remove(&["bundled"]),
             Code::PLUGINS_WOULD_BE_EMPTY,
         ),
         (
@@ -260,10 +279,16 @@ fn added_lines_are_deleted_again() {
         "\n\n",
         "",
     ] {
-        let with = edit(text, &add(&["x"], 1)).unwrap();
-        assert_eq!(plugins(&with), ["bundled", "x"], "{text:?}");
-        assert_eq!(edit(&with, &take(&["x"])).as_deref(), Ok(text), "{with:?}");
-        let two = edit(&with, &add(&["y"], 2)).unwrap();
+        let with_x = edit(text, &add(&["x"], 1)).unwrap();
+        assert_eq!(plugins(&with_x), ["bundled", "x"], "{text:?}");
+        assert_eq!(
+            edit(&with_x, &remove(&["x"])).as_deref(),
+            Ok(text),
+            "{with_x:?}"
+        );
+
+        // The lines also go if another name is the last one to leave.
+        let two = edit(&with_x, &add(&["y"], 2)).unwrap();
         let one = edit(
             &two,
             &ConfChange {
@@ -272,12 +297,15 @@ fn added_lines_are_deleted_again() {
             },
         )
         .unwrap();
-        assert_eq!(edit(&one, &take(&["y"])).as_deref(), Ok(text), "{one:?}");
+        assert_eq!(edit(&one, &remove(&["y"])).as_deref(), Ok(text), "{one:?}");
     }
-    // A user's line with the same value stays.
+}
+
+#[test]
+fn a_users_line_with_kongs_default_stays() {
     let text = "plugins = bundled\nlua_package_path = ./?.lua;./?/init.lua;\n";
     assert_eq!(
-        edit(&edit(text, &add(&["x"], 1)).unwrap(), &take(&["x"])).as_deref(),
+        edit(&edit(text, &add(&["x"], 1)).unwrap(), &remove(&["x"])).as_deref(),
         Ok(text)
     );
 }
@@ -291,7 +319,7 @@ fn style(version: &str) -> Style {
 
 fn edit_as(version: &str, text: &str, change: &ConfChange) -> Result<String, Code> {
     let conf = KongConf::parse_as(text.as_bytes(), style(version)).map_err(|e| e.code)?;
-    let edited = conf.edit(change, &ours()).map_err(|e| e.code)?;
+    let edited = conf.edit(change, &managed_path()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
 }
 
@@ -321,13 +349,13 @@ fn custom_plugins_are_added_to_those_that_come_with_kong() {
             "{text:?}"
         );
         assert_eq!(
-            edit_as("0.13.1", expected, &take(&["x"])).as_deref(),
+            edit_as("0.13.1", expected, &remove(&["x"])).as_deref(),
             Ok(text),
             "{expected:?}"
         );
     }
     assert_eq!(
-        edit_as("0.13.1", "custom_plugins = x\n", &take(&["x"])).as_deref(),
+        edit_as("0.13.1", "custom_plugins = x\n", &remove(&["x"])).as_deref(),
         Ok("custom_plugins =\n")
     );
     let names = KongConf::parse_as(b"custom_plugins = a,b", style("0.9.9"))
@@ -341,7 +369,7 @@ fn custom_plugins_are_added_to_those_that_come_with_kong() {
 fn in_0_14_names_are_removed_from_both_directives() {
     let text = "plugins = bundled,x # all\ncustom_plugins = x, y\n";
     assert_eq!(
-        edit_as("0.14.1", text, &take(&["x"])).as_deref(),
+        edit_as("0.14.1", text, &remove(&["x"])).as_deref(),
         Ok("plugins = bundled # all\ncustom_plugins = y\n")
     );
     let add = ConfChange {
@@ -354,7 +382,7 @@ fn in_0_14_names_are_removed_from_both_directives() {
     );
     // Since 1.0, Kong ignores the second one.
     assert_eq!(
-        edit_as("1.0.0", text, &take(&["x"])).as_deref(),
+        edit_as("1.0.0", text, &remove(&["x"])).as_deref(),
         Ok("plugins = bundled # all\ncustom_plugins = x, y\n")
     );
 }
@@ -367,22 +395,30 @@ fn comments_begin_where_each_version_of_kong_sees_them() {
             .plugins()
             .map_err(|e| e.code)
     };
-    let is = |list: &[&str]| Ok(list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>());
+    let names_ok = |list: &[&str]| Ok(list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>());
     for (version, text, expected) in [
-        ("3.2.0", "plugins = a#b", is(&["a"])),
-        ("3.2.0", "plugins = # c", is(&[])),
-        ("3.1.1", "plugins = a # b", is(&["a"])),
+        ("3.2.0", "plugins = a#b", names_ok(&["a"])),
+        ("3.2.0", "plugins = # c", names_ok(&[])),
+        ("3.1.1", "plugins = a # b", names_ok(&["a"])),
         ("3.1.1", "plugins = a#b", Err(Code::UNMANAGED_VALUE)),
         ("2.8.5", "plugins = # c", Err(Code::UNMANAGED_VALUE)),
-        ("2.8.5", "plugins = a\\#b", is(&["a#b"])),
-        ("0.10.0", "custom_plugins = a#b", is(&["bundled", "a"])),
-        ("0.10.0", "custom_plugins = # c", is(&["bundled"])),
+        ("2.8.5", "plugins = a\\#b", names_ok(&["a#b"])),
+        (
+            "0.10.0",
+            "custom_plugins = a#b",
+            names_ok(&["bundled", "a"]),
+        ),
+        ("0.10.0", "custom_plugins = # c", names_ok(&["bundled"])),
         (
             "0.10.0",
             "custom_plugins = a\\#b",
             Err(Code::UNMANAGED_VALUE),
         ),
-        ("0.9.0", "custom_plugins = a # c", is(&["bundled", "a"])),
+        (
+            "0.9.0",
+            "custom_plugins = a # c",
+            names_ok(&["bundled", "a"]),
+        ),
         (
             "0.9.0",
             "custom_plugins = a,b # c",
@@ -391,6 +427,10 @@ fn comments_begin_where_each_version_of_kong_sees_them() {
     ] {
         assert_eq!(names(version, text), expected, "{version} {text:?}");
     }
+}
+
+#[test]
+fn an_edit_that_makes_an_old_kong_misread_a_comment_is_an_error() {
     let add = ConfChange {
         add: set(&["x"]),
         ..ConfChange::default()
@@ -400,7 +440,7 @@ fn comments_begin_where_each_version_of_kong_sees_them() {
         Err(Code::CONF_EDIT_UNSAFE)
     );
     assert_eq!(
-        edit_as("0.13.1", "custom_plugins = x # c\n", &take(&["x"])),
+        edit_as("0.13.1", "custom_plugins = x # c\n", &remove(&["x"])),
         Err(Code::CONF_EDIT_UNSAFE)
     );
 }
@@ -432,14 +472,15 @@ fn a_new_line_stands_below_the_comment_that_documents_it() {
     ] {
         assert_eq!(edit(text, &add).as_deref(), Ok(expected), "{text:?}");
         assert_eq!(
-            edit(expected, &take(&["x"])).as_deref(),
+            edit(expected, &remove(&["x"])).as_deref(),
             Ok(text),
             "{expected:?}"
         );
     }
 }
 
-fn line() -> impl Strategy<Value = String> {
+/// A line of a kong.conf, with odd separators, continuations and comments.
+fn any_line() -> impl Strategy<Value = String> {
     let names = prop::collection::vec(
         prop::sample::select(vec!["bundled", "a", "b-c", "D_1", "off", ""]),
         0..4,
@@ -472,9 +513,9 @@ fn line() -> impl Strategy<Value = String> {
     ]
 }
 
-fn file() -> impl Strategy<Value = String> {
+fn any_file() -> impl Strategy<Value = String> {
     let ends = prop::sample::select(vec!["\n", "\r\n"]);
-    (prop::collection::vec(line(), 0..8), ends, any::<bool>()).prop_map(|(lines, end, last)| {
+    (prop::collection::vec(any_line(), 0..8), ends, any::<bool>()).prop_map(|(lines, end, last)| {
         let mut text = lines.join(end);
         if last {
             text.push_str(end);
@@ -489,38 +530,43 @@ proptest! {
     #[test]
     fn parsing_and_editing_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(conf) = KongConf::parse(&bytes) {
-            let _ = conf.edit(&add(&["x"], 1), &ours());
+            let _ = conf.edit(&add(&["x"], 1), &managed_path());
         }
     }
 
     #[test]
     fn edits_change_only_the_listed_names_and_the_link_dir(
-        text in file(),
+        text in any_file(),
         version in prop::sample::select(vec!["0.9.0", "0.10.0", "0.13.1", "0.14.1", "1.5.1", "3.0.0", "3.9.1"]),
     ) {
+        // Files that Kong cannot read, or that the editor refuses, are not of interest here.
         let Ok(conf) = KongConf::parse_as(text.as_bytes(), style(version)) else { return Ok(()) };
-        let Ok(edited) = conf.edit(&add(&["x"], 1), &ours()) else { return Ok(()) };
+        let Ok(edited) = conf.edit(&add(&["x"], 1), &managed_path()) else { return Ok(()) };
+
         let after = KongConf::parse_as(&edited, style(version)).unwrap();
         let mut expected: BTreeSet<String> = conf.plugins().unwrap().into_iter().collect();
         expected.insert("x".into());
         prop_assert_eq!(after.plugins().unwrap().into_iter().collect::<BTreeSet<_>>(), expected);
-        prop_assert_eq!(after.link_dir(&ours()), link_dir(1));
-        prop_assert_eq!(after.users_lua_path(&ours()), conf.users_lua_path(&ours()));
+        prop_assert_eq!(after.link_dir(&managed_path()), link_dir(1));
+        prop_assert_eq!(after.users_lua_path(&managed_path()), conf.users_lua_path(&managed_path()));
         let others = |conf: &KongConf| {
             let mut map = conf.to_map();
             map.retain(|key, _| !matches!(key.as_str(), "plugins" | "custom_plugins" | "lua_package_path"));
             map
         };
         prop_assert_eq!(others(&after), others(&conf));
-        // The same edit again changes nothing. Another link directory changes only its number. Removing the name restores
-        // the file.
-        prop_assert_eq!(&after.edit(&add(&["x"], 1), &ours()).unwrap(), &edited);
-        let next = after.edit(&add(&["x"], 2), &ours()).unwrap();
+
+        // The same edit again changes nothing.
+        prop_assert_eq!(&after.edit(&add(&["x"], 1), &managed_path()).unwrap(), &edited);
+
+        // Another link directory changes only its number.
+        let next = after.edit(&add(&["x"], 2), &managed_path()).unwrap();
         let renamed = String::from_utf8(edited).unwrap().replace("/opt/kctl/gen/1/", "/opt/kctl/gen/2/");
         prop_assert_eq!(String::from_utf8(next).unwrap(), renamed);
-        // If the file listed the name before, removing it is another edit, which may fail.
+
+        // Removing the name restores the file, unless the file listed it before.
         if !conf.plugins().unwrap().contains(&"x".to_owned()) {
-            let back = after.edit(&take(&["x"]), &ours()).unwrap();
+            let back = after.edit(&remove(&["x"]), &managed_path()).unwrap();
             prop_assert_eq!(String::from_utf8(back).unwrap(), text);
         }
     }
@@ -547,56 +593,52 @@ fn nginx(settings: &[&str]) -> ConfChange {
     }
 }
 
-const A: &str = "nginx_http_lua_shared_dict=a 1m";
-const B: &str = "nginx_http_lua_shared_dict=b 2m";
+const DICT_A: &str = "nginx_http_lua_shared_dict=a 1m";
+const DICT_B: &str = "nginx_http_lua_shared_dict=b 2m";
 
 #[test]
 fn nginx_settings_are_in_lines_of_our_own_and_can_be_removed() {
     for (text, wanted, expected) in [
         (
             "",
-            &[A][..],
+            &[DICT_A][..],
             "nginx_http_lua_shared_dict = a 1m # added by kctl\n",
         ),
         (
             "x = 1\n",
-            &[A, B],
+            &[DICT_A, DICT_B],
             "x = 1\nnginx_http_lua_shared_dict = a 1m; lua_shared_dict b 2m # added by kctl\n",
         ),
         // A setting that the user's line already has is not repeated, whatever its spacing.
         (
             "nginx_http_lua_shared_dict = a  1m;\n",
-            &[A],
+            &[DICT_A],
             "nginx_http_lua_shared_dict = a  1m;\n",
         ),
         (
             "nginx_http_lua_shared_dict = mine 1m # why\nx = 1\n",
-            &[A],
+            &[DICT_A],
             "nginx_http_lua_shared_dict = mine 1m # why\nnginx_http_lua_shared_dict = mine 1m; lua_shared_dict a 1m # added by \
              kctl\nx = 1\n",
         ),
         (
             "nginx_http_lua_shared_dict = mine 1m; lua_shared_dict a 1m",
-            &[A, B],
+            &[DICT_A, DICT_B],
             "nginx_http_lua_shared_dict = mine 1m; lua_shared_dict a 1m\nnginx_http_lua_shared_dict = mine 1m; lua_shared_dict a \
              1m; lua_shared_dict b 2m # added by kctl",
         ),
     ] {
         let edited = edit(text, &nginx(wanted)).unwrap();
         assert_eq!(edited, expected, "{text}");
+
+        // Neither the same change nor one without nginx settings alters the result.
         assert_eq!(edit(&edited, &nginx(wanted)).unwrap(), edited, "again");
         assert_eq!(
-            edit(
-                &edited,
-                &ConfChange {
-                    nginx: None,
-                    ..ConfChange::default()
-                }
-            )
-            .unwrap(),
+            edit(&edited, &ConfChange::default()).unwrap(),
             edited,
             "not asked"
         );
+
         let conf = KongConf::parse(edited.as_bytes()).unwrap();
         assert!(
             wanted
@@ -604,6 +646,8 @@ fn nginx_settings_are_in_lines_of_our_own_and_can_be_removed() {
                 .all(|s| conf.nginx().contains(&NginxSetting::parse(s).unwrap())),
             "{edited}"
         );
+
+        // Removing settings gives the same text as never adding them.
         assert_eq!(edit(&edited, &nginx(&[])).unwrap(), text, "taken away");
         if wanted.len() > 1 {
             let one = edit(&edited, &nginx(&wanted[..1])).unwrap();
@@ -618,9 +662,9 @@ fn nginx_settings_are_in_lines_of_our_own_and_can_be_removed() {
 
 #[test]
 fn our_line_is_rewritten_after_the_user_edits_theirs() {
-    let text = edit("nginx_http_lua_shared_dict = mine 1m\n", &nginx(&[A])).unwrap();
+    let text = edit("nginx_http_lua_shared_dict = mine 1m\n", &nginx(&[DICT_A])).unwrap();
     let text = text.replacen("mine 1m", "mine 5m", 1);
-    let a = NginxSetting::parse(A).unwrap();
+    let a = NginxSetting::parse(DICT_A).unwrap();
     assert!(
         !KongConf::parse(text.as_bytes())
             .unwrap()
@@ -628,12 +672,12 @@ fn our_line_is_rewritten_after_the_user_edits_theirs() {
             .contains(&a),
         "it has to be written anew"
     );
-    let again = edit(&text, &nginx(&[A])).unwrap();
+    let reparse = edit(&text, &nginx(&[DICT_A])).unwrap();
     assert!(
-        again.ends_with(
+        reparse.ends_with(
             "nginx_http_lua_shared_dict = mine 5m; lua_shared_dict a 1m # added by kctl\n"
         ),
-        "{again}"
+        "{reparse}"
     );
 }
 
@@ -642,12 +686,12 @@ fn conflicting_and_unreadable_nginx_settings_are_errors() {
     for (text, wanted, code) in [
         (
             "nginx_http_lua_shared_dict = a 2m\n",
-            &[A][..],
+            &[DICT_A][..],
             Code::NGINX_CONFLICT,
         ),
         (
             "nginx_http_etag = off; lua_shared_dict a 2m\n",
-            &[A],
+            &[DICT_A],
             Code::NGINX_CONFLICT,
         ),
         (
@@ -657,17 +701,17 @@ fn conflicting_and_unreadable_nginx_settings_are_errors() {
         ),
         (
             "",
-            &[A, "nginx_http_lua_shared_dict=a 9m"],
+            &[DICT_A, "nginx_http_lua_shared_dict=a 9m"],
             Code::NGINX_CONFLICT,
         ),
         (
             "nginx_http_lua_shared_dict = {vault://env/x}\n",
-            &[A],
+            &[DICT_A],
             Code::UNMANAGED_VALUE,
         ),
         (
             "nginx_http_lua_shared_dict = NONE\n",
-            &[A],
+            &[DICT_A],
             Code::UNMANAGED_VALUE,
         ),
     ] {
@@ -697,12 +741,12 @@ fn with_servers(plugins: &[&str], n: u64) -> ConfChange {
 fn without_servers(removed: &[&str]) -> ConfChange {
     ConfChange {
         servers: Some(Default::default()),
-        ..take(removed)
+        ..remove(removed)
     }
 }
 
 #[test]
-fn servers_come_and_go_without_a_trace() {
+fn adding_and_removing_servers_restores_the_file() {
     for text in [
         "a = 1\n",
         "a = 1",
@@ -711,28 +755,38 @@ fn servers_come_and_go_without_a_trace() {
         "pluginserver_names = py , js # mine\npluginserver_py_socket = /p.sock\n",
         "pluginserver_names = py",
     ] {
-        let mut now = text.to_owned();
+        let mut current = text.to_owned();
         for (plugins, n) in [
             (&["my-auth"][..], 1),
             (&["my-auth", "b"], 2),
             (&["my-auth", "b"], 3),
         ] {
             let change = with_servers(plugins, n);
-            now = edit(&now, &change).unwrap();
-            assert_eq!(edit(&now, &change).unwrap(), now);
-            let read = KongConf::parse(now.as_bytes()).unwrap().own_servers();
-            assert!(read.values().eq(change.servers.unwrap().values()), "{now}");
+            current = edit(&current, &change).unwrap();
+            assert_eq!(edit(&current, &change).unwrap(), current);
+            let read = KongConf::parse(current.as_bytes()).unwrap().own_servers();
+            assert!(
+                read.values().eq(change.servers.unwrap().values()),
+                "{current}"
+            );
         }
         assert_eq!(
-            edit(&now, &without_servers(&["my-auth", "b"])).unwrap(),
+            edit(&current, &without_servers(&["my-auth", "b"])).unwrap(),
             text
         );
     }
+}
 
+#[test]
+fn plugins_whose_servers_would_share_a_name_are_an_error() {
     assert_eq!(
         edit("a = 1\n", &with_servers(&["a-b", "a_b"], 1)).unwrap_err(),
         Code::CONF_EDIT_UNSAFE
     );
+}
+
+#[test]
+fn a_list_of_servers_from_a_vault_is_not_edited() {
     let unknown = "pluginserver_names = {vault://env/names}\n";
     assert_eq!(
         edit(unknown, &with_servers(&["a"], 1)).unwrap_err(),
@@ -747,18 +801,19 @@ fn a_replaced_server_returns_after_a_rollback_and_goes_with_its_plugin() {
     let text = format!(
         "plugins = bundled,x\npluginserver_names = py,go\npluginserver_go_socket = /k/x.socket\n{others}"
     );
-    let taken = edit(
+    let taken_over = edit(
         &edit(&text, &with_servers(&["x"], 1)).unwrap(),
         &with_servers(&["x"], 2),
     )
     .unwrap();
     assert_eq!(
-        KongConf::parse(taken.as_bytes()).unwrap().servers(),
+        KongConf::parse(taken_over.as_bytes()).unwrap().servers(),
         set(&["kctl_x", "py"])
     );
 
-    assert_eq!(edit(&taken, &without_servers(&[])).unwrap(), text);
-    let removed = edit(&taken, &without_servers(&["x"])).unwrap();
+    // A rollback drops only kctl's server; a removal also drops the plugin.
+    assert_eq!(edit(&taken_over, &without_servers(&[])).unwrap(), text);
+    let removed = edit(&taken_over, &without_servers(&["x"])).unwrap();
     assert_eq!(
         removed,
         format!("plugins = bundled\npluginserver_names = py\n{others}")

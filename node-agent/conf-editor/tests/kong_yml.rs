@@ -14,7 +14,7 @@ use proptest::prelude::*;
 const CUSTOM: YmlKey = YmlKey::CustomPlugins;
 const MARK: &str = "# added by kctl";
 
-fn ours() -> ManagedLuaPath {
+fn managed_path() -> ManagedLuaPath {
     ManagedLuaPath::new(Path::new("/opt/kctl"))
 }
 
@@ -28,12 +28,12 @@ fn edit(text: &str, add: &[&str], remove: &[&str]) -> Result<String, Code> {
         remove: set(remove),
         ..ConfChange::default()
     };
-    changed(text, CUSTOM, &change)
+    apply(text, CUSTOM, &change)
 }
 
-fn changed(text: &str, key: YmlKey, change: &ConfChange) -> Result<String, Code> {
+fn apply(text: &str, key: YmlKey, change: &ConfChange) -> Result<String, Code> {
     let yml = KongYml::parse(text.as_bytes(), key).map_err(|e| e.code)?;
-    let edited = yml.edit(change, &ours()).map_err(|e| e.code)?;
+    let edited = yml.edit(change, &managed_path()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
 }
 
@@ -89,6 +89,7 @@ fn names_are_added_to_every_form_of_list() {
         ),
     ] {
         assert_eq!(edit(text, &["x"], &[]).as_deref(), Ok(expected), "{text:?}");
+        // Removing the name restores the text, and adding it twice changes nothing.
         assert_eq!(
             edit(expected, &[], &["x"]).as_deref(),
             Ok(text),
@@ -123,6 +124,10 @@ fn names_are_removed_with_their_comment_and_separator() {
     ] {
         assert_eq!(edit(text, &[], &["x"]).as_deref(), Ok(expected), "{text:?}");
     }
+}
+
+#[test]
+fn the_only_name_can_be_replaced_in_one_edit() {
     assert_eq!(
         edit("custom_plugins:\n  - x\n", &["z"], &["x"]).as_deref(),
         Ok("custom_plugins:\n  - z\n")
@@ -207,33 +212,36 @@ fn the_link_dir_is_in_the_lua_path_of_the_nginx_block() {
         ..ConfChange::default()
     };
     let path = "/opt/kctl/gen/1/?.lua;/opt/kctl/gen/1/?/init.lua;;;";
-    let one = changed(text, CUSTOM, &change(Some(1))).unwrap();
+    let first_edit = apply(text, CUSTOM, &change(Some(1))).unwrap();
     assert_eq!(
-        one,
+        first_edit,
         text.replace("- a\n", "- a\n  - x\n")
             .replace("';;'", &format!("'{path}'"))
     );
-    let two = changed(&one, CUSTOM, &change(Some(2))).unwrap();
-    assert_eq!(two, one.replace("gen/1", "gen/2"));
-    let back = ConfChange {
+    let second_edit = apply(&first_edit, CUSTOM, &change(Some(2))).unwrap();
+    assert_eq!(second_edit, first_edit.replace("gen/1", "gen/2"));
+    let removal = ConfChange {
         remove: set(&["x"]),
         ..ConfChange::default()
     };
-    assert_eq!(changed(&two, CUSTOM, &back).as_deref(), Ok(text));
+    assert_eq!(apply(&second_edit, CUSTOM, &removal).as_deref(), Ok(text));
+
+    // A link directory needs exactly one `lua_package_path`.
     for text in [
         "a: 1\n",
         "nginx: |\n  lua_package_path ';;';\n  lua_package_path ';;';\n",
     ] {
         assert_eq!(
-            changed(text, CUSTOM, &change(Some(1))),
+            apply(text, CUSTOM, &change(Some(1))),
             Err(Code::LUA_PATH_NOT_FOUND),
             "{text:?}"
         );
-        assert!(changed(text, CUSTOM, &change(None)).is_ok(), "{text:?}");
+        assert!(apply(text, CUSTOM, &change(None)).is_ok(), "{text:?}");
     }
 }
 
-fn list() -> impl Strategy<Value = String> {
+/// The list of plugins in brackets, as a block, missing, or commented out.
+fn any_list() -> impl Strategy<Value = String> {
     let name = prop::sample::select(vec!["a", "b-c", "D_1", "\"q\"", "'r'"]);
     let names = prop::collection::vec(name, 0..4);
     let comment = prop::sample::select(vec!["", " # note", "   "]);
@@ -254,7 +262,8 @@ fn list() -> impl Strategy<Value = String> {
     ]
 }
 
-fn block() -> impl Strategy<Value = String> {
+/// Other content of the file, some of which looks like the list.
+fn other_content() -> impl Strategy<Value = String> {
     prop_oneof![
         "k[0-9]{1,6}: [a-z]{1,6}( # [a-z]{0,5})?\n",
         Just("# comment\n".to_owned()),
@@ -270,31 +279,37 @@ proptest! {
     #[test]
     fn parsing_and_editing_never_panic(text in "[ -~\n]{0,80}") {
         if let Ok(yml) = KongYml::parse(text.as_bytes(), CUSTOM) {
-            let _ = yml.edit(&ConfChange { add: set(&["x"]), ..ConfChange::default() }, &ours());
+            let _ = yml.edit(&ConfChange { add: set(&["x"]), ..ConfChange::default() }, &managed_path());
         }
     }
 
     #[test]
     fn edits_change_only_the_listed_names(
-        before in prop::collection::vec(block(), 0..4),
-        list in list(),
-        after in prop::collection::vec(block(), 0..4),
+        before in prop::collection::vec(other_content(), 0..4),
+        list in any_list(),
+        after in prop::collection::vec(other_content(), 0..4),
         crlf in any::<bool>(),
-        cut in any::<bool>(),
+        lacks_final_newline in any::<bool>(),
     ) {
         let mut text = format!("{}{list}{}", before.concat(), after.concat());
-        if cut {
+        if lacks_final_newline {
             text.truncate(text.trim_end_matches('\n').len());
         }
         if crlf {
             text = text.replace('\n', "\r\n");
         }
         let Ok(yml) = KongYml::parse(text.as_bytes(), CUSTOM) else { return Ok(()) };
+
         let edited = edit(&text, &["x"], &[]).unwrap();
-        let names = |text: &str| KongYml::parse(text.as_bytes(), CUSTOM).unwrap().plugins().unwrap().into_iter().collect::<BTreeSet<_>>();
+        let names = |text: &str| {
+            let yml = KongYml::parse(text.as_bytes(), CUSTOM).unwrap();
+            BTreeSet::from_iter(yml.plugins().unwrap())
+        };
         let mut expected: BTreeSet<String> = yml.plugins().unwrap().into_iter().collect();
         expected.insert("x".into());
         prop_assert_eq!(names(&edited), expected);
+
+        // Adding the name twice changes nothing, and removing it restores the text.
         prop_assert_eq!(&edit(&edited, &["x"], &[]).unwrap(), &edited);
         prop_assert_eq!(edit(&edited, &[], &["x"]).unwrap(), text);
     }

@@ -1,6 +1,8 @@
+//! Tests which dialect follows from each output of `kong version`.
+
 use super::*;
 
-fn of(answer: &str) -> Dialect {
+fn dialect_of(answer: &str) -> Dialect {
     Dialect::of(answer).unwrap_or_else(|failure| panic!("{answer}: {failure}"))
 }
 
@@ -16,7 +18,7 @@ fn answers_of_all_versions_are_parsed() {
         ("3.10.0-rc.1", "3.10.0"),
         ("0.14.1", "0.14.1"),
     ] {
-        assert_eq!(of(answer).version.to_string(), version, "{answer}");
+        assert_eq!(dialect_of(answer).version.to_string(), version, "{answer}");
     }
 }
 
@@ -44,77 +46,27 @@ fn unsupported_versions_are_errors() {
 
 #[test]
 fn versions_map_to_their_features() {
-    for (answer, key, takes, trials, prepared) in [
-        (
-            "0.5.4",
-            "plugins_available",
-            ReloadMethod::Restart,
-            PreflightSupport::None,
-            None,
-        ),
-        (
-            "0.8.3",
-            "custom_plugins",
-            ReloadMethod::Restart,
-            PreflightSupport::None,
-            None,
-        ),
-        (
-            "0.9.9",
-            "custom_plugins",
-            ReloadMethod::Restart,
-            PreflightSupport::None,
-            Some("kong.conf"),
-        ),
-        (
-            "0.10.4",
-            "custom_plugins",
-            ReloadMethod::Restart,
-            PreflightSupport::None,
-            Some(".kong_env"),
-        ),
-        (
-            "0.13.1",
-            "custom_plugins",
-            ReloadMethod::Reload,
-            PreflightSupport::BootOnDatabase,
-            Some(".kong_env"),
-        ),
-        (
-            "0.14.1",
-            "plugins",
-            ReloadMethod::Reload,
-            PreflightSupport::BootOnDatabase,
-            Some(".kong_env"),
-        ),
-        (
-            "1.0.3",
-            "plugins",
-            ReloadMethod::Reload,
-            PreflightSupport::BootOnDatabase,
-            Some(".kong_env"),
-        ),
-        (
-            "1.5.1",
-            "plugins",
-            ReloadMethod::Reload,
-            PreflightSupport::ParseAndBoot,
-            Some(".kong_env"),
-        ),
-        (
-            "3.9.1",
-            "plugins",
-            ReloadMethod::Reload,
-            PreflightSupport::ParseAndBoot,
-            Some(".kong_env"),
-        ),
+    use PreflightSupport::{BootOnDatabase, ParseAndBoot};
+    use ReloadMethod::{Reload, Restart};
+    let no_preflight = PreflightSupport::None;
+    let kong_env = Some(".kong_env");
+    let kong_conf = Some("kong.conf");
+
+    for (answer, key, reload_method, preflight, prepared_file) in [
+        ("0.5.4", "plugins_available", Restart, no_preflight, None),
+        ("0.8.3", "custom_plugins", Restart, no_preflight, None),
+        ("0.9.9", "custom_plugins", Restart, no_preflight, kong_conf),
+        ("0.10.4", "custom_plugins", Restart, no_preflight, kong_env),
+        ("0.13.1", "custom_plugins", Reload, BootOnDatabase, kong_env),
+        ("0.14.1", "plugins", Reload, BootOnDatabase, kong_env),
+        ("1.0.3", "plugins", Reload, BootOnDatabase, kong_env),
+        ("1.5.1", "plugins", Reload, ParseAndBoot, kong_env),
+        ("3.9.1", "plugins", Reload, ParseAndBoot, kong_env),
     ] {
-        let dialect = of(answer);
+        let dialect = dialect_of(answer);
         assert_eq!(dialect.key(), key, "{answer}");
-        assert_eq!(
-            (dialect.takes, dialect.trials, dialect.prepared),
-            (takes, trials, prepared),
-            "{answer}"
-        );
+        assert_eq!(dialect.takes, reload_method, "{answer}");
+        assert_eq!(dialect.trials, preflight, "{answer}");
+        assert_eq!(dialect.prepared, prepared_file, "{answer}");
     }
 }

@@ -8,6 +8,9 @@ use kctl_shared::version::kong_numbers;
 
 /// Newest major version whose files and answers are known.
 const NEWEST_MAJOR: u16 = 3;
+/// Kong 0.15 was followed by 1.0.
+const LAST_MINOR_BEFORE_1: u16 = 15;
+const MAX_QUOTED_CHARS: usize = 80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KongVersion {
@@ -29,6 +32,7 @@ impl KongVersion {
     }
 
     /// Major and minor number.
+    // RENAME: major_minor
     pub const fn line(self) -> (u16, u16) {
         (self.major, self.minor)
     }
@@ -44,47 +48,27 @@ impl KongVersion {
     /// # Errors
     /// `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
     pub fn parse(answer: &str) -> Result<Self, Failure> {
-        let shown: String = answer
+        let excerpt: String = answer
             .trim()
             .chars()
             .filter(|c| !c.is_control())
-            .take(80)
+            .take(MAX_QUOTED_CHARS)
             .collect();
         let unknown = |why: &str| {
             Failure::new(
                 Code::KONG_VERSION_UNKNOWN,
-                format!("{shown:?} is not a known version of Kong: {why}"),
+                format!("{excerpt:?} is not a known version of Kong: {why}"),
             )
         };
 
-        let start = answer
-            .char_indices()
-            .find(|(i, c)| {
-                c.is_ascii_digit()
-                    && !answer[..*i].ends_with(|b: char| b.is_ascii_alphanumeric() || b == '.')
-            })
-            .map(|(i, _)| i)
-            .ok_or_else(|| unknown("it has no number"))?;
-
-        let mut parts = kong_numbers(&answer[start..])
-            .trim_end_matches('.')
-            .split('.')
-            .map(str::parse::<u16>);
-        let mut part = |missing: Option<u16>| match parts.next() {
-            Some(Ok(number)) => Ok(number),
-            None if missing.is_some() => Ok(missing.unwrap_or_default()),
-            _ => Err(unknown("it needs at least two numbers, as in 3.9")),
-        };
-        let core = Self::new(part(None)?, part(None)?, part(Some(0))?);
-        let version = Self {
-            build: parts.next().and_then(Result::ok),
-            ..core
-        };
+        let start = find_first_number(answer).ok_or_else(|| unknown("it has no number"))?;
+        let version = Self::from_numbers(kong_numbers(&answer[start..]))
+            .ok_or_else(|| unknown("it needs at least two numbers, as in 3.9"))?;
 
         // Before it took Kong's own numbers, the Enterprise edition counted 0.29 to 0.36.
-        if version.major == 0 && version.minor > 15 {
+        if version.major == 0 && version.minor > LAST_MINOR_BEFORE_1 {
             let message = format!(
-                "{shown:?} is an Enterprise edition older than 1.3, which kctl does not support"
+                "{excerpt:?} is an Enterprise edition older than 1.3, which kctl does not support"
             );
             return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, message));
         }
@@ -93,6 +77,24 @@ impl KongVersion {
         }
         Ok(version)
     }
+
+    /// Parses two to four numbers with dots between them.
+    fn from_numbers(text: &str) -> Option<Self> {
+        let mut numbers = text.trim_end_matches('.').split('.');
+        Some(Self {
+            major: numbers.next()?.parse().ok()?,
+            minor: numbers.next()?.parse().ok()?,
+            patch: numbers.next().unwrap_or("0").parse().ok()?,
+            build: numbers.next().and_then(|build| build.parse().ok()),
+        })
+    }
+}
+
+/// The position of the first digit that is not in the middle of a word or a number.
+fn find_first_number(text: &str) -> Option<usize> {
+    text.match_indices(|c: char| c.is_ascii_digit())
+        .map(|(at, _)| at)
+        .find(|at| !text[..*at].ends_with(|c: char| c.is_ascii_alphanumeric() || c == '.'))
 }
 
 impl fmt::Display for KongVersion {

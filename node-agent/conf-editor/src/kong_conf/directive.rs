@@ -1,4 +1,7 @@
-//! Adds names to the directives that list plugins and removes names from them, and keeps the notation of the text.
+//! Adds names to a comma-separated list such as `plugins`, and removes names from it.
+//!
+//! The rest of the line keeps its notation: new names go to the end, and a removed name takes one
+//! separator along. Positions are in the *joined* line, in which continued lines are one.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,12 +16,12 @@ use super::{ConfChange, KongConf, unmanaged};
 /// A name with its place in the joined line.
 struct Token {
     name: String,
-    at: Range<usize>,
+    span: Range<usize>,
     /// Place of the comma after it, or the end of the value.
     end: usize,
 }
 
-fn tokens(conf: &KongConf, entry: &Entry) -> Vec<Token> {
+fn tokenize(conf: &KongConf, entry: &Entry) -> Vec<Token> {
     let joined = entry.line.joined(&conf.text);
     let mut tokens = Vec::new();
     let mut start = entry.raw.start;
@@ -29,9 +32,9 @@ fn tokens(conf: &KongConf, entry: &Entry) -> Vec<Token> {
             .position(|b| *b == b',')
             .map_or(entry.raw.end, |i| start + i);
         let text = grammar::trim(&joined[start..end]);
-        let at = start + text.start..start + text.end;
-        let name = String::from_utf8_lossy(&grammar::unescape(&joined[at.clone()])).into_owned();
-        tokens.push(Token { name, at, end });
+        let span = start + text.start..start + text.end;
+        let name = String::from_utf8_lossy(&grammar::unescape(&joined[span.clone()])).into_owned();
+        tokens.push(Token { name, span, end });
         if end == entry.raw.end {
             return tokens;
         }
@@ -39,27 +42,31 @@ fn tokens(conf: &KongConf, entry: &Entry) -> Vec<Token> {
     }
 }
 
-/// In `plugins`, `off` as the first name switches everything off, elsewhere it means nothing.
-fn effective(key: &str, tokens: &[Token]) -> Vec<String> {
-    let switched = key == PLUGINS;
-    match tokens {
-        [] => Vec::new(),
-        [only] if only.name.is_empty() => Vec::new(),
-        [first, ..] if switched && first.name == "off" => Vec::new(),
-        all => all
-            .iter()
-            .filter(|t| !(switched && t.name == "off"))
-            .map(|t| t.name.clone())
-            .collect(),
+/// The names that Kong takes from a list. In `plugins`, `off` as the first name switches everything
+/// off, and means nothing in another position.
+fn effective_names(key: &str, tokens: &[Token]) -> Vec<String> {
+    let is_off = |token: &Token| key == PLUGINS && token.name == "off";
+    if is_blank(tokens) || tokens.first().is_some_and(is_off) {
+        return Vec::new();
     }
+    tokens
+        .iter()
+        .filter(|token| !is_off(token))
+        .map(|token| token.name.clone())
+        .collect()
+}
+
+/// A value without text still has one token.
+fn is_blank(tokens: &[Token]) -> bool {
+    matches!(tokens, [only] if only.name.is_empty())
 }
 
 pub(super) fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, Failure> {
-    if !conf.is_managed(key) {
+    if !conf.is_plain_text(key) {
         return Err(unmanaged(key));
     }
     Ok(match conf.entry(key) {
-        Some(entry) => effective(key, &tokens(conf, entry)),
+        Some(entry) => effective_names(key, &tokenize(conf, entry)),
         None if key == PLUGINS => vec!["bundled".into()],
         None => Vec::new(),
     })
@@ -84,14 +91,17 @@ impl KongConf {
 }
 
 /// The names that must be listed after the edit.
-pub(super) fn expected(conf: &KongConf, change: &ConfChange) -> Result<BTreeSet<String>, Failure> {
+pub(super) fn expected_plugins(
+    conf: &KongConf,
+    change: &ConfChange,
+) -> Result<BTreeSet<String>, Failure> {
     if change.add.is_empty() && change.remove.is_empty() {
         return Ok(conf.plugins().unwrap_or_default().into_iter().collect());
     }
-    let mut set: BTreeSet<String> = conf.plugins()?.into_iter().collect();
-    set.retain(|name| !change.remove.contains(name));
-    set.extend(change.add.iter().cloned());
-    Ok(set)
+    let mut names: BTreeSet<String> = conf.plugins()?.into_iter().collect();
+    names.retain(|name| !change.remove.contains(name));
+    names.extend(change.add.iter().cloned());
+    Ok(names)
 }
 
 /// Removes names from every key that lists plugins, and adds names to the one that is not deprecated.
@@ -103,17 +113,19 @@ pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Fai
         .map(String::as_str)
         .filter(|name| !listed.contains(*name))
         .collect();
-    // A name in quotation marks also counts as listed when it is added or removed.
-    let asked = |name: &String| change.add.contains(name) || change.remove.contains(name);
+
+    // Refuse if the change is about a name that Kong misreads, such as one in quotation marks.
+    let is_in_change = |name: &String| change.add.contains(name) || change.remove.contains(name);
     let mut misread = conf
         .style
         .lists
         .keys()
         .iter()
-        .filter_map(|key| conf.misread(key));
-    if let Some(list) = misread.find(|list| list.names.iter().any(asked)) {
+        .filter_map(|key| conf.find_misreading(key));
+    if let Some(list) = misread.find(|list| list.names.iter().any(is_in_change)) {
         return Err(list.error());
     }
+
     let mut edited = conf.clone();
     for key in conf.style.lists.keys() {
         let add = if *key == conf.style.lists.key() {
@@ -121,11 +133,12 @@ pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Fai
         } else {
             &BTreeSet::new()
         };
-        edited = edited.again(edit_key(&edited, key, add, &change.remove)?)?;
+        edited = edited.reparse(edit_key(&edited, key, add, &change.remove)?)?;
     }
     Ok(edited)
 }
 
+/// The text of the file after an edit of the list `key`.
 pub(super) fn edit_key(
     conf: &KongConf,
     key: &'static str,
@@ -134,102 +147,128 @@ pub(super) fn edit_key(
 ) -> Result<Vec<u8>, Failure> {
     let added = add.iter().copied().collect::<Vec<_>>().join(",");
     let Some(entry) = conf.entry(key) else {
-        let bundled = key == PLUGINS && !remove.contains("bundled");
-        return match (add.is_empty(), bundled) {
-            // Without the line Kong loads its own plugins.
-            (true, false) if key == PLUGINS => Err(would_be_empty()),
-            (true, _) => Ok(conf.text.clone()),
-            (false, true) => Ok(conf.with_line(key, format!("bundled,{added}").as_bytes())),
-            (false, false) => Ok(conf.with_line(key, added.as_bytes())),
-        };
+        return add_missing_line(conf, key, &added, remove);
     };
-    let tokens = tokens(conf, entry);
+
+    let tokens = tokenize(conf, entry);
     let kept: Vec<usize> = (0..tokens.len())
         .filter(|i| !remove.contains(&tokens[*i].name))
         .collect();
     if add.is_empty() && kept.len() == tokens.len() {
         return Ok(conf.text.clone());
     }
-    refuse(key, &tokens, &kept, !add.is_empty())?;
-    if let Some(list) = conf.misread(key) {
+    if key == PLUGINS {
+        check_plugins_edit(&tokens, &kept, add)?;
+    }
+    if let Some(list) = conf.find_misreading(key) {
         return Err(list.error());
     }
 
-    let nothing_own = kept
+    // Delete a line that kctl has added, once it says no more than Kong's default.
+    let is_default = kept
         .iter()
         .all(|i| key == PLUGINS && tokens[*i].name == "bundled");
-    if add.is_empty() && nothing_own && conf.is_marked(entry) {
+    if add.is_empty() && is_default && conf.is_marked(entry) {
         return Ok(conf.without_line(entry));
     }
-    let mut splices = Vec::new();
-    let mut cut = |range: Range<usize>| {
-        splices.extend(
-            entry
-                .line
-                .ranges(&conf.text, range)
-                .into_iter()
-                .map(|place| (place, Vec::new())),
-        );
-    };
-    if kept.is_empty() && key != PLUGINS {
+
+    let cuts = if kept.is_empty() && key != PLUGINS {
         // Also cut the blanks before the list. The first new name brings its own.
-        let joined = entry.line.joined(&conf.text);
-        let equals = joined
-            .iter()
-            .position(|b| *b == b'=')
-            .unwrap_or(entry.raw.start);
-        cut(equals + 1..entry.raw.end);
+        vec![after_equals_sign(conf, entry)]
     } else {
-        for i in (0..tokens.len()).filter(|i| !kept.contains(i)) {
-            // Also cut the separator before the name, or the one after it if no name before it stays.
-            cut(if kept.iter().any(|k| *k < i) {
-                tokens[i - 1].at.end..tokens[i].at.end
-            } else {
-                tokens[i].at.start
-                    ..tokens
-                        .get(i + 1)
-                        .map_or(tokens[i].end, |next| next.at.start)
-            });
-        }
-    }
+        ranges_of_removed(&tokens, &kept)
+    };
+    let mut splices = conf.deletions(entry, cuts);
+
     if !add.is_empty() {
-        let at = entry.line.place(entry.raw.end - 1) + 1;
-        let empty = kept.is_empty() || (tokens.len() == 1 && tokens[0].name.is_empty());
-        let before = if empty && key != PLUGINS {
+        let separator = if key != PLUGINS && (kept.is_empty() || is_blank(&tokens)) {
             " "
         } else if kept.is_empty() {
             ""
         } else {
             ","
         };
-        splices.push((at..at, format!("{before}{added}").into_bytes()));
+        let after_last_byte = entry.line.file_position(entry.raw.end - 1) + 1;
+        splices.push((
+            after_last_byte..after_last_byte,
+            format!("{separator}{added}").into_bytes(),
+        ));
     }
     Ok(conf.spliced(splices))
 }
 
-/// Returns an error when the edit would change the meaning of the line beyond the requested names.
-fn refuse(key: &str, tokens: &[Token], kept: &[usize], adding: bool) -> Result<(), Failure> {
-    let first_kept = kept.first().map(|i| tokens[*i].name.as_str());
-    if key == PLUGINS {
-        if effective(key, tokens).is_empty() && adding {
-            return Err(match tokens.first() {
-                Some(token) if token.name == "off" => Failure::new(
-                    Code::PLUGINS_OFF,
-                    "`plugins` begins with `off`, so Kong loads no plugins; remove `off` first if you want to add some",
-                ),
-                _ => Failure::new(
-                    Code::PLUGINS_EMPTY,
-                    "`plugins` is empty; write `bundled`, or delete the line, before you add plugins to it",
-                ),
-            });
-        }
-        if first_kept == Some("off") && tokens[0].name != "off" {
-            let message = "without the name before it, `off` would switch all plugins off; remove `off` from `plugins` first";
-            return Err(Failure::new(Code::PLUGINS_OFF, message));
-        }
-        if kept.is_empty() && !adding {
+/// Edits a file that has no line for `key`. `added` has the new names, joined by commas.
+fn add_missing_line(
+    conf: &KongConf,
+    key: &str,
+    added: &str,
+    remove: &BTreeSet<String>,
+) -> Result<Vec<u8>, Failure> {
+    // Without a line, `plugins` is `bundled`.
+    let keeps_bundled = key == PLUGINS && !remove.contains("bundled");
+    if added.is_empty() {
+        if key == PLUGINS && !keeps_bundled {
             return Err(would_be_empty());
         }
+        return Ok(conf.text.clone());
+    }
+
+    let value = if keeps_bundled {
+        format!("bundled,{added}")
+    } else {
+        added.to_owned()
+    };
+    Ok(conf.with_line(key, value.as_bytes()))
+}
+
+fn after_equals_sign(conf: &KongConf, entry: &Entry) -> Range<usize> {
+    let joined = entry.line.joined(&conf.text);
+    let equals = joined.iter().position(|byte| *byte == b'=');
+    equals.unwrap_or(entry.raw.start) + 1..entry.raw.end
+}
+
+/// The range of each token whose index is not in `kept`. It includes the separator before the name,
+/// or the one after it if no earlier name stays.
+fn ranges_of_removed(tokens: &[Token], kept: &[usize]) -> Vec<Range<usize>> {
+    let mut ranges = Vec::new();
+    for (i, token) in tokens.iter().enumerate() {
+        if kept.contains(&i) {
+            continue;
+        }
+        if kept.iter().any(|earlier| *earlier < i) {
+            ranges.push(tokens[i - 1].span.end..token.span.end);
+        } else {
+            let end = tokens.get(i + 1).map_or(token.end, |next| next.span.start);
+            ranges.push(token.span.start..end);
+        }
+    }
+    ranges
+}
+
+/// Returns an error if the edit would change the meaning of `plugins` beyond the requested names.
+fn check_plugins_edit(
+    tokens: &[Token],
+    kept: &[usize],
+    add: &BTreeSet<&str>,
+) -> Result<(), Failure> {
+    let begins_with_off = tokens.first().is_some_and(|token| token.name == "off");
+    if !add.is_empty() && begins_with_off {
+        let message = "`plugins` begins with `off`, so Kong loads no plugins; remove `off` first if you want to add some";
+        return Err(Failure::new(Code::PLUGINS_OFF, message));
+    }
+    if !add.is_empty() && is_blank(tokens) {
+        let message =
+            "`plugins` is empty; write `bundled`, or delete the line, before you add plugins to it";
+        return Err(Failure::new(Code::PLUGINS_EMPTY, message));
+    }
+
+    let would_begin_with_off = kept.first().is_some_and(|i| tokens[*i].name == "off");
+    if would_begin_with_off && !begins_with_off {
+        let message = "without the name before it, `off` would switch all plugins off; remove `off` from `plugins` first";
+        return Err(Failure::new(Code::PLUGINS_OFF, message));
+    }
+    if kept.is_empty() && add.is_empty() {
+        return Err(would_be_empty());
     }
     Ok(())
 }

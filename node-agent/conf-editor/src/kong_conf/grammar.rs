@@ -1,10 +1,17 @@
 //! Parses kong.conf as Kong's own reader (Penlight's `config.read`, `smart = false`) does. Keeps the place of every
 //! byte, so that an edit changes exactly the bytes that it should.
 //!
-//! A simpler parser would get these rules wrong: comment and blank lines do not end a continuation; an unfinished
-//! continuation at the end of the file is lost; after a section header, keys are no longer at the top level; `#` ends a
-//! value unless a backslash stands right before it; quotes mean nothing; the last of several equal keys wins; a value
-//! that looks like a number becomes one.
+//! A line that ends with `\` continues in the next one. Positions are either in the file, or in such
+//! a *joined* line.
+//!
+//! A simpler parser would get these rules wrong:
+//!
+//! - Comment lines and blank lines do not end a continuation.
+//! - An unfinished continuation at the end of the file is lost.
+//! - After a section header, keys are no longer at the top level.
+//! - `#` ends a value, unless a backslash stands right before it. Quotes mean nothing.
+//! - The last of several equal keys wins.
+//! - A value that looks like a number becomes one.
 
 use std::ops::Range;
 
@@ -13,11 +20,17 @@ use kctl_shared::spec::Failure;
 
 use super::Comments;
 
+/// Kong passes this to Penlight as the delimiter of lists.
+const LIST_DELIMITER: &[u8] = b"_blank_";
+/// A longer number may lose digits as a number of Lua.
+const MAX_EXACT_DIGITS: usize = 15;
+
 /// Lua's `%s`: Rust's ASCII whitespace and the vertical tab.
 pub(super) fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r')
 }
 
+/// The range of `bytes` without the whitespace around it.
 pub(super) fn trim(bytes: &[u8]) -> Range<usize> {
     let start = bytes
         .iter()
@@ -51,7 +64,7 @@ impl Line {
     }
 
     /// Place in the file of the `index`th joined byte; one past the last is the end of the last piece.
-    pub fn place(&self, mut index: usize) -> usize {
+    pub fn file_position(&self, mut index: usize) -> usize {
         for piece in &self.pieces {
             if index < piece.len() {
                 return piece.start + index;
@@ -65,27 +78,29 @@ impl Line {
 
     /// File ranges that hold the joined bytes `range`. Breaks between lines inside it are included when nothing but the
     /// break is lost with them.
-    pub fn ranges(&self, text: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
-        let mut found: Vec<Range<usize>> = Vec::new();
-        let mut before = 0;
+    pub fn file_ranges(&self, text: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
+        let mut ranges: Vec<Range<usize>> = Vec::new();
+        let mut piece_start = 0;
         for piece in &self.pieces {
-            let from = range.start.max(before);
-            let to = range.end.min(before + piece.len());
+            let from = range.start.max(piece_start);
+            let to = range.end.min(piece_start + piece.len());
             if from < to {
-                let here = piece.start + (from - before)..piece.start + (to - before);
-                match found.last_mut() {
-                    Some(last) if only_a_break(&text[last.end..here.start]) => last.end = here.end,
-                    _ => found.push(here),
+                let in_file = piece.start + (from - piece_start)..piece.start + (to - piece_start);
+                match ranges.last_mut() {
+                    Some(last) if is_continuation_break(&text[last.end..in_file.start]) => {
+                        last.end = in_file.end
+                    }
+                    _ => ranges.push(in_file),
                 }
             }
-            before += piece.len();
+            piece_start += piece.len();
         }
-        found
+        ranges
     }
 }
 
 /// `\`, whitespace and exactly one newline.
-fn only_a_break(between: &[u8]) -> bool {
+fn is_continuation_break(between: &[u8]) -> bool {
     let Some(rest) = between.strip_prefix(b"\\") else {
         return between.is_empty();
     };
@@ -96,43 +111,32 @@ fn only_a_break(between: &[u8]) -> bool {
 pub(super) fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
     let mut lines = Vec::new();
     let mut pending: Option<Line> = None;
-    let mut at = 0;
-    let mut number = 0;
-    while at < text.len() {
-        number += 1;
-        let end = text[at..]
-            .iter()
-            .position(|b| *b == b'\n')
-            .map_or(text.len(), |i| at + i);
-        let after = (end + 1).min(text.len());
-        let line = &text[at..end];
-        let first = line.iter().find(|b| !is_space(**b));
-        if first.is_some_and(|b| !matches!(b, b';' | b'#')) {
-            let content = line.len() - line.iter().rev().take_while(|b| is_space(**b)).count();
-            let continued = line[..content].ends_with(b"\\");
-            let piece = at..if continued { at + content - 1 } else { end };
-            let joined = match pending.take() {
-                Some(mut open) => {
-                    open.pieces.push(piece);
-                    open.span.end = after;
-                    open.numbers.end = number + 1;
-                    open
-                }
-                None => Line {
-                    pieces: vec![piece],
-                    span: at..after,
-                    numbers: number..number + 1,
-                },
-            };
-            if continued {
-                pending = Some(joined)
-            } else {
-                lines.push(joined)
-            }
+    let mut end = 0;
+    for (number, raw) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
+        let start = end;
+        end += raw.len();
+        let physical = raw.strip_suffix(b"\n").unwrap_or(raw);
+        let content = trim(physical);
+        if content.is_empty() || matches!(physical[content.start], b';' | b'#') {
+            continue;
         }
-        at = after;
+
+        let mut line = pending.take().unwrap_or(Line {
+            pieces: Vec::new(),
+            span: start..start,
+            numbers: number..number,
+        });
+        line.span.end = end;
+        line.numbers.end = number + 1;
+        if let Some(before_backslash) = physical[..content.end].strip_suffix(b"\\") {
+            line.pieces.push(start..start + before_backslash.len());
+            pending = Some(line);
+        } else {
+            line.pieces.push(start..start + physical.len());
+            lines.push(line);
+        }
     }
-    (lines, pending.map(|open| open.span.start))
+    (lines, pending.map(|line| line.span.start))
 }
 
 /// A `key = value` line at the top level.
@@ -145,7 +149,7 @@ pub(super) struct Entry {
     pub raw: Range<usize>,
     pub line: Line,
     /// Kong reads something other than the written text (a number, a list, half a name before a `#`).
-    pub transformed: bool,
+    pub is_transformed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -168,11 +172,7 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
         let joined = line.joined(text);
         if joined.starts_with(b"[") {
             let name = section_name(&joined).ok_or_else(|| {
-                let number = text[..line.span.start]
-                    .iter()
-                    .filter(|b| **b == b'\n')
-                    .count()
-                    + 1;
+                let number = line.numbers.start;
                 let message = format!(
                     "line {number} begins with `[` but names no section; Kong cannot read the file"
                 );
@@ -181,7 +181,7 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
             parsed.insert_before.get_or_insert(line.span.start);
             parsed.sections.push(name);
         } else if parsed.sections.is_empty()
-            && let Some(entry) = entry(line, &joined, comments)
+            && let Some(entry) = parse_entry(line, &joined, comments)
         {
             parsed.entries.push(entry);
         }
@@ -193,37 +193,33 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
 /// Where to insert a line for `key` if the file has the key only as a comment: after that comment and the indented ones
 /// that explain it. `None` inside a continued line, and where keys no longer count.
 pub(super) fn after_comment(text: &[u8], key: &str) -> Option<usize> {
+    let at = end_of_documentation(text, key)?;
     let (lines, dangling) = lines(text);
-    let mut at = 0;
-    let mut found = None;
-    while at < text.len() {
-        let end = text[at..]
-            .iter()
-            .position(|b| *b == b'\n')
-            .map(|i| at + i + 1);
-        let line = &text[at..end.unwrap_or(text.len())];
-        let after = end.unwrap_or(text.len());
-        match found {
-            None if comments_out(line, key) => found = end,
-            Some(_) if explains(line) => found = end,
+    let mut earlier_lines = lines.iter().filter(|line| line.span.start < at);
+    let is_in_continuation = dangling.is_some_and(|start| start < at)
+        || earlier_lines.clone().any(|line| at < line.span.end);
+    let is_in_section = earlier_lines.any(|line| line.joined(text).starts_with(b"["));
+    (!is_in_continuation && !is_in_section).then_some(at)
+}
+
+/// The start of the line after `#key = …` and the indented comments below it.
+fn end_of_documentation(text: &[u8], key: &str) -> Option<usize> {
+    let mut position = 0;
+    let mut end = None;
+    for line in text.split_inclusive(|byte| *byte == b'\n') {
+        position += line.len();
+        match end {
+            None if is_commented_setting(line, key) => end = Some(position),
+            Some(_) if is_indented_comment(line) => end = Some(position),
             Some(_) => break,
             None => {}
         }
-        at = after;
     }
-    let at = found?;
-    let inside = lines
-        .iter()
-        .any(|line| line.span.start < at && at < line.span.end);
-    let late = dangling.is_some_and(|start| start < at)
-        || lines
-            .iter()
-            .any(|line| line.span.start < at && line.joined(text).starts_with(b"["));
-    (!inside && !late).then_some(at)
+    end.filter(|end| text[..*end].ends_with(b"\n"))
 }
 
 /// `#key = …`
-fn comments_out(line: &[u8], key: &str) -> bool {
+fn is_commented_setting(line: &[u8], key: &str) -> bool {
     let line = &line[trim(line)];
     let Some(rest) = line.strip_prefix(b"#") else {
         return false;
@@ -233,11 +229,11 @@ fn comments_out(line: &[u8], key: &str) -> bool {
         .is_some_and(|rest| rest[trim(rest)].starts_with(b"="))
 }
 
-/// An indented comment.
-fn explains(line: &[u8]) -> bool {
+fn is_indented_comment(line: &[u8]) -> bool {
     line.first().is_some_and(|b| matches!(b, b' ' | b'\t')) && line[trim(line)].starts_with(b"#")
 }
 
+/// The text in the first pair of brackets that is not empty.
 fn section_name(joined: &[u8]) -> Option<String> {
     let mut from = 0;
     while let Some(open) = joined[from..].iter().position(|b| *b == b'[') {
@@ -265,22 +261,26 @@ fn identifier(bytes: &[u8]) -> String {
         .collect()
 }
 
-fn entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
+fn parse_entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
     let equals = joined.iter().position(|b| *b == b'=')?;
     let key = identifier(&joined[..equals][trim(&joined[..equals])]);
-    let mut raw = trim(&joined[equals + 1..]);
-    raw = raw.start + equals + 1..raw.end + equals + 1;
-    let transformed =
-        is_transformed(&joined[raw.clone()]) || misread(&joined[raw.clone()], comments);
-    if let Some(comment) = comment_start(&joined[raw.clone()], comments) {
+
+    let value_start = equals + 1;
+    let trimmed = trim(&joined[value_start..]);
+    let mut raw = value_start + trimmed.start..value_start + trimmed.end;
+    let with_comment = &joined[raw.clone()];
+    let is_transformed = is_transformed(with_comment) || is_comment_misread(with_comment, comments);
+
+    if let Some(comment) = comment_start(with_comment, comments) {
         raw.end = raw.start + comment;
         while raw.end > raw.start && is_space(joined[raw.end - 1]) {
             raw.end -= 1;
         }
     }
     if raw.is_empty() {
-        raw = equals + 1..equals + 1;
+        raw = value_start..value_start;
     }
+
     let value = match comments {
         Comments::Unescaped | Comments::WithCharacterBefore => unescape(&joined[raw.clone()]),
         Comments::First | Comments::FirstButNotInLists => joined[raw.clone()].to_vec(),
@@ -290,7 +290,7 @@ fn entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
         value,
         raw,
         line,
-        transformed,
+        is_transformed,
     })
 }
 
@@ -308,15 +308,16 @@ pub(super) fn comment_start(value: &[u8], comments: Comments) -> Option<usize> {
 }
 
 /// Whether an older Kong reads something as a value that all other readers treat as a comment, or the reverse.
-fn misread(value: &[u8], comments: Comments) -> bool {
+fn is_comment_misread(value: &[u8], comments: Comments) -> bool {
     let Some(hash) = value.iter().position(|b| *b == b'#') else {
         return false;
     };
     match comments {
         Comments::Unescaped => false,
         Comments::WithCharacterBefore => {
-            let eaten = comment_start(value, comments).is_some_and(|i| !is_space(value[i]));
-            hash == 0 || eaten
+            let loses_character =
+                comment_start(value, comments).is_some_and(|i| !is_space(value[i]));
+            hash == 0 || loses_character
         }
         Comments::First => hash > 0 && value[hash - 1] == b'\\',
         Comments::FirstButNotInLists => {
@@ -355,18 +356,22 @@ pub(super) fn escape(value: &[u8]) -> Vec<u8> {
 /// Whether Kong may turn the value into something else: it looks like a number in one of Lua's notations, and not like
 /// a plain one. `true` when in doubt.
 fn is_transformed(value: &[u8]) -> bool {
-    if value.windows(7).any(|w| w == b"_blank_") {
+    if value
+        .windows(LIST_DELIMITER.len())
+        .any(|window| window == LIST_DELIMITER)
+    {
         return true;
     }
     let number = value.strip_suffix(b" kB").unwrap_or(value);
-    let plain = number.len() <= 15
+    let is_plain_integer = number.len() <= MAX_EXACT_DIGITS
         && (number == b"0"
             || (number.first() != Some(&b'0') && number.iter().all(u8::is_ascii_digit)));
-    let numeric = number.iter().all(|b| {
+    let has_only_number_chars = number.iter().all(|b| {
         b.is_ascii_hexdigit() || matches!(b, b'x' | b'X' | b'p' | b'P' | b'+' | b'-' | b'.')
     });
-    let begins = number
+    let begins_like_number = number
         .first()
         .is_some_and(|b| b.is_ascii_digit() || matches!(b, b'+' | b'-'));
-    begins && numeric && (!plain || number.len() != value.len())
+    let has_unit = number.len() != value.len();
+    begins_like_number && has_only_number_chars && (!is_plain_integer || has_unit)
 }

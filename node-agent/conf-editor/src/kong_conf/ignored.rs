@@ -1,10 +1,12 @@
 //! Finds lines that look like settings but that Kong silently ignores.
 
+use std::ops::Range;
+
 use super::style::{CUSTOM, PLUGINS};
 use super::{Comments, KongConf, grammar, names};
 
 /// Keys of one word; all others have a `_`.
-const WORDS: [&str; 9] = [
+const ONE_WORD_KEYS: [&str; 9] = [
     "plugins", "database", "prefix", "role", "headers", "vaults", "wasm", "portal", "vitals",
 ];
 
@@ -17,21 +19,25 @@ pub struct IgnoredSetting {
     pub key: String,
     pub value: String,
     /// What is wrong with the line.
+    // RENAME: reason
     pub why: &'static str,
 }
 
 impl IgnoredSetting {
     /// The number of its first line.
+    // RENAME: line_number
     pub fn number(&self) -> usize {
         self.lines.first().copied().unwrap_or_default()
     }
 
     /// The corrected line, which Kong reads.
+    // RENAME: corrected_line
     pub fn line(&self) -> String {
         format!("{} = {}", self.key, self.value)
     }
 
     /// The corrected line for display. It hides the value, which may be a secret, unless it is a list of plugins.
+    // RENAME: masked_line
     pub fn shown(&self) -> String {
         if [PLUGINS, CUSTOM].contains(&self.key.as_str()) {
             self.line()
@@ -41,128 +47,147 @@ impl IgnoredSetting {
     }
 }
 
+/// A line with its continuations.
+struct TextLine {
+    numbers: Range<usize>,
+    text: String,
+}
+
 impl KongConf {
     /// Settings at the top level without a `=` behind the key, or with a key in another spelling.
+    // RENAME: ignored_settings
     pub fn ignored(&self) -> Vec<IgnoredSetting> {
         let (lines, _) = grammar::lines(&self.text);
-        let text =
-            |line: &grammar::Line| String::from_utf8_lossy(&line.joined(&self.text)).into_owned();
-        let lines: Vec<_> = lines
+        let top_level: Vec<TextLine> = lines
             .iter()
-            .map(|line| (line.numbers.clone(), text(line)))
+            .map(|line| TextLine {
+                numbers: line.numbers.clone(),
+                text: String::from_utf8_lossy(&line.joined(&self.text)).into_owned(),
+            })
+            .take_while(|line| !line.text.starts_with('['))
             .collect();
-        let top = lines
-            .iter()
-            .position(|(_, text)| text.starts_with('['))
-            .unwrap_or(lines.len());
-        let mut found = Vec::new();
-        for (at, (numbers, text)) in lines[..top].iter().enumerate() {
-            let Some(mut setting) = meant(text.trim_ascii()) else {
+
+        let mut settings = Vec::new();
+        for (index, line) in top_level.iter().enumerate() {
+            let Some(mut setting) = parse_intended_setting(line.text.trim_ascii()) else {
                 continue;
             };
-            setting.lines = numbers.clone().collect();
+            setting.lines = line.numbers.clone().collect();
             if setting.value.is_empty() {
-                // A list as in YAML, one item a line.
-                let items = lines[at + 1..top]
-                    .iter()
-                    .map_while(|(n, text)| Some((n, text.trim().strip_prefix("- ")?)));
-                let items: Vec<_> = items.collect();
-                let values = items
-                    .iter()
-                    .map(|(_, item)| item.trim().trim_matches(names::is_quote));
-                setting.value = values.collect::<Vec<_>>().join(",");
-                setting
-                    .lines
-                    .extend(items.iter().flat_map(|(numbers, _)| (*numbers).clone()));
+                add_yaml_items(&mut setting, &top_level[index + 1..]);
             }
             if [PLUGINS, CUSTOM].contains(&setting.key.as_str()) {
                 setting.value = names::names_meant(&setting.value).join(",");
             }
-            found.push(setting);
+            settings.push(setting);
         }
-        found
+        settings
     }
 }
 
+/// Takes the value from the `- item` lines that follow, as in YAML.
+fn add_yaml_items(setting: &mut IgnoredSetting, following: &[TextLine]) {
+    let mut items = Vec::new();
+    for line in following {
+        let Some(item) = line.text.trim().strip_prefix("- ") else {
+            break;
+        };
+        items.push(item.trim().trim_matches(names::is_quote));
+        setting.lines.extend(line.numbers.clone());
+    }
+    setting.value = items.join(",");
+}
+
 /// The setting that `line` is meant to be, if Kong ignores it.
-fn meant(line: &str) -> Option<IgnoredSetting> {
-    let visible = line.trim_start_matches(|c: char| !c.is_ascii() && !c.is_alphanumeric());
-    let bare = visible
+fn parse_intended_setting(line: &str) -> Option<IgnoredSetting> {
+    // Find the first word, and spell it as Kong does.
+    let visible = line.trim_start_matches(is_invisible);
+    let assignment = visible
         .strip_prefix("export ")
         .unwrap_or(visible)
         .trim_start();
-    let end = bare
-        .find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c)))
-        .unwrap_or(bare.len());
-    let (word, rest) = bare.split_at(end);
-    let word = word.replace('-', "_");
-    let lower = word.to_ascii_lowercase();
-    let key = lower.strip_prefix("kong_").unwrap_or(&lower);
-    if !WORDS.contains(&key) && (!key.contains('_') || key.starts_with('_')) {
+    let word_end = assignment.find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c)));
+    let (word, after_word) = assignment.split_at(word_end.unwrap_or(assignment.len()));
+    let normalized = word.replace('-', "_").to_ascii_lowercase();
+    let key = normalized.strip_prefix("kong_").unwrap_or(&normalized);
+    if !looks_like_key(key) {
         return None;
     }
 
-    let (space, rest) = rest.split_at(rest.len() - rest.trim_start().len());
+    let rest = after_word.trim_start();
     let (why, value) = if let Some(value) = rest.strip_prefix('=') {
-        if line.starts_with('\u{feff}') {
-            (
-                "a byte order mark stands before the key; save the file as UTF-8 without one",
-                value,
-            )
-        } else if visible.len() < line.len() {
-            ("an invisible character stands before the key", value)
-        } else if word.starts_with(|c: char| c.is_ascii_uppercase())
-            || key.len() < word.len()
-            || visible.starts_with("export ")
-        {
-            (
-                "keys are written in lower case, without `KONG_` or `export`",
-                value,
-            )
-        } else {
-            return None;
-        }
+        (find_key_mistake(line, word, key)?, value)
     } else if let Some(value) = rest.strip_prefix(':') {
         (
             "it has a colon instead of `=`",
             value.strip_prefix('=').unwrap_or(value),
         )
-    } else if !space.is_empty()
-        && !rest.is_empty()
-        && !is_key(rest)
-        && (key.contains('_') || key == "plugins")
-    {
+    } else if after_word.starts_with(char::is_whitespace) && lacks_equals_sign(key, rest) {
         ("it has no `=`", rest)
     } else {
         return None;
     };
 
     let end = grammar::comment_start(value.as_bytes(), Comments::Unescaped).unwrap_or(value.len());
-    let value = value[..end].trim().to_owned();
     Some(IgnoredSetting {
         lines: Vec::new(),
         key: key.to_owned(),
-        value,
+        value: value[..end].trim().to_owned(),
         why,
     })
 }
 
+fn is_invisible(c: char) -> bool {
+    !c.is_ascii() && !c.is_alphanumeric()
+}
+
+fn looks_like_key(word: &str) -> bool {
+    ONE_WORD_KEYS.contains(&word) || (word.contains('_') && !word.starts_with('_'))
+}
+
+/// Why Kong does not recognize `word`, the first word of `line`, as `key`; `None` if it does.
+fn find_key_mistake(line: &str, word: &str, key: &str) -> Option<&'static str> {
+    let has_kong_prefix = key.len() < word.len();
+    if line.starts_with('\u{feff}') {
+        Some("a byte order mark stands before the key; save the file as UTF-8 without one")
+    } else if line.starts_with(is_invisible) {
+        Some("an invisible character stands before the key")
+    } else if word.starts_with(|c: char| c.is_ascii_uppercase())
+        || has_kong_prefix
+        || line.starts_with("export ")
+    {
+        Some("keys are written in lower case, without `KONG_` or `export`")
+    } else {
+        None
+    }
+}
+
+/// Whether `KEY REST` is a setting without its `=`.
+fn lacks_equals_sign(key: &str, rest: &str) -> bool {
+    let is_clearly_key = key.contains('_') || key == "plugins";
+    is_clearly_key && !rest.is_empty() && !continues_key(rest)
+}
+
 /// Whether a key of several words continues here: Kong reads `lua package path = x` as `lua_package_path = x`.
-fn is_key(rest: &str) -> bool {
-    let words = |key: &str| {
+fn continues_key(rest: &str) -> bool {
+    let is_only_words = |key: &str| {
         key.chars()
             .all(|c| c.is_ascii_alphanumeric() || " _-".contains(c))
     };
-    rest.split_once('=').is_some_and(|(key, _)| words(key))
+    rest.split_once('=')
+        .is_some_and(|(key, _)| is_only_words(key))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn find_ignored(text: &str) -> Vec<IgnoredSetting> {
+        KongConf::parse(text.as_bytes()).unwrap().ignored()
+    }
+
     #[test]
     fn ignored_settings_are_found_and_corrected() {
-        let read = |text: &str| KongConf::parse(text.as_bytes()).unwrap().ignored();
         for (text, lines, key, value) in [
             (
                 "plugins: bundled,stamp # mine",
@@ -204,15 +229,17 @@ mod tests {
             ("Plugins = a", &[1], "plugins", "a"),
             ("plugins: a,\\\n  b\n", &[1, 2], "plugins", "a,b"),
         ] {
-            let found = read(text);
+            let found = find_ignored(text);
             assert_eq!(found.len(), 1, "{text:?}: {found:?}");
             let found = &found[0];
-            assert_eq!(
-                (&found.lines[..], &*found.key, &*found.value),
-                (lines, key, value),
-                "{text:?}"
-            );
+            assert_eq!(found.lines, lines, "{text:?}");
+            assert_eq!(found.key, key, "{text:?}");
+            assert_eq!(found.value, value, "{text:?}");
         }
+    }
+
+    #[test]
+    fn valid_settings_and_other_text_are_not_reported() {
         for text in [
             "plugins = a:b",
             "lua-package-path = x",
@@ -225,7 +252,7 @@ mod tests {
             "\u{feff}# comment",
             "",
         ] {
-            assert_eq!(read(text), [], "{text:?}");
+            assert_eq!(find_ignored(text), [], "{text:?}");
         }
     }
 }

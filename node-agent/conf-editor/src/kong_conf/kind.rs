@@ -6,8 +6,14 @@ use std::path::Path;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
+/// Text without a byte order mark is UTF-16 if more than one in this many bytes is a zero…
+const BYTES_PER_ZERO: usize = 8;
+/// …and the zeros on one side outnumber those on the other by this factor.
+const ZERO_IMBALANCE: usize = 8;
+
 /// What a file is instead of a kong.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: WrongFileKind
 pub enum NoKongConf {
     /// UTF-16 text, with `iconv`'s name for the encoding.
     Utf16(&'static str),
@@ -17,7 +23,7 @@ pub enum NoKongConf {
 
 impl NoKongConf {
     pub fn of(text: &[u8]) -> Option<Self> {
-        utf16(text)
+        detect_utf16(text)
             .map(Self::Utf16)
             .or_else(|| is_nginx(text).then_some(Self::Nginx))
     }
@@ -41,24 +47,24 @@ impl NoKongConf {
     }
 }
 
-fn utf16(text: &[u8]) -> Option<&'static str> {
+fn detect_utf16(text: &[u8]) -> Option<&'static str> {
     if text.starts_with(&[0xff, 0xfe]) || text.starts_with(&[0xfe, 0xff]) {
         return Some("UTF-16");
     }
     // Each character of ASCII has a zero on the same side. Zeros on both sides are a damaged file.
-    let zeros = |from| {
+    let count_zeros = |from| {
         text.iter()
             .skip(from)
             .step_by(2)
             .filter(|b| **b == 0)
             .count()
     };
-    let even = zeros(0);
-    let odd = zeros(1);
-    let many = 1 + text.len() / 8;
-    if odd > many && odd > 8 * even {
+    let even = count_zeros(0);
+    let odd = count_zeros(1);
+    let threshold = 1 + text.len() / BYTES_PER_ZERO;
+    if odd > threshold && odd > ZERO_IMBALANCE * even {
         Some("UTF-16LE")
-    } else if even > many && even > 8 * odd {
+    } else if even > threshold && even > ZERO_IMBALANCE * odd {
         Some("UTF-16BE")
     } else {
         None
@@ -101,27 +107,23 @@ fn is_setting(line: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn wide(text: &str, little: bool) -> Vec<u8> {
-        text.encode_utf16()
-            .flat_map(|unit| {
-                if little {
-                    unit.to_le_bytes()
-                } else {
-                    unit.to_be_bytes()
-                }
-            })
-            .collect()
+    fn little_endian(text: &str) -> Vec<u8> {
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }
+
+    fn big_endian(text: &str) -> Vec<u8> {
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect()
     }
 
     #[test]
     fn utf_16_is_known_with_and_without_a_mark() {
         let text = "# Einstellungen für Kong\r\nplugins = bundled,audit\r\n# настройки базы данных\r\ndatabase = off";
         for (text, encoding) in [
-            (wide(&format!("\u{feff}{text}"), true), "UTF-16"),
-            (wide(&format!("\u{feff}{text}"), false), "UTF-16"),
-            (wide(text, true), "UTF-16LE"),
-            (wide(text, false), "UTF-16BE"),
-            (wide("plugins=a", true), "UTF-16LE"),
+            (little_endian(&format!("\u{feff}{text}")), "UTF-16"),
+            (big_endian(&format!("\u{feff}{text}")), "UTF-16"),
+            (little_endian(text), "UTF-16LE"),
+            (big_endian(text), "UTF-16BE"),
+            (little_endian("plugins=a"), "UTF-16LE"),
         ] {
             assert_eq!(
                 NoKongConf::of(&text),

@@ -3,7 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::names::{is_quote, misread, names_meant};
+use super::names::{find_wrong_name, is_quote, names_meant};
 use super::style::PLUGINS;
 use super::{KongConf, grammar};
 
@@ -16,7 +16,7 @@ pub struct MisreadList {
     /// Never empty: `bundled` where the list names nothing.
     pub names: Vec<String>,
     /// The first wrong name that Kong reads; `None`: it reads only the first line of the list.
-    taken: Option<String>,
+    wrong_name: Option<String>,
 }
 
 impl KongConf {
@@ -27,27 +27,27 @@ impl KongConf {
             .lists
             .keys()
             .iter()
-            .find_map(|key| self.misread(key))
+            .find_map(|key| self.find_misreading(key))
     }
 
-    pub(super) fn misread(&self, key: &'static str) -> Option<MisreadList> {
-        let entry = self.entry(key).filter(|_| self.is_managed(key))?;
-        let value = String::from_utf8_lossy(&entry.value).into_owned();
-        let (more, mut lines) = self.continuation(entry, &value);
-        // An extra comma makes Kong look for a plugin without a name.
-        let nameless = || {
-            let mut names = value.split(',').map(str::trim);
-            let empty = names.clone().any(str::is_empty) && names.next() != Some("off");
-            (key == PLUGINS && !value.is_empty() && empty).then_some("")
-        };
-        let taken = misread(&value)
-            .or_else(|| nameless().filter(|_| more.is_empty()))
-            .map(str::to_owned);
-        if taken.is_none() && more.is_empty() {
+    pub(super) fn find_misreading(&self, key: &'static str) -> Option<MisreadList> {
+        if !self.is_plain_text(key) {
             return None;
         }
-        lines.splice(0..0, entry.line.numbers.clone());
-        let mut names = names_meant(&format!("{value} {more}"));
+        let entry = self.entry(key)?;
+        let value = String::from_utf8_lossy(&entry.value).into_owned();
+        let (lost_text, lost_lines) = self.find_lost_lines(entry, &value);
+
+        let wrong_name = match find_wrong_name(&value) {
+            Some(name) => Some(name.to_owned()),
+            None if !lost_text.is_empty() => None,
+            // An extra comma makes Kong look for a plugin without a name.
+            None if key == PLUGINS && has_extra_comma(&value) => Some(String::new()),
+            None => return None,
+        };
+
+        let lines = entry.line.numbers.clone().chain(lost_lines).collect();
+        let mut names = names_meant(&format!("{value} {lost_text}"));
         if names.is_empty() && key == PLUGINS {
             names.push("bundled".into());
         }
@@ -55,23 +55,17 @@ impl KongConf {
             key,
             lines,
             names,
-            taken,
+            wrong_name,
         })
     }
 
     /// The text of the lines below a list that looks unfinished, up to the next setting, with the numbers of these
     /// lines.
-    fn continuation(&self, entry: &grammar::Entry, value: &str) -> (String, Vec<usize>) {
-        let open = |pair: [char; 2]| value.contains(pair[0]) && !value.contains(pair[1]);
-        let unfinished = value.is_empty()
-            || value.ends_with(',')
-            || open(['[', ']'])
-            || open(['{', '}'])
-            || open(['(', ')']);
-        let mut more = String::new();
+    fn find_lost_lines(&self, entry: &grammar::Entry, value: &str) -> (String, Vec<usize>) {
+        let mut lost_text = String::new();
         let mut numbers = Vec::new();
-        if !unfinished {
-            return (more, numbers);
+        if !looks_unfinished(value) {
+            return (lost_text, numbers);
         }
         let (lines, _) = grammar::lines(&self.text);
         for line in lines
@@ -84,23 +78,36 @@ impl KongConf {
             }
             let end =
                 grammar::comment_start(&text, super::Comments::Unescaped).unwrap_or(text.len());
-            more.push_str(&String::from_utf8_lossy(&text[..end]));
-            more.push(' ');
+            lost_text.push_str(&String::from_utf8_lossy(&text[..end]));
+            lost_text.push(' ');
             numbers.extend(line.numbers.clone());
         }
-        (more, numbers)
+        (lost_text, numbers)
     }
+}
+
+fn has_extra_comma(list: &str) -> bool {
+    let names: Vec<_> = list.split(',').map(str::trim).collect();
+    !list.is_empty() && names.contains(&"") && names[0] != "off"
+}
+
+fn looks_unfinished(list: &str) -> bool {
+    let has_open_bracket = [('[', ']'), ('{', '}'), ('(', ')')]
+        .into_iter()
+        .any(|(open, close)| list.contains(open) && !list.contains(close));
+    list.is_empty() || list.ends_with(',') || has_open_bracket
 }
 
 impl MisreadList {
     /// The corrected line.
+    // RENAME: corrected_line
     pub fn line(&self) -> String {
         format!("{} = {}", self.key, self.names.join(","))
     }
 
     pub fn code(&self) -> Code {
         let quoted = self
-            .taken
+            .wrong_name
             .as_ref()
             .is_some_and(|name| name.contains(is_quote));
         if quoted {
@@ -111,14 +118,15 @@ impl MisreadList {
     }
 
     /// How Kong misreads the list, as a sentence.
+    // RENAME: explanation
     pub fn why(&self) -> String {
         let key = self.key;
         let line = self.lines.first().copied().unwrap_or_default();
-        match &self.taken {
+        match &self.wrong_name {
             Some(name) if self.code() == Code::PLUGINS_QUOTED => {
                 format!(
                     "Kong reads the quotation marks in `{key}` (line {line}) as part of the names: {}",
-                    shown(name)
+                    quote_name(name)
                 )
             }
             Some(name) if name.is_empty() => {
@@ -128,7 +136,7 @@ impl MisreadList {
             }
             Some(name) => format!(
                 "`{key}` (line {line}) must separate names with commas; Kong looks for a plugin {}",
-                shown(name)
+                quote_name(name)
             ),
             None => format!(
                 "`{key}` (line {line}) continues in the next line, which Kong does not read as part of it"
@@ -145,7 +153,7 @@ impl MisreadList {
 }
 
 /// The name in backticks, with invisible characters escaped.
-fn shown(name: &str) -> String {
+fn quote_name(name: &str) -> String {
     let escaped: String = name
         .chars()
         .flat_map(|c| {
@@ -163,9 +171,12 @@ fn shown(name: &str) -> String {
 mod tests {
     use super::*;
 
+    fn read(text: &str) -> Option<MisreadList> {
+        KongConf::parse(text.as_bytes()).unwrap().misread_list()
+    }
+
     #[test]
     fn misread_lists_come_with_the_corrected_line() {
-        let read = |text: &str| KongConf::parse(text.as_bytes()).unwrap().misread_list();
         for (text, code, line, lines) in [
             (
                 "plugins = \"bundled,my-auth\"",
@@ -236,14 +247,15 @@ mod tests {
             ),
         ] {
             let found = read(text).unwrap();
-            assert_eq!(
-                (found.error().code, found.line()),
-                (code, format!("plugins = {line}")),
-                "{text}"
-            );
+            assert_eq!(found.error().code, code, "{text}");
+            assert_eq!(found.line(), format!("plugins = {line}"), "{text}");
             assert_eq!(found.lines, lines, "{text}");
             assert!(found.error().message.contains(&found.line()), "{text}");
         }
+    }
+
+    #[test]
+    fn lists_that_kong_reads_as_meant_are_not_reported() {
         for text in [
             "plugins = a , b",
             "plugins = off,",

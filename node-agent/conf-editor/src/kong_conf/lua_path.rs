@@ -1,4 +1,6 @@
-//! Our two entries at the head of `lua_package_path`.
+//! Recognizes and edits kctl's two entries at the head of `lua_package_path`.
+//!
+//! They point into the link directory: `LUA_DIR/gen/N/?.lua;LUA_DIR/gen/N/?/init.lua;`.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -37,7 +39,7 @@ impl ManagedLuaPath {
         }
     }
 
-    fn has(&self, link_dir: &Path) -> bool {
+    fn is_link_dir(&self, link_dir: &Path) -> bool {
         link_dir
             .parent()
             .is_some_and(|root| root == self.root || Some(root) == self.former_root.as_deref())
@@ -52,7 +54,7 @@ impl ManagedLuaPath {
             .rev()
             .find_map(|template| entry.strip_suffix(template))?;
         let directory = Path::new(directory);
-        self.has(directory).then(|| directory.to_path_buf())
+        self.is_link_dir(directory).then(|| directory.to_path_buf())
     }
 
     /// The link directory of the first entry of ours in a Lua path.
@@ -63,6 +65,7 @@ impl ManagedLuaPath {
     }
 
     /// A Lua path without our entries.
+    // RENAME: strip_from
     pub fn without(&self, lua_path: &str) -> String {
         lua_path
             .split(';')
@@ -76,7 +79,7 @@ impl ManagedLuaPath {
     /// # Errors
     /// `LUA_DIR_UNUSABLE`.
     pub fn entries(&self, link_dir: &Path) -> Result<String, Failure> {
-        if !self.has(link_dir) || !is_usable_lua_dir(link_dir) {
+        if !self.is_link_dir(link_dir) || !is_usable_lua_dir(link_dir) {
             let message = format!(
                 "{} cannot be used in `lua_package_path`; choose a Lua directory whose path has only letters, digits, `-`, `_`, `.` and `/`",
                 link_dir.display()
@@ -90,25 +93,28 @@ impl ManagedLuaPath {
     }
 }
 
+/// The text of the file with entries for `link_dir` in place of kctl's former ones.
 pub(super) fn edit(
     conf: &KongConf,
     link_dir: Option<&Path>,
-    ours: &ManagedLuaPath,
+    managed_path: &ManagedLuaPath,
 ) -> Result<Vec<u8>, Failure> {
-    let new = link_dir
-        .map(|directory| ours.entries(directory))
-        .transpose()?
-        .unwrap_or_default();
-    let new = grammar::escape(new.as_bytes());
+    let new_entries = match link_dir {
+        Some(directory) => grammar::escape(managed_path.entries(directory)?.as_bytes()),
+        None => Vec::new(),
+    };
 
     let Some(entry) = conf.entry(KEY) else {
-        if new.is_empty() {
+        if new_entries.is_empty() {
             return Ok(conf.text.clone());
         }
-        return Ok(conf.with_line(KEY, &[&new, conf.style.lua_path.as_bytes()].concat()));
+        return Ok(conf.with_line(
+            KEY,
+            &[&new_entries, conf.style.lua_path.as_bytes()].concat(),
+        ));
     };
-    if !conf.is_managed(KEY) {
-        return if new.is_empty() {
+    if !conf.is_plain_text(KEY) {
+        return if new_entries.is_empty() {
             Ok(conf.text.clone())
         } else {
             Err(unmanaged(KEY))
@@ -117,43 +123,39 @@ pub(super) fn edit(
 
     let joined = entry.line.joined(&conf.text);
     let raw = &joined[entry.raw.clone()];
-    let old = our_ranges(raw, entry.raw.start, ours);
-    let unchanged = match old.as_slice() {
-        [] => new.is_empty(),
-        [first] => first.start == entry.raw.start && joined[first.clone()] == new,
+    let old_ranges = find_managed_ranges(raw, entry.raw.start, managed_path);
+    let is_unchanged = match old_ranges.as_slice() {
+        [] => new_entries.is_empty(),
+        [first] => first.start == entry.raw.start && joined[first.clone()] == new_entries,
         _ => false,
     };
-    if unchanged {
+    if is_unchanged {
         return Ok(conf.text.clone());
     }
 
-    if new.is_empty()
+    // Delete a line that kctl has added, once it says no more than Kong's default.
+    if new_entries.is_empty()
         && conf.is_marked(entry)
-        && ours.without(&String::from_utf8_lossy(&entry.value)) == conf.style.lua_path
+        && managed_path.without(&String::from_utf8_lossy(&entry.value)) == conf.style.lua_path
     {
         return Ok(conf.without_line(entry));
     }
 
-    let mut splices: Vec<(Range<usize>, Vec<u8>)> = Vec::new();
-    for range in old {
-        splices.extend(
-            entry
-                .line
-                .ranges(&conf.text, range)
-                .into_iter()
-                .map(|place| (place, Vec::new())),
-        );
-    }
-    if !new.is_empty() {
-        let at = entry.line.place(entry.raw.start);
-        splices.push((at..at, new));
+    let mut splices = conf.deletions(entry, old_ranges);
+    if !new_entries.is_empty() {
+        let at = entry.line.file_position(entry.raw.start);
+        splices.push((at..at, new_entries));
     }
     Ok(conf.spliced(splices))
 }
 
 /// Ranges of our entries in the joined line, each with the semicolon after it (before it, for one at the very end).
 /// Adjacent ranges are merged.
-fn our_ranges(raw: &[u8], offset: usize, ours: &ManagedLuaPath) -> Vec<Range<usize>> {
+fn find_managed_ranges(
+    raw: &[u8],
+    offset: usize,
+    managed_path: &ManagedLuaPath,
+) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     let mut start = 0;
     loop {
@@ -162,7 +164,7 @@ fn our_ranges(raw: &[u8], offset: usize, ours: &ManagedLuaPath) -> Vec<Range<usi
             .position(|b| *b == b';')
             .map_or(raw.len(), |i| start + i);
         let entry = String::from_utf8_lossy(&grammar::unescape(&raw[start..end])).into_owned();
-        if ours.link_dir_of(&entry).is_some() {
+        if managed_path.link_dir_of(&entry).is_some() {
             let range = if end < raw.len() {
                 start..end + 1
             } else {

@@ -14,6 +14,7 @@ const DASHES: [char; 6] = [
 ];
 
 /// The names in a list, however they are separated, quoted or bracketed; each once, in order.
+// RENAME: intended_names
 pub fn names_meant(list: &str) -> Vec<String> {
     let plain: String = list
         .chars()
@@ -21,7 +22,7 @@ pub fn names_meant(list: &str) -> Vec<String> {
         .map(|c| if DASHES.contains(&c) { '-' } else { c })
         .collect();
     let mut names: Vec<String> = Vec::new();
-    for name in plain.split(|c| !is_of_a_name(c)) {
+    for name in plain.split(|c| !is_name_char(c)) {
         // A lone `-` is a bullet.
         if name.contains(char::is_alphanumeric) && !names.iter().any(|n| n == name) {
             names.push(name.to_owned());
@@ -44,12 +45,12 @@ pub fn names_without_custom_plugins(plugins: Option<&str>, custom_plugins: &str)
 
 /// The first wrong name that Kong reads from the list: one with quotation marks, or else one with blanks or brackets.
 /// Skips lists with placeholders that another tool fills in, and lists that begin with `off`.
-pub(super) fn misread(list: &str) -> Option<&str> {
-    let off = list
+pub(super) fn find_wrong_name(list: &str) -> Option<&str> {
+    let is_off = list
         .split(',')
         .next()
         .is_some_and(|first| first.trim() == "off");
-    if off
+    if is_off
         || ["$", "{{", "{%", "<%"]
             .iter()
             .any(|mark| list.contains(mark))
@@ -59,12 +60,13 @@ pub(super) fn misread(list: &str) -> Option<&str> {
     let names = list
         .split(',')
         .map(|name| name.trim_matches([' ', '\t', '\n', '\r', '\x0b', '\x0c']));
-    let odd: Vec<&str> = names
-        .filter(|name| !name.chars().all(is_of_a_name))
+    let wrong_names: Vec<&str> = names
+        .filter(|name| !name.chars().all(is_name_char))
         .collect();
-    odd.iter()
+    wrong_names
+        .iter()
         .find(|name| name.contains(is_quote))
-        .or(odd.first())
+        .or(wrong_names.first())
         .copied()
 }
 
@@ -76,7 +78,7 @@ pub(super) fn is_quote(c: char) -> bool {
 }
 
 /// Whether a plugin's name may contain the character. The name is part of a path and of a Lua module's name.
-fn is_of_a_name(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     c.is_alphanumeric() || "-_./@%~".contains(c)
 }
 
@@ -113,7 +115,7 @@ mod tests {
             ("'bundled',stamp", "'bundled'"),
             ("a,sta\u{200b}mp", "sta\u{200b}mp"),
         ] {
-            assert_eq!(misread(list), Some(name), "{list:?}");
+            assert_eq!(find_wrong_name(list), Some(name), "{list:?}");
         }
         for list in [
             "",
@@ -123,7 +125,7 @@ mod tests {
             "{{ plugins }}",
             "a,,b",
         ] {
-            assert_eq!(misread(list), None, "{list:?}");
+            assert_eq!(find_wrong_name(list), None, "{list:?}");
         }
     }
 

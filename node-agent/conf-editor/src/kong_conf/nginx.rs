@@ -10,25 +10,15 @@ use kctl_shared::nginx::{NginxSetting, contradiction, settings_of};
 use kctl_shared::spec::Failure;
 
 use super::grammar::{self, Entry};
-use super::{KongConf, has_reference, unmanaged};
+use super::{KongConf, has_vault_reference, unmanaged};
 
 impl KongConf {
-    /// The settings of all lines. If the user has edited their line, the line of ours below it still repeats the old value
-    /// and hides the edit. Then only the user's line counts here, so that ours is written again.
+    /// The nginx settings in effect, from the user's lines and ours.
     pub fn nginx(&self) -> BTreeSet<NginxSetting> {
-        let counts = |key: &str| {
-            let last = self.entry(key)?;
-            let users = users(self, key).filter(|_| is_own(self, last));
-            Some(
-                users
-                    .filter(|users| !text(last).starts_with(&format!("{};", text(users))))
-                    .unwrap_or(last),
-            )
-        };
         keys(self)
             .into_iter()
-            .filter_map(counts)
-            .flat_map(of)
+            .filter_map(|key| relevant_line(self, key))
+            .flat_map(settings_in)
             .collect()
     }
 
@@ -36,44 +26,83 @@ impl KongConf {
     pub fn users_nginx(&self) -> BTreeSet<NginxSetting> {
         keys(self)
             .into_iter()
-            .filter_map(|key| users(self, key))
-            .flat_map(of)
+            .filter_map(|key| find_users_line(self, key))
+            .flat_map(settings_in)
             .collect()
     }
 
     /// Keys that kctl's own lines for nginx set.
     pub fn own_nginx_keys(&self) -> BTreeSet<String> {
-        let ours = self.parsed.entries.iter().filter(|e| is_own(self, e));
-        ours.map(|e| e.key.clone()).collect()
+        let entries = self
+            .parsed
+            .entries
+            .iter()
+            .filter(|entry| is_own(self, entry));
+        entries.map(|entry| entry.key.clone()).collect()
     }
 }
 
+/// The last line for `key`, unless it is a stale line of ours.
+///
+/// If the user has edited their line, ours below it still repeats the old value and hides the edit.
+/// Then the user's line is returned, so that our settings seem to be missing and are written again.
+fn relevant_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
+    let last = conf.entry(key)?;
+    if is_own(conf, last)
+        && let Some(users_line) = find_users_line(conf, key)
+        && !trimmed_value(last).starts_with(&format!("{};", trimmed_value(users_line)))
+    {
+        return Some(users_line);
+    }
+    Some(last)
+}
+
+/// Whether `entry` is a line for nginx that kctl has added.
 pub(super) fn is_own(conf: &KongConf, entry: &Entry) -> bool {
-    !settings_of(&entry.key, "x").is_empty() && conf.is_marked(entry)
+    let is_nginx_key = !settings_of(&entry.key, "x").is_empty();
+    is_nginx_key && conf.is_marked(entry)
+}
+
+fn own_lines<'a>(conf: &'a KongConf, key: &str) -> Vec<&'a Entry> {
+    let entries = conf.parsed.entries.iter();
+    entries
+        .filter(|entry| entry.key == key && is_own(conf, entry))
+        .collect()
+}
+
+/// Whether further directives can be appended to the value of this line.
+fn can_be_extended(entry: &Entry) -> bool {
+    !entry.is_transformed
+        && !has_vault_reference(&entry.value)
+        && !matches!(trimmed_value(entry).as_str(), "" | "NONE")
 }
 
 /// The user's line that would be in effect without ours.
-fn users<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
+fn find_users_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
     conf.parsed
         .entries
         .iter()
         .rev()
-        .find(|e| e.key == key && !is_own(conf, e))
+        .find(|entry| entry.key == key && !is_own(conf, entry))
 }
 
-fn text(entry: &Entry) -> String {
+fn trimmed_value(entry: &Entry) -> String {
     String::from_utf8_lossy(&entry.value)
         .trim()
         .trim_end_matches([';', ' ', '\t'])
         .to_owned()
 }
 
-fn of(entry: &Entry) -> BTreeSet<NginxSetting> {
+fn settings_in(entry: &Entry) -> BTreeSet<NginxSetting> {
     settings_of(&entry.key, &String::from_utf8_lossy(&entry.value))
 }
 
 fn keys(conf: &KongConf) -> BTreeSet<&str> {
-    conf.parsed.entries.iter().map(|e| e.key.as_str()).collect()
+    conf.parsed
+        .entries
+        .iter()
+        .map(|entry| entry.key.as_str())
+        .collect()
 }
 
 /// The file with lines of ours that set exactly `wanted`, except for settings that the user's lines already have.
@@ -81,84 +110,89 @@ fn keys(conf: &KongConf) -> BTreeSet<&str> {
 /// # Errors
 /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`.
 pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<KongConf, Failure> {
-    let theirs = conf.users_nginx();
-    let clash = wanted
-        .iter()
-        .find_map(|s| Some((s, theirs.iter().find(|t| t.contradicts(s))?)));
-    if let Some((ours, users)) = clash {
-        let message = format!("a plugin needs `{ours}`, but this node's kong.conf has `{users}`");
-        return Err(Failure::new(Code::NGINX_CONFLICT, message));
+    let user_settings = conf.users_nginx();
+    for needed in wanted {
+        if let Some(existing) = user_settings
+            .iter()
+            .find(|setting| setting.contradicts(needed))
+        {
+            let message =
+                format!("a plugin needs `{needed}`, but this node's kong.conf has `{existing}`");
+            return Err(Failure::new(Code::NGINX_CONFLICT, message));
+        }
     }
     if let Some((one, other)) = contradiction(wanted.iter()) {
         let message =
             format!("two plugins of this node contradict each other: `{one}` and `{other}`");
         return Err(Failure::new(Code::NGINX_CONFLICT, message));
     }
-    let mut lines: BTreeMap<String, Vec<&NginxSetting>> = conf
+
+    // Start with all our keys, so that lines which are no longer wanted get deleted.
+    let mut additions_by_key: BTreeMap<String, Vec<&NginxSetting>> = conf
         .own_nginx_keys()
         .into_iter()
         .map(|key| (key, Vec::new()))
         .collect();
-    for setting in wanted.iter().filter(|s| !theirs.contains(s)) {
-        lines.entry(setting.key.clone()).or_default().push(setting);
+    for setting in wanted
+        .iter()
+        .filter(|setting| !user_settings.contains(setting))
+    {
+        additions_by_key
+            .entry(setting.key.clone())
+            .or_default()
+            .push(setting);
     }
     let mut edited = conf.clone();
-    for (key, more) in lines {
-        edited = line(&edited, &key, &more)?;
+    for (key, additions) in additions_by_key {
+        edited = set_own_line(&edited, &key, &additions)?;
     }
     Ok(edited)
 }
 
-/// The file with one line of ours for `key` that adds `more`, or with none if `more` is empty.
-fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, Failure> {
-    let users_line = users(conf, key);
-    if !more.is_empty()
-        && users_line.is_some_and(|e| {
-            e.transformed || has_reference(&e.value) || text(e).is_empty() || text(e) == "NONE"
-        })
-    {
+/// The file with one line of ours for `key` that adds `additions`, or with none if `additions` is empty.
+fn set_own_line(
+    conf: &KongConf,
+    key: &str,
+    additions: &[&NginxSetting],
+) -> Result<KongConf, Failure> {
+    if additions.is_empty() {
+        return remove_own_lines(conf, key);
+    }
+    let users_line = find_users_line(conf, key);
+    if users_line.is_some_and(|entry| !can_be_extended(entry)) {
         return Err(unmanaged(key));
     }
 
-    let mut value = users_line.map(text).unwrap_or_default();
-    for setting in more {
-        match value.is_empty() {
-            true => value.push_str(&setting.value),
-            false => value.push_str(&format!("; {} {}", setting.directive(), setting.value)),
+    // Kong writes the name of the first directive itself.
+    let mut value = users_line.map(trimmed_value).unwrap_or_default();
+    for setting in additions {
+        if !value.is_empty() {
+            value.push_str(&format!("; {} ", setting.directive()));
         }
+        value.push_str(&setting.value);
     }
 
-    let own: Vec<&Entry> = conf
-        .parsed
-        .entries
-        .iter()
-        .filter(|e| e.key == key && is_own(conf, e))
-        .collect();
-    let last = conf.entry(key);
-    let kept = |e: &&Entry| last.is_some_and(|l| l.line.span == e.line.span) && text(e) == value;
-    match own.as_slice() {
-        [only] if !more.is_empty() && kept(only) => return Ok(conf.clone()),
-        [] if more.is_empty() => return Ok(conf.clone()),
-        _ => {}
-    }
-
-    let mut bare = conf.clone();
-    while let Some(entry) = bare
-        .parsed
-        .entries
-        .iter()
-        .find(|e| e.key == key && is_own(&bare, e))
+    if let [own_line] = own_lines(conf, key)[..]
+        && conf
+            .entry(key)
+            .is_some_and(|last| last.line.span == own_line.line.span)
+        && trimmed_value(own_line) == value
     {
-        bare = bare.again(bare.without_line(entry))?;
-    }
-    if more.is_empty() {
-        return Ok(bare);
+        return Ok(conf.clone());
     }
 
+    let conf = remove_own_lines(conf, key)?;
     let value = grammar::escape(value.as_bytes());
-    let text = match users(&bare, key) {
-        Some(users) => bare.with_line_at(Some(users.line.span.end), key, &value),
-        None => bare.with_line(key, &value),
-    };
-    bare.again(text)
+    conf.reparse(match find_users_line(&conf, key) {
+        Some(users_line) => conf.with_line_at(Some(users_line.line.span.end), key, &value),
+        None => conf.with_line(key, &value),
+    })
+}
+
+fn remove_own_lines(conf: &KongConf, key: &str) -> Result<KongConf, Failure> {
+    let mut conf = conf.clone();
+    while let Some(entry) = own_lines(&conf, key).first() {
+        conf = conf.reparse(conf.without_line(entry))?;
+    }
+    Ok(conf)
 }

@@ -27,9 +27,10 @@ pub struct DuplicateKey {
 impl KongConf {
     /// Keys with several lines at the top level. Leaves out kctl's own lines for nginx, because they repeat the user's
     /// line above them.
+    // RENAME: duplicate_keys
     pub fn repeated(&self) -> Vec<DuplicateKey> {
-        let mut found: Vec<DuplicateKey> = Vec::new();
-        let mut places: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut keys: Vec<DuplicateKey> = Vec::new();
+        let mut index_by_key: BTreeMap<&str, usize> = BTreeMap::new();
         for entry in self
             .parsed
             .entries
@@ -41,33 +42,37 @@ impl KongConf {
                 lines: entry.line.numbers.clone(),
                 value,
             };
-            let place = *places.entry(&entry.key).or_insert_with(|| {
-                found.push(DuplicateKey {
+            let index = *index_by_key.entry(&entry.key).or_insert_with(|| {
+                keys.push(DuplicateKey {
                     key: entry.key.clone(),
                     settings: Vec::new(),
                 });
-                found.len() - 1
+                keys.len() - 1
             });
-            found[place].settings.push(setting);
+            keys[index].settings.push(setting);
         }
-        found.retain(|repeated| repeated.settings.len() > 1);
-        found
+        keys.retain(|repeated| repeated.settings.len() > 1);
+        keys
     }
 }
 
 impl DuplicateKey {
     /// Numbers of the lines, such as `3, 7`.
+    // RENAME: line_numbers
     pub fn numbers(&self) -> String {
         self.settings
             .iter()
-            .map(|s| s.lines.start.to_string())
+            .map(|setting| setting.lines.start.to_string())
             .collect::<Vec<_>>()
             .join(", ")
     }
 
     /// The number of the line in effect.
+    // RENAME: effective_line
     pub fn counts(&self) -> usize {
-        self.settings.last().map_or(0, |s| s.lines.start)
+        self.settings
+            .last()
+            .map_or(0, |setting| setting.lines.start)
     }
 
     /// How to fix it. Shows one line that combines all of them, where that is possible.
@@ -88,25 +93,30 @@ impl DuplicateKey {
     }
 
     /// One value that combines all lines, if the key allows it.
+    // RENAME: merged_value
     pub fn joined(&self) -> Option<String> {
-        let values: Vec<&str> = self.settings.iter().map(|s| s.value.as_str()).collect();
+        let values: Vec<&str> = self
+            .settings
+            .iter()
+            .map(|setting| setting.value.as_str())
+            .collect();
         let last = *values.last()?;
         if values.iter().all(|value| *value == last) {
             return Some(last.to_owned());
         }
         match self.key.as_str() {
-            PLUGINS | CUSTOM => Some(names(&values)),
-            "lua_package_path" | "lua_package_cpath" => Some(paths(&values)),
-            key => directives(key, &values),
+            PLUGINS | CUSTOM => Some(merge_names(&values)),
+            "lua_package_path" | "lua_package_cpath" => Some(merge_paths(&values)),
+            key => merge_directives(key, &values),
         }
     }
 }
 
 /// The last list, followed by the names that only the others have.
-fn names(values: &[&str]) -> String {
+fn merge_names(values: &[&str]) -> String {
     let all = names_meant(&values.iter().rev().copied().collect::<Vec<_>>().join(","));
-    let counted = names_meant(values.last().copied().unwrap_or_default());
-    if all.len() == counted.len() {
+    let in_effect = names_meant(values.last().copied().unwrap_or_default());
+    if all.len() == in_effect.len() {
         values.last().copied().unwrap_or_default().to_owned()
     } else {
         all.join(",")
@@ -114,7 +124,7 @@ fn names(values: &[&str]) -> String {
 }
 
 /// All paths. Those that Lua searches now stay first.
-fn paths(values: &[&str]) -> String {
+fn merge_paths(values: &[&str]) -> String {
     let mut entries: Vec<&str> = Vec::new();
     for entry in values
         .iter()
@@ -126,29 +136,34 @@ fn paths(values: &[&str]) -> String {
             entries.push(entry);
         }
     }
-    let usual = if values.iter().any(|value| value.contains(";;")) {
+    let default_path = if values.iter().any(|value| value.contains(";;")) {
         ";;"
     } else {
         ""
     };
-    entries.join(";") + usual
+    entries.join(";") + default_path
 }
 
 /// All directives in one value. Kong copies a value unchanged behind the directive's name, so it may contain further
 /// directives.
-fn directives(key: &str, values: &[&str]) -> Option<String> {
+fn merge_directives(key: &str, values: &[&str]) -> Option<String> {
     let mut all: Vec<NginxSetting> = Vec::new();
     for setting in values.iter().flat_map(|value| settings_of(key, value)) {
         if !all.contains(&setting) {
             all.push(setting);
         }
     }
-    let repeatable =
-        all.iter().all(|s| s.key == key && s.is_repeatable()) && contradiction(&all).is_none();
-    let (first, rest) = all.split_first().filter(|_| repeatable)?;
+    let can_merge = all
+        .iter()
+        .all(|setting| setting.key == key && setting.is_repeatable())
+        && contradiction(&all).is_none();
+    if !can_merge {
+        return None;
+    }
+    let (first, rest) = all.split_first()?;
     let rest = rest
         .iter()
-        .map(|s| format!("; {} {}", s.directive(), s.value));
+        .map(|setting| format!("; {} {}", setting.directive(), setting.value));
     Some(first.value.clone() + &rest.collect::<String>())
 }
 
@@ -205,10 +220,15 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn line_numbers_count_comments_and_continuations() {
         let found = KongConf::parse(b"# c\na = 1,\\\n  2\n\na = 3\n")
             .unwrap()
             .repeated();
-        assert_eq!((found[0].numbers(), found[0].counts()), ("2, 5".into(), 5));
+        assert_eq!(found[0].numbers(), "2, 5");
+        assert_eq!(found[0].counts(), 5);
         assert_eq!(found[0].settings[0].lines, 2..4);
     }
 }

@@ -1,7 +1,7 @@
 //! Writes the plugin servers that kctl runs: a name in `pluginserver_names` and a few lines for each.
 //!
-//! A server of the user for the same plugin leaves that list, and a line of ours remembers it. So a rollback can list it again.
-//! Its own lines stay until the plugin is removed.
+//! If the user has a server for the same plugin, kctl's *replaces* it: the user's server leaves that list, and a line
+//! `pluginserver_kctl_…_replaces` remembers it. So a rollback can list it again. Its own lines stay until the plugin is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::{ConfChange, KongConf, directive, grammar, unmanaged};
 
 pub const NAMES: &str = "pluginserver_names";
 /// The names of kctl's servers begin with this.
-const OWN: &str = "kctl_";
+const OWN_PREFIX: &str = "kctl_";
 /// What Kong reads about a server.
 pub const SETTINGS: [&str; 3] = ["socket", "query_cmd", "start_cmd"];
 /// kctl's own setting: the user's server that this one has replaced.
@@ -36,11 +36,11 @@ pub fn key(server: &str, setting: &str) -> String {
 
 /// The name of kctl's server for a plugin.
 pub fn name(plugin: &str) -> String {
-    format!("{OWN}{}", plugin.replace('-', "_").to_lowercase())
+    format!("{OWN_PREFIX}{}", plugin.replace('-', "_").to_lowercase())
 }
 
 pub fn is_own(server: &str) -> bool {
-    server.starts_with(OWN)
+    server.starts_with(OWN_PREFIX)
 }
 
 pub fn is_own_key(key: &str) -> bool {
@@ -58,21 +58,19 @@ impl KongConf {
 
     /// The settings of kctl's servers that are listed, by the name of the server.
     pub fn own_servers(&self) -> BTreeMap<String, ServerSettings> {
-        let settings = |server: String| {
-            let [socket, query, start] = SETTINGS.map(|setting| self.get(&key(&server, setting)));
-            Some((
-                server,
-                ServerSettings {
-                    socket: socket?,
-                    query: query?,
-                    start,
-                },
-            ))
-        };
         self.servers()
             .into_iter()
             .filter(|server| is_own(server))
-            .filter_map(settings)
+            .filter_map(|server| {
+                let [socket, query, start] =
+                    SETTINGS.map(|setting| self.get(&key(&server, setting)));
+                let settings = ServerSettings {
+                    socket: socket?,
+                    query: query?,
+                    start,
+                };
+                Some((server, settings))
+            })
             .collect()
     }
 
@@ -112,7 +110,7 @@ impl KongConf {
             .iter()
             .find(|entry| is_dropped(&entry.key))
         {
-            self = self.again(self.without_line(entry))?;
+            self = self.reparse(self.without_line(entry))?;
         }
         Ok(self)
     }
@@ -127,8 +125,8 @@ pub(super) fn edit(
     wanted: &BTreeMap<String, ServerSettings>,
     change: &ConfChange,
 ) -> Result<KongConf, Failure> {
-    let before = conf.servers();
-    let own_lines: BTreeMap<_, _> = conf
+    let old_list = conf.servers();
+    let current_lines: BTreeMap<_, _> = conf
         .to_map()
         .into_iter()
         .filter(|(key, _)| is_own_key(key))
@@ -139,68 +137,93 @@ pub(super) fn edit(
         return Err(Failure::new(Code::CONF_EDIT_UNSAFE, message));
     }
 
-    // Decide on the user's servers. One returns only if kctl gives its plugin back.
-    let mut replaced = conf.replaced_servers();
-    let is_ours = |server: &String| {
-        change
-            .add
-            .iter()
-            .chain(&change.remove)
-            .any(|plugin| name(plugin) == *server)
-    };
-    let (retired, returning): (BTreeMap<_, _>, BTreeMap<_, _>) = replaced
-        .clone()
-        .into_iter()
-        .filter(|(server, _)| !names.contains(server))
-        .partition(|(server, _)| is_ours(server));
-    replaced.retain(|server, _| names.contains(server));
-    replaced.extend(
-        wanted
-            .keys()
-            .filter_map(|plugin| Some((name(plugin), conf.users_server(plugin)?))),
-    );
-
-    let mut after = before.clone();
-    after.retain(|server| !is_own(server) && !replaced.values().any(|users| users == server));
-    after.extend(names.into_iter().chain(returning.into_values()));
-    let lines = lines(wanted, &replaced);
-    if after == before && lines == own_lines {
+    let user_servers = UserServers::classify(&conf, wanted, change);
+    let mut new_list = old_list.clone();
+    new_list.retain(|server| !is_own(server) && !user_servers.is_replaced(server));
+    new_list.extend(names);
+    new_list.extend(user_servers.restored.iter().cloned());
+    let lines = wanted_lines(wanted, &user_servers.replaced);
+    if new_list == old_list && lines == current_lines {
         return Ok(conf);
     }
 
+    // Edit the list, which must be plain text for that.
     directive::names_in(&conf, NAMES)?;
-    let added = after.difference(&before).map(String::as_str).collect();
-    let mut edited = conf.again(directive::edit_key(
-        &conf,
-        NAMES,
-        &added,
-        &(&before - &after),
-    )?)?;
-    let is_retired = |line: &str| match line {
-        NAMES => after.is_empty() && !retired.is_empty(),
-        _ => retired
-            .values()
-            .any(|server| SETTINGS.iter().any(|setting| key(server, setting) == line)),
-    };
-    edited = edited.without_keys(|line| is_own_key(line) || is_retired(line))?;
+    let added = new_list.difference(&old_list).map(String::as_str).collect();
+    let removed = &old_list - &new_list;
+    let mut edited = conf.reparse(directive::edit_key(&conf, NAMES, &added, &removed)?)?;
+
+    // Delete all lines of kctl's servers, and those that no server needs any more.
+    let mut obsolete_keys = BTreeSet::new();
+    for server in &user_servers.obsolete {
+        obsolete_keys.extend(SETTINGS.map(|setting| key(server, setting)));
+    }
+    if new_list.is_empty() && !user_servers.obsolete.is_empty() {
+        obsolete_keys.insert(NAMES.to_owned());
+    }
+    edited = edited.without_keys(|key| is_own_key(key) || obsolete_keys.contains(key))?;
 
     // Each line goes right below the list, so the last one comes first.
     for (key, value) in lines.iter().rev() {
         let below = edited.entry(NAMES).map(|list| list.line.span.end);
         edited =
-            edited.again(edited.with_line_at(below, key, &grammar::escape(value.as_bytes())))?;
+            edited.reparse(edited.with_line_at(below, key, &grammar::escape(value.as_bytes())))?;
     }
-    let is_read = lines
+
+    let reads_back = lines
         .iter()
         .all(|(key, value)| edited.get(key).as_ref() == Some(value));
-    if is_read && edited.servers() == after {
+    if reads_back && edited.servers() == new_list {
         Ok(edited)
     } else {
         Err(unmanaged(NAMES))
     }
 }
 
-fn lines(
+/// What an edit does with the user's servers that kctl's replace, or have replaced so far.
+#[derive(Default)]
+struct UserServers {
+    /// These stay off the list. The key is the name of kctl's server.
+    replaced: BTreeMap<String, String>,
+    /// These are listed again, because kctl gives their plugin back.
+    restored: Vec<String>,
+    /// These lose their lines, because kctl removes their plugin or runs it without a server.
+    obsolete: Vec<String>,
+}
+
+impl UserServers {
+    fn classify(
+        conf: &KongConf,
+        wanted: &BTreeMap<String, ServerSettings>,
+        change: &ConfChange,
+    ) -> Self {
+        let mut servers = Self::default();
+        for (own_server, user_server) in conf.replaced_servers() {
+            let is_its_plugin = |plugin: &String| name(plugin) == own_server;
+            if wanted.keys().any(is_its_plugin) {
+                servers.replaced.insert(own_server, user_server);
+            } else if change.add.union(&change.remove).any(is_its_plugin) {
+                servers.obsolete.push(user_server);
+            } else {
+                servers.restored.push(user_server);
+            }
+        }
+
+        for plugin in wanted.keys() {
+            if let Some(user_server) = conf.users_server(plugin) {
+                servers.replaced.insert(name(plugin), user_server);
+            }
+        }
+        servers
+    }
+
+    fn is_replaced(&self, server: &str) -> bool {
+        self.replaced.values().any(|replaced| replaced == server)
+    }
+}
+
+/// The keys and values of all lines for kctl's servers.
+fn wanted_lines(
     wanted: &BTreeMap<String, ServerSettings>,
     replaced: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
@@ -208,22 +231,14 @@ fn lines(
         .iter()
         .map(|(server, users)| (key(server, REPLACES), users.clone()))
         .collect();
-    for (
-        plugin,
-        ServerSettings {
-            socket,
-            query,
-            start,
-        },
-    ) in wanted
-    {
-        let values = SETTINGS
-            .into_iter()
-            .zip([Some(socket), Some(query), start.as_ref()]);
-        lines
-            .extend(values.filter_map(|(setting, value)| {
-                Some((key(&name(plugin), setting), value?.clone()))
-            }));
+    for (plugin, settings) in wanted {
+        let [socket_key, query_key, start_key] =
+            SETTINGS.map(|setting| key(&name(plugin), setting));
+        lines.insert(socket_key, settings.socket.clone());
+        lines.insert(query_key, settings.query.clone());
+        if let Some(start) = &settings.start {
+            lines.insert(start_key, start.clone());
+        }
     }
     lines
 }

@@ -1,4 +1,7 @@
-//! Adds names to a list and removes names from it, and keeps the notation of the list.
+//! Adds names to a YAML list and removes names from it, and keeps the notation of the list.
+//!
+//! kctl puts a comment, the [`MARK`], behind a key that it adds, or behind the items that it adds to an
+//! empty key. So removing the last name can restore the original text.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,26 +13,29 @@ use super::lines::{Item, ListNotation};
 pub fn edit(
     text: &str,
     key: &str,
-    place: &ListNotation,
+    notation: &ListNotation,
     add: &[&str],
     remove: &BTreeSet<String>,
 ) -> String {
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
-    match place {
+    match notation {
         ListNotation::Absent { .. } | ListNotation::Empty { .. } if add.is_empty() => {
             text.to_owned()
         }
         ListNotation::Absent { at } => {
             let mut lines = vec![format!("{key}: {MARK}")];
-            lines.extend(add.iter().map(|name| format!("  - {}", quoted(name))));
-            inserted(text, *at, &lines, newline)
+            lines.extend(
+                add.iter()
+                    .map(|name| format!("  - {}", quote_if_needed(name))),
+            );
+            insert_lines(text, *at, &lines, newline)
         }
         ListNotation::Empty { line_end } => {
             let lines: Vec<String> = add
                 .iter()
-                .map(|name| format!("  - {} {MARK}", quoted(name)))
+                .map(|name| format!("  - {} {MARK}", quote_if_needed(name)))
                 .collect();
-            inserted(text, *line_end, &lines, newline)
+            insert_lines(text, *line_end, &lines, newline)
         }
         ListNotation::Block {
             key_line,
@@ -42,32 +48,33 @@ pub fn edit(
                 .filter(|item| !remove.contains(&item.name))
                 .collect();
             if kept.is_empty() && add.is_empty() {
-                return emptied(text, key, key_line, items, *marked);
+                return clear_block_list(text, key, key_line, items, *marked);
             }
 
             let last = items.last().map_or(key_line.end, |item| item.line.end);
             // If kctl added all names to an empty list, mark the new ones too. Removing the last one then restores the
             // list.
-            let ours = items.iter().all(|item| is_marked(text, item)) && !*marked;
-            let mark = if ours {
+            let all_added_by_kctl = items.iter().all(|item| is_marked(text, item)) && !*marked;
+            let mark = if all_added_by_kctl {
                 format!(" {MARK}")
             } else {
                 String::new()
             };
             let lines: Vec<String> = add
                 .iter()
-                .map(|name| format!("{indent}- {}{mark}", quoted(name)))
+                .map(|name| format!("{indent}- {}{mark}", quote_if_needed(name)))
                 .collect();
-            let grown = inserted(text, last, &lines, newline);
-            without(
-                &grown,
+            // Insert first: that is behind all items, so their ranges stay valid.
+            let extended = insert_lines(text, last, &lines, newline);
+            remove_ranges(
+                &extended,
                 items
                     .iter()
                     .filter(|item| remove.contains(&item.name))
                     .map(|item| item.line.clone()),
             )
         }
-        ListNotation::Flow { inside, items } => flow(text, inside, items, add, remove),
+        ListNotation::Flow { inside, items } => edit_flow_list(text, inside, items, add, remove),
     }
 }
 
@@ -77,20 +84,27 @@ fn is_marked(text: &str, item: &Item) -> bool {
 
 /// Removes all names. Deletes a key that kctl added, restores a key that was empty, and writes `[]` after a key whose
 /// names the user wrote.
-fn emptied(text: &str, key: &str, key_line: &Range<usize>, items: &[Item], marked: bool) -> String {
+fn clear_block_list(
+    text: &str,
+    key: &str,
+    key_line: &Range<usize>,
+    items: &[Item],
+    marked: bool,
+) -> String {
     let names = items.iter().map(|item| item.line.clone());
     if marked {
-        return without(text, std::iter::once(key_line.clone()).chain(names));
+        return remove_ranges(text, std::iter::once(key_line.clone()).chain(names));
     }
     if items.iter().all(|item| is_marked(text, item)) {
-        return without(text, names);
+        return remove_ranges(text, names);
     }
     let colon = key_line.start + text[key_line.clone()].find(':').unwrap_or(key.len()) + 1;
-    let text = without(text, names);
+    let text = remove_ranges(text, names);
     format!("{} []{}", &text[..colon], &text[colon..])
 }
 
-fn flow(
+/// Edits a list in brackets. `inside` is the range between them.
+fn edit_flow_list(
     text: &str,
     inside: &Range<usize>,
     items: &[Item],
@@ -102,6 +116,7 @@ fn flow(
         .collect();
     let mut cuts: Vec<Range<usize>> = Vec::new();
     for i in (0..items.len()).filter(|i| !kept.contains(i)) {
+        // Cut the comma before the item, or the one after it if no earlier item stays.
         cuts.push(if kept.iter().any(|k| *k < i) {
             items[i - 1].at.end..items[i].at.end
         } else {
@@ -113,7 +128,7 @@ fn flow(
     }
     let names = add
         .iter()
-        .map(|name| quoted(name))
+        .map(|name| quote_if_needed(name))
         .collect::<Vec<_>>()
         .join(", ");
     let (at, names) = match items.last() {
@@ -122,12 +137,12 @@ fn flow(
         Some(last) => (last.at.end, names),
         None => (inside.start, names),
     };
-    let grown = format!("{}{names}{}", &text[..at], &text[at..]);
-    without(&grown, cuts.into_iter())
+    let extended = format!("{}{names}{}", &text[..at], &text[at..]);
+    remove_ranges(&extended, cuts.into_iter())
 }
 
 /// The text without `ranges`, which are in ascending order.
-fn without(text: &str, ranges: impl Iterator<Item = Range<usize>>) -> String {
+fn remove_ranges(text: &str, ranges: impl Iterator<Item = Range<usize>>) -> String {
     let mut kept = String::with_capacity(text.len());
     let mut at = 0;
     let mut cut_to_end = false;
@@ -148,7 +163,7 @@ fn without(text: &str, ranges: impl Iterator<Item = Range<usize>>) -> String {
 }
 
 /// The text with whole lines inserted at `at`, which is the beginning of a line or the end of the text.
-fn inserted(text: &str, at: usize, lines: &[String], newline: &str) -> String {
+fn insert_lines(text: &str, at: usize, lines: &[String], newline: &str) -> String {
     if lines.is_empty() {
         return text.to_owned();
     }
@@ -162,11 +177,11 @@ fn inserted(text: &str, at: usize, lines: &[String], newline: &str) -> String {
 }
 
 /// The name, in quotes if a YAML parser could read it as something other than text.
-fn quoted(name: &str) -> String {
-    let words = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
-    let other = name.starts_with(|c: char| c.is_ascii_digit())
-        || words.contains(&name.to_ascii_lowercase().as_str());
-    if other {
+fn quote_if_needed(name: &str) -> String {
+    let keywords = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
+    let needs_quotes = name.starts_with(|c: char| c.is_ascii_digit())
+        || keywords.contains(&name.to_ascii_lowercase().as_str());
+    if needs_quotes {
         format!("\"{name}\"")
     } else {
         name.to_owned()

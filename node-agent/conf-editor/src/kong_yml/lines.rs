@@ -1,4 +1,7 @@
-//! Finds a list of names in the lines of a YAML file.
+//! Finds a list of names in the lines of a YAML file, with the byte ranges that an edit needs.
+//!
+//! This is no YAML parser. It knows comments, block scalars (`key: |`), block lists and one-line lists
+//! in brackets. [`check`] rejects the notations that would mislead it.
 
 use std::ops::Range;
 
@@ -28,6 +31,7 @@ pub enum ListNotation {
         key_line: Range<usize>,
         items: Vec<Item>,
         indent: String,
+        /// kctl has added the key.
         marked: bool,
     },
     /// `[a, b]`: the range between the brackets, and the items.
@@ -48,37 +52,47 @@ impl ListNotation {
     }
 }
 
-/// A line with its range. `structure` is false inside block scalars, where the text is not YAML.
+/// A line with its range. `is_yaml` is false inside block scalars, where the text is not YAML.
 struct Line<'a> {
     at: Range<usize>,
     text: &'a str,
-    structure: bool,
+    is_yaml: bool,
 }
 
-fn lines(text: &str) -> Vec<Line<'_>> {
-    let mut found = Vec::new();
+impl Line<'_> {
+    fn has_key(&self, key: &str) -> bool {
+        let Some(rest) = self.text.strip_prefix(key) else {
+            return false;
+        };
+        let rest = rest.trim_start_matches(' ');
+        self.is_yaml && (rest == ":" || rest.starts_with(": ") || rest.starts_with(":\t"))
+    }
+}
+
+fn split_lines(text: &str) -> Vec<Line<'_>> {
+    let mut lines = Vec::new();
     let mut at = 0;
     // Indentation that the lines of a block scalar are deeper than.
-    let mut scalar: Option<usize> = None;
+    let mut scalar_indent: Option<usize> = None;
     for raw in text.split_inclusive('\n') {
         let line = raw.trim_end_matches('\n').trim_end_matches('\r');
         let indent = line.len() - line.trim_start_matches(' ').len();
         let blank = line.trim().is_empty();
-        if scalar.is_some_and(|depth| !blank && indent <= depth) {
-            scalar = None;
+        if scalar_indent.is_some_and(|depth| !blank && indent <= depth) {
+            scalar_indent = None;
         }
-        let structure = scalar.is_none();
-        if structure && opens_scalar(line) {
-            scalar = Some(indent);
+        let is_yaml = scalar_indent.is_none();
+        if is_yaml && opens_scalar(line) {
+            scalar_indent = Some(indent);
         }
-        found.push(Line {
+        lines.push(Line {
             at: at..at + raw.len(),
             text: line,
-            structure,
+            is_yaml,
         });
         at += raw.len();
     }
-    found
+    lines
 }
 
 /// `key: |`, `- >-`, with comments.
@@ -98,22 +112,33 @@ fn opens_scalar(line: &str) -> bool {
 /// The line up to a `#` that begins a comment: at the beginning or after a blank, outside quotes.
 fn without_comment(line: &str) -> &str {
     let mut quote: Option<char> = None;
-    let mut before = ' ';
+    let mut previous = ' ';
     for (i, c) in line.char_indices() {
         match quote {
-            Some(q) if c == q && !(q == '"' && before == '\\') => quote = None,
+            Some(q) if c == q && !(q == '"' && previous == '\\') => quote = None,
             Some(_) => {}
-            None if c == '#' && before.is_ascii_whitespace() => return &line[..i],
-            None if matches!(c, '"' | '\'')
-                && (before.is_ascii_whitespace() || matches!(before, '[' | ',' | '{')) =>
-            {
+            None if c == '#' && previous.is_ascii_whitespace() => return &line[..i],
+            None if matches!(c, '"' | '\'') && may_precede_value(previous) => {
                 quote = Some(c);
             }
             None => {}
         }
-        before = c;
+        previous = c;
     }
     line
+}
+
+fn may_precede_value(c: char) -> bool {
+    c.is_ascii_whitespace() || matches!(c, '[' | ',' | '{')
+}
+
+/// Whether a value in the line begins with `&name`, `*name` or `!`.
+fn has_anchor_or_tag(line: &str) -> bool {
+    line.match_indices(['!', '&', '*']).any(|(at, sign)| {
+        let begins_value = at == 0 || line[..at].ends_with(may_precede_value);
+        let has_name = line[at + 1..].starts_with(|c: char| !c.is_ascii_whitespace());
+        begins_value && (sign == "!" || has_name)
+    })
 }
 
 /// Returns an error for notations that cannot be edited line by line.
@@ -131,37 +156,30 @@ pub fn check(text: &str) -> Result<(), Failure> {
         ));
     }
 
-    let mut content = false;
-    for (number, line) in lines(text)
+    let mut has_content = false;
+    for (number, line) in split_lines(text)
         .iter()
         .enumerate()
-        .filter(|(_, line)| line.structure)
+        .filter(|(_, line)| line.is_yaml)
     {
-        let bare = without_comment(line.text).trim_end();
+        let code = without_comment(line.text).trim_end();
         let refuse = |what: &str| Err(unsafe_yaml(&format!("line {} has {what}", number + 1)));
-        if bare.starts_with("%")
-            || bare.starts_with("...")
-            || (bare.starts_with("---") && (content || bare != "---"))
+        if code.starts_with("%")
+            || code.starts_with("...")
+            || (code.starts_with("---") && (has_content || code != "---"))
         {
             return refuse("a directive or more than one document");
         }
-        if bare.trim_start_matches(' ').starts_with('\t') {
+        if code.trim_start_matches(' ').starts_with('\t') {
             return refuse("a tab for indentation");
         }
-
-        let mut before = ' ';
-        for (c, next) in bare.chars().zip(bare.chars().skip(1).chain([' '])) {
-            let begins = before.is_ascii_whitespace() || matches!(before, '[' | ',' | '{');
-            if begins && (c == '!' || (matches!(c, '&' | '*') && !next.is_ascii_whitespace())) {
-                return refuse("an anchor, an alias or a tag");
-            }
-            before = c;
+        if has_anchor_or_tag(code) {
+            return refuse("an anchor, an alias or a tag");
         }
-
-        if bare.trim_start().starts_with("<<") {
+        if code.trim_start().starts_with("<<") {
             return refuse("a merge key");
         }
-        content |= !bare.trim().is_empty();
+        has_content |= !code.trim().is_empty();
     }
     Ok(())
 }
@@ -171,56 +189,53 @@ pub fn check(text: &str) -> Result<(), Failure> {
 /// # Errors
 /// `CONF_YAML_UNSAFE` for a list in another form than those of [`ListNotation`].
 pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
-    let lines = lines(text);
-    let is_key = |line: &&Line<'_>| {
-        line.structure
-            && line.text.strip_prefix(key).is_some_and(|rest| {
-                let rest = rest.trim_start_matches(' ');
-                rest == ":" || rest.starts_with(": ") || rest.starts_with(":\t")
-            })
-    };
-    let mut matching = lines.iter().enumerate().filter(|(_, line)| is_key(line));
+    let lines = split_lines(text);
+    let mut matching = lines
+        .iter()
+        .enumerate()
+        .filter(|(_, line)| line.has_key(key));
     let Some((index, line)) = matching.next() else {
         return Ok(ListNotation::Absent {
-            at: absent(text, &lines, key),
+            at: insert_position(text, &lines, key),
         });
     };
     if matching.next().is_some() {
         return Err(unsafe_yaml(&format!("`{key}` occurs twice")));
     }
+
     let colon = key.len() + line.text[key.len()..].find(':').unwrap_or_default() + 1;
     let value = without_comment(line.text)[colon..].trim();
     if value.starts_with('[') {
         let open = line.at.start + colon + line.text[colon..].find('[').unwrap_or_default();
-        return flow(text, open);
+        return parse_flow_list(text, open);
     }
     if !value.is_empty() {
         return Err(unsafe_yaml(&format!(
             "`{key}` has a value that is not written as a list"
         )));
     }
-    block(&lines, index)
+    parse_block_list(&lines, index)
 }
 
-fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, Failure> {
-    let key_line = lines[key].at.clone();
-    let marked = lines[key].text.trim_end().ends_with(MARK);
+fn parse_block_list(lines: &[Line<'_>], key_index: usize) -> Result<ListNotation, Failure> {
+    let key_line = lines[key_index].at.clone();
+    let marked = lines[key_index].text.trim_end().ends_with(MARK);
     let mut items: Vec<Item> = Vec::new();
     let mut indent: Option<&str> = None;
 
-    for line in &lines[key + 1..] {
-        let bare = without_comment(line.text).trim_end();
-        if bare.trim().is_empty() {
+    for line in &lines[key_index + 1..] {
+        let code = without_comment(line.text).trim_end();
+        if code.trim().is_empty() {
             continue;
         }
 
-        let spaces = &bare[..bare.len() - bare.trim_start_matches(' ').len()];
-        let Some(rest) = bare[spaces.len()..]
+        let spaces = &code[..code.len() - code.trim_start_matches(' ').len()];
+        let Some(rest) = code[spaces.len()..]
             .strip_prefix('-')
             .filter(|rest| rest.starts_with(' '))
         else {
             // Another key ends the list. A deeper line belongs to it, but in an unsupported notation.
-            if spaces.is_empty() && !bare.starts_with('-') {
+            if spaces.is_empty() && !code.starts_with('-') {
                 break;
             }
             return Err(unsafe_yaml("the list has a line that is not `- name`"));
@@ -230,8 +245,8 @@ fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, Failure> {
         }
 
         let text = rest.trim_start();
-        let from = line.at.start + bare.len() - text.len();
-        let name = scalar(text)
+        let from = line.at.start + code.len() - text.len();
+        let name = parse_name(text)
             .ok_or_else(|| unsafe_yaml("the list has an item that is not a plain name"))?;
         items.push(Item {
             name,
@@ -253,11 +268,12 @@ fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, Failure> {
     })
 }
 
-fn flow(text: &str, open: usize) -> Result<ListNotation, Failure> {
+/// Parses the list whose `[` is at the position `open`.
+fn parse_flow_list(text: &str, open: usize) -> Result<ListNotation, Failure> {
     let line_end = text[open..].find('\n').map_or(text.len(), |i| open + i);
-    let bare = without_comment(&text[open..line_end]).trim_end();
+    let code = without_comment(&text[open..line_end]).trim_end();
     let not_one_line = || unsafe_yaml("a list in brackets spans several lines");
-    let inner = bare
+    let inner = code
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'))
         .ok_or_else(not_one_line)?;
@@ -268,7 +284,7 @@ fn flow(text: &str, open: usize) -> Result<ListNotation, Failure> {
         let trimmed = part.trim();
         if !trimmed.is_empty() {
             let from = inside.start + start + (part.len() - part.trim_start().len());
-            let name = scalar(trimmed)
+            let name = parse_name(trimmed)
                 .ok_or_else(|| unsafe_yaml("the list has an item that is not a plain name"))?;
             items.push(Item {
                 name,
@@ -282,7 +298,7 @@ fn flow(text: &str, open: usize) -> Result<ListNotation, Failure> {
 }
 
 /// A name, with or without quotes; `None` for anything else.
-fn scalar(text: &str) -> Option<String> {
+fn parse_name(text: &str) -> Option<String> {
     let quoted = ['"', '\'']
         .into_iter()
         .find_map(|q| text.strip_prefix(q)?.strip_suffix(q));
@@ -296,42 +312,45 @@ fn scalar(text: &str) -> Option<String> {
 
 /// Where to insert a missing key: below the comment that documents it, else at the end, else (when that would change
 /// the value before it) at the beginning.
-fn absent(text: &str, lines: &[Line<'_>], key: &str) -> usize {
-    let mut found = None;
-    for line in lines.iter().filter(|line| line.structure) {
+fn insert_position(text: &str, lines: &[Line<'_>], key: &str) -> usize {
+    if let Some(position) = end_of_commented_list(lines, key) {
+        return position;
+    }
+    let can_append = text.ends_with('\n') && lines.last().is_none_or(|line| line.is_yaml);
+    if can_append || text.is_empty() {
+        return text.len();
+    }
+
+    // The document begins after its `---`, if it has one.
+    lines
+        .iter()
+        .take_while(|line| line.text.trim_end() == "---" || line.text.starts_with('#'))
+        .filter(|line| line.text.trim_end() == "---")
+        .last()
+        .map_or(0, |line| line.at.end)
+}
+
+/// The position after a comment `# key:` and the `# - item` lines below it.
+fn end_of_commented_list(lines: &[Line<'_>], key: &str) -> Option<usize> {
+    let mut end = None;
+    for line in lines.iter().filter(|line| line.is_yaml) {
         let comment = line
             .text
             .trim_start()
             .strip_prefix('#')
             .map(|rest| rest.trim_start_matches(['#', ' ']));
-        match (found, comment) {
+        match (end, comment) {
             (None, Some(rest))
                 if rest
                     .strip_prefix(key)
                     .is_some_and(|r| r.trim_start().starts_with(':')) =>
             {
-                found = Some(line.at.end);
+                end = Some(line.at.end);
             }
-            (Some(_), Some(rest)) if rest.starts_with("- ") => found = Some(line.at.end),
+            (Some(_), Some(rest)) if rest.starts_with("- ") => end = Some(line.at.end),
             (Some(_), _) => break,
             (None, _) => {}
         }
     }
-    let first = || {
-        let documents = lines
-            .iter()
-            .take_while(|line| line.text.trim_end() == "---" || line.text.starts_with('#'));
-        documents
-            .filter(|line| line.text.trim_end() == "---")
-            .last()
-            .map_or(0, |line| line.at.end)
-    };
-    found.unwrap_or_else(|| {
-        let closed = text.ends_with('\n') && lines.last().is_none_or(|line| line.structure);
-        if closed || text.is_empty() {
-            text.len()
-        } else {
-            first()
-        }
-    })
+    end
 }

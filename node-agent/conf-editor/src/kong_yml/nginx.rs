@@ -1,4 +1,4 @@
-//! The `lua_package_path` in the nginx configuration that a kong.yml carries as a block of text.
+//! Reads and edits `lua_package_path` in the nginx configuration that a kong.yml carries as a block of text.
 
 use std::ops::Range;
 use std::path::Path;
@@ -11,36 +11,40 @@ use super::ManagedLuaPath;
 const DIRECTIVE: &str = "lua_package_path";
 
 /// Places of the quoted values of all `lua_package_path` directives.
-fn values(text: &str) -> Vec<Range<usize>> {
-    let mut found = Vec::new();
+fn find_values(text: &str) -> Vec<Range<usize>> {
+    let mut ranges = Vec::new();
     let mut at = 0;
     for line in text.split_inclusive('\n') {
-        let trimmed = line.trim_start();
-        let value = trimmed
-            .strip_prefix(DIRECTIVE)
-            .filter(|rest| rest.starts_with([' ', '\t']));
-        if let Some(rest) = value {
-            let rest = rest.trim_start();
-            let from = at + line.len() - rest.len() + 1;
-            let close = rest
-                .chars()
-                .next()
-                .filter(|q| matches!(q, '\'' | '"'))
-                .and_then(|q| rest[1..].find(q));
-            if let Some(length) = close
-                && rest[length + 2..].trim_start().starts_with(';')
-            {
-                found.push(from..from + length);
-            }
+        if let Some(value) = find_value_in_line(line) {
+            ranges.push(at + value.start..at + value.end);
         }
         at += line.len();
     }
-    found
+    ranges
+}
+
+/// The range of `VALUE` in a line `lua_package_path 'VALUE';`.
+fn find_value_in_line(line: &str) -> Option<Range<usize>> {
+    let argument = line
+        .trim_start()
+        .strip_prefix(DIRECTIVE)?
+        .strip_prefix([' ', '\t'])?
+        .trim_start();
+    let quote = argument
+        .chars()
+        .next()
+        .filter(|c| matches!(c, '\'' | '"'))?;
+    let (value, rest) = argument[1..].split_once(quote)?;
+
+    let start = line.len() - argument.len() + 1;
+    rest.trim_start()
+        .starts_with(';')
+        .then_some(start..start + value.len())
 }
 
 /// The path of an nginx configuration, if it has exactly one.
 pub fn lua_path(nginx: &str) -> Option<String> {
-    match values(nginx).as_slice() {
+    match find_values(nginx).as_slice() {
         [one] => Some(nginx[one.clone()].to_owned()),
         _ => None,
     }
@@ -49,7 +53,7 @@ pub fn lua_path(nginx: &str) -> Option<String> {
 /// The nginx configuration without the values of `lua_package_path`, to compare the rest.
 pub fn without_lua_path(nginx: &str) -> String {
     let mut text = nginx.to_owned();
-    for range in values(nginx).into_iter().rev() {
+    for range in find_values(nginx).into_iter().rev() {
         text.replace_range(range, "");
     }
     text
@@ -59,34 +63,38 @@ pub fn without_lua_path(nginx: &str) -> String {
 ///
 /// # Errors
 /// `LUA_PATH_NOT_FOUND`, `LUA_DIR_UNUSABLE`.
-pub fn edit(text: &str, link_dir: Option<&Path>, ours: &ManagedLuaPath) -> Result<String, Failure> {
-    let places = values(text);
-    let [place] = places.as_slice() else {
+pub fn edit(
+    text: &str,
+    link_dir: Option<&Path>,
+    managed_path: &ManagedLuaPath,
+) -> Result<String, Failure> {
+    let ranges = find_values(text);
+    let [range] = ranges.as_slice() else {
         if link_dir.is_none()
-            && places
+            && ranges
                 .iter()
-                .all(|place| ours.link_dir_in(&text[place.clone()]).is_none())
+                .all(|range| managed_path.link_dir_in(&text[range.clone()]).is_none())
         {
             return Ok(text.to_owned());
         }
         let message = format!(
             "the file's `nginx` block has {} lines `{DIRECTIVE} '…';`; write exactly one, with the value `;;` if you need no other path",
-            places.len()
+            ranges.len()
         );
         return Err(Failure::new(Code::LUA_PATH_NOT_FOUND, message));
     };
-    let old = &text[place.clone()];
-    if ours.link_dir_in(old).as_deref() == link_dir {
+    let old = &text[range.clone()];
+    if managed_path.link_dir_in(old).as_deref() == link_dir {
         return Ok(text.to_owned());
     }
     let entries = link_dir
-        .map(|directory| ours.entries(directory))
+        .map(|directory| managed_path.entries(directory))
         .transpose()?
         .unwrap_or_default();
     Ok(format!(
         "{}{entries}{}{}",
-        &text[..place.start],
-        ours.without(old),
-        &text[place.end..]
+        &text[..range.start],
+        managed_path.without(old),
+        &text[range.end..]
     ))
 }

@@ -1,4 +1,4 @@
-//! The port to Kong: everything the agent needs from a gateway, in the agent's terms.
+//! The interface to Kong: everything the agent needs from a gateway, in the agent's terms.
 //!
 //! The real adapter is [`kong::Kong`]. It uses only Kong's command line and Admin API, so it works the same with a real
 //! Kong and with the stand-in. It is built from these parts:
@@ -52,6 +52,7 @@ pub use logs::error_log::Crash;
 pub use logs::uncaught::UncaughtError;
 
 /// Name, for messages, of a declarative configuration that is in no file.
+// RENAME: POSTED_CONFIG_NAME
 pub(crate) const POSTED: &str = "the configuration that was posted to this node's /config";
 
 /// The part of a node's configuration that kctl manages. Names in the directive that are in neither set always stay.
@@ -83,6 +84,7 @@ impl WantedPlugins {
     }
 
     /// The listed releases that a plugin server runs.
+    // RENAME: go_releases
     pub fn in_go(&self) -> impl Iterator<Item = (&PluginName, &ReleaseRef)> {
         self.listed
             .iter()
@@ -131,9 +133,11 @@ pub struct KongObservation {
     /// Link directories that old workers may still read from.
     pub old_link_dirs: BTreeSet<PathBuf>,
     /// How many complete sets of workers the old ones amount to, rounded up.
+    // RENAME: old_worker_sets
     pub old_sets: usize,
     /// Beside the old workers, the memory limit has no room for the workers of a change and of its rollback.
     pub lacks_memory: bool,
+    /// What keeps the agent from reading or changing this Kong.
     pub trouble: Option<Failure>,
     /// Its workers cannot use a server of kctl's, although it may listen.
     pub has_unusable_server: bool,
@@ -145,6 +149,7 @@ pub struct KongObservation {
     /// running workers may differ from the files in these names.
     pub unproven: BTreeSet<String>,
     /// What else users should know, such as a Kong that must restart for every change, or a plugin server that is down.
+    // RENAME: warnings
     pub limits: Vec<Failure>,
 }
 
@@ -198,24 +203,27 @@ pub enum Preflight {
 /// What Kong's workers did since the previous sample.
 #[derive(Clone, Debug, Default)]
 pub struct TrafficSample {
-    /// Without its time, its Lua errors and its crashes.
+    /// The caller fills in the time, the Lua errors and the crashes.
     pub counts: Counts,
     /// The agent can count requests.
     pub is_counted: bool,
+    /// The lowest reading of the requests in flight.
     pub least_in_flight: Option<u64>,
     pub errors: Vec<UncaughtError>,
     /// Some of the warnings and errors that plugins logged themselves.
     pub logged: Vec<UncaughtError>,
     pub crashes: Vec<Crash>,
     pub exits: Vec<ServerExit>,
-    /// The pids of the workers.
+    /// The pids of the workers that take new connections.
     pub serving: BTreeSet<i32>,
+    /// The pids of old workers that finish their requests.
     pub draining: BTreeSet<i32>,
     /// The processes that the agent's latest reload replaces.
     pub predecessors: BTreeSet<i32>,
     /// Bytes of private memory of the serving workers.
     pub memory: u64,
     /// Only in the first sample.
+    // RENAME: history
     pub past: Option<Past>,
     /// Why errors may be missing.
     pub unreadable: Option<String>,
@@ -230,13 +238,15 @@ pub struct TrafficSample {
 pub struct ServerExit {
     pub plugin: PluginName,
     pub release: Digest,
+    // RENAME: message
     pub words: String,
 }
 
 /// What Kong's logs tell of the time before the agent started. Each list is in the order of its log.
 #[derive(Clone, Debug, Default)]
+// RENAME: LogHistory
 pub struct Past {
-    /// By the beginning of their second.
+    /// The responses of each second, with the beginning of that second.
     pub answers: Vec<(Timestamp, Counts)>,
     pub errors: Vec<(Timestamp, UncaughtError)>,
     /// When kctl last reloaded this Kong.
@@ -263,7 +273,8 @@ pub type ConfigChecks = BTreeMap<PluginName, ConfigCheck>;
 pub struct ConfigCheck {
     /// The preflight masks these fields, in addition to the schema's secrets.
     pub secrets: BTreeSet<String>,
-    /// On the way back, the release may lack the field of any value. Otherwise only that of a default.
+    /// The change returns to a former release, which may then drop any value. Other changes may
+    /// drop only defaults.
     pub goes_back: bool,
 }
 
@@ -287,6 +298,7 @@ pub trait Runtime: Send + Sync {
     /// Proves that the *running* Kong matches `wanted`: all workers are younger than the prepared configuration, `GET /`
     /// on fresh connections shows the expected names, and the files that Lua resolves match the digests. Changes
     /// nothing.
+    // RENAME: prove_running
     async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure>;
 }
 
@@ -302,7 +314,7 @@ pub trait Changes: Send + Sync {
     async fn preflight(
         &self,
         wanted: &WantedPlugins,
-        how: Preflight,
+        mode: Preflight,
         plugins: &ConfigChecks,
     ) -> Result<(), Failure>;
 
@@ -310,7 +322,7 @@ pub trait Changes: Send + Sync {
     async fn preflight_start(
         &self,
         wanted: &WantedPlugins,
-        how: Preflight,
+        mode: Preflight,
         plugin: &PluginName,
     ) -> Result<(), Failure>;
 
@@ -337,6 +349,7 @@ pub trait Changes: Send + Sync {
 
     /// Keeps a plugin server running while workers may use it, and removes unused servers. Cheap enough to call before every
     /// observation.
+    // RENAME: maintain_servers
     async fn tend_servers(&self);
 
     /// Makes an [`Self::enact`] that waits for its proof roll back at once.
@@ -364,6 +377,7 @@ pub trait Entities: Send + Sync {
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure>;
 
     /// Where [`Self::scan`] reads entities on a node without a database; `None` where it asks Kong.
+    // RENAME: declarative_source
     fn declared_in(&self) -> Option<String>;
 
     /// The name of a service, route, consumer or consumer group (`kind`, in the singular); `None` when it has none. For
@@ -380,6 +394,7 @@ pub trait Entities: Send + Sync {
     ///
     /// # Errors
     /// `DECLARED_IN_FILE`, `DATA_PLANE_BEHIND`; both may be temporary, so retry.
+    // RENAME: check_can_detach
     async fn may_detach(
         &self,
         plugin: &PluginName,
@@ -396,9 +411,11 @@ pub trait Entities: Send + Sync {
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure>;
 
     /// Records what the data planes run, if this Kong is a control plane. Call it before writing entities.
+    // RENAME: record_data_planes
     async fn remember_planes(&self) -> Result<(), Failure>;
 
     /// The data planes that do not run the present plugin entities yet.
+    // RENAME: find_late_data_planes
     async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure>;
 }
 
@@ -417,7 +434,7 @@ pub trait Configurations: Entities {
     /// A number that changes when any plugin entity changes. Reads them page by page and keeps none.
     async fn configuration_digest(&self) -> Result<u64, Failure>;
 
-    /// What Kong's validator has against the body of a plugin entity: messages by the path of the field.
+    /// Runs Kong's validator on the body of a plugin entity. Returns its errors by the path of the field.
     async fn validate(&self, body: &serde_json::Value)
     -> Result<BTreeMap<String, String>, Failure>;
 
@@ -425,6 +442,7 @@ pub trait Configurations: Entities {
     ///
     /// # Errors
     /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`, `DECLARATIVE_CONFIG_DIFFERS`.
+    // RENAME: check_can_declare
     async fn can_declare(&self, edit: &Edit) -> Result<(), Failure>;
 
     /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks a part of the edit, so
@@ -443,6 +461,7 @@ pub trait Traffic: Send + Sync {
     async fn read_gauges(&self, pace: Pace);
 
     /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
+    // RENAME: sample_traffic
     fn traffic(&self) -> Option<TrafficSample>;
 
     /// The outage of Kong's database that may make requests fail now. It asks Kong nothing.

@@ -26,13 +26,14 @@ use crate::guarded;
 /// Number of reloads that are remembered. Older ones have no workers left in practice.
 const MAX_LOADS: usize = 64;
 /// The step that keeps a copy of `.kong_env`.
-const KEEP: &str = "kong.keep-armed";
+const KEEP_PREPARED_STEP: &str = "kong.keep-armed";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AdapterState {
+    /// The kernel's boot id. Process ids and ticks mean nothing in another boot.
     boot: String,
     master: Option<ProcessId>,
-    /// In order. The first one is what the master had when the agent found it.
+    /// The reloads of this master, oldest first. The first entry is what it had when the agent found it.
     loads: Vec<Load>,
     /// The latest proof.
     pub proof: Option<Proof>,
@@ -62,11 +63,13 @@ pub struct AdapterState {
 struct Load {
     #[serde(rename = "generation")]
     link_dir: Option<PathBuf>,
-    /// Ticks since boot.
+    /// When the HUP was sent, in ticks since boot; 0 for what the master had from the start.
     sent: u64,
+    /// When the result was proven, in the same unit.
     proven: Option<u64>,
 }
 
+/// The workers that were verified to run `wanted`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Proof {
     pub wanted: WantedPlugins,
@@ -91,6 +94,7 @@ impl AdapterState {
     }
 
     /// The names that the edit in progress added or removed.
+    // RENAME: unproven_names
     pub fn unproven(&self) -> BTreeSet<String> {
         self.pending
             .as_ref()
@@ -99,7 +103,7 @@ impl AdapterState {
     }
 
     /// Forgets everything about another master. The edit in progress stays, because files outlive processes.
-    fn about(&mut self, tree: &ProcessTree, prepared: Option<PathBuf>) {
+    fn switch_to_master(&mut self, tree: &ProcessTree, prepared: Option<PathBuf>) {
         let boot = process::boot_id();
         if self.boot != boot || self.master != Some(tree.master) {
             let loads = vec![Load {
@@ -107,13 +111,19 @@ impl AdapterState {
                 sent: 0,
                 proven: Some(0),
             }];
+            // After a restart by the agent, the new master has the same template.
+            let template = if self.restarting {
+                self.template.take()
+            } else {
+                None
+            };
             *self = Self {
                 boot,
                 master: Some(tree.master),
                 loads,
                 pending: self.pending.take(),
                 migrating: self.migrating,
-                template: self.template.take().filter(|_| self.restarting),
+                template,
                 ..Self::default()
             };
         }
@@ -125,6 +135,7 @@ impl AdapterState {
     }
 
     /// When the agent last sent this master a HUP, in ticks since boot.
+    // RENAME: last_reload_ticks
     pub fn reloaded(&self, tree: &ProcessTree) -> Option<u64> {
         self.loads
             .last()
@@ -143,8 +154,9 @@ impl AdapterState {
 
     /// The template of the last reload or restart, unless others have started Kong since.
     pub fn template(self, tree: Option<&ProcessTree>) -> Option<PathBuf> {
-        self.template
-            .filter(|_| self.restarting || tree.is_none_or(|tree| self.master == Some(tree.master)))
+        let is_current =
+            self.restarting || tree.is_none_or(|tree| self.master == Some(tree.master));
+        if is_current { self.template } else { None }
     }
 
     /// Whether all workers that take new connections were proven to match `wanted`.
@@ -155,31 +167,26 @@ impl AdapterState {
 
     /// The release of a plugin that this master was last proven to have loaded from `link_dir`. Workers that replaced
     /// dead ones since then have loaded the same.
+    // RENAME: loaded_release
     pub fn loaded(
         &self,
         plugin: &PluginName,
         link_dir: Option<&Path>,
         tree: &ProcessTree,
     ) -> Option<Digest> {
-        let proof = self
-            .proof
-            .as_ref()
-            .filter(|_| self.master == Some(tree.master))?;
-        let same_place = proof.wanted.link_dir.as_deref() == link_dir;
-        proof
-            .wanted
-            .listed
-            .get(plugin)
-            .filter(|_| same_place)
-            .map(|release| release.digest)
+        let proven = &self.proof.as_ref()?.wanted;
+        if self.master != Some(tree.master) || proven.link_dir.as_deref() != link_dir {
+            return None;
+        }
+        proven.listed.get(plugin).map(|release| release.digest)
     }
 
     /// The last proof, if it covers all workers that take new connections.
     pub fn proof_of(&self, tree: &ProcessTree) -> Option<&Proof> {
-        let proof = self
-            .proof
-            .as_ref()
-            .filter(|_| self.master == Some(tree.master))?;
+        if self.master != Some(tree.master) {
+            return None;
+        }
+        let proof = self.proof.as_ref()?;
         tree.serving()
             .all(|worker| proof.workers.contains(&worker))
             .then_some(proof)
@@ -202,11 +209,11 @@ impl AdapterState {
             let first = self
                 .loads
                 .iter()
-                .rposition(|l| l.proven.is_some_and(|at| at <= started))
+                .rposition(|load| load.proven.is_some_and(|at| at <= started))
                 .unwrap_or(0);
             let possible = self.loads[first.min(self.loads.len())..]
                 .iter()
-                .take_while(|l| l.sent <= started);
+                .take_while(|load| load.sent <= started);
             found.extend(possible.filter_map(|load| load.link_dir.clone()));
         }
         found
@@ -219,21 +226,21 @@ pub struct AdapterStateFile {
     path: PathBuf,
     /// The copy of `.kong_env`.
     pub prepared: PathBuf,
-    memory: Mutex<AdapterState>,
+    state: Mutex<AdapterState>,
 }
 
 impl AdapterStateFile {
     /// Reads the record. Starts an empty one if it cannot be read.
     pub fn open(state_dir: &Path) -> Self {
         let path = state_dir.join("kong.json");
-        let memory = guarded::read(&path)
+        let state = guarded::read(&path)
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default();
         Self {
             path,
             prepared: state_dir.join("kong_env"),
-            memory: Mutex::new(memory),
+            state: Mutex::new(state),
         }
     }
 
@@ -247,31 +254,35 @@ impl AdapterStateFile {
 
     /// Keeps a copy of `.kong_env`, which is deleted and written anew by every `prepare`.
     pub fn keep_prepared(&self, path: &Path) -> Result<(), Failure> {
-        self.unkept(path).map_or(Ok(()), |bytes| {
-            replace(KEEP, &self.prepared, &bytes).map_err(|e| not_written(&self.prepared, &e))
+        self.read_if_not_copied(path).map_or(Ok(()), |bytes| {
+            replace(KEEP_PREPARED_STEP, &self.prepared, &bytes)
+                .map_err(|e| not_written(&self.prepared, &e))
         })
     }
 
     /// The content of `.kong_env`, unless it is empty or already copied.
-    fn unkept(&self, path: &Path) -> Option<Vec<u8>> {
+    fn read_if_not_copied(&self, path: &Path) -> Option<Vec<u8>> {
         let bytes = guarded::read(path).ok().filter(|bytes| !bytes.is_empty())?;
         (guarded::read(&self.prepared).ok().as_ref() != Some(&bytes)).then_some(bytes)
     }
 
+    // RENAME: snapshot
     pub fn memory(&self) -> AdapterState {
-        self.memory.lock().clone()
+        self.state.lock().clone()
     }
 
-    /// Link directories that running workers may still read from. If the memory is not about this master, old workers may
-    /// read from any in the directory `all`.
-    pub fn old_link_dirs(&self, tree: &ProcessTree, all: &Path) -> BTreeSet<PathBuf> {
-        let memory = self.memory.lock();
-        if memory.boot == process::boot_id() && memory.master == Some(tree.master) {
-            return memory.link_dirs_of(tree);
+    /// Link directories that running workers may still read from. If the state is not about this master, old workers may
+    /// read from any in the directory `links_root`.
+    pub fn old_link_dirs(&self, tree: &ProcessTree, links_root: &Path) -> BTreeSet<PathBuf> {
+        let state = self.state.lock();
+        if state.boot == process::boot_id() && state.master == Some(tree.master) {
+            return state.link_dirs_of(tree);
         }
-        // A master that the agent never reloaded has one generation of workers, with what was prepared at its start.
-        let entries = tree.draining().next().and_then(|_| fs::read_dir(all).ok());
-        entries
+        // A master that was never reloaded has one worker set, with what was prepared at its start.
+        if tree.draining().next().is_none() {
+            return BTreeSet::new();
+        }
+        fs::read_dir(links_root)
             .into_iter()
             .flatten()
             .flatten()
@@ -287,27 +298,28 @@ impl AdapterStateFile {
         backup: Option<(&Path, &[u8])>,
         prepared: Option<&Path>,
     ) -> Result<(), Failure> {
-        let unkept = prepared.and_then(|path| self.unkept(path));
+        let new_copy = prepared.and_then(|path| self.read_if_not_copied(path));
         let backup = backup.map(|(path, bytes)| Replacement {
             step: "conf.backup",
             path,
             bytes,
         });
-        let prepared = unkept.as_deref().map(|bytes| Replacement {
-            step: KEEP,
+        let prepared = new_copy.as_deref().map(|bytes| Replacement {
+            step: KEEP_PREPARED_STEP,
             path: &self.prepared,
             bytes,
         });
-        let beside: Vec<Replacement> = backup.into_iter().chain(prepared).collect();
-        self.change_beside("kong.intend", &beside, |memory| {
-            let known = memory.pending.get_or_insert_default();
-            known.added.extend(pending.added);
-            known.removed.extend(pending.removed);
-            known.master = pending.master;
+        let other_files: Vec<Replacement> = backup.into_iter().chain(prepared).collect();
+        self.update_with_files("kong.intend", &other_files, |state| {
+            let edit = state.pending.get_or_insert_default();
+            edit.added.extend(pending.added);
+            edit.removed.extend(pending.removed);
+            edit.master = pending.master;
         })
     }
 
     /// Records a HUP with this configuration before it is sent.
+    // RENAME: record_reload
     pub fn sending(
         &self,
         tree: &ProcessTree,
@@ -316,65 +328,67 @@ impl AdapterStateFile {
         log: Vec<LogMark>,
         template: Option<&Path>,
     ) -> Result<(), Failure> {
-        self.change("kong.sending", |memory| {
-            memory.about(tree, before);
-            memory.loads.push(Load {
+        self.update("kong.sending", |state| {
+            state.switch_to_master(tree, before);
+            state.loads.push(Load {
                 link_dir,
                 sent: process::ticks_now(),
                 proven: None,
             });
-            if memory.loads.len() > MAX_LOADS {
-                memory.loads.remove(0);
+            if state.loads.len() > MAX_LOADS {
+                state.loads.remove(0);
             }
-            memory.log = log;
-            memory.replaced = process::descendants(tree.master.pid).into_iter().collect();
-            memory.template = template.map(Path::to_owned);
-            memory.proof = None;
+            state.log = log;
+            state.replaced = process::descendants(tree.master.pid).into_iter().collect();
+            state.template = template.map(Path::to_owned);
+            state.proof = None;
         })
     }
 
     /// Records where the logs end while Kong is down, so that the proof of its next start reads only newer lines.
-    pub fn awaiting_start(&self, log: Vec<LogMark>) -> Result<(), Failure> {
-        self.change("kong.awaiting-start", |memory| memory.start_log = log)
+    pub fn record_log_ends(&self, log: Vec<LogMark>) -> Result<(), Failure> {
+        self.update("kong.awaiting-start", |state| state.start_log = log)
     }
 
     /// Records a restart of Kong before it begins.
+    // RENAME: record_restart
     pub fn restarting(&self) -> Result<(), Failure> {
-        self.change("kong.restarting", |memory| {
+        self.update("kong.restarting", |state| {
             let boot = process::boot_id();
-            if memory.boot != boot {
-                let pending = memory.pending.take();
-                let migrating = memory.migrating;
-                *memory = AdapterState {
+            if state.boot != boot {
+                let pending = state.pending.take();
+                let migrating = state.migrating;
+                *state = AdapterState {
                     boot,
                     pending,
                     migrating,
                     ..AdapterState::default()
                 };
             }
-            memory.restarting = true;
+            state.restarting = true;
         })
     }
 
     /// Records that the running workers are proven to match `wanted`.
+    // RENAME: record_proof
     pub fn proven(&self, tree: &ProcessTree, wanted: &WantedPlugins) -> Result<(), Failure> {
         let proof = Proof {
             wanted: wanted.clone(),
             workers: tree.serving().collect(),
         };
-        let memory = self.memory();
-        if memory.proof.as_ref() == Some(&proof) && memory.pending.is_none() && !memory.restarting {
+        let state = self.memory();
+        if state.proof.as_ref() == Some(&proof) && state.pending.is_none() && !state.restarting {
             return Ok(());
         }
-        self.change("kong.proven", |memory| {
-            memory.about(tree, wanted.link_dir.clone());
-            memory.proof = Some(proof);
-            memory.restarting = false;
-            memory.pending = None;
-            if let Some(load) = memory
+        self.update("kong.proven", |state| {
+            state.switch_to_master(tree, wanted.link_dir.clone());
+            state.proof = Some(proof);
+            state.restarting = false;
+            state.pending = None;
+            if let Some(load) = state
                 .loads
                 .last_mut()
-                .filter(|l| l.link_dir == wanted.link_dir)
+                .filter(|load| load.link_dir == wanted.link_dir)
             {
                 load.proven.get_or_insert_with(process::ticks_now);
             }
@@ -382,38 +396,41 @@ impl AdapterStateFile {
     }
 
     /// Records that the edit in progress was undone before the running Kong changed.
-    pub fn edit_rolled_back(&self) -> Result<(), Failure> {
-        self.change("kong.taken-back", |memory| memory.pending = None)
+    pub fn clear_pending_edit(&self) -> Result<(), Failure> {
+        self.update("kong.taken-back", |state| state.pending = None)
     }
 
     /// Records that migrations are about to begin on this node, or that they are finished.
+    // RENAME: set_migrating
     pub fn migrating(&self, migrating: bool) -> Result<(), Failure> {
-        self.change("kong.migrating", |memory| memory.migrating = migrating)
+        self.update("kong.migrating", |state| state.migrating = migrating)
     }
 
-    fn change(
+    fn update(
         &self,
         step: &'static str,
-        change: impl FnOnce(&mut AdapterState),
+        update: impl FnOnce(&mut AdapterState),
     ) -> Result<(), Failure> {
-        self.change_beside(step, &[], change)
+        self.update_with_files(step, &[], update)
     }
 
-    fn change_beside(
+    /// Changes the state, and writes it together with the files in `other_files`.
+    fn update_with_files(
         &self,
         step: &'static str,
-        beside: &[Replacement<'_>],
-        change: impl FnOnce(&mut AdapterState),
+        other_files: &[Replacement<'_>],
+        update: impl FnOnce(&mut AdapterState),
     ) -> Result<(), Failure> {
-        let mut memory = self.memory.lock();
-        change(&mut memory);
-        let bytes = serde_json::to_vec(&*memory).unwrap_or_default();
+        let mut state = self.state.lock();
+        update(&mut state);
+        let bytes = serde_json::to_vec(&*state).unwrap_or_default();
         let own = Replacement {
             step,
             path: &self.path,
             bytes: &bytes,
         };
-        replace_all(&[&[own], beside].concat()).map_err(|error| not_written(&self.path, &error))
+        replace_all(&[&[own], other_files].concat())
+            .map_err(|error| not_written(&self.path, &error))
     }
 }
 
@@ -435,6 +452,7 @@ mod tests {
     use crate::gateway::process::Worker;
     use kctl_shared::spec::ReleaseRef;
 
+    /// A master with these workers, each as (pid, start time, whether it drains).
     fn tree(workers: &[(i32, u64, bool)]) -> ProcessTree {
         let worker = |&(pid, started, draining): &(i32, u64, bool)| Worker {
             id: ProcessId { pid, started },
@@ -456,7 +474,7 @@ mod tests {
             sent,
             proven,
         };
-        let memory = AdapterState {
+        let state = AdapterState {
             loads: vec![
                 load(1, 0, Some(0)),
                 load(2, 100, Some(110)),
@@ -465,17 +483,17 @@ mod tests {
             ],
             ..AdapterState::default()
         };
-        let of = |started| memory.link_dirs_of(&tree(&[(2, started, true)]));
-        let names = |list: &[u64]| {
+        let for_worker_started_at = |started| state.link_dirs_of(&tree(&[(2, started, true)]));
+        let link_dirs = |list: &[u64]| {
             list.iter()
                 .map(|n| PathBuf::from(format!("/g/{n}")))
                 .collect::<BTreeSet<_>>()
         };
-        assert_eq!(of(50), names(&[1]));
-        assert_eq!(of(105), names(&[1, 2]));
-        assert_eq!(of(150), names(&[2]));
-        assert_eq!(of(250), names(&[2, 3]));
-        assert_eq!(of(400), names(&[4]));
+        assert_eq!(for_worker_started_at(50), link_dirs(&[1]));
+        assert_eq!(for_worker_started_at(105), link_dirs(&[1, 2]));
+        assert_eq!(for_worker_started_at(150), link_dirs(&[2]));
+        assert_eq!(for_worker_started_at(250), link_dirs(&[2, 3]));
+        assert_eq!(for_worker_started_at(400), link_dirs(&[4]));
     }
 
     #[test]
@@ -493,12 +511,12 @@ mod tests {
             .sending(&first, None, None, Vec::new(), None)
             .unwrap();
         record.proven(&first, &wanted).unwrap();
-        let memory = AdapterStateFile::open(dir.path()).memory();
-        assert_eq!(memory.pending, None);
-        assert!(memory.covers(&wanted, &first));
-        assert!(memory.covers(&wanted, &tree(&[(3, 50, false), (9, 10, true)])));
-        assert!(!memory.covers(&wanted, &tree(&[(3, 51, false)])));
-        assert!(!memory.covers(
+        let state = AdapterStateFile::open(dir.path()).memory();
+        assert_eq!(state.pending, None);
+        assert!(state.covers(&wanted, &first));
+        assert!(state.covers(&wanted, &tree(&[(3, 50, false), (9, 10, true)])));
+        assert!(!state.covers(&wanted, &tree(&[(3, 51, false)])));
+        assert!(!state.covers(
             &WantedPlugins {
                 link_dir: Some("/g/1".into()),
                 ..wanted

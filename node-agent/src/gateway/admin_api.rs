@@ -1,6 +1,7 @@
 //! A small client for Kong's Admin and Status API on this machine.
 //!
-//! It copes with answers that are not JSON, too large or endless.
+//! This file has the client, the plugin entities, paging and workspaces. `request` sends single
+//! requests, and the other modules each add the calls for one topic. A *row* is the JSON of an entity.
 
 mod configuration;
 mod consumers;
@@ -11,6 +12,7 @@ mod hybrid;
 pub(crate) mod listen;
 mod metrics;
 mod page;
+mod request;
 mod root;
 mod scrape;
 
@@ -18,10 +20,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::Secrets;
-use kctl_net::http;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
@@ -29,14 +29,17 @@ use kctl_shared::spec::{Entity, Failure};
 use page::Page;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, StatusCode};
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::conf::kong_env::KongEnv;
 use super::entities::ingress;
-use super::scratch::secret::{self, Secret};
-use database::{Database, Loss};
+use super::scratch::secret::Secret;
+use database::{Database, OutageKind};
 use listen::{Endpoint, Server};
+use request::{
+    bad_response, error_excerpt, error_message, parse_response, read_body, status_failure,
+    to_printable_line,
+};
 
 pub use credentials::Credentials;
 pub use database::LastOutage;
@@ -52,13 +55,11 @@ pub static USER_AGENT: LazyLock<String> = LazyLock::new(|| {
         Digest::of(super::process::boot_id().as_bytes()).short()
     )
 });
-/// Largest answer read, in bytes: a page of a thousand plugins with large configurations fits.
-const MAX_BODY: usize = 64 << 20;
-/// Pages of a thousand rows.
+/// A collection with more pages is taken to be endless.
 const MAX_PAGES: usize = 10_000;
 const PAGE_SIZE: usize = 1000;
-/// All requests are idempotent, so they can be retried.
-const TRIES: usize = 3;
+/// An error quotes at most this much of an invalid id.
+const MAX_QUOTED_ID_CHARS: usize = 80;
 /// The ways in which a request fails because of Kong.
 pub const FAILURES: [Code; 5] = [
     Code::ADMIN_API_UNREACHABLE,
@@ -76,11 +77,11 @@ const TOKEN_HEADER: &str = "Kong-Admin-Token";
 pub struct AdminApi {
     endpoint: Endpoint,
     /// Time limit for one request.
-    limit: Duration,
+    timeout: Duration,
     credentials: Credentials,
     token_header: String,
     secret: Option<Secret>,
-    detour: Option<root::Detour>,
+    root_workaround: Option<root::RootWorkaround>,
     database: Option<Database>,
 }
 
@@ -102,14 +103,14 @@ impl Readiness {
 }
 
 impl AdminApi {
-    pub fn new(endpoint: Endpoint, limit: Duration) -> Self {
+    pub fn new(endpoint: Endpoint, timeout: Duration) -> Self {
         Self {
             endpoint,
-            limit,
+            timeout,
             credentials: Credentials::default(),
             token_header: TOKEN_HEADER.into(),
             secret: None,
-            detour: None,
+            root_workaround: None,
             database: None,
         }
     }
@@ -123,21 +124,25 @@ impl AdminApi {
     }
 
     /// The Admin API of a Kong, if it has one that the agent can use.
-    pub fn admin(prepared: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
+    pub fn admin(prepared: &KongEnv, credentials: &Credentials, timeout: Duration) -> Option<Self> {
         Some(Self {
             credentials: credentials.clone(),
             token_header: prepared
                 .get("rbac_auth_header")
                 .unwrap_or(TOKEN_HEADER)
                 .into(),
-            detour: root::Detour::of(prepared),
+            root_workaround: root::RootWorkaround::of(prepared),
             database: Database::of(prepared),
-            ..Self::new(prepared.listener(Server::Admin).endpoint()?, limit)
+            ..Self::new(prepared.listener(Server::Admin).endpoint()?, timeout)
         })
     }
 
     /// The Status API, which needs no token.
-    pub fn status(prepared: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
+    pub fn status(
+        prepared: &KongEnv,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> Option<Self> {
         let credentials = Credentials {
             token_file: None,
             ..credentials.clone()
@@ -145,19 +150,19 @@ impl AdminApi {
         Some(Self {
             credentials,
             database: Database::of(prepared),
-            ..Self::new(prepared.listener(Server::Status).endpoint()?, limit)
+            ..Self::new(prepared.listener(Server::Status).endpoint()?, timeout)
         })
     }
 
     /// # Errors
     /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_BAD_ANSWER`, `DATABASE_UNREACHABLE`.
     pub async fn readiness(&self) -> Result<Readiness, Failure> {
-        let (status, body) = self.ask(Method::GET, "/status/ready").await?;
+        let (status, body) = self.request(Method::GET, "/status/ready").await?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         if let Some(database) = &self.database
             && answer["message"] == "failed to connect to database"
         {
-            return Err(database.record(Loss::Refuses));
+            return Err(database.record(OutageKind::Refuses));
         }
         Ok(match (status, answer["message"].as_str()) {
             (StatusCode::OK, _) => Readiness::Ready,
@@ -181,7 +186,7 @@ impl AdminApi {
     /// As [`Self::entities`].
     pub async fn entities_of(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
         let mut found = vec![Vec::new(); plugins.len()];
-        self.each_entity(|workspace, id, row| {
+        self.for_each_entity(|workspace, id, row| {
             if let Some(at) = plugins
                 .iter()
                 .position(|plugin| row["name"] == plugin.as_str())
@@ -198,12 +203,13 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::entities`].
+    // RENAME: find_uses
     pub async fn uses(
         &self,
         plugins: &BTreeSet<String>,
     ) -> Result<BTreeMap<String, ingress::Objects>, Failure> {
         let mut uses = BTreeMap::<String, ingress::Objects>::new();
-        self.each_entity(|_, _, row| {
+        self.for_each_entity(|_, _, row| {
             if let Some(plugin) = row["name"].as_str().filter(|name| plugins.contains(*name)) {
                 uses.entry(plugin.to_owned()).or_default().add(row);
             }
@@ -212,54 +218,59 @@ impl AdminApi {
         Ok(uses)
     }
 
-    /// Calls `take` with the workspace, the id and the row of every entity.
-    async fn each_entity(
+    /// Calls `visit` with the workspace, the id and the row of every entity.
+    async fn for_each_entity(
         &self,
-        mut take: impl FnMut(&str, &str, &Value) + Send,
+        mut visit: impl FnMut(&str, &str, &Value) + Send,
     ) -> Result<(), Failure> {
         for workspace in self.workspaces().await? {
-            self.each_row(&format!("{}/plugins", prefix(&workspace)), |id, row| {
-                take(&workspace, id, row)
-            })
+            self.for_each_row(
+                &format!("{}/plugins", workspace_path(&workspace)),
+                |id, row| visit(&workspace, id, row),
+            )
             .await?;
         }
         Ok(())
     }
 
-    /// Calls `take` with every row of a collection and its id, page by page.
-    async fn each_row(
+    /// Calls `visit` with every row of a collection and its id, page by page.
+    async fn for_each_row(
         &self,
         path: &str,
-        mut take: impl FnMut(&str, &Value) + Send,
+        mut visit: impl FnMut(&str, &Value) + Send,
     ) -> Result<(), Failure> {
-        let mut offsets: HashSet<String> = HashSet::new();
-        let mut ids: HashSet<String> = HashSet::new();
+        let mut seen_offsets: HashSet<String> = HashSet::new();
+        let mut seen_ids: HashSet<String> = HashSet::new();
         let base = format!("{path}?size={PAGE_SIZE}");
         let mut next = base.clone();
         for _ in 0..MAX_PAGES {
-            let (status, body) = self.ask(Method::GET, &next).await?;
-            let page: Page = answer(&next, status, &body)?;
+            let (status, body) = self.request(Method::GET, &next).await?;
+            let page: Page = parse_response(&next, status, &body)?;
             for row in page.rows(path)? {
                 let id = row["id"]
                     .as_str()
-                    .ok_or_else(|| bad(&format!("a row of {path} has no id")))?;
-                if !ids.insert(id.to_owned()) {
-                    return Err(bad(&format!("{path} lists {id} twice")));
+                    .ok_or_else(|| bad_response(&format!("a row of {path} has no id")))?;
+                if !seen_ids.insert(id.to_owned()) {
+                    return Err(bad_response(&format!("{path} lists {id} twice")));
                 }
-                take(id, &row);
+                visit(id, &row);
             }
             let Some(offset) = page.offset.as_str() else {
                 return match page.next {
                     Value::Null => Ok(()),
-                    _ => Err(bad(&format!("a page of {path} has `next` but no `offset`"))),
+                    _ => Err(bad_response(&format!(
+                        "a page of {path} has `next` but no `offset`"
+                    ))),
                 };
             };
-            if !offsets.insert(offset.to_owned()) {
-                return Err(bad(&format!("the pages of {path} repeat endlessly")));
+            if !seen_offsets.insert(offset.to_owned()) {
+                return Err(bad_response(&format!(
+                    "the pages of {path} repeat endlessly"
+                )));
             }
-            next = format!("{base}&offset={}", encoded(offset));
+            next = format!("{base}&offset={}", percent_encode(offset));
         }
-        Err(bad(&format!("{path} has too many pages")))
+        Err(bad_response(&format!("{path} has too many pages")))
     }
 
     /// The name of the service, route, consumer or consumer group that a plugin entity is attached to.
@@ -274,7 +285,7 @@ impl AdminApi {
     ) -> Result<Option<String>, Failure> {
         check_id(id)?;
         let found = self
-            .json(&format!("{}/{kind}s/{id}", prefix(workspace)))
+            .get_json(&format!("{}/{kind}s/{id}", workspace_path(workspace)))
             .await?;
         let text = |key: &str| {
             found
@@ -285,7 +296,7 @@ impl AdminApi {
         Ok(["name", "username", "custom_id"]
             .into_iter()
             .find_map(text)
-            .map(plain))
+            .map(to_printable_line))
     }
 
     /// Deletes by id, in every workspace. A missing entity counts as success.
@@ -295,13 +306,13 @@ impl AdminApi {
     pub async fn delete(&self, id: &str) -> Result<(), Failure> {
         check_id(id)?;
         for workspace in self.workspaces().await? {
-            let path = format!("{}/plugins/{id}", prefix(&workspace));
-            let (status, body) = self.ask(Method::DELETE, &path).await?;
+            let path = format!("{}/plugins/{id}", workspace_path(&workspace));
+            let (status, body) = self.request(Method::DELETE, &path).await?;
             if !matches!(
                 status,
                 StatusCode::NO_CONTENT | StatusCode::OK | StatusCode::NOT_FOUND
             ) {
-                return Err(refusal(&format!("DELETE {path}"), status, &body));
+                return Err(status_failure(&format!("DELETE {path}"), status, &body));
             }
         }
         Ok(())
@@ -314,11 +325,18 @@ impl AdminApi {
     /// gone, another entity is in its place, or it no longer fits the schema. Otherwise as [`Self::delete`].
     pub async fn put(&self, entity: &Entity) -> Result<(), Failure> {
         check_id(&entity.id)?;
-        let path = format!("{}/plugins/{}", prefix(&entity.workspace), entity.id);
+        let path = format!(
+            "{}/plugins/{}",
+            workspace_path(&entity.workspace),
+            entity.id
+        );
         let (status, body) = self.send(Method::PUT, &path, Some(&entity.body)).await?;
-        // Kong's validators quote values, and viewers read these messages. That comes before the message is cut short.
+        // Kong's validators quote values, and viewers read these messages. So mask the values, before
+        // the message is cut short in the middle of one.
         let sent = serde_json::from_str(&entity.body).unwrap_or_default();
-        let body = Secrets::all().scrub(&sent, &message(&body)).into_bytes();
+        let body = Secrets::all()
+            .scrub(&sent, &error_message(&body))
+            .into_bytes();
         match status {
             StatusCode::OK | StatusCode::CREATED => Ok(()),
             // "not enabled" is temporary: the worker that answered has not loaded the plugin yet.
@@ -327,11 +345,11 @@ impl AdminApi {
             | StatusCode::NOT_FOUND
             // Kong before 1.0 has no such request.
             | StatusCode::METHOD_NOT_ALLOWED
-                if !shown(&body).contains("not enabled") =>
+                if !error_excerpt(&body).contains("not enabled") =>
             {
-                Err(Failure::new(Code::ENTITY_REFUSED, shown(&body)))
+                Err(Failure::new(Code::ENTITY_REFUSED, error_excerpt(&body)))
             }
-            _ => Err(refusal(&format!("PUT {path}"), status, &body)),
+            _ => Err(status_failure(&format!("PUT {path}"), status, &body)),
         }
     }
 
@@ -341,199 +359,39 @@ impl AdminApi {
     async fn workspaces(&self) -> Result<Vec<String>, Failure> {
         const PATHLESS: &str = "";
         let (status, body) = self
-            .ask(Method::GET, &format!("/workspaces?size={PAGE_SIZE}"))
+            .request(Method::GET, &format!("/workspaces?size={PAGE_SIZE}"))
             .await?;
         if status == StatusCode::NOT_FOUND {
             return Ok(vec![PATHLESS.to_owned()]);
         }
-        let page: Page = answer("/workspaces", status, &body)?;
+        let page: Page = parse_response("/workspaces", status, &body)?;
         let rows = page.rows("/workspaces")?;
         if !page.next.is_null() {
-            return Err(bad("there are more workspaces than one page holds"));
+            return Err(bad_response(
+                "there are more workspaces than one page holds",
+            ));
         }
         let names: Option<Vec<String>> = rows
             .map(|row| row["name"].as_str().map(str::to_owned))
             .collect();
-        let names = names.ok_or_else(|| bad("a workspace has no name"))?;
+        let names = names.ok_or_else(|| bad_response("a workspace has no name"))?;
         // The default workspace of Enterprise cannot be deleted, so a 404 means that the path does not exist.
-        let path = format!("{}/plugins?size=1", prefix(DEFAULT_WORKSPACE));
-        if names.iter().any(|name| name == DEFAULT_WORKSPACE) && self.row(&path).await?.is_none() {
+        let path = format!("{}/plugins?size=1", workspace_path(DEFAULT_WORKSPACE));
+        if names.iter().any(|name| name == DEFAULT_WORKSPACE)
+            && self.get_optional(&path).await?.is_none()
+        {
             return Ok(vec![PATHLESS.to_owned()]);
         }
         Ok(names)
     }
-
-    async fn json(&self, path: &str) -> Result<Value, Failure> {
-        let (status, body) = self.ask(Method::GET, path).await?;
-        answer(path, status, &body)
-    }
-
-    /// Sends a request. Retries when the connection closes without an answer: the worker may have shut down, and
-    /// another one will answer.
-    async fn answer_to(
-        &self,
-        method: Method,
-        path: &str,
-        json: Option<&str>,
-    ) -> Result<reqwest::Response, Failure> {
-        let client = self
-            .endpoint
-            .client(self.limit, self.credentials.certificate.as_ref())?;
-        let token = self.credentials.token()?;
-        let url = format!("{}{path}", self.endpoint.url());
-
-        let mut tries = 1;
-        loop {
-            let mut request = client
-                .request(method.clone(), &url)
-                .header("connection", "close")
-                .header("user-agent", USER_AGENT.as_str());
-            if let Some(token) = &token {
-                request = request.header(&self.token_header, token);
-            }
-            if let Some(secret) = &self.secret {
-                request = request.header(secret::HEADER, secret.as_str());
-            }
-            if let Some(json) = json {
-                request = request
-                    .header("content-type", "application/json")
-                    .body(json.to_owned());
-            }
-            metrics::count_request();
-            match request.send().await {
-                Err(error) if tries < TRIES && !error.is_timeout() && !error.is_connect() => {
-                    tries += 1
-                }
-                answer => return answer.map_err(|error| self.unanswered(&url, &error)),
-            }
-        }
-    }
-
-    async fn ask(&self, method: Method, path: &str) -> Result<(StatusCode, Vec<u8>), Failure> {
-        self.send(method, path, None).await
-    }
-
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        json: Option<&str>,
-    ) -> Result<(StatusCode, Vec<u8>), Failure> {
-        // Boxed, because the futures of all callers would grow with it.
-        Box::pin(self.unless_database_fails(&method, self.exchange(method.clone(), path, json)))
-            .await
-    }
-
-    async fn exchange(
-        &self,
-        method: Method,
-        path: &str,
-        json: Option<&str>,
-    ) -> Result<(StatusCode, Vec<u8>), Failure> {
-        let response = self.answer_to(method, path, json).await?;
-        let status = response.status();
-        let mut body = Vec::new();
-        read(path, response, MAX_BODY, |chunk| {
-            body.extend_from_slice(chunk)
-        })
-        .await?;
-        self.credentials
-            .rejection(&self.endpoint.url(), status, &body)
-            .map_or(Ok((status, body)), Err)
-    }
-
-    fn unanswered(&self, url: &str, error: &reqwest::Error) -> Failure {
-        match self.endpoint.distrust(error) {
-            Some(why) => Failure::new(
-                Code::ADMIN_API_UNTRUSTED,
-                format!("{}: {why}", self.endpoint.url()),
-            ),
-            None => Failure::new(
-                Code::ADMIN_API_UNREACHABLE,
-                format!("{url}: {}", http::reason(error)),
-            ),
-        }
-    }
-}
-
-/// Passes a body to `take` chunk by chunk.
-async fn read(
-    path: &str,
-    response: reqwest::Response,
-    most: usize,
-    mut take: impl FnMut(&[u8]) + Send,
-) -> Result<(), Failure> {
-    let mut length = 0;
-    let mut stream = response.bytes_stream();
-    while let Some(chunk) = stream.next().await {
-        let chunk = chunk.map_err(|error| {
-            bad(&format!(
-                "the answer to {path} broke off: {}",
-                http::reason(&error)
-            ))
-        })?;
-        length += chunk.len();
-        if length > most {
-            return Err(bad(&format!(
-                "the answer to {path} is larger than {most} bytes"
-            )));
-        }
-        take(&chunk);
-    }
-    Ok(())
-}
-
-fn bad(message: &str) -> Failure {
-    Failure::new(Code::ADMIN_API_BAD_ANSWER, message)
-}
-
-fn answer<'a, T: Deserialize<'a>>(
-    path: &str,
-    status: StatusCode,
-    body: &'a [u8],
-) -> Result<T, Failure> {
-    if status != StatusCode::OK {
-        return Err(refusal(path, status, body));
-    }
-    serde_json::from_slice(body)
-        .map_err(|_| bad(&format!("{path} did not answer with JSON: {}", shown(body))))
-}
-
-fn refusal(path: &str, status: StatusCode, body: &[u8]) -> Failure {
-    let code = match status.as_u16() {
-        401 | 403 => Code::ADMIN_API_REFUSED,
-        500..=599 => Code::ADMIN_API_BROKEN,
-        _ => Code::ADMIN_API_BAD_ANSWER,
-    };
-    Failure::new(code, format!("{path} answered {status}: {}", shown(body)))
-}
-
-/// The message of Kong's error object, or the beginning of a body without one.
-fn shown(body: &[u8]) -> String {
-    plain(&message(body))
-}
-
-fn message(body: &[u8]) -> String {
-    let answer: Value = serde_json::from_slice(body).unwrap_or_default();
-    answer["message"]
-        .as_str()
-        .map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned)
-}
-
-/// One line of bounded length, without control characters that could affect a terminal.
-fn plain(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .take(200)
-        .collect()
 }
 
 /// Path prefix of a workspace.
-fn prefix(workspace: &str) -> String {
+fn workspace_path(workspace: &str) -> String {
     if workspace.is_empty() {
         String::new()
     } else {
-        format!("/{}", encoded(workspace))
+        format!("/{}", percent_encode(workspace))
     }
 }
 
@@ -541,15 +399,16 @@ fn check_id(id: &str) -> Result<(), Failure> {
     if uuid::Uuid::parse_str(id).is_ok() {
         return Ok(());
     }
-    let shown: String = id.chars().take(80).collect();
+    let excerpt: String = id.chars().take(MAX_QUOTED_ID_CHARS).collect();
     Err(Failure::new(
         Code::BAD_ENTITY_ID,
-        format!("{shown:?} is not the id of a plugin entity"),
+        format!("{excerpt:?} is not the id of a plugin entity"),
     ))
 }
 
+// RENAME: entity_from_row
 pub(super) fn entity(id: &str, row: &Value, workspace: &str) -> Entity {
-    let (scope, target) = attachment(|kind| row[kind.as_str()]["id"].as_str());
+    let (scope, target) = format_scope(|kind| row[kind.as_str()]["id"].as_str());
     Entity {
         id: id.to_owned(),
         scope,
@@ -559,14 +418,17 @@ pub(super) fn entity(id: &str, row: &Value, workspace: &str) -> Entity {
     }
 }
 
-/// [`Entity::scope`] and [`Entity::target`] of a plugin entity, from what it is attached to of each kind.
-pub(super) fn attachment<'a>(target: impl Fn(ScopeKind) -> Option<&'a str>) -> (String, String) {
-    let parts = ScopeKind::ALL
-        .into_iter()
-        .filter_map(|kind| Some((kind.as_str(), target(kind)?)));
-    let (kinds, targets): (Vec<_>, Vec<_>) = parts
-        .map(|(kind, name)| (kind, format!("{kind}={name}")))
-        .unzip();
+/// Formats the [`Entity::scope`] (`route+consumer`) and [`Entity::target`] (`route=r,consumer=c`) of
+/// a plugin entity. `target` gives the object of each kind that it is attached to.
+pub(super) fn format_scope<'a>(target: impl Fn(ScopeKind) -> Option<&'a str>) -> (String, String) {
+    let mut kinds = Vec::new();
+    let mut targets = Vec::new();
+    for kind in ScopeKind::ALL {
+        if let Some(name) = target(kind) {
+            kinds.push(kind.as_str());
+            targets.push(format!("{}={name}", kind.as_str()));
+        }
+    }
     let scope = if kinds.is_empty() {
         "global".to_owned()
     } else {
@@ -575,7 +437,7 @@ pub(super) fn attachment<'a>(target: impl Fn(ScopeKind) -> Option<&'a str>) -> (
     (scope, targets.join(","))
 }
 
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'_')

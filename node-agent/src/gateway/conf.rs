@@ -6,6 +6,7 @@
 //! | [`file`] | Reads the operator's file and replaces it atomically |
 //! | [`kong_env`] | Reads `.kong_env`, which the next reload loads |
 //! | [`effective`] | Compares what a `prepare` would render with what runs |
+//! | [`overrides`] | Checks that no variable overrides the settings that kctl edits |
 //! | [`nginx_conf`], [`rendered`] | Read nginx's files, and compare them likewise |
 //! | [`targets`] | Remembers where the links to them lead |
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -14,5 +15,6 @@ pub mod effective;
 pub mod file;
 pub mod kong_env;
 pub(crate) mod nginx_conf;
+pub(crate) mod overrides;
 pub mod rendered;
 pub(crate) mod targets;

@@ -1,4 +1,4 @@
-//! Plugin entities outside the Admin API: in a declarative file, in a data plane's cache, and at their owners.
+//! Plugin entities outside the Admin API: in a declarative file, in a data plane's cache, and in the ingress controller.
 
 pub(crate) mod config_cache;
 pub(crate) mod declarative_file;

@@ -1,4 +1,7 @@
-//! Answers who Kong is: the user, groups, capabilities and variables of its master. Every command of Kong runs as that (I26).
+//! Finds the *identity* of Kong's master: its user, groups, capabilities and variables.
+//!
+//! Every command of Kong runs with that identity (I26). While Kong runs, it is read from the master.
+//! While Kong is down, it comes from the best available [`Source`].
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,7 +20,7 @@ use super::process::{self, ProcessId, ProcessTree, supervised};
 use crate::durable::read_json;
 use crate::rights::{Rights, find_group};
 
-/// In the agent's state directory.
+/// The file in the agent's state directory that describes the last master.
 const LAST_MASTER: &str = "master.json";
 /// How long an answer about a stopped Kong is reused. Each new one asks systemd.
 const VALID_WHILE_DOWN: Duration = Duration::from_secs(1);
@@ -30,7 +33,7 @@ pub struct Identity {
     pub variables: Variables,
 }
 
-/// Where the answer comes from, in order of preference.
+/// Where an identity comes from, in order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// The running master.
@@ -57,8 +60,9 @@ struct LastMaster {
     unit: Option<String>,
 }
 
-/// Where to look for the answer.
+/// The paths from which the identity of a Kong that is down is inferred.
 #[derive(Clone, Copy, Debug)]
+// RENAME: KongPaths
 pub struct Clues<'a> {
     pub bin: &'a Path,
     pub conf: &'a Path,
@@ -99,13 +103,13 @@ impl Identity {
 
     fn of_next_start(clues: Clues<'_>) -> Self {
         let last = clues.last_master();
-        let its_unit = last
+        let last_unit = last
             .as_ref()
             .and_then(|last| Unit::named(last.unit.as_deref()?));
         // Kong's package brings a unit even where another supervisor starts Kong, perhaps as another user.
         let packaged =
             || Unit::of(clues.prefix, None).filter(|unit| last.is_none() || unit.is_in_use());
-        if let Some(unit) = its_unit.or_else(packaged)
+        if let Some(unit) = last_unit.or_else(packaged)
             && let Some(rights) = unit.rights()
         {
             return Self {
@@ -124,7 +128,7 @@ impl Identity {
                 variables,
             };
         }
-        match clues.other_owner() {
+        match clues.find_other_owner() {
             Some(owner) => Self {
                 rights: Rights::of_owner(owner),
                 source: Source::Guess,
@@ -137,19 +141,23 @@ impl Identity {
     /// The variables that plugins find in Kong. If the master does not show them, those of this process fill in, unless that would
     /// give root's variables to another user.
     pub fn likely_variables(&self) -> Variables {
-        let known = self.variables.clone();
-        let own = process::in_text(std::env::vars_os()).filter(|_| !self.rights.drops_root());
-        match self.source {
-            Source::Master => known,
-            // The script that runs the boot gate may have newer values.
-            Source::LastMaster => known.into_iter().chain(own).collect(),
-            Source::ClosedMaster | Source::Unit | Source::Guess | Source::Own => {
-                own.chain(known).collect()
-            }
+        if self.source == Source::Master || self.rights.drops_root() {
+            return self.variables.clone();
+        }
+
+        let kong_variables = self.variables.clone().into_iter();
+        let own_variables = process::in_text(std::env::vars_os());
+        if self.source == Source::LastMaster {
+            // This process wins, because the script that runs the boot gate may have newer values.
+            kong_variables.chain(own_variables).collect()
+        } else {
+            own_variables.chain(kong_variables).collect()
         }
     }
 
-    /// Leaves out the variables that Kong's user may not see: it can read those of every process that runs as that user.
+    /// Leaves out the variables that only root has. Kong's user can read the environment of every
+    /// process that runs as that user.
+    // RENAME: without_root_variables
     pub fn without_roots(&self, variables: &Variables) -> Variables {
         let mut variables = variables.clone();
         if self.rights.drops_root() && !supervised::is_supervised() {
@@ -159,6 +167,7 @@ impl Identity {
     }
 
     /// The user of the workers under nginx's directive `user NAME [GROUP]`, or under Kong's default.
+    // RENAME: worker_rights
     pub fn workers(&self, directive: Option<&str>) -> Rights {
         // Only a master that is root changes the user.
         if self.rights.user != 0 {
@@ -174,7 +183,8 @@ impl Identity {
         }
     }
 
-    /// Says that the user is a guess, if it is.
+    /// A note for error messages, if Kong's user is only a guess.
+    // RENAME: guess_note
     pub fn doubt(&self) -> Option<String> {
         (self.source == Source::Guess).then(|| {
             format!(
@@ -189,7 +199,7 @@ impl Identity {
 fn unit_of(tree: &ProcessTree) -> Option<Unit> {
     Unit::of_process(tree.master.pid).filter(|unit| {
         unit.rights()
-            .is_some_and(|its| its.user == tree.rights.user)
+            .is_some_and(|rights| rights.user == tree.rights.user)
     })
 }
 
@@ -199,8 +209,9 @@ impl Clues<'_> {
             .filter(|last| process::is_same(&last.prefix, self.prefix))
     }
 
-    /// The owner of any of these files decides what Kong's commands do, so they must not run as root.
-    fn other_owner(&self) -> Option<(u32, u32)> {
+    /// Finds the user and group of a file of Kong that is not the agent's. The owner of any of these
+    /// files decides what Kong's commands do, so they must not run as root.
+    fn find_other_owner(&self) -> Option<(u32, u32)> {
         let own = rustix::process::geteuid();
         let prepared = self.prefix.join(".kong_env");
         let mut paths = vec![prepared.as_path()];
@@ -217,7 +228,7 @@ impl Clues<'_> {
             .find(|(user, _)| *user != own.as_raw())
     }
 
-    fn remember(&self, identity: &Identity, tree: &ProcessTree) {
+    fn record_master(&self, identity: &Identity, tree: &ProcessTree) {
         let last = LastMaster {
             prefix: self.prefix.to_owned(),
             rights: identity.rights.clone(),
@@ -238,6 +249,7 @@ impl Clues<'_> {
 }
 
 impl KongConfig {
+    // RENAME: paths
     pub fn clues(&self) -> Clues<'_> {
         Clues {
             bin: &self.bin,
@@ -248,40 +260,47 @@ impl KongConfig {
     }
 }
 
-/// The agent's last answer. It also records each new master for the time when Kong is down.
+/// Caches the identity while the same master runs. It also records each new master for the time when Kong is down.
 #[derive(Debug, Default)]
-pub struct IdentityCache(Mutex<Option<Answer>>);
+pub struct IdentityCache(Mutex<Option<CachedIdentity>>);
 
 #[derive(Debug)]
-struct Answer {
+struct CachedIdentity {
     identity: Arc<Identity>,
     master: Option<ProcessId>,
-    found: Instant,
+    found_at: Instant,
 }
 
 impl IdentityCache {
     pub fn of(&self, config: &KongConfig, tree: Option<&ProcessTree>) -> Arc<Identity> {
         let master = tree.map(|tree| tree.master);
-        let mut known = self.0.lock();
-        known.take_if(|known| {
-            known.master != master || (master.is_none() && known.found.elapsed() > VALID_WHILE_DOWN)
+        let mut cache = self.0.lock();
+        if let Some(cached) = &*cache
+            && cached.master == master
+            && (master.is_some() || cached.found_at.elapsed() <= VALID_WHILE_DOWN)
+        {
+            return cached.identity.clone();
+        }
+
+        let identity = Arc::new(Self::find_and_record(config, tree));
+        *cache = Some(CachedIdentity {
+            identity: identity.clone(),
+            master,
+            found_at: Instant::now(),
         });
-        let find = || {
-            // `run` has Kong's user and variables at every start, so it needs no record.
-            let is_supervised = config.starts_kong || supervised::is_supervised();
-            let identity = match tree {
-                None if is_supervised => Identity::own(),
-                _ => Identity::find(config.clues(), tree),
-            };
-            if !is_supervised && let Some(tree) = tree {
-                config.clues().remember(&identity, tree);
-            }
-            Answer {
-                identity: identity.into(),
-                master,
-                found: Instant::now(),
-            }
-        };
-        known.get_or_insert_with(find).identity.clone()
+        identity
+    }
+
+    fn find_and_record(config: &KongConfig, tree: Option<&ProcessTree>) -> Identity {
+        // A process that starts Kong has its user and variables, so it needs no record.
+        if config.starts_kong || supervised::is_supervised() {
+            return tree.map_or_else(Identity::own, Identity::of_master);
+        }
+
+        let identity = Identity::find(config.clues(), tree);
+        if let Some(tree) = tree {
+            config.clues().record_master(&identity, tree);
+        }
+        identity
     }
 }

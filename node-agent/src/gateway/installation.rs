@@ -12,7 +12,7 @@ mod modules;
 pub mod resolve;
 mod rocks;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::Read as _;
@@ -48,20 +48,21 @@ pub struct Installation {
 }
 
 impl Installation {
+    /// Follows the scripts from `bin` on, and looks for a tree above every path that they name.
     pub fn of(bin: &Path) -> Self {
         let mut executables = vec![bin.to_owned()];
         let mut places = Vec::new();
         let mut next = 0;
         while let Some(file) = executables.get(next).cloned() {
-            let named = named_paths(&file);
-            for path in named.iter().filter(|path| is_executable(path)) {
+            let script_paths = paths_in_script(&file);
+            for path in script_paths.iter().filter(|path| is_executable(path)) {
                 if !executables.contains(path) && executables.len() < MAX_EXECUTABLES {
                     executables.push(path.clone());
                 }
             }
             places.extend(fs::canonicalize(&file));
             places.push(file);
-            places.extend(named);
+            places.extend(script_paths);
             next += 1;
         }
 
@@ -83,18 +84,10 @@ impl Installation {
     }
 
     /// When its files, or a link on the way to them, last changed (ctime). Packages set an older mtime.
+    // RENAME: changed_at
     pub fn changed(&self) -> SystemTime {
-        let of_file = |file: PathBuf| {
-            let links = file
-                .ancestors()
-                .filter_map(|step| fs::symlink_metadata(step).ok());
-            let all = links
-                .filter(fs::Metadata::is_symlink)
-                .chain(fs::metadata(&file));
-            all.map(|metadata| changed_at(&metadata)).max()
-        };
         self.files()
-            .filter_map(of_file)
+            .filter_map(|file| last_change(&file))
             .max()
             .unwrap_or(SystemTime::UNIX_EPOCH)
     }
@@ -107,31 +100,42 @@ impl Installation {
     /// The rocks and modules that this Kong ships. It finds its modules by the templates of `search_path`.
     pub fn shipped(&self, dialect: &Dialect, search_path: &[String]) -> Shipped {
         let roots = modules::roots(search_path);
-        // Modules are in `share/lua/5.1` or `lib/lua/5.1` of a tree.
-        let on_path = roots
-            .iter()
-            .filter_map(|root| root.ancestors().nth(3))
-            .map(|tree| tree.join(MANIFEST));
-        let mut files: Vec<PathBuf> = self.manifests().collect();
-        files.extend(&on_path.collect::<BTreeSet<_>>() - &files.iter().cloned().collect());
-        let manifests: Vec<Manifest> = files
-            .iter()
-            .filter_map(|file| Manifest::parse(&guarded::read(file).ok()?))
-            .collect();
-
+        let manifests = self.read_manifests(&roots);
         let rocks = manifests
             .iter()
             .find_map(|manifest| manifest.shipped(dialect))
             .unwrap_or_default();
-        let found: Vec<_> = roots.iter().map(|root| modules::below(root)).collect();
-        let owners = manifests
-            .iter()
-            .flat_map(|manifest| &manifest.owners)
-            .map(|(module, rock)| (module.as_str(), rocks.contains_key(rock)));
+
+        // If several trees have a module, the most likely tree decides.
+        let mut is_shipped_by_module = BTreeMap::new();
+        for (module, rock) in manifests.iter().flat_map(|manifest| &manifest.owners) {
+            is_shipped_by_module
+                .entry(module.as_str())
+                .or_insert(rocks.contains_key(rock));
+        }
+
+        let modules_by_root: Vec<_> = roots.iter().map(|root| modules::list(root)).collect();
         Shipped {
-            modules: modules::of_kong(&found, &owners.rev().collect(), dialect),
+            modules: modules::select_shipped(&modules_by_root, &is_shipped_by_module, dialect),
             rocks,
         }
+    }
+
+    /// Reads the manifests of Kong's trees, followed by those of other trees on its search path.
+    fn read_manifests(&self, module_roots: &BTreeSet<&Path>) -> Vec<Manifest> {
+        let mut files: Vec<PathBuf> = self.manifests().collect();
+        // Modules are three levels below their tree, in `share/lua/5.1` or `lib/lua/5.1`.
+        let other_files: BTreeSet<PathBuf> = module_roots
+            .iter()
+            .filter_map(|root| root.ancestors().nth(3))
+            .map(|tree| tree.join(MANIFEST))
+            .filter(|file| !files.contains(file))
+            .collect();
+        files.extend(other_files);
+        files
+            .iter()
+            .filter_map(|file| Manifest::parse(&guarded::read(file).ok()?))
+            .collect()
     }
 
     fn files(&self) -> impl Iterator<Item = PathBuf> {
@@ -147,6 +151,16 @@ impl Installation {
     }
 }
 
+/// The latest ctime of `file` and of the links on the way to it.
+fn last_change(file: &Path) -> Option<SystemTime> {
+    file.ancestors()
+        .filter_map(|path| fs::symlink_metadata(path).ok())
+        .filter(fs::Metadata::is_symlink)
+        .chain(fs::metadata(file))
+        .map(|metadata| changed_at(&metadata))
+        .max()
+}
+
 /// Hashes the identity, size and modification time of files. Follows links.
 pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -160,7 +174,7 @@ pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
 }
 
 /// The absolute paths in a script, and the system's tree; none for another kind of file.
-fn named_paths(file: &Path) -> Vec<PathBuf> {
+fn paths_in_script(file: &Path) -> Vec<PathBuf> {
     let mut head = Vec::new();
     let _unreadable =
         guarded::open(file).and_then(|file| file.take(MAX_SCRIPT_BYTES).read_to_end(&mut head));
@@ -190,7 +204,7 @@ mod tests {
     use super::*;
 
     /// As LuaRocks writes it. `added` and the newer `penlight` came later; `lua` is no rock.
-    const TEXT: &str = r#"
+    const MANIFEST_TEXT: &str = r#"
         dependencies = {
            added = { ["1.0-1"] = { { constraints = {}, name = "kong" }, { constraints = {}, name = "uuid" } } },
            kong = { ["2.7.9-0"] = {
@@ -219,7 +233,8 @@ mod tests {
     fn the_rocks_of_kong_are_found_through_links_and_scripts() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
-        write(&at("tree").join(MANIFEST), TEXT);
+        // One tree, reached directly, by a link, and through two scripts. `alone` leads to no tree.
+        write(&at("tree").join(MANIFEST), MANIFEST_TEXT);
         write(&at("tree").join(META), "2.7.9");
         write(&at("tree/bin/kong"), "#!/usr/bin/env resty\n");
         symlink(at("tree/bin/kong"), at("link")).unwrap();
@@ -271,11 +286,12 @@ mod tests {
                 .iter()
                 .for_each(|file| write(&at("tree/share/lua/5.1").join(file), ""))
         };
+        // `paid` is bundled, `uuid` is a rock that the user added, and `loose` belongs to no rock.
         let owners = r#"modules = { uuid = { "uuid/0.3-1" }, ["kong.plugins.paid.handler"] = { "paid/1-1" },"#;
         let paid = r#"repository = { paid = { ["1-1"] = { { arch = "installed" } } },"#;
         write(
             &at("tree").join(MANIFEST),
-            &TEXT
+            &MANIFEST_TEXT
                 .replace("modules = {", owners)
                 .replace("repository = {", paid),
         );
@@ -314,6 +330,7 @@ mod tests {
         assert!(shipped(&path).rocks.contains_key("paid"));
         assert_eq!(modules(&path[2..]), "", "Kong itself is not on this path");
 
+        // Once a plugin was copied by hand, `loose` may be a copy too.
         add(&["kong/plugins/copied/handler.lua"]);
         assert_eq!(
             modules(&path),

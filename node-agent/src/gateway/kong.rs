@@ -1,6 +1,10 @@
 //! The [`super::Gateway`] for Kong: runs its command line and queries its HTTP APIs.
 //!
-//! Each submodule implements the traits of one job.
+//! This file has the adapter's state, and the accessors that all jobs share. Each submodule
+//! implements the traits of one job.
+//!
+//! Kong's configuration exists in three places, which may differ: in kong.conf, in the *prepared*
+//! files that `kong prepare` renders into the prefix, and in the running workers.
 
 mod changes;
 mod entities;
@@ -103,33 +107,36 @@ impl Default for Limits {
     }
 }
 
+/// The adapter for one node's Kong. Apart from `state_file` and `targets`, its state is in memory.
 #[derive(Debug)]
 pub struct Kong {
     config: KongConfig,
     limits: Limits,
-    ours: ManagedLuaPath,
+    /// Recognizes kctl's entries in `lua_package_path`.
+    managed_path: ManagedLuaPath,
     identity: IdentityCache,
     targets: KnownTargets,
-    inferred: EnvironmentCache,
-    record: AdapterStateFile,
-    known: Mutex<Option<dialect::Answer>>,
-    following: detach::DetachWatches,
-    readable: Mutex<declare::KnownNames>,
-    posted: memory_only::PostedCache,
-    cached: ConfigCache,
-    directory: working_directory::WorkingDirCache,
+    environment_cache: EnvironmentCache,
+    state_file: AdapterStateFile,
+    version_answer: Mutex<Option<dialect::VersionAnswer>>,
+    detach_watches: detach::DetachWatches,
+    declared_names_cache: Mutex<Option<declare::CachedNames>>,
+    posted_cache: memory_only::PostedCache,
+    config_cache: ConfigCache,
+    working_dir_cache: working_directory::WorkingDirCache,
     sampler: Mutex<traffic::Sampler>,
     gauges: Mutex<gauges::Readings>,
     /// When Kong last said that it is ready, unless it was reloaded since.
     ready_at: Mutex<Option<Instant>>,
     database_outage: LastOutage,
+    /// Wakes a change that waits for its proof, so that it rolls back.
     proof_given_up: Notify,
-    migrating: Mutex<migrate::MigrationFacts>,
+    migration_facts: Mutex<migrate::MigrationFacts>,
     /// What still keeps Kong from starting after the last fix.
-    obstacle: Mutex<Option<Failure>>,
+    start_obstacle: Mutex<Option<Failure>>,
     /// What the last preflight could not check.
-    unchecked: Mutex<Option<Failure>>,
-    dropped: Mutex<Vec<DroppedValues>>,
+    skipped_checks: Mutex<Option<Failure>>,
+    dropped_values: Mutex<Vec<DroppedValues>>,
     server_outages: servers::OutageCache,
     server_groups: Mutex<ServerGroups>,
     upgrade: Mutex<upgrade::UpgradeWatch>,
@@ -138,7 +145,7 @@ pub struct Kong {
     /// Reloads and restarts since the agent started.
     reloads: AtomicU64,
     /// One change at a time.
-    changing: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
 }
 
 impl Kong {
@@ -153,39 +160,40 @@ impl Kong {
     }
 
     /// For use beside an agent that may be working on the same node: does not delete that agent's temporary files.
+    // RENAME: without_cleanup
     pub fn beside(config: KongConfig, limits: Limits) -> Self {
-        let ours =
+        let managed_path =
             ManagedLuaPath::new(&config.lua_dir).with_former(config.former_lua_dir.as_deref());
-        let record = AdapterStateFile::open(&config.state_dir);
+        let state_file = AdapterStateFile::open(&config.state_dir);
         Self {
             identity: IdentityCache::default(),
             targets: KnownTargets::open(&config.state_dir),
             config,
             limits,
-            ours,
-            inferred: EnvironmentCache::default(),
-            record,
-            known: Mutex::default(),
-            following: detach::DetachWatches::default(),
-            readable: Mutex::default(),
-            posted: memory_only::PostedCache::default(),
-            cached: ConfigCache::default(),
-            directory: working_directory::WorkingDirCache::default(),
+            managed_path,
+            environment_cache: EnvironmentCache::default(),
+            state_file,
+            version_answer: Mutex::default(),
+            detach_watches: detach::DetachWatches::default(),
+            declared_names_cache: Mutex::default(),
+            posted_cache: memory_only::PostedCache::default(),
+            config_cache: ConfigCache::default(),
+            working_dir_cache: working_directory::WorkingDirCache::default(),
             sampler: Mutex::default(),
             gauges: Mutex::default(),
             ready_at: Mutex::default(),
             database_outage: LastOutage::default(),
             proof_given_up: Notify::new(),
-            migrating: Mutex::default(),
-            obstacle: Mutex::default(),
-            unchecked: Mutex::default(),
-            dropped: Mutex::default(),
+            migration_facts: Mutex::default(),
+            start_obstacle: Mutex::default(),
+            skipped_checks: Mutex::default(),
+            dropped_values: Mutex::default(),
             server_outages: servers::OutageCache::default(),
             server_groups: Mutex::default(),
             upgrade: Mutex::default(),
             start_unseen: AtomicBool::default(),
             reloads: AtomicU64::new(0),
-            changing: tokio::sync::Mutex::default(),
+            change_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -194,11 +202,11 @@ impl Kong {
     }
 
     /// Working directory of the node's Kong, or its last one.
-    fn running_in(&self) -> PathBuf {
-        self.directory.of(self.prefix())
+    fn working_dir(&self) -> PathBuf {
+        self.working_dir_cache.of(self.prefix())
     }
 
-    fn conf(&self) -> Result<ConfFile, Failure> {
+    fn read_conf(&self) -> Result<ConfFile, Failure> {
         let path = &self.config.conf;
         let grammar = self.dialect().grammar;
         // Only a file at a default path may be missing. Any other path was configured and would be wrong.
@@ -217,6 +225,21 @@ impl Kong {
         Ok(file)
     }
 
+    /// Kong's processes, or an error if it is down or stopped.
+    fn running_processes(&self) -> Result<ProcessTree, Failure> {
+        match ProcessTree::of(self.prefix()) {
+            None => Err(Failure::new(
+                Code::KONG_DOWN,
+                "Kong is not running on this node; start it",
+            )),
+            Some(tree) if tree.stopped => Err(Failure::new(
+                Code::KONG_STOPPED,
+                "Kong's master process is stopped (SIGSTOP or a debugger); resume it",
+            )),
+            Some(tree) => Ok(tree),
+        }
+    }
+
     pub fn identity(&self) -> Arc<Identity> {
         self.identity
             .of(&self.config, ProcessTree::of(self.prefix()).as_ref())
@@ -228,15 +251,15 @@ impl Kong {
     }
 
     /// The configuration that the next HUP loads. If a killed `prepare` left none, the copy of the former one.
-    fn prepared(&self) -> Result<KongEnv, Failure> {
+    fn read_prepared(&self) -> Result<KongEnv, Failure> {
         let dialect = self.dialect();
         if dialect.prepared.is_none() {
             // nginx reads the node's own file.
-            return KongEnv::of(&self.conf()?, self.prefix(), dialect);
+            return KongEnv::of(&self.read_conf()?, self.prefix(), dialect);
         }
         KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code {
             Code::NOT_PREPARED if ProcessTree::of(self.prefix()).is_some() => {
-                KongEnv::from_file(&self.record.prepared, &dialect).map_err(|_| failure)
+                KongEnv::from_file(&self.state_file.prepared, &dialect).map_err(|_| failure)
             }
             _ => Err(failure),
         })
@@ -244,19 +267,19 @@ impl Kong {
 
     /// Kong's command line, with the user and the limits that this prefix needs.
     fn cli(&self, tree: Option<&ProcessTree>) -> Result<Cli, Failure> {
-        let me = rustix::process::geteuid().as_raw();
+        let agent_user = rustix::process::geteuid().as_raw();
         let cli = Cli::new(&self.config.bin, self.identity.of(&self.config, tree));
         let user = cli.identity.rights.user;
-        if ![0, user].contains(&me) {
+        if agent_user != 0 && agent_user != user {
             let message = format!(
-                "the Kong in {} belongs to user {user}, and the agent runs as {me}; run the agent as that user or as root",
+                "the Kong in {} belongs to user {user}, and the agent runs as {agent_user}; run the agent as that user or as root",
                 self.prefix().display()
             );
             return Err(Failure::new(Code::WRONG_USER, message));
         }
         cli.check_reads(&self.config.conf)?;
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
-        let template = self.template(tree);
+        let template = self.find_template(tree);
         let node = Some(self.prefix().to_owned());
         Ok(Cli {
             open_files,
@@ -266,7 +289,7 @@ impl Kong {
         })
     }
 
-    fn admin(&self, prepared: &KongEnv) -> Option<AdminApi> {
+    fn admin_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
         AdminApi::admin(prepared, &self.config.credentials, self.limits.http)
             .map(|api| api.recording_in(&self.database_outage))
     }
@@ -278,7 +301,7 @@ impl Kong {
 
     /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
     async fn check_certificates(&self, prepared: &KongEnv) -> Result<(), Failure> {
-        for api in [self.admin(prepared), self.status_api(prepared)]
+        for api in [self.admin_api(prepared), self.status_api(prepared)]
             .into_iter()
             .flatten()
         {
@@ -289,8 +312,8 @@ impl Kong {
 
     /// The Admin API, or an error where there is none.
     fn entities_api(&self) -> Result<AdminApi, Failure> {
-        let prepared = self.prepared()?;
-        self.admin(&prepared).ok_or_else(|| {
+        let prepared = self.read_prepared()?;
+        self.admin_api(&prepared).ok_or_else(|| {
             let message = "this node has no Admin API that the agent can use (admin_listen)";
             Failure::new(Code::NO_ADMIN_API, message)
         })
@@ -303,7 +326,7 @@ impl Kong {
             remove: wanted.unlisted.iter().map(ToString::to_string).collect(),
             link_dir: wanted.link_dir.clone(),
             nginx: Some(wanted.nginx()),
-            servers: Some(self.settings_of(&self.servers(wanted))),
+            servers: Some(self.settings_of(&self.choose_servers(wanted))),
         }
     }
 
@@ -311,22 +334,19 @@ impl Kong {
     ///
     /// # Errors
     /// `NGINX_UNSUPPORTED`, `KONG_VERSION_UNSUPPORTED`, and those of the editor.
-    fn edit(&self, conf: &ConfFile, change: &ConfChange) -> Result<Vec<u8>, Failure> {
+    fn apply_change(&self, conf: &ConfFile, change: &ConfChange) -> Result<Vec<u8>, Failure> {
         let dialect = self.dialect();
-        let first = change.nginx.iter().flatten().next();
-        if let (false, Some(setting)) = (dialect.injects(), first) {
+        if !dialect.injects()
+            && let Some(setting) = change.nginx.iter().flatten().next()
+        {
             let version = dialect.version;
             let message = format!(
                 "Kong {version} cannot pass `{setting}` from kong.conf to nginx; Kong 0.15 and later can"
             );
             return Err(Failure::new(Code::NGINX_UNSUPPORTED, message));
         }
-        if let Some((plugin, _)) = change
-            .servers
-            .iter()
-            .flatten()
-            .next()
-            .filter(|_| dialect.version.line() < (2, 4))
+        if dialect.version.line() < (2, 4)
+            && let Some((plugin, _)) = change.servers.iter().flatten().next()
         {
             let message = format!(
                 "Kong {} cannot run {plugin}; plugins in Go need Kong 2.4 or later",
@@ -334,21 +354,21 @@ impl Kong {
             );
             return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, message));
         }
-        conf.conf.edit(change, &self.ours)
+        conf.conf.edit(change, &self.managed_path)
     }
 
     /// nginx settings that kctl manages: wanted now, proven before, or in one of kctl's lines.
-    fn own_nginx(&self, conf: &ConfFile, wanted: &WantedPlugins) -> BTreeSet<NginxSetting> {
-        let mut ours: BTreeSet<_> = &conf.conf.nginx() - &conf.conf.users_nginx();
-        ours.extend(wanted.nginx());
-        ours.extend(
-            self.record
-                .memory()
-                .proof
-                .map(|proof| proof.wanted.nginx())
-                .unwrap_or_default(),
-        );
-        ours
+    fn managed_nginx_settings(
+        &self,
+        conf: &ConfFile,
+        wanted: &WantedPlugins,
+    ) -> BTreeSet<NginxSetting> {
+        let mut settings = &conf.conf.nginx() - &conf.conf.users_nginx();
+        settings.extend(wanted.nginx());
+        if let Some(proof) = self.state_file.memory().proof {
+            settings.extend(proof.wanted.nginx());
+        }
+        settings
     }
 
     /// Passes an outcome on; see [`supervised::wait_if_stopping`].
@@ -358,7 +378,7 @@ impl Kong {
     }
 
     /// Whether Kong restarts to load a change.
-    fn restarts(&self) -> bool {
+    fn must_restart(&self) -> bool {
         self.config.apply == Apply::Restart || self.dialect().takes == ReloadMethod::Restart
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod access_log;
 pub mod entry;
 pub mod error_log;
 pub mod kong_messages;
+pub(crate) mod load_errors;
 pub(crate) mod log_file;
 pub mod subject;
 pub mod uncaught;

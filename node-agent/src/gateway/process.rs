@@ -3,7 +3,9 @@
 //! A pid file alone proves nothing: it outlives a killed master, and the number may belong to another process by then.
 //! `nginx: worker process` is the title of a worker that has finished `init_worker`; before that it has its master's.
 
+mod clock;
 pub(crate) mod control_groups;
+mod environ;
 mod master;
 pub mod plugin_servers;
 pub(crate) mod stale_sockets;
@@ -14,25 +16,25 @@ pub mod unit;
 pub mod working_directory;
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
-use kctl_shared::time::Timestamp;
 use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 
+pub use self::clock::{boot_id, ticks_now, ticks_of, ticks_per_second, time_of};
+pub use self::environ::{in_text, parent_environment, start_variables};
 use crate::guarded;
 use crate::rights::Rights;
 
-const MASTER: &str = "nginx: master process";
-const WORKER: &str = "nginx: worker process";
-const DRAINING: &str = "nginx: worker process is shutting down";
+const MASTER_TITLE: &str = "nginx: master process";
+const WORKER_TITLE: &str = "nginx: worker process";
+const DRAINING_TITLE: &str = "nginx: worker process is shutting down";
+/// The state in `/proc/PID/stat` of a process that has ended, but was not waited for.
+const ZOMBIE: char = 'Z';
+const MAX_SHOWN_TITLE_CHARS: usize = 80;
 
 /// Identifies a process for good: the system reuses pids, but not a pid with its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -53,7 +55,7 @@ pub struct Worker {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProcessTree {
     pub master: ProcessId,
-    /// Those of the master.
+    /// The master's user, groups and capabilities.
     pub rights: Rights,
     /// Stopped by a signal or a tracer.
     pub stopped: bool,
@@ -65,7 +67,7 @@ pub struct ProcessTree {
 impl ProcessTree {
     /// The processes of the Kong that runs in `prefix`; `None` when no master runs.
     pub fn of(prefix: &Path) -> Option<Self> {
-        let (master, rights) = master(prefix)?;
+        let (master, rights) = find_master(prefix)?;
         let stat = master.stat().ok()?;
         let mut tree = Self {
             master: ProcessId {
@@ -80,16 +82,16 @@ impl ProcessTree {
         for child in children(&master) {
             let Ok(stat) = child.stat() else { continue };
             let title = title(&child);
-            if title.starts_with(WORKER) {
+            if title.starts_with(WORKER_TITLE) {
                 let id = ProcessId {
                     pid: stat.pid,
                     started: stat.starttime,
                 };
                 tree.workers.push(Worker {
                     id,
-                    draining: title.starts_with(DRAINING),
+                    draining: title.starts_with(DRAINING_TITLE),
                 });
-            } else if title.starts_with(MASTER) {
+            } else if title.starts_with(MASTER_TITLE) {
                 tree.starting += 1;
             }
         }
@@ -109,6 +111,7 @@ impl ProcessTree {
     }
 
     /// Sends SIGHUP to the master; returns whether it was delivered.
+    // RENAME: send_sighup
     pub fn hang_up(&self) -> bool {
         let master = Pid::from_raw(self.master.pid);
         master.is_some_and(|pid| rustix::process::kill_process(pid, Signal::HUP).is_ok())
@@ -117,7 +120,9 @@ impl ProcessTree {
     /// Whether the master shuts down gracefully: no worker takes connections, and it has closed its listeners. A
     /// master whose workers crash keeps them open.
     pub fn is_quitting(&self) -> bool {
-        self.starting == 0 && self.serving().next().is_none() && !listens(self.master.pid)
+        self.starting == 0
+            && self.serving().next().is_none()
+            && !has_listening_socket(self.master.pid)
     }
 
     /// Whether workers take connections, and none is starting.
@@ -125,6 +130,7 @@ impl ProcessTree {
         self.starting == 0 && self.serving().next().is_some()
     }
 
+    /// The workers that take new connections.
     pub fn serving(&self) -> impl Iterator<Item = ProcessId> {
         self.workers.iter().filter(|w| !w.draining).map(|w| w.id)
     }
@@ -160,32 +166,32 @@ pub fn private_memory(pid: i32) -> Option<u64> {
 }
 
 /// Whether the process has a listening TCP socket. The sockets of another user's process count as listening.
-fn listens(pid: i32) -> bool {
+fn has_listening_socket(pid: i32) -> bool {
     let Ok(process) = Process::new(pid) else {
         return true;
     };
     let Ok(descriptors) = process.fd() else {
         return true;
     };
-    let own: Vec<FDTarget> = descriptors
+    let open_files: Vec<FDTarget> = descriptors
         .filter_map(|descriptor| Some(descriptor.ok()?.target))
         .collect();
-    let all = [process.tcp(), process.tcp6()]
+    let sockets = [process.tcp(), process.tcp6()]
         .into_iter()
         .flatten()
         .flatten();
-    let listening: Vec<u64> = all
-        .filter(|s| s.state == TcpState::Listen)
-        .map(|s| s.inode)
+    let listening: Vec<u64> = sockets
+        .filter(|socket| socket.state == TcpState::Listen)
+        .map(|socket| socket.inode)
         .collect();
     // A process that is exiting has no descriptors, whatever ended it.
-    own.is_empty()
-        || own
+    open_files.is_empty()
+        || open_files
             .iter()
-            .any(|own| matches!(own, FDTarget::Socket(inode) if listening.contains(inode)))
+            .any(|file| matches!(file, FDTarget::Socket(inode) if listening.contains(inode)))
 }
 
-fn all() -> impl Iterator<Item = Process> {
+fn all_processes() -> impl Iterator<Item = Process> {
     procfs::process::all_processes()
         .into_iter()
         .flatten()
@@ -206,41 +212,50 @@ pub fn pid_file(prefix: &Path) -> Option<(PathBuf, i32)> {
     Some((path, text.trim().parse().ok()?))
 }
 
-fn master(prefix: &Path) -> Option<(Process, Rights)> {
-    let named = pid_file(prefix).and_then(|(_, pid)| Process::new(pid).ok());
+fn find_master(prefix: &Path) -> Option<(Process, Rights)> {
+    let from_pid_file = pid_file(prefix).and_then(|(_, pid)| Process::new(pid).ok());
     let verify =
         |process: Process| rights_as_master(&process, prefix).map(|rights| (process, rights));
-    // The pid file may be lost. If its master counted as down, its files could be deleted.
-    named.and_then(verify).or_else(|| all().find_map(verify))
+    // Search all processes too: the pid file may be lost, and the files of a Kong that counts as down may be deleted.
+    from_pid_file
+        .and_then(verify)
+        .or_else(|| all_processes().find_map(verify))
 }
 
 /// Working directory of the running master of `prefix`.
 pub fn master_directory(prefix: &Path) -> Option<PathBuf> {
-    master(prefix)?.0.cwd().ok()
+    let (process, _) = find_master(prefix)?;
+    process.cwd().ok()
 }
 
 /// Prefixes of all Kongs that run on this machine: of nginx masters whose prefix `kong prepare` has rendered.
 pub fn prefixes() -> BTreeSet<PathBuf> {
-    let named = all().filter_map(|process| Some((prefix_in(&title(&process))?, process)));
-    let kongs = named.filter(|(prefix, process)| {
-        prefix.join(".kong_env").exists() && rights_as_master(process, prefix).is_some()
-    });
-    kongs.map(|(prefix, _)| prefix).collect()
+    all_processes()
+        .filter_map(|process| {
+            let prefix = prefix_in(&title(&process))?;
+            let is_kong =
+                prefix.join(".kong_env").exists() && rights_as_master(&process, &prefix).is_some();
+            is_kong.then_some(prefix)
+        })
+        .collect()
 }
 
+/// Reads the prefix from `nginx: master process <binary> -p <prefix> -c nginx.conf`.
 fn prefix_in(title: &str) -> Option<PathBuf> {
-    let mut words = title.strip_prefix(MASTER)?.split_whitespace();
+    let mut words = title.strip_prefix(MASTER_TITLE)?.split_whitespace();
     words.find(|word| *word == "-p")?;
     words.next().map(PathBuf::from)
 }
 
-/// `nginx: master process <binary> -p <prefix> -c nginx.conf`; a freshly forked worker has the same title and a master
-/// for its parent.
+/// The rights of `process`, if it is the master of `prefix`.
 fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
     let title = title(process);
-    prefix_in(&title).filter(|theirs| is_same(theirs, prefix))?;
+    if !is_same(&prefix_in(&title)?, prefix) {
+        return None;
+    }
     let stat = process.stat().ok()?;
-    if stat.state == 'Z'
+    // A freshly forked worker still has the title of its parent, the master.
+    if stat.state == ZOMBIE
         || Process::new(stat.ppid).is_ok_and(|parent| self::title(&parent) == title)
     {
         return None;
@@ -250,6 +265,7 @@ fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
 
 /// Whether two paths are the same directory, links followed. Different paths that do not exist never match: a master
 /// whose prefix was deleted does not belong to a prefix that is yet to be created.
+// RENAME: is_same_path
 pub fn is_same(a: &Path, b: &Path) -> bool {
     a == b || fs::canonicalize(a).is_ok_and(|a| fs::canonicalize(b).is_ok_and(|b| a == b))
 }
@@ -263,7 +279,7 @@ fn children(master: &Process) -> Vec<Process> {
             .collect();
     }
     // Some kernels are built without that file.
-    all()
+    all_processes()
         .filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid()))
         .collect()
 }
@@ -271,14 +287,14 @@ fn children(master: &Process) -> Vec<Process> {
 /// All processes below `pid`, deepest last.
 pub fn descendants(pid: i32) -> Vec<i32> {
     let mut found = Vec::new();
-    let mut open = vec![pid];
-    while let Some(next) = open.pop() {
+    let mut to_visit = vec![pid];
+    while let Some(next) = to_visit.pop() {
         let Ok(process) = Process::new(next) else {
             continue;
         };
         let pids: Vec<i32> = children(&process).iter().map(Process::pid).collect();
         found.extend(&pids);
-        open.extend(pids);
+        to_visit.extend(pids);
     }
     found
 }
@@ -308,14 +324,14 @@ pub fn open_files_limit(pid: i32) -> Option<u64> {
 /// Title of a process for display; `None` when it has ended.
 pub fn describe(pid: i32) -> Option<String> {
     let process = Process::new(pid).ok()?;
-    if process.stat().ok()?.state == 'Z' {
+    if process.stat().ok()?.state == ZOMBIE {
         return None;
     }
     let title = title(&process);
     Some(if title.is_empty() {
         "a kernel process".to_owned()
     } else {
-        title.chars().take(80).collect()
+        title.chars().take(MAX_SHOWN_TITLE_CHARS).collect()
     })
 }
 
@@ -325,81 +341,38 @@ pub fn orphans(prefix: &Path) -> Vec<i32> {
     let Ok(prefix) = fs::canonicalize(prefix) else {
         return Vec::new();
     };
-    let of_prefix = |process: &Process| {
-        let inside = |fd: procfs::process::FDInfo| matches!(fd.target, FDTarget::Path(path) if path.starts_with(&prefix));
-        process.cwd().is_ok_and(|cwd| cwd == prefix)
-            || process
-                .fd()
-                .is_ok_and(|fds| fds.filter_map(Result::ok).any(inside))
-    };
-    let left_alone = |process: &Process| {
-        title(process).starts_with(WORKER)
-            && process.stat().is_ok_and(|stat| {
-                stat.state != 'Z'
-                    && !Process::new(stat.ppid)
-                        .is_ok_and(|parent| title(&parent).starts_with(MASTER))
-            })
-    };
-    all()
-        .filter(left_alone)
-        .filter(of_prefix)
+    all_processes()
+        .filter(|process| is_orphaned_worker(process) && uses_directory(process, &prefix))
         .map(|process| process.pid())
         .collect()
 }
 
-/// Environment of a process's parent, if the parent still runs and the agent may read it.
-pub fn parent_environment(pid: i32) -> Vec<(String, String)> {
-    let parent = Process::new(pid)
-        .and_then(|p| p.stat())
-        .and_then(|stat| Process::new(stat.ppid));
-    let Ok(environment) = parent.and_then(|parent| parent.environ()) else {
-        return Vec::new();
+fn is_orphaned_worker(process: &Process) -> bool {
+    if !title(process).starts_with(WORKER_TITLE) {
+        return false;
+    }
+    let Ok(stat) = process.stat() else {
+        return false;
     };
-    in_text(environment).collect()
+    let has_master =
+        Process::new(stat.ppid).is_ok_and(|parent| title(&parent).starts_with(MASTER_TITLE));
+    stat.state != ZOMBIE && !has_master
 }
 
-/// The variables that a master was started with; `None` if the agent may not read its memory.
-///
-/// nginx overwrites what `/proc/PID/environ` shows with its title. It first copies the variables, and points the list on its
-/// stack to the copies. That list follows the number of arguments and their own list.
-pub fn start_variables(pid: i32) -> Option<Vec<(String, String)>> {
-    const WORD: u64 = size_of::<usize>() as u64;
-    /// The kernel's limit for one variable, in bytes.
-    const LONGEST: u64 = 128 << 10;
-
-    let process = Process::new(pid).ok()?;
-    let memory = process.mem().ok()?;
-    let stack = process.stat().ok()?.startstack;
-    let word = |index: u64| {
-        let mut bytes = [0; size_of::<usize>()];
-        memory
-            .read_exact_at(&mut bytes, stack.checked_add(index.checked_mul(WORD)?)?)
-            .ok()?;
-        Some(usize::from_ne_bytes(bytes) as u64)
-    };
-    let variable = |address: u64| {
-        let mut text = Vec::new();
-        (&memory).seek(SeekFrom::Start(address)).ok()?;
-        BufReader::with_capacity(256, (&memory).take(LONGEST))
-            .read_until(0, &mut text)
-            .ok()?;
-        let (name, value) = str::from_utf8(&text)
-            .ok()?
-            .strip_suffix('\0')?
-            .split_once('=')?;
-        Some((name.to_owned(), value.to_owned()))
-    };
-
-    let addresses =
-        (word(0)?.checked_add(2)?..).map_while(|index| word(index).filter(|address| *address != 0));
-    Some(addresses.filter_map(variable).collect())
+fn uses_directory(process: &Process, directory: &Path) -> bool {
+    if process.cwd().is_ok_and(|cwd| cwd == directory) {
+        return true;
+    }
+    let mut descriptors = process.fd().into_iter().flatten().flatten();
+    descriptors.any(|fd| matches!(fd.target, FDTarget::Path(path) if path.starts_with(directory)))
 }
 
 /// The words of the command lines of a process's ancestors, nearest first.
+// RENAME: ancestor_commands
 pub fn commands_above(pid: i32) -> Vec<Vec<String>> {
     let parent = |process: &Process| Process::new(process.stat().ok()?.ppid).ok();
-    let above = std::iter::successors(Process::new(pid).ok(), parent).skip(1);
-    above
+    let ancestors = std::iter::successors(Process::new(pid).ok(), parent).skip(1);
+    ancestors
         .map(|process| {
             title(&process)
                 .split_whitespace()
@@ -407,47 +380,4 @@ pub fn commands_above(pid: i32) -> Vec<Vec<String>> {
                 .collect()
         })
         .collect()
-}
-
-/// The variables whose names and values are valid UTF-8.
-pub fn in_text(
-    environment: impl IntoIterator<Item = (OsString, OsString)>,
-) -> impl Iterator<Item = (String, String)> {
-    environment
-        .into_iter()
-        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
-}
-
-pub fn ticks_per_second() -> u64 {
-    procfs::ticks_per_second().max(1)
-}
-
-/// Now, in clock ticks since boot, as process start times are.
-pub fn ticks_now() -> u64 {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let seconds = u64::try_from(now.tv_sec).unwrap_or_default();
-    let nanos = u64::try_from(now.tv_nsec).unwrap_or_default();
-    seconds * procfs::ticks_per_second() + nanos * procfs::ticks_per_second() / 1_000_000_000
-}
-
-/// A time of the wall clock in ticks since boot. If the clock was set back past it, the current ticks.
-pub fn ticks_of(moment: SystemTime) -> u64 {
-    let age = SystemTime::now()
-        .duration_since(moment)
-        .unwrap_or(Duration::ZERO);
-    let ticks = age.as_millis() * u128::from(procfs::ticks_per_second()) / 1000;
-    ticks_now().saturating_sub(u64::try_from(ticks).unwrap_or(u64::MAX))
-}
-
-/// The opposite of [`ticks_of`].
-pub fn time_of(ticks: u64) -> Timestamp {
-    Timestamp::now().minus_ms(ticks_now().saturating_sub(ticks) * 1000 / ticks_per_second())
-}
-
-/// Id of the current boot. Remembered ticks are valid only within one boot.
-pub fn boot_id() -> String {
-    procfs::sys::kernel::random::boot_id()
-        .unwrap_or_default()
-        .trim()
-        .to_owned()
 }

@@ -7,6 +7,7 @@
 mod directory;
 pub(crate) mod inheritance;
 mod isolation;
+mod listeners;
 pub(crate) mod memory;
 pub mod preflight;
 pub(crate) mod secret;
@@ -33,21 +34,22 @@ use crate::rights::Rights;
 
 /// A killed process ends only after its current system call.
 const STOP_LIMIT: Duration = Duration::from_secs(3);
-const POLL: Duration = Duration::from_millis(2);
-const PREFIX: &str = "p";
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The directory that Kong gets as its prefix.
+const PREFIX_DIR: &str = "p";
 /// The directory for files that a command writes outside its prefix.
-const OUTPUT: &str = "o";
-const STORE: &str = "lmdb_environment_path";
+const OUTPUT_DIR: &str = "o";
+const LMDB_PATH_KEY: &str = "lmdb_environment_path";
 
 #[derive(Debug)]
 pub struct Scratch {
     directory: PrivateDirectory,
-    /// Those of Kong's commands.
+    /// The user and groups with which Kong's commands run.
     rights: Rights,
 }
 
 /// Common beginning of the names of one agent's scratch prefixes, by which the agent recognizes its own.
-fn tag(prefix: &Path) -> String {
+fn name_prefix(prefix: &Path) -> String {
     let digest = hex::encode(Sha256::digest(prefix.as_os_str().as_encoded_bytes()));
     format!("kctl-{}-", &digest[..8])
 }
@@ -58,15 +60,15 @@ impl Scratch {
     /// # Errors
     /// `SCRATCH_FAILED`.
     pub fn new(prefix: &Path, cli: &Cli) -> Result<Self, Failure> {
-        let made = || -> io::Result<Self> {
-            let rights = cli.identity.rights.clone();
-            let directory = PrivateDirectory::create(&tag(prefix))?;
-            directory.give_directory(PREFIX, &rights)?;
-            directory.give_directory(OUTPUT, &rights)?;
-            directory.admit(std::slice::from_ref(&rights))?;
-            Ok(Self { directory, rights })
-        };
-        made().map_err(|e| failed(&e))
+        Self::create(prefix, cli.identity.rights.clone()).map_err(|error| scratch_failure(&error))
+    }
+
+    fn create(prefix: &Path, rights: Rights) -> io::Result<Self> {
+        let directory = PrivateDirectory::create(&name_prefix(prefix))?;
+        directory.create_subdirectory_for(PREFIX_DIR, &rights)?;
+        directory.create_subdirectory_for(OUTPUT_DIR, &rights)?;
+        directory.admit(std::slice::from_ref(&rights))?;
+        Ok(Self { directory, rights })
     }
 
     /// As [`Self::new`], for a command that runs nginx: with links to the files that a template needs in its prefix.
@@ -79,15 +81,19 @@ impl Scratch {
             return Ok(scratch);
         };
         let link_all = || {
-            isolation::owners_files(&template.prefix)
+            isolation::find_user_files(&template.prefix)
                 .iter()
                 .try_for_each(|file| scratch.link(&template.prefix, file))
         };
-        scratch.rights.act(link_all).map_err(|e| failed(&e))?;
+        scratch
+            .rights
+            .act(link_all)
+            .map_err(|error| scratch_failure(&error))?;
         Ok(scratch)
     }
 
-    /// Lets the workers of a master that is root enter. `directive` is the value of nginx's `user`.
+    /// Lets nginx's workers enter the directory. They run as another user only if the master is root.
+    /// `directive` is the value of nginx's `user`.
     fn admit_workers(&self, cli: &Cli, directive: Option<&str>) -> Result<(), Failure> {
         if self.rights.user != 0 {
             return Ok(());
@@ -99,10 +105,13 @@ impl Scratch {
                 .as_deref()
                 .and_then(|prefix| ProcessTree::of(prefix)?.workers_rights()),
         );
-        self.directory.admit(&users).map_err(|e| failed(&e))
+        self.directory
+            .admit(&users)
+            .map_err(|error| scratch_failure(&error))
     }
 
-    /// A link keeps a key under the permissions that its owner gave it.
+    /// Links `file` of the prefix `from` into this prefix. Unlike a copy, a link keeps a private key
+    /// under the permissions that its owner gave it.
     #[expect(clippy::disallowed_methods, reason = "it runs with Kong's rights")]
     fn link(&self, from: &Path, file: &Path) -> io::Result<()> {
         let target = self.prefix().join(file);
@@ -114,7 +123,7 @@ impl Scratch {
     }
 
     pub fn prefix(&self) -> PathBuf {
-        self.directory.path().join(PREFIX)
+        self.directory.path().join(PREFIX_DIR)
     }
 
     /// Writes a file that only the user of Kong's commands can read, because a kong.conf has passwords in it.
@@ -124,12 +133,12 @@ impl Scratch {
     pub fn write(&self, name: &str, text: &[u8]) -> Result<PathBuf, Failure> {
         self.directory
             .write(name, text, &self.rights)
-            .map_err(|e| failed(&e))
+            .map_err(|error| scratch_failure(&error))
     }
 
     /// A path at which one of Kong's commands can create a file.
     pub fn output(&self, name: &str) -> PathBuf {
-        self.directory.path().join(OUTPUT).join(name)
+        self.directory.path().join(OUTPUT_DIR).join(name)
     }
 
     /// Runs a command that starts no Kong, such as `prepare`, with all the node's settings: the text `conf` and `environment`.
@@ -147,23 +156,25 @@ impl Scratch {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        let variable = effective::variable(STORE);
-        let store = environment
+        let variable = effective::variable(LMDB_PATH_KEY);
+        let node_lmdb = environment
             .get(&variable)
             .or(cli.variables.get(&variable))
             .cloned();
-        let store = store
-            .or_else(|| KongConf::parse(conf).ok()?.get(STORE))
+        let node_lmdb = node_lmdb
+            .or_else(|| KongConf::parse(conf).ok()?.get(LMDB_PATH_KEY))
             .filter(|path| path.starts_with('/'));
-        let own_store = self.output("lmdb").to_string_lossy().into_owned();
+        let scratch_lmdb = self.output("lmdb").to_string_lossy().into_owned();
         let mut environment = environment.clone();
-        environment.extend(store.as_ref().map(|_| (variable, own_store.clone())));
+        if node_lmdb.is_some() {
+            environment.insert(variable, scratch_lmdb.clone());
+        }
 
         let file = self.write("kong.conf", conf)?;
         let prefix = self.prefix();
         let file = file.to_string_lossy();
         let prefix = prefix.to_string_lossy();
-        let ended = cli
+        let output = cli
             .run(
                 &[command, &["-c", &file, "-p", &prefix]].concat(),
                 &environment,
@@ -171,12 +182,12 @@ impl Scratch {
             )
             .await?;
 
-        if let Some(store) = store {
+        if let Some(node_lmdb) = node_lmdb {
             self.rights
-                .act(|| self.replace_rendered(&own_store, &store))
-                .map_err(|e| failed(&e))?;
+                .act(|| self.replace_rendered(&scratch_lmdb, &node_lmdb))
+                .map_err(|error| scratch_failure(&error))?;
         }
-        Ok(ended)
+        Ok(output)
     }
 
     #[expect(clippy::disallowed_methods, reason = "it runs with Kong's rights")]
@@ -186,7 +197,8 @@ impl Scratch {
                 .file_name()
                 .to_str()
                 .is_some_and(|name| name == ".kong_env" || rendered::is_kongs(name));
-            if let Some(text) = is_rendered.then(|| rendered::read(&entry.path())).flatten()
+            if is_rendered
+                && let Some(text) = rendered::read(&entry.path())
                 && text.contains(from)
             {
                 fs::write(entry.path(), text.replace(from, to))?;
@@ -201,7 +213,7 @@ impl Scratch {
         kill_all(&self.prefix());
         let deadline = tokio::time::Instant::now() + STOP_LIMIT;
         while ProcessTree::of(&self.prefix()).is_some() && tokio::time::Instant::now() < deadline {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -218,25 +230,31 @@ impl Drop for Scratch {
     clippy::disallowed_methods,
     reason = "`remove_dir_all` follows no link"
 )]
+// RENAME: remove_leftovers
 pub fn sweep(prefix: &Path) {
-    let tag = tag(prefix);
+    let name_prefix = name_prefix(prefix);
     let master = ProcessTree::of(prefix).map(|tree| tree.rights.user);
     let owners = [
         Some(rustix::process::geteuid().as_raw()),
-        fs::metadata(prefix).ok().map(|m| m.uid()),
+        fs::metadata(prefix).ok().map(|metadata| metadata.uid()),
         master,
     ];
     let entries = fs::read_dir(std::env::temp_dir())
         .into_iter()
         .flatten()
         .flatten();
-    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&tag)) {
+    for entry in entries.filter(|entry| {
+        entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(&name_prefix)
+    }) {
         if !fs::symlink_metadata(entry.path())
-            .is_ok_and(|m| m.is_dir() && owners.contains(&Some(m.uid())))
+            .is_ok_and(|metadata| metadata.is_dir() && owners.contains(&Some(metadata.uid())))
         {
             continue;
         }
-        kill_all(&entry.path().join(PREFIX));
+        kill_all(&entry.path().join(PREFIX_DIR));
         if let Err(error) = fs::remove_dir_all(entry.path()) {
             tracing::warn!(%error, path = %entry.path().display(), "cannot delete a scratch prefix");
         }
@@ -245,7 +263,7 @@ pub fn sweep(prefix: &Path) {
 
 fn kill_all(prefix: &Path) {
     // nginx writes the pid file; without one, nothing was ever started there. A link could lead to the real prefix.
-    if !fs::symlink_metadata(prefix).is_ok_and(|m| m.is_dir())
+    if !fs::symlink_metadata(prefix).is_ok_and(|metadata| metadata.is_dir())
         || !prefix.join("pids/nginx.pid").exists()
     {
         return;
@@ -261,30 +279,33 @@ fn kill_all(prefix: &Path) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "it reads variables")]
-fn failed(error: &io::Error) -> Failure {
+fn scratch_failure(error: &io::Error) -> Failure {
     let directory = std::env::temp_dir();
     let message = format!(
         "cannot create a scratch prefix in {} ({error}); make room there or set TMPDIR",
         directory.display()
     );
-    Failure::new(
-        if error.kind() == io::ErrorKind::StorageFull {
-            Code::DISK_FULL
-        } else {
-            Code::SCRATCH_FAILED
-        },
-        message,
-    )
+    let code = if error.kind() == io::ErrorKind::StorageFull {
+        Code::DISK_FULL
+    } else {
+        Code::SCRATCH_FAILED
+    };
+    Failure::new(code, message)
 }
 
 /// Ports on loopback that were free a moment ago, all different.
 pub fn free_ports<const N: usize>() -> Result<[u16; N], Failure> {
-    let mut held = Vec::with_capacity(N);
+    // Keep every listener open until the end, or the kernel could choose a port twice.
+    let mut listeners = Vec::with_capacity(N);
     let mut ports = [0; N];
     for port in &mut ports {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(|e| failed(&e))?;
-        *port = listener.local_addr().map_err(|e| failed(&e))?.port();
-        held.push(listener);
+        let listener =
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(|error| scratch_failure(&error))?;
+        *port = listener
+            .local_addr()
+            .map_err(|error| scratch_failure(&error))?
+            .port();
+        listeners.push(listener);
     }
     Ok(ports)
 }

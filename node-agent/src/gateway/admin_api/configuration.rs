@@ -12,7 +12,10 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{AdminApi, DEFAULT_WORKSPACE, answer, bad, encoded, prefix, shown};
+use super::{
+    AdminApi, DEFAULT_WORKSPACE, bad_response, error_excerpt, parse_response, percent_encode,
+    workspace_path,
+};
 
 impl AdminApi {
     /// All plugin entities of the default workspace, the schemas of the needed and the configured plugins, and the objects
@@ -23,45 +26,50 @@ impl AdminApi {
     pub async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
         let plugins = &needs.plugins;
         let base = self.default_workspace().await?;
-        let mut kong = KongSnapshot::default();
-        self.add_schemas(&base, &mut kong, plugins.clone()).await?;
-        let paths = ["plugins", "services", "routes", "consumer_groups"]
-            .map(|kind| format!("{base}/{kind}"));
-        let [plugins_path, services, routes, groups] = &paths;
-        // Kong's workers and its database share the work.
+        let mut snapshot = KongSnapshot::default();
+        self.add_schemas(&base, &mut snapshot, plugins.clone())
+            .await?;
+
+        // Read the collections concurrently, so that Kong's workers and its database share the work.
+        let plugins_path = format!("{base}/plugins");
+        let services_path = format!("{base}/services");
+        let routes_path = format!("{base}/routes");
+        let groups_path = format!("{base}/consumer_groups");
         let ((), services, routes, consumer_groups) = tokio::try_join!(
-            self.each_row(plugins_path, |_, row| kong.add_row(row)),
-            self.objects(services),
-            self.objects(routes),
-            self.consumer_groups(groups),
+            self.for_each_row(&plugins_path, |_, row| snapshot.add_row(row)),
+            self.objects(&services_path),
+            self.objects(&routes_path),
+            self.consumer_groups(&groups_path),
         )?;
 
-        let attached = kong.rows.iter().flat_map(|row| &row.scope.consumer);
+        let attached = snapshot.rows.iter().flat_map(|row| &row.scope.consumer);
         let references = attached.chain(&needs.consumers).cloned().collect();
         let consumers = self.consumers(&base, references).await?;
-        kong.objects = Objects {
+        snapshot.objects = Objects {
             services,
             routes,
             consumers,
             consumer_groups,
         };
-        let configured = kong.rows.iter().map(|row| &row.plugin);
-        let others = configured
+
+        let configured = snapshot.rows.iter().map(|row| &row.plugin);
+        let other_plugins = configured
             .filter(|plugin| !plugins.contains(*plugin))
             .cloned()
             .collect();
-        self.add_schemas(&base, &mut kong, others).await?;
-        Ok(kong)
+        self.add_schemas(&base, &mut snapshot, other_plugins)
+            .await?;
+        Ok(snapshot)
     }
 
-    /// What a plugin entity is limited to, with names where they can be found.
+    /// The service, route and consumer that a plugin entity applies to, by name where they have one.
     pub async fn scope_of(&self, entity: &Value) -> Scope {
         let mut scope = entity.as_object().map(live_scope).unwrap_or_default();
-        for part in ScopeKind::ALL {
-            if let Some(id) = scope.get(part)
-                && let Ok(Some(name)) = self.name_of("", part.as_str(), id).await
+        for kind in ScopeKind::ALL {
+            if let Some(id) = scope.get(kind)
+                && let Ok(Some(name)) = self.name_of("", kind.as_str(), id).await
             {
-                scope.set(part, Some(name));
+                scope.set(kind, Some(name));
             }
         }
         scope
@@ -70,12 +78,12 @@ impl AdminApi {
     async fn add_schemas(
         &self,
         base: &str,
-        kong: &mut KongSnapshot,
+        snapshot: &mut KongSnapshot,
         plugins: BTreeSet<String>,
     ) -> Result<(), Failure> {
         for plugin in plugins {
             if let Some(schema) = self.schema(base, &plugin).await? {
-                kong.schemas.insert(plugin, schema);
+                snapshot.schemas.insert(plugin, schema);
             }
         }
         Ok(())
@@ -88,7 +96,7 @@ impl AdminApi {
     pub async fn configuration_digest(&self) -> Result<u64, Failure> {
         let mut sum = 0_u64;
         let base = self.default_workspace().await?;
-        self.each_row(&format!("{base}/plugins"), |_, row| {
+        self.for_each_row(&format!("{base}/plugins"), |_, row| {
             sum = sum.wrapping_add(row_digest(row))
         })
         .await?;
@@ -102,12 +110,14 @@ impl AdminApi {
             .iter()
             .find(|name| *name == DEFAULT_WORKSPACE)
             .or(workspaces.first());
-        Ok(prefix(workspace.map(String::as_str).unwrap_or_default()))
+        Ok(workspace_path(
+            workspace.map(String::as_str).unwrap_or_default(),
+        ))
     }
 
     /// Kong Enterprise answers 403 without a licence for consumer groups, or without the right to read them.
     async fn consumer_groups(&self, path: &str) -> Result<Vec<Object>, Failure> {
-        match self.ask(Method::GET, &format!("{path}?size=1")).await? {
+        match self.request(Method::GET, &format!("{path}?size=1")).await? {
             (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, _) => Ok(Vec::new()),
             _ => self.objects(path).await,
         }
@@ -115,82 +125,93 @@ impl AdminApi {
 
     /// All rows of a collection; none where this Kong does not have it.
     async fn objects<T: DeserializeOwned + Send>(&self, path: &str) -> Result<Vec<T>, Failure> {
-        let (status, _) = self.ask(Method::GET, &format!("{path}?size=1")).await?;
+        let (status, _) = self.request(Method::GET, &format!("{path}?size=1")).await?;
         let mut objects = Vec::new();
         if status == StatusCode::NOT_FOUND {
             return Ok(objects);
         }
         let mut unreadable = None;
-        self.each_row(path, |id, row| match T::deserialize(row) {
+        self.for_each_row(path, |id, row| match T::deserialize(row) {
             Ok(object) => objects.push(object),
             Err(error) => {
-                unreadable = Some(bad(&format!("{path} has an unreadable row {id}: {error}")))
+                unreadable = Some(bad_response(&format!(
+                    "{path} has an unreadable row {id}: {error}"
+                )))
             }
         })
         .await?;
         unreadable.map_or(Ok(objects), Err)
     }
 
-    /// `None`: the plugin is not enabled.
+    /// The plugin's schema in the workspace with the path `base`; `None` if the plugin is not enabled.
     pub async fn schema(&self, base: &str, plugin: &str) -> Result<Option<Schema>, Failure> {
-        let path = format!("{base}/schemas/plugins/{}", encoded(plugin));
-        let Some(value) = self.row(&path).await? else {
+        let path = format!("{base}/schemas/plugins/{}", percent_encode(plugin));
+        let Some(value) = self.get_optional(&path).await? else {
             return Ok(None);
         };
         Schema::parse(&value)
             .map(Some)
-            .map_err(|e| bad(&format!("{path}: {e}")))
+            .map_err(|e| bad_response(&format!("{path}: {e}")))
     }
 
-    /// What Kong's validator has against the body of a plugin entity: messages by the path of the field.
+    /// Runs Kong's validator on the body of a plugin entity. Returns its errors by the path of the field.
     ///
     /// # Errors
     /// As [`Self::root`].
     pub async fn validate(&self, body: &Value) -> Result<BTreeMap<String, String>, Failure> {
         const PATH: &str = "/schemas/plugins/validate";
-        let (status, answered) = self
+        let (status, response_body) = self
             .send(Method::POST, PATH, Some(&body.to_string()))
             .await?;
         match status {
             StatusCode::BAD_REQUEST => {
-                let value: Value = serde_json::from_slice(&answered).unwrap_or_default();
-                let mut found = BTreeMap::new();
-                collect(&mut found, "", &value["fields"]);
-                if found.is_empty() {
-                    found.insert(String::new(), shown(&answered));
+                let value: Value = serde_json::from_slice(&response_body).unwrap_or_default();
+                let mut errors = BTreeMap::new();
+                flatten_errors(&mut errors, "", &value["fields"]);
+                if errors.is_empty() {
+                    errors.insert(String::new(), error_excerpt(&response_body));
                 }
-                Ok(found)
+                Ok(errors)
             }
             // Kong before 2.0 has no validator. A write then gives the verdict.
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => Ok(BTreeMap::new()),
-            _ => answer::<Value>(PATH, status, &answered).map(|_| BTreeMap::new()),
+            _ => parse_response::<Value>(PATH, status, &response_body).map(|_| BTreeMap::new()),
         }
     }
 }
 
 /// Flattens Kong's `fields`, which nests its messages like the body.
-fn collect(found: &mut BTreeMap<String, String>, path: &str, value: &Value) {
-    let below = |part: &str| match (path, part) {
-        ("", part) => part.to_owned(),
-        // Messages about the whole record.
-        (path, "@entity") => path.to_owned(),
-        (path, part) => format!("{path}.{part}"),
-    };
+fn flatten_errors(errors: &mut BTreeMap<String, String>, path: &str, value: &Value) {
     match value {
         Value::Null => {}
-        Value::Object(fields) => fields
-            .iter()
-            .for_each(|(part, inner)| collect(found, &below(part), inner)),
+        Value::Object(fields) => {
+            for (name, inner) in fields {
+                flatten_errors(errors, &child_path(path, name), inner);
+            }
+        }
         Value::Array(items) if items.iter().all(Value::is_string) => {
             let texts: Vec<_> = items.iter().filter_map(Value::as_str).collect();
-            found.insert(path.to_owned(), texts.join("; "));
+            errors.insert(path.to_owned(), texts.join("; "));
         }
         Value::Array(items) => {
             for (index, inner) in items.iter().enumerate() {
-                collect(found, &below(&index.to_string()), inner);
+                flatten_errors(errors, &child_path(path, &index.to_string()), inner);
             }
         }
-        Value::String(text) => drop(found.insert(path.to_owned(), text.clone())),
-        other => drop(found.insert(path.to_owned(), other.to_string())),
+        Value::String(text) => {
+            errors.insert(path.to_owned(), text.clone());
+        }
+        other => {
+            errors.insert(path.to_owned(), other.to_string());
+        }
+    }
+}
+
+fn child_path(path: &str, name: &str) -> String {
+    match (path, name) {
+        ("", name) => name.to_owned(),
+        // Kong puts messages about the whole record under this key.
+        (path, "@entity") => path.to_owned(),
+        (path, name) => format!("{path}.{name}"),
     }
 }

@@ -1,4 +1,8 @@
 //! Reads the consumers that plugin configurations refer to. A Kong can have millions of others.
+//!
+//! A *reference* is an id, a username or a custom id. The search has three stages: read pages while
+//! that is cheaper, look up the remaining references one by one, and scan all consumers only for a
+//! reference that a lookup cannot express.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +12,7 @@ use kctl_shared::spec::Failure;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{AdminApi, PAGE_SIZE, encoded};
+use super::{AdminApi, PAGE_SIZE, percent_encode};
 
 /// A page takes Kong about as long as this many single consumers.
 const LOOKUPS_PER_PAGE: usize = 50;
@@ -16,13 +20,14 @@ const LOOKUPS_AT_ONCE: usize = 8;
 
 struct Search {
     /// References whose consumer is not certain yet.
-    open: BTreeSet<String>,
+    unresolved: BTreeSet<String>,
     /// By id.
     found: BTreeMap<String, Object>,
 }
 
 impl Search {
-    fn offer(&mut self, row: &Value) {
+    /// Keeps the consumer in `row` if an unresolved reference may mean it.
+    fn consider(&mut self, row: &Value) {
         let Ok(consumer) = Object::deserialize(row) else {
             return;
         };
@@ -32,19 +37,17 @@ impl Search {
             consumer.name.clone(),
             consumer.custom_id.as_deref().map(by_custom_id),
         ];
-        let is_named = names
-            .iter()
-            .flatten()
-            .filter(|name| self.open.remove(*name))
-            .count()
-            > 0;
-        // A bare custom id stays open, because a username comes first.
-        if is_named
-            || consumer
-                .custom_id
-                .as_ref()
-                .is_some_and(|id| self.open.contains(id))
-        {
+        let mut is_named = false;
+        for name in names.iter().flatten() {
+            is_named |= self.unresolved.remove(name);
+        }
+
+        // A bare custom id stays unresolved, because a consumer with that username would win.
+        let is_candidate = consumer
+            .custom_id
+            .as_ref()
+            .is_some_and(|id| self.unresolved.contains(id));
+        if is_named || is_candidate {
             self.found.insert(consumer.id.clone(), consumer);
         }
     }
@@ -59,66 +62,75 @@ impl AdminApi {
     ) -> Result<Vec<Object>, Failure> {
         let path = &format!("{base}/consumers");
         let mut search = Search {
-            open: references,
+            unresolved: references,
             found: BTreeMap::new(),
         };
 
-        // Pages, until they have cost as much as looking up the rest would.
+        // Read pages until they have cost as much as looking up the rest would.
         let mut pages = 1;
         let mut offset = String::new();
-        while pages * LOOKUPS_PER_PAGE < search.open.len() {
+        while pages * LOOKUPS_PER_PAGE < search.unresolved.len() {
             let page = self
-                .json(&format!("{path}?size={PAGE_SIZE}{offset}"))
+                .get_json(&format!("{path}?size={PAGE_SIZE}{offset}"))
                 .await?;
-            page["data"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .for_each(|row| search.offer(row));
+            for row in page["data"].as_array().into_iter().flatten() {
+                search.consider(row);
+            }
             let Some(next) = page["offset"].as_str() else {
                 return Ok(search.found.into_values().collect());
             };
-            (pages, offset) = (pages + 1, format!("&offset={}", encoded(next)));
+            pages += 1;
+            offset = format!("&offset={}", percent_encode(next));
         }
 
         let lookups = search
-            .open
+            .unresolved
             .clone()
             .into_iter()
-            .map(|text| async move { self.consumer(path, &text).await });
+            .map(|reference| async move { self.look_up_consumer(path, &reference).await });
         let rows: Vec<Value> = stream::iter(lookups)
             .buffer_unordered(LOOKUPS_AT_ONCE)
             .try_collect()
             .await?;
-        rows.iter().for_each(|row| search.offer(row));
+        rows.iter().for_each(|row| search.consider(row));
 
-        // In a path, Kong takes a username that looks like an id for an id.
-        let is_hidden = |text: &String| uuid::Uuid::try_parse(text).is_ok() || !fits_path(text);
-        if search.open.iter().any(is_hidden) {
-            self.each_row(path, |_, row| search.offer(row)).await?;
+        if search
+            .unresolved
+            .iter()
+            .any(|reference| needs_full_scan(reference))
+        {
+            self.for_each_row(path, |_, row| search.consider(row))
+                .await?;
         }
         Ok(search.found.into_values().collect())
     }
 
-    /// Null if there is none.
-    async fn consumer(&self, path: &str, text: &str) -> Result<Value, Failure> {
-        if fits_path(text)
-            && let Some(row) = self.row(&format!("{path}/{}", encoded(text))).await?
+    /// Looks one consumer up by id or username, and then by custom id. Returns null if there is none.
+    async fn look_up_consumer(&self, path: &str, reference: &str) -> Result<Value, Failure> {
+        if is_safe_in_path(reference)
+            && let Some(row) = self
+                .get_optional(&format!("{path}/{}", percent_encode(reference)))
+                .await?
         {
             return Ok(row);
         }
-        let custom_id = text
+        let custom_id = reference
             .strip_prefix(CUSTOM_ID)
             .filter(|id| !id.is_empty())
-            .unwrap_or(text);
-        Ok(self
-            .json(&format!("{path}?custom_id={}", encoded(custom_id)))
-            .await?["data"][0]
-            .clone())
+            .unwrap_or(reference);
+        let page = self
+            .get_json(&format!("{path}?custom_id={}", percent_encode(custom_id)))
+            .await?;
+        Ok(page["data"][0].clone())
     }
 }
 
+/// Whether a lookup may have missed this username. In a path, Kong takes any UUID for an id.
+fn needs_full_scan(reference: &str) -> bool {
+    uuid::Uuid::try_parse(reference).is_ok() || !is_safe_in_path(reference)
+}
+
 /// Whether the text reaches Kong unchanged as a part of a path.
-fn fits_path(text: &str) -> bool {
-    !text.contains(['/', '%', '+']) && !text.trim_matches('.').is_empty()
+fn is_safe_in_path(reference: &str) -> bool {
+    !reference.contains(['/', '%', '+']) && !reference.trim_matches('.').is_empty()
 }

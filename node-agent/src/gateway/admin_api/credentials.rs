@@ -57,16 +57,21 @@ impl Credentials {
 
     /// Recognizes the page with which nginx at `url` rejects a client. It completes the handshake and answers 400, as
     /// Kong does to an invalid entity.
-    pub(super) fn rejection(&self, url: &str, status: StatusCode, body: &[u8]) -> Option<Failure> {
+    pub(super) fn find_certificate_rejection(
+        &self,
+        url: &str,
+        status: StatusCode,
+        body: &[u8],
+    ) -> Option<Failure> {
         let is_page = status == StatusCode::BAD_REQUEST && body.starts_with(b"<html>");
         if !is_page || !String::from_utf8_lossy(body).contains("SSL certificate") {
             return None;
         }
 
         let message = match &self.certificate {
-            Some(own) => format!(
+            Some(certificate) => format!(
                 "{url} rejects the client certificate {}",
-                own.cert_file.display()
+                certificate.cert_file.display()
             ),
             None => format!(
                 "{url} requires a client certificate; the agent takes it from kong.admin_cert_file and kong.admin_key_file"
@@ -92,7 +97,7 @@ impl AdminApi {
         }
 
         // nginx answers this path itself, without Lua or the database.
-        match self.ask(Method::GET, "/robots.txt").await {
+        match self.request(Method::GET, "/robots.txt").await {
             Err(failure) if CODES.contains(&failure.code) => Err(failure),
             _ => Ok(()),
         }

@@ -1,7 +1,10 @@
 //! Tells an outage of Kong's database from a fault of Kong or of a plugin.
 //!
 //! Without its database, Kong's APIs answer 500 or not at all, as they do with a broken plugin. Every request passes here, so all
-//! callers get the same `DATABASE_UNREACHABLE`. A check decides, never the words of an error.
+//! callers get the same `DATABASE_UNREACHABLE`. A check decides, never the words of an error:
+//!
+//! - The database *refuses* if `/status` says that it is not reachable.
+//! - It *hangs* if `/status` gets no answer, while the workers answer a request that needs no database.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{AdminApi, answer};
+use super::{AdminApi, parse_response};
 use crate::gateway::conf::kong_env::KongEnv;
 
 /// Kong connects to its database for each answer to this path.
@@ -26,18 +29,18 @@ const STATUS: &str = "/status";
 const ROUNDS: usize = 4;
 const ROUND: Duration = Duration::from_millis(700);
 /// Postgres's `SSLRequest`. A server answers it with one byte, before any login.
-const GREETING: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
-const GREETING_LIMIT: Duration = Duration::from_secs(3);
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+const SSL_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Loss {
+pub(super) enum OutageKind {
     Refuses,
     Hangs,
 }
 
-impl Loss {
+impl OutageKind {
     /// For how long requests still fail once the database is back. A hanging request waits for `pg_timeout`, by default 5 seconds.
-    fn aftermath(self) -> Duration {
+    fn recovery_time(self) -> Duration {
         match self {
             Self::Refuses => Duration::from_secs(1),
             Self::Hangs => Duration::from_secs(5),
@@ -48,7 +51,7 @@ impl Loss {
 #[derive(Debug)]
 struct Outage {
     failure: Failure,
-    loss: Loss,
+    kind: OutageKind,
     ended_at: Option<Instant>,
 }
 
@@ -68,7 +71,7 @@ impl LastOutage {
 
     /// The outage, while it may make requests of clients fail.
     pub fn affecting_clients(&self) -> Option<Failure> {
-        self.ongoing_or(|ended_at, loss| ended_at.elapsed() < loss.aftermath())
+        self.ongoing_or(|ended_at, kind| ended_at.elapsed() < kind.recovery_time())
     }
 
     pub fn end(&self) {
@@ -77,12 +80,13 @@ impl LastOutage {
         }
     }
 
-    fn ongoing_or(&self, still_counts: impl Fn(Instant, Loss) -> bool) -> Option<Failure> {
+    /// The outage if it goes on, or if `still_counts` holds for the time of its end and its kind.
+    fn ongoing_or(&self, still_counts: impl Fn(Instant, OutageKind) -> bool) -> Option<Failure> {
         let last = self.0.lock();
         let outage = last.as_ref()?;
         outage
             .ended_at
-            .is_none_or(|at| still_counts(at, outage.loss))
+            .is_none_or(|at| still_counts(at, outage.kind))
             .then(|| outage.failure.clone())
     }
 }
@@ -112,8 +116,9 @@ impl Database {
         })
     }
 
-    /// The failure is the same on all nodes of the database, so that they have one problem.
-    pub fn record(&self, loss: Loss) -> Failure {
+    /// Records an outage, and returns its failure. That is the same on all nodes of the database, so
+    /// that the status shows one problem for them.
+    pub fn record(&self, kind: OutageKind) -> Failure {
         let name = self
             .address
             .as_ref()
@@ -125,7 +130,7 @@ impl Database {
         );
         *self.last_outage.0.lock() = Some(Outage {
             failure: failure.clone(),
-            loss,
+            kind,
             ended_at: None,
         });
         failure
@@ -153,8 +158,8 @@ impl AdminApi {
         // Both only read, so they can be dropped.
         tokio::select! {
             biased;
-            told = self.ask_about(database) => told,
-            told = self.watch_for_hang(database) => told,
+            result = self.query_status(database) => result,
+            result = self.watch_for_hang(database) => result,
         }
     }
 
@@ -162,72 +167,79 @@ impl AdminApi {
     pub async fn find_hanging_database(&self) -> Option<Failure> {
         let database = self.database.as_ref()?;
         let address = database.address.as_ref()?;
-        let greeting = async {
+        let handshake = async {
             let mut stream = TcpStream::connect(address).await?;
-            stream.write_all(&GREETING).await?;
+            stream.write_all(&SSL_REQUEST).await?;
             stream.read_u8().await
         };
-        timeout(GREETING_LIMIT, greeting)
+        timeout(SSL_REQUEST_TIMEOUT, handshake)
             .await
             .is_err()
-            .then(|| database.record(Loss::Hangs))
+            .then(|| database.record(OutageKind::Hangs))
     }
 
     /// Awaits the answer to a request, and names the database if it is why Kong fails.
     pub(super) async fn unless_database_fails(
         &self,
         method: &Method,
-        answering: impl Future<Output = Result<(StatusCode, Vec<u8>), Failure>>,
+        request: impl Future<Output = Result<(StatusCode, Vec<u8>), Failure>>,
     ) -> Result<(StatusCode, Vec<u8>), Failure> {
         let Some(database) = &self.database else {
-            return answering.await;
+            return request.await;
         };
         let asked_at = Instant::now();
         let hang = async {
-            // A connection from Kong's pool passes its check, even if it hangs. Each check uses one up.
+            // A connection from Kong's pool passes Kong's check even if the database hangs. Each check
+            // uses one such connection up, so repeat it.
             while self.watch_for_hang(database).await.is_ok() {}
             database.last_outage.ongoing()
         };
         // A write is not given up early: Kong may still make it.
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = answering => answer,
+            response = request => response,
             Some(outage) = hang, if method == Method::GET => return Err(outage),
         };
 
-        match &answer {
-            Ok((StatusCode::INTERNAL_SERVER_ERROR, _)) => drop(self.check_database().await),
+        // Blame the database only for these two failures, and only if it was down during the request.
+        match &response {
+            Ok((StatusCode::INTERNAL_SERVER_ERROR, _)) => {
+                let _records_an_outage = self.check_database().await;
+            }
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => {}
-            _ => return answer,
+            _ => return response,
         }
-        database.last_outage.since(asked_at).map_or(answer, Err)
+        database.last_outage.since(asked_at).map_or(response, Err)
     }
 
-    async fn ask_about(&self, database: &Database) -> Result<(), Failure> {
+    async fn query_status(&self, database: &Database) -> Result<(), Failure> {
         let (status, body) = self.exchange(Method::GET, STATUS, None).await?;
-        if answer::<Value>(STATUS, status, &body)?["database"]["reachable"] == false {
-            return Err(database.record(Loss::Refuses));
+        if parse_response::<Value>(STATUS, status, &body)?["database"]["reachable"] == false {
+            return Err(database.record(OutageKind::Refuses));
         }
         database.last_outage.end();
         Ok(())
     }
 
-    /// Runs beside a request that needs the database, and asks nothing during its first round. A round in which the
-    /// workers themselves are slow does not count.
+    /// Runs beside a request that needs the database. It first waits one round, so that a fast
+    /// request costs nothing extra. A round in which the workers themselves are slow does not count.
     async fn watch_for_hang(&self, database: &Database) -> Result<(), Failure> {
         sleep(ROUND).await;
         // Each round asks anew, because one request may wait for a single busy worker.
-        let mut questions = FuturesUnordered::new();
+        let mut status_requests = FuturesUnordered::new();
         let mut rounds = 0;
         while rounds < ROUNDS {
-            questions.push(self.ask_about(database));
-            let round = async { tokio::join!(timeout(ROUND, self.is_answering()), sleep(ROUND)).0 };
+            status_requests.push(self.query_status(database));
+            let round = async {
+                let (answer, ()) = tokio::join!(timeout(ROUND, self.is_answering()), sleep(ROUND));
+                answer == Ok(true)
+            };
             tokio::select! {
                 biased;
-                Some(told) = questions.next() => return told,
-                is_answering = round => rounds += usize::from(is_answering == Ok(true)),
+                Some(result) = status_requests.next() => return result,
+                workers_answer = round => rounds += usize::from(workers_answer),
             }
         }
-        Err(database.record(Loss::Hangs))
+        Err(database.record(OutageKind::Hangs))
     }
 }

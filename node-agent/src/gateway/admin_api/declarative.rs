@@ -9,23 +9,25 @@ use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{AdminApi, bad, encoded, refusal, shown};
+use super::{AdminApi, bad_response, error_excerpt, percent_encode, status_failure};
 
 impl AdminApi {
     /// The MD5 of the text that Kong loaded last; `None` if this Kong does not tell.
     pub async fn configuration_hash(&self) -> Result<Option<String>, Failure> {
-        Ok(self.json("/status").await?["configuration_hash"]
+        Ok(self.get_json("/status").await?["configuration_hash"]
             .as_str()
             .map(str::to_owned))
     }
 
     /// All entities that Kong runs, as a declarative configuration.
+    // RENAME: export_config
     pub async fn exported(&self) -> Result<Value, Failure> {
-        let answer = self.json("/config").await?;
+        let answer = self.get_json("/config").await?;
         let text = answer["config"]
             .as_str()
-            .ok_or_else(|| bad("GET /config has no configuration"))?;
-        declarative::read(text).map_err(|why| bad(&format!("GET /config: {}", why.message)))
+            .ok_or_else(|| bad_response("GET /config has no configuration"))?;
+        declarative::read(text)
+            .map_err(|why| bad_response(&format!("GET /config: {}", why.message)))
     }
 
     pub async fn schemas_of(&self, entities: &Entities<'_>) -> Result<Schemas, Failure> {
@@ -34,17 +36,19 @@ impl AdminApi {
 
         let mut schemas = Schemas::default();
         for kind in kinds {
-            let answer = self.row(&format!("/schemas/{}", encoded(kind))).await?;
-            schemas
-                .kinds
-                .extend(answer.map(|answer| (kind.to_owned(), Schema::of_entity(&answer))));
+            if let Some(json) = self
+                .get_optional(&format!("/schemas/{}", percent_encode(kind)))
+                .await?
+            {
+                schemas
+                    .kinds
+                    .insert(kind.to_owned(), Schema::of_entity(&json));
+            }
         }
         for plugin in plugins {
-            schemas.plugins.extend(
-                self.schema("", plugin)
-                    .await?
-                    .map(|schema| (plugin.to_owned(), schema)),
-            );
+            if let Some(schema) = self.schema("", plugin).await? {
+                schemas.plugins.insert(plugin.to_owned(), schema);
+            }
         }
         Ok(schemas)
     }
@@ -57,39 +61,49 @@ impl AdminApi {
     pub async fn load_declarative(&self, text: &str) -> Result<BTreeMap<String, Failure>, Failure> {
         const PATH: &str = "/config?check_hash=1&flatten_errors=1";
         let body = json!({ "config": text }).to_string();
-        let (status, answered) = self.send(Method::POST, PATH, Some(&body)).await?;
+        let (status, response_body) = self.send(Method::POST, PATH, Some(&body)).await?;
         match status {
             StatusCode::NOT_MODIFIED => Ok(BTreeMap::new()),
-            StatusCode::BAD_REQUEST => {
-                let value: Value = serde_json::from_slice(&answered).unwrap_or_default();
-                let errors = value["flattened_errors"].as_array().into_iter().flatten();
-                let errors: Vec<RejectedEntity> = errors.filter_map(rejected).collect();
-                let others: Vec<_> = errors
-                    .iter()
-                    .filter(|e| e.kind != "plugin")
-                    .map(RejectedEntity::text)
-                    .collect();
-                if !others.is_empty() {
-                    return Err(Failure::new(
-                        Code::DECLARATIVE_CONFIG_INVALID,
-                        others.join("; "),
-                    ));
-                }
-                if errors.is_empty() {
-                    return Err(Failure::new(
-                        Code::DECLARATIVE_CONFIG_INVALID,
-                        shown(&answered),
-                    ));
-                }
-                let refused =
-                    |e: RejectedEntity| (e.id, Failure::new(Code::ENTITY_REFUSED, e.messages));
-                Ok(errors.into_iter().map(refused).collect())
-            }
+            StatusCode::BAD_REQUEST => parse_rejected_plugins(&response_body),
             // Kong answers with all entities and their secrets, which must not get into a message.
             status if status.is_success() => Ok(BTreeMap::new()),
-            _ => Err(refusal(PATH, status, &answered)),
+            _ => Err(status_failure(PATH, status, &response_body)),
         }
     }
+}
+
+/// Reads Kong's reasons for rejecting a configuration. Fails unless all are about plugin entities.
+fn parse_rejected_plugins(body: &[u8]) -> Result<BTreeMap<String, Failure>, Failure> {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    let errors = json["flattened_errors"].as_array().into_iter().flatten();
+    let entities: Vec<_> = errors.filter_map(RejectedEntity::parse).collect();
+    if entities.is_empty() {
+        return Err(Failure::new(
+            Code::DECLARATIVE_CONFIG_INVALID,
+            error_excerpt(body),
+        ));
+    }
+
+    let other_errors: Vec<_> = entities
+        .iter()
+        .filter(|entity| entity.kind != "plugin")
+        .map(RejectedEntity::describe)
+        .collect();
+    if !other_errors.is_empty() {
+        return Err(Failure::new(
+            Code::DECLARATIVE_CONFIG_INVALID,
+            other_errors.join("; "),
+        ));
+    }
+    Ok(entities
+        .into_iter()
+        .map(|plugin| {
+            (
+                plugin.id,
+                Failure::new(Code::ENTITY_REFUSED, plugin.messages),
+            )
+        })
+        .collect())
 }
 
 /// An entity that Kong rejects.
@@ -102,7 +116,23 @@ struct RejectedEntity {
 }
 
 impl RejectedEntity {
-    fn text(&self) -> String {
+    /// Parses an item of `flattened_errors`.
+    fn parse(item: &Value) -> Option<Self> {
+        let text_at = |key: &str| item[key].as_str().unwrap_or_default().to_owned();
+        let messages: Vec<_> = item["errors"]
+            .as_array()?
+            .iter()
+            .map(describe_error)
+            .collect();
+        Some(Self {
+            kind: text_at("entity_type"),
+            id: text_at("entity_id"),
+            name: text_at("entity_name"),
+            messages: messages.join(", "),
+        })
+    }
+
+    fn describe(&self) -> String {
         let name = if self.name.is_empty() {
             &self.id
         } else {
@@ -112,38 +142,13 @@ impl RejectedEntity {
     }
 }
 
-fn rejected(error: &Value) -> Option<RejectedEntity> {
-    let part = |key: &str| {
-        error
-            .get(key)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_owned()
+fn describe_error(error: &Value) -> String {
+    let message = match error.get("message").unwrap_or(&error["messages"]) {
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
     };
-    let errors = error.get("errors").and_then(Value::as_array)?;
-    let text = |error: &Value| {
-        let field = error
-            .get("field")
-            .and_then(Value::as_str)
-            .map(|field| format!("{field}: "));
-        let message = error
-            .get("message")
-            .or_else(|| error.get("messages"))
-            .cloned()
-            .unwrap_or_default();
-        let message = message
-            .as_str()
-            .map_or_else(|| message.to_string(), str::to_owned);
-        field.unwrap_or_default() + &message
-    };
-    let messages = errors.iter().map(text).collect::<Vec<_>>().join(", ");
-    let kind = part("entity_type");
-    let id = part("entity_id");
-    let name = part("entity_name");
-    Some(RejectedEntity {
-        kind,
-        id,
-        name,
-        messages,
-    })
+    match error["field"].as_str() {
+        Some(field) => format!("{field}: {message}"),
+        None => message,
+    }
 }

@@ -8,11 +8,11 @@ use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::{AdminApi, answer, plain, prefix};
+use super::{AdminApi, to_printable_line, workspace_path};
 
 /// A data plane is connected if it reported within this time. It reports its configuration every 30 seconds, and at
 /// once after a change.
-const CONNECTED: Duration = Duration::from_secs(60);
+const MAX_SILENCE: Duration = Duration::from_secs(60);
 
 /// A Kong that gets its configuration from a control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct DataPlane {
 
 impl DataPlane {
     pub fn is_connected(&self) -> bool {
-        self.silent_for <= CONNECTED
+        self.silent_for <= MAX_SILENCE
     }
 }
 
@@ -41,17 +41,19 @@ impl AdminApi {
     /// As [`Self::root`].
     pub async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
         const PATH: &str = "/clustering/data-planes";
-        let (status, _) = self.ask(Method::GET, &format!("{PATH}?size=1")).await?;
+        let (status, _) = self.request(Method::GET, &format!("{PATH}?size=1")).await?;
         if matches!(status, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
             return Ok(Vec::new());
         }
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
-        let mut found = Vec::new();
-        self.each_row(PATH, |id, row| {
-            let text = |key: &str| plain(row.get(key).and_then(Value::as_str).unwrap_or_default());
-            found.push(DataPlane {
+        let mut planes = Vec::new();
+        self.for_each_row(PATH, |id, row| {
+            let text = |key: &str| {
+                to_printable_line(row.get(key).and_then(Value::as_str).unwrap_or_default())
+            };
+            planes.push(DataPlane {
                 id: id.to_owned(),
                 name: format!("{} ({})", text("hostname"), text("ip")),
                 config_hash: text("config_hash"),
@@ -63,7 +65,7 @@ impl AdminApi {
             });
         })
         .await?;
-        Ok(found)
+        Ok(planes)
     }
 
     /// A digest of the plugin entities that data planes get: not the disabled ones, nor those of a disabled service. Like the
@@ -72,25 +74,32 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`].
     pub async fn exported_digest(&self) -> Result<String, Failure> {
-        let mut left_out = BTreeSet::<String>::new();
+        let mut excluded_ids = BTreeSet::<String>::new();
         let mut hashes = BTreeSet::<[u8; 32]>::new();
         for workspace in self.workspaces().await? {
+            // Parents come first, so that their children can be left out with them.
             for kind in ["services", "routes", "plugins"] {
-                if kind == "routes" && left_out.is_empty() {
+                // A route matters only as the child of a disabled service.
+                if kind == "routes" && excluded_ids.is_empty() {
                     continue;
                 }
-                self.each_row(&format!("{}/{kind}", prefix(&workspace)), |id, row| {
-                    let mut parents = ["service", "route"]
-                        .into_iter()
-                        .filter_map(|kind| row[kind]["id"].as_str());
-                    if row["enabled"] == false || parents.any(|parent| left_out.contains(parent)) {
-                        left_out.insert(id.to_owned());
-                    } else if kind == "plugins" {
-                        let mut row = row.clone();
-                        row.sort_all_objects();
-                        hashes.insert(Sha256::digest(row.to_string()).into());
-                    }
-                })
+                self.for_each_row(
+                    &format!("{}/{kind}", workspace_path(&workspace)),
+                    |id, row| {
+                        let mut parents = ["service", "route"]
+                            .into_iter()
+                            .filter_map(|kind| row[kind]["id"].as_str());
+                        if row["enabled"] == false
+                            || parents.any(|parent| excluded_ids.contains(parent))
+                        {
+                            excluded_ids.insert(id.to_owned());
+                        } else if kind == "plugins" {
+                            let mut row = row.clone();
+                            row.sort_all_objects();
+                            hashes.insert(Sha256::digest(row.to_string()).into());
+                        }
+                    },
+                )
                 .await?;
             }
         }
@@ -100,13 +109,5 @@ impl AdminApi {
                 .fold(Sha256::new(), Sha256::chain_update)
                 .finalize(),
         ))
-    }
-
-    /// `None`: Kong has no such entity.
-    pub(crate) async fn row(&self, path: &str) -> Result<Option<Value>, Failure> {
-        match self.ask(Method::GET, path).await? {
-            (StatusCode::NOT_FOUND, _) => Ok(None),
-            (status, body) => answer(path, status, &body).map(Some),
-        }
     }
 }

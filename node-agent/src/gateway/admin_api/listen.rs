@@ -123,13 +123,13 @@ fn parse(item: &str) -> Option<(Protocol, SocketAddr)> {
         _ => {}
     }
 
-    let has = |flag: &str| item.split_whitespace().any(|word| word == flag);
-    let protocol = match (has("ssl"), has("http2")) {
+    let has_flag = |flag: &str| item.split_whitespace().any(|word| word == flag);
+    let protocol = match (has_flag("ssl"), has_flag("http2")) {
         (true, _) => Protocol::Tls,
         (false, true) => Protocol::PlainHttp2,
         (false, false) => Protocol::Plain,
     };
-    (!has("proxy_protocol")).then_some((protocol, address))
+    (!has_flag("proxy_protocol")).then_some((protocol, address))
 }
 
 /// A listener that the agent can use.
@@ -158,9 +158,10 @@ impl Endpoint {
     /// chooses among its certificate entities, which the agent does not know, so the client accepts any certificate.
     #[must_use]
     pub fn for_host(self, host: &str) -> Self {
-        let url = Url::parse(&format!("https://{host}"))
-            .ok()
-            .filter(|_| self.is_encrypted());
+        if !self.is_encrypted() {
+            return self;
+        }
+        let url = Url::parse(&format!("https://{host}")).ok();
         Self {
             server_name: url.as_ref().and_then(Url::domain).map(str::to_owned),
             ..self
@@ -180,25 +181,30 @@ impl Endpoint {
     /// worker may answer a kept one long after a reload.
     ///
     /// # Errors
-    /// `CERTIFICATE_INVALID` if `own` cannot be used.
+    /// `CERTIFICATE_INVALID` if `client_certificate` cannot be used.
     pub fn client(
         &self,
-        limit: Duration,
-        own: Option<&ClientCertificate>,
+        timeout: Duration,
+        client_certificate: Option<&ClientCertificate>,
     ) -> Result<Client, Failure> {
         let mut builder = http::direct()
             .pool_max_idle_per_host(0)
-            .timeout(limit)
+            .timeout(timeout)
             .redirect(Policy::none());
         if let Some(name) = &self.server_name {
             builder = builder.resolve(name, self.address);
         }
         if self.is_encrypted() {
-            let files = self
-                .certificates
-                .as_deref()
-                .filter(|_| self.server_name.is_none());
-            builder = builder.tls_backend_preconfigured(tls::config(self.address, files, own)?);
+            // With a server name, any certificate is accepted; see `for_host`.
+            let files = match self.server_name {
+                Some(_) => None,
+                None => self.certificates.as_deref(),
+            };
+            builder = builder.tls_backend_preconfigured(tls::config(
+                self.address,
+                files,
+                client_certificate,
+            )?);
         }
         builder
             .build()
@@ -206,8 +212,8 @@ impl Endpoint {
     }
 
     /// Explains a request that failed because of the listener's certificate.
-    pub fn distrust(&self, error: &reqwest::Error) -> Option<String> {
-        tls::distrust(error, self.certificates.as_ref()?)
+    pub fn explain_certificate_error(&self, error: &reqwest::Error) -> Option<String> {
+        tls::explain_certificate_error(error, self.certificates.as_ref()?)
     }
 }
 
@@ -243,10 +249,8 @@ mod tests {
             assert_eq!(admin(list).endpoint().unwrap().url(), url, "{list}");
         }
         assert_eq!(admin("unix:/x/admin.sock"), Listener::Unusable);
-        assert_eq!(
-            (admin("off"), listener(Server::Status, &[])),
-            (Listener::Off, Listener::Off)
-        );
+        assert_eq!(admin("off"), Listener::Off);
+        assert_eq!(listener(Server::Status, &[]), Listener::Off);
     }
 
     #[test]

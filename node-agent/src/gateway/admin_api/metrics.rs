@@ -8,7 +8,7 @@ use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 
 use super::scrape::Scrape;
-use super::{AdminApi, read, refusal};
+use super::{AdminApi, read_body, status_failure};
 
 /// Largest `/metrics` answer that is read, in bytes. It is parsed as a stream and never held in memory.
 pub(super) const MAX_METRICS: usize = 32 << 20;
@@ -36,12 +36,12 @@ pub struct ServerGauges {
 
 impl AdminApi {
     pub async fn gauges(&self) -> Option<ServerGauges> {
-        ServerGauges::deserialize(self.json("/status").await.ok()?.get("server")?).ok()
+        ServerGauges::deserialize(self.get_json("/status").await.ok()?.get("server")?).ok()
     }
 
     /// Whether a worker answers at all. The path does not exist, so Kong needs no database for it.
     pub async fn is_answering(&self) -> bool {
-        self.answer_to(Method::GET, "/status/none", None)
+        self.send_with_retries(Method::GET, "/status/none", None)
             .await
             .is_ok()
     }
@@ -50,14 +50,15 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::root`]; `ADMIN_API_BAD_ANSWER` where the plugin is not loaded.
+    // RENAME: scrape_responses
     pub async fn answers(&self) -> Result<Option<Counts>, Failure> {
         let path = "/metrics";
-        let response = self.answer_to(Method::GET, path, None).await?;
+        let response = self.send_with_retries(Method::GET, path, None).await?;
         if response.status() != StatusCode::OK {
-            return Err(refusal(path, response.status(), b""));
+            return Err(status_failure(path, response.status(), b""));
         }
         let mut scrape = Scrape::default();
-        read(path, response, MAX_METRICS, |chunk| scrape.feed(chunk)).await?;
+        read_body(path, response, MAX_METRICS, |chunk| scrape.feed(chunk)).await?;
         Ok(scrape.end())
     }
 }

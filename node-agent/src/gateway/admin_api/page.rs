@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use super::bad;
+use super::bad_response;
 
 #[derive(Deserialize)]
 pub(super) struct Page<'a> {
@@ -30,7 +30,7 @@ impl Page<'_> {
             {
                 Vec::new()
             }
-            Err(_) => return Err(bad(&format!("a page of {path} has no data"))),
+            Err(_) => return Err(bad_response(&format!("a page of {path} has no data"))),
         };
         Ok(rows
             .into_iter()

@@ -6,7 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 
-use super::{AdminApi, bad};
+use super::{AdminApi, bad_response};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::process::plugin_servers;
 
@@ -27,68 +27,75 @@ pub struct Root {
 }
 
 impl Root {
-    /// Whether this Kong has loaded the plugin although its list does not name it, and keeps it with a new list that
-    /// has `bundled` or not. This holds for plugins that come with Kong, and for those that Enterprise streams or
-    /// clones.
-    pub fn has_untold(&self, plugin: &str, bundled: bool) -> bool {
+    /// Whether Kong loads `plugin` without its name in the list, and would still do so with a new
+    /// list. `keeps_bundled` says whether that new list has the keyword for Kong's own plugins.
+    ///
+    /// This holds for plugins that come with Kong, and for those that Enterprise streams or clones.
+    // RENAME: loads_implicitly
+    pub fn has_untold(&self, plugin: &str, keeps_bundled: bool) -> bool {
         let Some(list) = self
             .configured_plugins
             .as_ref()
             .or(self.prepared_plugins.as_ref())
         else {
-            return bundled && self.available.contains_key(plugin);
+            return keeps_bundled && self.available.contains_key(plugin);
         };
-        let told = |name: &str| list.iter().any(|told| told == name);
-        self.available.contains_key(plugin) && !told(plugin) && (bundled || !told("bundled"))
+        let is_listed = |name: &str| list.iter().any(|listed| listed == name);
+        let loses_bundled = is_listed("bundled") && !keeps_bundled;
+        self.available.contains_key(plugin) && !is_listed(plugin) && !loses_bundled
     }
 }
 
-/// Stands for a node whose `GET /` may answer 500 although nothing is wrong. In Kong 3.9, the worker that runs a plugin server
+/// Marks a node whose `GET /` may answer 500 although nothing is wrong. In Kong 3.9, the worker that runs a plugin server
 /// cannot encode that answer.
 #[derive(Clone, Debug)]
-pub(super) struct Detour {
+pub(super) struct RootWorkaround {
     /// This version has the fault. kctl does not even try, because Kong would log an error each time.
-    is_certain: bool,
+    always_fails: bool,
     prepared_plugins: Option<Vec<String>>,
 }
 
-impl Detour {
+impl RootWorkaround {
     pub(super) fn of(prepared: &KongEnv) -> Option<Self> {
-        plugin_servers::of(prepared)
-            .iter()
-            .any(|server| server.start.is_some())
-            .then(|| Self {
-                is_certain: prepared.dialect.version.line() == (3, 9),
-                prepared_plugins: prepared.plugins().ok(),
-            })
+        let servers = plugin_servers::of(prepared);
+        if servers.iter().all(|server| server.start.is_none()) {
+            return None;
+        }
+        Some(Self {
+            always_fails: prepared.dialect.version.line() == (3, 9),
+            prepared_plugins: prepared.plugins().ok(),
+        })
     }
 }
 
 impl AdminApi {
+    /// Asks one worker which plugins it has loaded, and which have entities.
+    ///
     /// # Errors
     /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx), `ADMIN_API_BAD_ANSWER`,
     /// `DATABASE_UNREACHABLE`, and those of [`Self::check_certificates`].
     pub async fn root(&self) -> Result<Root, Failure> {
-        let Some(detour) = &self.detour else {
+        let Some(root_workaround) = &self.root_workaround else {
             return self.get_root().await;
         };
-        if !detour.is_certain {
+        if !root_workaround.always_fails {
             match self.get_root().await {
                 Err(failure) if failure.code == Code::ADMIN_API_BROKEN => {}
                 answer => return answer,
             }
         }
 
-        let loaded = self.json("/plugins/enabled").await?;
+        // Collect the same facts from other endpoints.
+        let loaded = self.get_json("/plugins/enabled").await?;
         let available = loaded
             .get("enabled_plugins")
-            .ok_or_else(|| bad("GET /plugins/enabled names no plugins"))?;
+            .ok_or_else(|| bad_response("GET /plugins/enabled names no plugins"))?;
         let mut enabled = BTreeSet::new();
-        self.each_entity(|_, _, row| enabled.extend(row["name"].as_str().map(str::to_owned)))
+        self.for_each_entity(|_, _, row| enabled.extend(row["name"].as_str().map(str::to_owned)))
             .await?;
-        let prepared_plugins = detour.prepared_plugins.clone();
+        let prepared_plugins = root_workaround.prepared_plugins.clone();
         Ok(Root {
-            available: versions(available),
+            available: parse_loaded_plugins(available),
             enabled,
             prepared_plugins,
             ..Root::default()
@@ -96,27 +103,27 @@ impl AdminApi {
     }
 
     async fn get_root(&self) -> Result<Root, Failure> {
-        let value = self.json("/").await?;
+        let value = self.get_json("/").await?;
         let object = value
             .as_object()
-            .ok_or_else(|| bad("GET / is not an object"))?;
+            .ok_or_else(|| bad_response("GET / is not an object"))?;
         let plugins = object
             .get("plugins")
             .and_then(Value::as_object)
-            .ok_or_else(|| bad("GET / names no plugins"))?;
+            .ok_or_else(|| bad_response("GET / names no plugins"))?;
         let available = plugins
             .get("available_on_server")
-            .ok_or_else(|| bad("GET / names no loaded plugins"))?;
+            .ok_or_else(|| bad_response("GET / names no loaded plugins"))?;
         Ok(Root {
             version: value["version"].as_str().unwrap_or_default().to_owned(),
-            available: versions(available),
+            available: parse_loaded_plugins(available),
             enabled: strings(plugins.get("enabled_in_cluster"))
                 .into_iter()
                 .collect(),
-            configured_plugins: object.get("configuration").map(|c| {
+            configured_plugins: object.get("configuration").map(|settings| {
                 // Before 0.14 `plugins` is everything that is loaded, as an object, and what was added has its own
                 // list.
-                let lists = ["plugins", "custom_plugins"].map(|key| strings(c.get(key)));
+                let lists = ["plugins", "custom_plugins"].map(|key| strings(settings.get(key)));
                 lists.concat()
             }),
             lua_package_path: value["configuration"]["lua_package_path"]
@@ -127,18 +134,24 @@ impl AdminApi {
     }
 }
 
-/// Since Kong 3.0 name → `{version, priority}`, since 0.9 name → `true`, before it a list of names.
-fn versions(value: &Value) -> BTreeMap<String, Option<String>> {
+/// Parses the loaded plugins. Since Kong 3.0 they map a name to `{version, priority}`, and since 0.9
+/// to `true`. Before, they are a list of names.
+fn parse_loaded_plugins(value: &Value) -> BTreeMap<String, Option<String>> {
     let Some(object) = value.as_object() else {
         return strings(Some(value))
             .into_iter()
             .map(|name| (name, None))
             .collect();
     };
-    let version = |v: &Value| v.get("version").and_then(Value::as_str).map(str::to_owned);
+    let version = |details: &Value| {
+        details
+            .get("version")
+            .and_then(Value::as_str)
+            .map(str::to_owned)
+    };
     object
         .iter()
-        .map(|(name, v)| (name.clone(), version(v)))
+        .map(|(name, details)| (name.clone(), version(details)))
         .collect()
 }
 

@@ -8,77 +8,83 @@ use kctl_shared::timeline::Counts;
 
 const COUNTERS: [&[u8]; 2] = [b"kong_http_requests_total{", b"kong_http_status{"];
 /// Every version also has this metric, even before the first request.
-const ALWAYS: &[u8] = b"kong_nginx_metric_errors_total";
+const MARKER_METRIC: &[u8] = b"kong_nginx_metric_errors_total";
 /// Longest line that is read, in bytes: many times the length of the names of service, route and consumer. Longer lines
 /// are ignored, before a reload as well as after it.
 const MAX_LINE: usize = 16 << 10;
+/// Lua cannot count one by one beyond 2^53, so larger values are not counters.
+const MAX_COUNT: f64 = 9e15;
 
 /// Parses a body that arrives in pieces of any size.
 #[derive(Debug, Default)]
 pub struct Scrape {
     line: Vec<u8>,
     /// Whether to skip the rest of the present line, because it is irrelevant or too long.
-    skipped: bool,
-    counted: Option<Counts>,
+    is_skipping: bool,
+    counts: Option<Counts>,
     /// Whether the plugin `prometheus` answers. Then a counter that is missing is zero.
-    answers: bool,
+    has_marker: bool,
 }
 
 impl Scrape {
     pub fn feed(&mut self, mut bytes: &[u8]) {
         while let Some(at) = bytes.iter().position(|b| *b == b'\n') {
-            self.more(&bytes[..at]);
+            self.extend_line(&bytes[..at]);
             self.end_line();
             bytes = &bytes[at + 1..];
         }
-        self.more(bytes);
+        self.extend_line(bytes);
     }
 
     /// The sums; `None` if this Kong has no such counters. A counter without any requests yet is zero.
     pub fn end(mut self) -> Option<Counts> {
         self.end_line();
-        self.counted.or(self.answers.then(Counts::default))
+        self.counts.or(self.has_marker.then(Counts::default))
     }
 
-    fn more(&mut self, bytes: &[u8]) {
-        if self.skipped {
+    fn extend_line(&mut self, bytes: &[u8]) {
+        if self.is_skipping {
             return;
         }
-        self.line
-            .extend_from_slice(&bytes[..bytes.len().min(MAX_LINE + 1 - self.line.len())]);
-        let begins = |counter: &[u8]| {
-            let known = self.line.len().min(counter.len());
-            self.line[..known] == counter[..known]
-        };
-        self.skipped = self.line.len() > MAX_LINE
-            || ![COUNTERS[0], COUNTERS[1], ALWAYS].into_iter().any(begins);
+        // One byte beyond the limit is enough to know that the line is too long.
+        let room = MAX_LINE + 1 - self.line.len();
+        self.line.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        self.is_skipping = self.line.len() > MAX_LINE || !may_be_relevant(&self.line);
     }
 
     fn end_line(&mut self) {
-        self.answers |= !self.skipped && self.line.starts_with(ALWAYS);
-        if let Some((code, count)) = Some(&self.line)
-            .filter(|_| !self.skipped)
-            .and_then(|l| counter(l))
+        self.has_marker |= !self.is_skipping && self.line.starts_with(MARKER_METRIC);
+        if !self.is_skipping
+            && let Some((status_class, count)) = parse_counter(&self.line)
         {
-            self.counted
+            self.counts
                 .get_or_insert_default()
-                .add_answers(code.unwrap_or_default(), count);
+                .add_answers(status_class.unwrap_or_default(), count);
         }
         self.line.clear();
-        self.skipped = false;
+        self.is_skipping = false;
     }
 }
 
+/// Whether a line, of which only `start` has arrived, may be one of the metrics that are read.
+fn may_be_relevant(start: &[u8]) -> bool {
+    COUNTERS
+        .iter()
+        .chain([&MARKER_METRIC])
+        .any(|name| start.starts_with(name) || name.starts_with(start))
+}
+
 /// The first digit of the status code, and the counter's value.
-fn counter(line: &[u8]) -> Option<(Option<u8>, u64)> {
+fn parse_counter(line: &[u8]) -> Option<(Option<u8>, u64)> {
     let start = COUNTERS
         .into_iter()
         .find_map(|name| line.strip_prefix(name))?;
     let mut rest = start;
-    let mut code = None;
+    let mut status_class = None;
+    // Each round consumes one label, `name="value"`.
     loop {
         rest = match rest {
-            [b'}', after @ ..] => return Some((code, number(after)?)),
+            [b'}', after @ ..] => return Some((status_class, parse_count(after)?)),
             [b',', after @ ..] => after,
             other => other,
         };
@@ -90,7 +96,7 @@ fn counter(line: &[u8]) -> Option<(Option<u8>, u64)> {
             return None;
         };
         if name == b"code" {
-            code = after.first().copied();
+            status_class = after.first().copied();
         }
         rest = after_quote(after)?;
     }
@@ -108,11 +114,10 @@ fn after_quote(mut value: &[u8]) -> Option<&[u8]> {
 }
 
 /// Parses a number as Lua writes it, `12` or `1e+15`. A timestamp may follow, but Kong writes none.
-fn number(text: &[u8]) -> Option<u64> {
+fn parse_count(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let value: f64 = text.split_ascii_whitespace().next()?.parse().ok()?;
-    // Lua cannot count one by one beyond 2^53, so larger values are not counters.
-    (value.is_finite() && (0.0..=9e15).contains(&value)).then_some(value as u64)
+    (0.0..=MAX_COUNT).contains(&value).then_some(value as u64)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The client with broken and unusual answers.
+//! Tests the client against a fake server that gives broken and unusual answers.
 
 use std::sync::Arc;
 
@@ -9,24 +9,27 @@ use super::metrics::MAX_METRICS;
 use super::*;
 
 /// A server that answers every request with `answer(path)`.
-async fn api(answer: impl Fn(&str) -> String + Send + Sync + 'static) -> AdminApi {
-    api_by_head(move |head| answer(head.split_whitespace().nth(1).unwrap_or_default())).await
+async fn fake_api(respond: impl Fn(&str) -> String + Send + Sync + 'static) -> AdminApi {
+    fake_api_with_headers(move |head| respond(head.split_whitespace().nth(1).unwrap_or_default()))
+        .await
 }
 
 /// A server that answers every request with `answer(head)`, the head being the request line and headers.
-async fn api_by_head(answer: impl Fn(&str) -> String + Send + Sync + 'static) -> AdminApi {
+async fn fake_api_with_headers(
+    respond: impl Fn(&str) -> String + Send + Sync + 'static,
+) -> AdminApi {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let answer = Arc::new(answer);
+    let respond = Arc::new(respond);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let answer = answer.clone();
+            let respond = respond.clone();
             tokio::spawn(async move {
                 let mut head = Vec::new();
                 while !head.ends_with(b"\r\n\r\n") {
                     head.push(stream.read_u8().await?);
                 }
-                let text = answer(&String::from_utf8_lossy(&head));
+                let text = respond(&String::from_utf8_lossy(&head));
                 stream.write_all(text.as_bytes()).await
             });
         }
@@ -34,7 +37,7 @@ async fn api_by_head(answer: impl Fn(&str) -> String + Send + Sync + 'static) ->
     AdminApi::new(Endpoint::plain(address), Duration::from_secs(10))
 }
 
-fn answer(status: &str, body: &str) -> String {
+fn http_response(status: &str, body: &str) -> String {
     format!(
         "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
@@ -50,51 +53,52 @@ async fn broken_answers_map_to_codes() {
     for (code, text) in [
         (
             "ADMIN_API_REFUSED",
-            answer("401 Unauthorized", "{\"message\":\"Unauthorized\"}"),
+            http_response("401 Unauthorized", "{\"message\":\"Unauthorized\"}"),
         ),
         (
             "ADMIN_API_BAD_ANSWER",
-            answer("404 Not Found", "{\"message\":\"Not found\"}"),
+            http_response("404 Not Found", "{\"message\":\"Not found\"}"),
         ),
         (
             "ADMIN_API_BROKEN",
-            answer("500 Internal Server Error", "<html>"),
+            http_response("500 Internal Server Error", "<html>"),
         ),
         (
             "ADMIN_API_BAD_ANSWER",
-            answer("200 OK", "<html><body>hello</body></html>"),
+            http_response("200 OK", "<html><body>hello</body></html>"),
         ),
         (
             "ADMIN_API_BAD_ANSWER",
-            answer("200 OK", "{\"version\": \"3.9"),
+            http_response("200 OK", "{\"version\": \"3.9"),
         ),
-        ("ADMIN_API_BAD_ANSWER", answer("200 OK", "[]")),
+        ("ADMIN_API_BAD_ANSWER", http_response("200 OK", "[]")),
         (
             "ADMIN_API_BAD_ANSWER",
             "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{".to_owned(),
         ),
         (
             "ADMIN_API_BAD_ANSWER",
-            answer("301 Moved\r\nlocation: http://127.0.0.1:1/", ""),
+            http_response("301 Moved\r\nlocation: http://127.0.0.1:1/", ""),
         ),
         ("ADMIN_API_UNREACHABLE", String::new()),
     ] {
-        let shown = text.clone();
-        let api = api(move |_| text.clone()).await;
+        let case = text.clone();
+        let api = fake_api(move |_| text.clone()).await;
         assert_eq!(
             api.root().await.unwrap_err().code,
             Code::parse(code),
-            "{shown}"
+            "{case}"
         );
     }
 }
 
 #[tokio::test]
 async fn the_token_file_is_read_for_each_request() {
-    let api = api_by_head(|head| {
-        let right = head.contains("kong-admin-token: second\r\n");
-        answer(
-            if right {
+    // Only the token `second` gets past authentication, and then meets a 404.
+    let api = fake_api_with_headers(|head| {
+        let has_right_token = head.contains("kong-admin-token: second\r\n");
+        http_response(
+            if has_right_token {
                 "404 Not Found"
             } else {
                 "401 Unauthorized"
@@ -129,59 +133,50 @@ async fn requests_without_an_answer_time_out() {
         Duration::from_millis(100),
     );
     let failure = api.root().await.unwrap_err();
-    assert_eq!(
-        (
-            failure.code.as_str(),
-            failure.message.contains("no answer in time")
-        ),
-        ("ADMIN_API_UNREACHABLE", true)
-    );
+    assert_eq!(failure.code, Code::ADMIN_API_UNREACHABLE);
+    assert!(failure.message.contains("no answer in time"), "{failure}");
 }
 
 #[tokio::test]
 async fn pages_are_followed_to_their_end() {
-    let api = api(|path| {
+    let api = fake_api(|path| {
         if path.starts_with("/workspaces") {
-            return answer("404 Not Found", "{}");
+            return http_response("404 Not Found", "{}");
         }
         let page = if path.contains("offset=b%2F2") {
-            ("2", "hello", "null", "")
+            serde_json::json!({
+                "data": [{"id": "2", "name": "hello", "route": {"id": "r"}}],
+                "next": null,
+            })
         } else {
-            ("1", "other", "\"/plugins?offset=b%2F2\"", ",\"offset\":\"b/2\"")
+            serde_json::json!({
+                "data": [{"id": "1", "name": "other", "route": {"id": "r"}}],
+                "next": "/plugins?offset=b%2F2",
+                "offset": "b/2",
+            })
         };
-        answer(
-            "200 OK",
-            &format!(
-                "{{\"data\":[{{\"id\":\"{}\",\"name\":\"{}\",\"route\":{{\"id\":\"r\"}}}}],\"next\":{}{}}}",
-                page.0, page.1, page.2, page.3
-            ),
-        )
+        http_response("200 OK", &page.to_string())
     })
     .await;
     let found = api.entities(&plugin()).await.unwrap();
     assert_eq!(found.len(), 1);
-    assert_eq!(
-        (
-            found[0].id.as_str(),
-            found[0].scope.as_str(),
-            found[0].target.as_str()
-        ),
-        ("2", "route", "route=r")
-    );
+    assert_eq!(found[0].id, "2");
+    assert_eq!(found[0].scope, "route");
+    assert_eq!(found[0].target, "route=r");
 }
 
 #[tokio::test]
 async fn entities_of_all_workspaces_are_found() {
-    let api = api(|path| match path.split('?').next() {
-        Some("/workspaces") => answer(
+    let api = fake_api(|path| match path.split('?').next() {
+        Some("/workspaces") => http_response(
             "200 OK",
             "{\"data\":[{\"name\":\"default\"},{\"name\":\"a b\"}],\"next\":null}",
         ),
-        Some("/a%20b/plugins") => answer(
+        Some("/a%20b/plugins") => http_response(
             "200 OK",
             "{\"data\":[{\"id\":\"7\",\"name\":\"hello\"}],\"next\":null}",
         ),
-        _ => answer("200 OK", "{\"data\":{},\"next\":null}"),
+        _ => http_response("200 OK", "{\"data\":{},\"next\":null}"),
     })
     .await;
     assert_eq!(api.entities(&plugin()).await.unwrap().len(), 1);
@@ -189,37 +184,35 @@ async fn entities_of_all_workspaces_are_found() {
 
 #[tokio::test]
 async fn a_workspace_without_paths_is_read_at_the_root() {
-    let api = api(|path| match path.split('?').next() {
-        Some("/workspaces") => answer(
+    let api = fake_api(|path| match path.split('?').next() {
+        Some("/workspaces") => http_response(
             "200 OK",
             "{\"data\":[{\"name\":\"default\"}],\"next\":null}",
         ),
-        Some("/plugins") => answer(
+        Some("/plugins") => http_response(
             "200 OK",
             "{\"data\":[{\"id\":\"7\",\"name\":\"hello\"}],\"next\":null}",
         ),
-        _ => answer("404 Not Found", "{\"message\":\"Not found\"}"),
+        _ => http_response("404 Not Found", "{\"message\":\"Not found\"}"),
     })
     .await;
     let found = api.entities(&plugin()).await.unwrap();
-    assert_eq!(
-        found
-            .iter()
-            .map(|e| (e.id.as_str(), e.workspace.as_str()))
-            .collect::<Vec<_>>(),
-        [("7", "")]
-    );
+    assert_eq!(found.len(), 1);
+    assert_eq!(found[0].id, "7");
+    assert_eq!(found[0].workspace, "");
 }
 
 #[tokio::test]
 async fn a_forbidden_workspace_is_an_error_and_not_a_missing_path() {
-    let api = api(|path| match path.split('?').next() {
-        Some("/workspaces") => answer(
+    let api = fake_api(|path| match path.split('?').next() {
+        Some("/workspaces") => http_response(
             "200 OK",
             "{\"data\":[{\"name\":\"default\"}],\"next\":null}",
         ),
-        Some("/default/plugins") => answer("403 Forbidden", "{\"message\":\"no permission\"}"),
-        _ => answer("200 OK", "{\"data\":[],\"next\":null}"),
+        Some("/default/plugins") => {
+            http_response("403 Forbidden", "{\"message\":\"no permission\"}")
+        }
+        _ => http_response("200 OK", "{\"data\":[],\"next\":null}"),
     })
     .await;
     assert_eq!(
@@ -231,18 +224,21 @@ async fn a_forbidden_workspace_is_an_error_and_not_a_missing_path() {
 #[tokio::test]
 async fn inconsistent_pages_are_errors() {
     for page in [
-        "{\"data\":[{\"id\":\"1\",\"name\":\"x\"}],\"next\":\"/plugins?offset=a\",\"offset\":\"a\"}",
-        "{\"data\":[],\"next\":\"/plugins?offset=a\",\"offset\":\"a\"}",
-        "{\"data\":[{\"id\":\"1\",\"name\":\"x\"},{\"id\":\"1\",\"name\":\"x\"}],\"next\":null}",
-        "{\"data\":[{\"name\":\"hello\"}],\"next\":null}",
-        "{\"next\":null}",
-        "{\"data\":[],\"next\":\"/plugins?offset=a\"}",
+        // The same offset for ever, with and without rows.
+        r#"{"data":[{"id":"1","name":"x"}],"next":"/plugins?offset=a","offset":"a"}"#,
+        r#"{"data":[],"next":"/plugins?offset=a","offset":"a"}"#,
+        // The same id twice.
+        r#"{"data":[{"id":"1","name":"x"},{"id":"1","name":"x"}],"next":null}"#,
+        // A missing id, missing data, and a missing offset.
+        r#"{"data":[{"name":"hello"}],"next":null}"#,
+        r#"{"next":null}"#,
+        r#"{"data":[],"next":"/plugins?offset=a"}"#,
     ] {
-        let api = api(move |path| {
+        let api = fake_api(move |path| {
             if path.starts_with("/workspaces") {
-                answer("404 Not Found", "{}")
+                http_response("404 Not Found", "{}")
             } else {
-                answer("200 OK", page)
+                http_response("200 OK", page)
             }
         })
         .await;
@@ -256,36 +252,45 @@ async fn inconsistent_pages_are_errors() {
 
 #[tokio::test]
 async fn permanent_and_temporary_put_errors_have_different_codes() {
-    let gone =
+    let route_is_gone =
         r#"{"message":"the foreign key does not reference an existing 'routes' entity.","code":4}"#;
-    let taken = r#"{"message":"UNIQUE violation detected","code":5}"#;
-    let absent =
+    let duplicate = r#"{"message":"UNIQUE violation detected","code":5}"#;
+    let not_enabled =
         r#"{"message":"schema violation (name: plugin 'hello' not enabled; add it)","code":2}"#;
     for (code, text) in [
-        (None, answer("200 OK", "{}")),
-        (Some("ENTITY_REFUSED"), answer("400 Bad Request", gone)),
-        (Some("ENTITY_REFUSED"), answer("409 Conflict", taken)),
+        (None, http_response("200 OK", "{}")),
         (
             Some("ENTITY_REFUSED"),
-            answer("404 Not Found", r#"{"message":"Not found"}"#),
+            http_response("400 Bad Request", route_is_gone),
+        ),
+        (
+            Some("ENTITY_REFUSED"),
+            http_response("409 Conflict", duplicate),
+        ),
+        (
+            Some("ENTITY_REFUSED"),
+            http_response("404 Not Found", r#"{"message":"Not found"}"#),
         ),
         (
             Some("ADMIN_API_BAD_ANSWER"),
-            answer("400 Bad Request", absent),
+            http_response("400 Bad Request", not_enabled),
         ),
-        (Some("ADMIN_API_REFUSED"), answer("401 Unauthorized", "{}")),
+        (
+            Some("ADMIN_API_REFUSED"),
+            http_response("401 Unauthorized", "{}"),
+        ),
         (
             Some("ADMIN_API_BROKEN"),
-            answer("500 Internal Server Error", "<html>"),
+            http_response("500 Internal Server Error", "<html>"),
         ),
     ] {
-        let shown = text.clone();
-        let api = api(move |path| {
-            let known = path == "/a%20team/plugins/11111111-1111-4111-8111-111111111111";
-            if known {
+        let case = text.clone();
+        let api = fake_api(move |path| {
+            let is_expected_path = path == "/a%20team/plugins/11111111-1111-4111-8111-111111111111";
+            if is_expected_path {
                 text.clone()
             } else {
-                answer("503 Elsewhere", path)
+                http_response("503 Elsewhere", path)
             }
         })
         .await;
@@ -300,11 +305,13 @@ async fn permanent_and_temporary_put_errors_have_different_codes() {
             api.put(&entity)
                 .await
                 .err()
-                .map(|f| f.code.to_string())
+                .map(|failure| failure.code.to_string())
                 .as_deref(),
             code,
-            "{shown}"
+            "{case}"
         );
+
+        // An id must not lead to another path.
         entity.id = "../services/s".into();
         assert_eq!(
             api.put(&entity).await.unwrap_err().code,
@@ -315,72 +322,80 @@ async fn permanent_and_temporary_put_errors_have_different_codes() {
 
 #[tokio::test]
 async fn incomplete_counters_are_errors() {
-    let counted =
+    let counters =
         "kong_http_requests_total{code=\"500\"} 3\nkong_http_requests_total{code=\"200\"} 4\n";
-    let half = format!(
-        "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{counted}",
-        2 * counted.len()
+    let truncated = format!(
+        "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{counters}",
+        2 * counters.len()
     );
-    let long = format!("{counted}{}", "x".repeat(MAX_METRICS));
+    let oversized = format!("{counters}{}", "x".repeat(MAX_METRICS));
     for (expected, text) in [
-        (Ok(Some((7, 3))), answer("200 OK", counted)),
-        (Ok(None), answer("200 OK", "kong_datastore_reachable 1\n")),
+        (Ok(Some((7, 3))), http_response("200 OK", counters)),
+        (
+            Ok(None),
+            http_response("200 OK", "kong_datastore_reachable 1\n"),
+        ),
         (
             Err("ADMIN_API_BAD_ANSWER"),
-            answer("404 Not Found", counted),
+            http_response("404 Not Found", counters),
         ),
         (
             Err("ADMIN_API_BROKEN"),
-            answer("500 Internal Server Error", counted),
+            http_response("500 Internal Server Error", counters),
         ),
-        (Err("ADMIN_API_BAD_ANSWER"), half),
-        (Err("ADMIN_API_BAD_ANSWER"), answer("200 OK", &long)),
+        (Err("ADMIN_API_BAD_ANSWER"), truncated),
+        (
+            Err("ADMIN_API_BAD_ANSWER"),
+            http_response("200 OK", &oversized),
+        ),
         (Err("ADMIN_API_UNREACHABLE"), String::new()),
     ] {
-        let api = api(move |_| text.clone()).await;
+        let api = fake_api(move |_| text.clone()).await;
         let answers = api.answers().await;
         let answers = answers
-            .map(|a| a.map(|a| (a.answers(), a.server_errors)))
-            .map_err(|f| f.code);
+            .map(|counts| counts.map(|counts| (counts.answers(), counts.server_errors)))
+            .map_err(|failure| failure.code);
         assert_eq!(answers, expected.map_err(Code::parse));
     }
 }
 
 #[test]
 fn plugins_loaded_without_the_list_are_recognized() {
-    let root = |told: &str| Root {
+    let kong_listing = |name_in_list: &str| Root {
         available: ["streamed", "key-auth"]
             .map(|name| (name.to_owned(), None))
             .into(),
-        configured_plugins: Some(vec![told.to_owned()]),
+        configured_plugins: Some(vec![name_in_list.to_owned()]),
         ..Root::default()
     };
-    assert!(root("bundled").has_untold("key-auth", true));
-    assert!(!root("bundled").has_untold("key-auth", false));
-    assert!(root("mine").has_untold("streamed", false));
-    assert!(!root("streamed").has_untold("streamed", false));
-    assert!(!root("bundled").has_untold("gone", true));
+    let with_bundled = true;
+    let without_bundled = false;
+    assert!(kong_listing("bundled").has_untold("key-auth", with_bundled));
+    assert!(!kong_listing("bundled").has_untold("key-auth", without_bundled));
+    assert!(kong_listing("mine").has_untold("streamed", without_bundled));
+    assert!(!kong_listing("streamed").has_untold("streamed", without_bundled));
+    assert!(!kong_listing("bundled").has_untold("gone", with_bundled));
 }
 
 #[tokio::test]
 async fn a_comparison_needs_neither_all_consumers_nor_consumer_groups() {
-    let api = api(|path| {
+    let api = fake_api(|path| {
         match path
             .split_once("?size")
             .map_or(path, |(collection, _)| collection)
         {
-            "/plugins" => answer(
+            "/plugins" => http_response(
                 "200 OK",
                 r#"{"data": [{"id": "p", "name": "acl", "consumer": {"id": "c1"}}]}"#,
             ),
-            "/consumers/c1" => answer("200 OK", r#"{"id": "c1"}"#),
-            "/consumers/ana" => answer("200 OK", r#"{"id": "c2", "username": "ana"}"#),
+            "/consumers/c1" => http_response("200 OK", r#"{"id": "c1"}"#),
+            "/consumers/ana" => http_response("200 OK", r#"{"id": "c2", "username": "ana"}"#),
             "/consumers?custom_id=k" => {
-                answer("200 OK", r#"{"data": [{"id": "c3", "custom_id": "k"}]}"#)
+                http_response("200 OK", r#"{"data": [{"id": "c3", "custom_id": "k"}]}"#)
             }
-            "/consumers" => answer("500 Internal Server Error", "too many"),
-            "/consumer_groups" => answer("403 Forbidden", "{}"),
-            _ => answer("404 Not Found", "{}"),
+            "/consumers" => http_response("500 Internal Server Error", "too many"),
+            "/consumer_groups" => http_response("403 Forbidden", "{}"),
+            _ => http_response("404 Not Found", "{}"),
         }
     });
     let consumers = ["ana", "custom_id=k"].map(str::to_owned).into();
@@ -408,10 +423,10 @@ async fn a_comparison_needs_neither_all_consumers_nor_consumer_groups() {
 #[tokio::test]
 async fn a_refusal_quotes_no_value_not_even_its_beginning() {
     let secret = "opensesame".repeat(30);
-    let said = format!(
+    let error_body = format!(
         r#"{{"message":"schema violation (config.key: invalid value: {secret}; pin: 42; 3429)"}}"#
     );
-    let api = api(move |_| answer("400 Bad Request", &said)).await;
+    let api = fake_api(move |_| http_response("400 Bad Request", &error_body)).await;
     let entity = Entity {
         id: "11111111-1111-4111-8111-111111111111".into(),
         scope: "global".into(),

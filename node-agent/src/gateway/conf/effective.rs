@@ -11,17 +11,13 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_conf_editor::kong_conf::{KongConf, ManagedLuaPath, servers};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
-use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 
-use super::file::ConfFile;
-use super::kong_env::{self, KongEnv, is_ours};
+use super::kong_env::{self, KongEnv, is_managed_key};
 use super::rendered::NginxFiles;
-use crate::gateway::WantedPlugins;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::{ProcessId, supervised};
@@ -45,14 +41,15 @@ pub fn variable(key: &str) -> String {
 /// The inferred environment. It is valid while the same master runs.
 #[derive(Debug, Default)]
 pub struct EnvironmentCache {
-    known: Mutex<InferredEnvironment>,
+    inferred: Mutex<InferredEnvironment>,
     /// A second caller waits for the result of the first.
-    settling: tokio::sync::Mutex<()>,
+    inference_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct InferredEnvironment {
     master: Option<ProcessId>,
+    /// The settings that came from variables.
     keys: BTreeSet<String>,
     /// Fingerprint of the settings that were last compared and found equal.
     fingerprint: Option<u64>,
@@ -66,19 +63,21 @@ struct InferredEnvironment {
 
 impl EnvironmentCache {
     /// Keys whose value in kong.conf is not the running one.
+    // RENAME: overridden_keys
     pub fn overridden(&self) -> BTreeSet<String> {
-        self.known.lock().overridden.clone()
+        self.inferred.lock().overridden.clone()
     }
 
-    /// Compares the inferred settings with the visible variables of Kong's start environment.
-    pub fn compare(&self, started: &Variables) {
-        let mut known = self.known.lock();
-        let seen = known
+    /// Records whether the inferred settings come only from variables that are missing in `start_variables`.
+    // RENAME: record_visibility
+    pub fn compare(&self, start_variables: &Variables) {
+        let mut inferred = self.inferred.lock();
+        let is_any_visible = inferred
             .keys
             .iter()
-            .any(|key| started.contains_key(&variable(key)));
-        known.hidden = !seen
-            && known
+            .any(|key| start_variables.contains_key(&variable(key)));
+        inferred.hidden = !is_any_visible
+            && inferred
                 .keys
                 .iter()
                 .any(|key| !SET_BY_START.contains(&key.as_str()));
@@ -86,12 +85,12 @@ impl EnvironmentCache {
 
     /// Whether Kong is started with variables that the agent cannot see. KONG_PLUGINS may be one of them.
     pub fn is_hidden(&self) -> bool {
-        self.known.lock().hidden
+        self.inferred.lock().hidden
     }
 
     /// nginx's files as the last [`Self::settle`] rendered them.
     pub fn rendered(&self) -> NginxFiles {
-        self.known.lock().rendered.clone()
+        self.inferred.lock().rendered.clone()
     }
 
     /// The environment in which rendering `text` gives the settings that run now.
@@ -99,6 +98,7 @@ impl EnvironmentCache {
     /// # Errors
     /// `EFFECTIVE_CONFIG_DIFFERS` with the names of the settings (values may be secrets); `SECRETS_FROM_ENVIRONMENT`;
     /// `CONF_REFUSED` with Kong's message when Kong rejects `text`.
+    // RENAME: infer
     pub async fn settle(
         &self,
         renderer: &Renderer<'_>,
@@ -109,9 +109,8 @@ impl EnvironmentCache {
         let conf = NodeConf::parse(text, prepared.dialect.grammar)?;
         let fingerprint = fingerprint(&conf, prepared, renderer.cli);
 
-        if let Some(key) = prepared
-            .secret_from_environment()
-            .filter(|_| !supervised::is_supervised())
+        if !supervised::is_supervised()
+            && let Some(key) = prepared.secret_from_environment()
         {
             let message = format!(
                 "{key} refers to an environment variable that only Kong's supervisor has, so a reload by the agent would lose its value; \
@@ -120,54 +119,37 @@ impl EnvironmentCache {
             return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
         }
 
-        let _one = self.settling.lock().await;
-        let mut keys = {
-            let mut known = self.known.lock();
-            if known.master != master {
-                *known = InferredEnvironment {
+        let _inference_guard = self.inference_lock.lock().await;
+        let previous_keys = {
+            let mut inferred = self.inferred.lock();
+            if inferred.master != master {
+                *inferred = InferredEnvironment {
                     master,
                     ..InferredEnvironment::default()
                 };
             }
-            if known.fingerprint == Some(fingerprint) {
-                return Ok(prepared.as_environment(&known.keys));
+            if inferred.fingerprint == Some(fingerprint) {
+                return Ok(prepared.as_environment(&inferred.keys));
             }
-            &known.keys - renderer.ours
+            &inferred.keys - renderer.ours
         };
 
-        let compare =
-            async |environment: &Environment| renderer.render(text, environment, prepared).await;
-        let (mut left, mut rendered) = compare(&prepared.as_environment(&keys)).await?;
-        if !left.is_empty() {
-            if !keys.is_empty() {
-                (left, _) = compare(&Environment::new()).await?;
-            }
-            keys = left;
-            (left, rendered) = compare(&prepared.as_environment(&keys)).await?;
-        }
-
-        if !left.is_empty() {
-            let names = left.into_iter().collect::<Vec<_>>().join(", ");
-            let message = format!(
-                "loading kong.conf would change other settings of the running Kong besides its plugins: {names}; reload Kong by hand once, \
-                 or correct these settings"
-            );
-            return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
-        }
-
+        let (keys, rendered) = renderer
+            .find_variable_keys(text, prepared, previous_keys)
+            .await?;
         let environment = prepared.as_environment(&keys);
-        let mut known = self.known.lock();
-        known.overridden = keys
+        let mut inferred = self.inferred.lock();
+        inferred.overridden = keys
             .iter()
-            .filter(|k| {
-                conf.get(k)
-                    .is_some_and(|v| Some(v.as_str()) != prepared.get(k))
+            .filter(|key| {
+                conf.get(key)
+                    .is_some_and(|value| Some(value.as_str()) != prepared.get(key))
             })
             .cloned()
             .collect();
-        known.keys = keys;
-        known.rendered = rendered;
-        known.fingerprint = Some(fingerprint);
+        inferred.keys = keys;
+        inferred.rendered = rendered;
+        inferred.fingerprint = Some(fingerprint);
         Ok(environment)
     }
 }
@@ -176,7 +158,7 @@ impl EnvironmentCache {
 fn fingerprint(conf: &NodeConf, prepared: &KongEnv, cli: &Cli) -> u64 {
     let mut hasher = DefaultHasher::new();
     for settings in [&conf.to_map(), &prepared.values] {
-        Vec::from_iter(settings.iter().filter(|(key, _)| !is_ours(key))).hash(&mut hasher);
+        Vec::from_iter(settings.iter().filter(|(key, _)| !is_managed_key(key))).hash(&mut hasher);
     }
     cli.template_path()
         .and_then(|path| cli.identity.rights.read(path).ok())
@@ -192,12 +174,48 @@ pub struct Renderer<'a> {
     /// Prefix of the running Kong.
     pub prefix: &'a Path,
     /// Time limit for one command.
+    // RENAME: timeout
     pub limit: Duration,
-    /// Keys of kctl's own lines for nginx, which [`check_nginx`] checks instead.
+    /// Keys of kctl's own lines for nginx. They may differ; [`super::overrides`] checks them instead.
+    // RENAME: managed_keys
     pub ours: &'a BTreeSet<String>,
 }
 
 impl Renderer<'_> {
+    /// Finds the settings that must be passed as variables, so that `text` renders like `prepared`.
+    /// Tries `guess` first. Returns their keys, and nginx's files as rendered with them.
+    async fn find_variable_keys(
+        &self,
+        text: &[u8],
+        prepared: &KongEnv,
+        guess: BTreeSet<String>,
+    ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
+        let (mut keys, files) = self
+            .render(text, &prepared.as_environment(&guess), prepared)
+            .await?;
+        if keys.is_empty() {
+            return Ok((guess, files));
+        }
+
+        // Whatever differs without any variables must have come from one.
+        if !guess.is_empty() {
+            (keys, _) = self.render(text, &Environment::new(), prepared).await?;
+        }
+        let (unexplained, files) = self
+            .render(text, &prepared.as_environment(&keys), prepared)
+            .await?;
+        if unexplained.is_empty() {
+            return Ok((keys, files));
+        }
+
+        let names = Vec::from_iter(unexplained).join(", ");
+        let message = format!(
+            "loading kong.conf would change other settings of the running Kong besides its plugins: {names}; reload Kong by hand once, \
+             or correct these settings"
+        );
+        Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message))
+    }
+
     /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the prepared ones, and nginx's files.
     pub async fn render(
         &self,
@@ -212,32 +230,35 @@ impl Renderer<'_> {
             ours,
         } = *self;
         let scratch = Scratch::for_nginx(prefix, cli)?;
-        let there = scratch.prefix();
-        let ended = scratch
+        let scratch_prefix = scratch.prefix();
+        let output = scratch
             .run(cli, &["prepare"], text, environment, limit)
             .await?;
-        if !ended.succeeded() {
+        if !output.succeeded() {
             return Err(Failure::new(
                 Code::CONF_REFUSED,
-                ended
-                    .quoted()
-                    .replace(&*there.to_string_lossy(), &prefix.to_string_lossy()),
+                output.quoted().replace(
+                    &*scratch_prefix.to_string_lossy(),
+                    &prefix.to_string_lossy(),
+                ),
             ));
         }
-        let here = prepared.get("prefix").map_or(prefix, Path::new);
-        let rendered = KongEnv::read(&there, &prepared.dialect)?;
-        let mut differences = prepared.differences(here, &rendered, &there);
+
+        let real_prefix = prepared.get("prefix").map_or(prefix, Path::new);
+        let rendered = KongEnv::read(&scratch_prefix, &prepared.dialect)?;
+        let mut differences = prepared.differences(real_prefix, &rendered, &scratch_prefix);
         differences.retain(|key| !ours.contains(key));
+
         // `LUA_PATH` shows only in nginx's configuration. Entries that Kong's command itself adds are in both.
-        let brought = kong_env::stray_lua_path(&there, rendered.lua_path());
+        let added_by_command = kong_env::stray_lua_path(&scratch_prefix, rendered.lua_path());
         if kong_env::stray_lua_path(prefix, prepared.lua_path())
             .iter()
-            .any(|entry| !brought.contains(entry))
+            .any(|entry| !added_by_command.contains(entry))
         {
             differences.insert("LUA_PATH (environment)".into());
         }
 
-        let mut files = NginxFiles::read(&there, here);
+        let mut files = NginxFiles::read(&scratch_prefix, real_prefix);
         for key in ours {
             for value in [prepared.get(key), rendered.get(key)].into_iter().flatten() {
                 files.permit(key, value);
@@ -247,181 +268,17 @@ impl Renderer<'_> {
     }
 }
 
-/// Returns an error when `plugins` or `lua_package_path` of the running Kong do not come from kong.conf. An edit would
-/// then have no effect, or a wrong one. `ours` are the names that may differ.
-///
-/// # Errors
-/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
-pub fn check_directives(
-    conf: &ConfFile,
-    prepared: &KongEnv,
-    path: &ManagedLuaPath,
-    ours: &BTreeSet<String>,
-) -> Result<(), Failure> {
-    let younger = conf.modified > prepared.modified;
-    let expanded = |names: Vec<String>| prepared.dialect.expanded(&names);
-    let running = expanded(prepared.plugins()?);
-    let written = expanded(conf.conf.plugins()?);
-    let lost: Vec<&String> = running
-        .difference(&written)
-        .filter(|name| !ours.contains(*name))
-        .collect();
-    let gained: Vec<&String> = written
-        .difference(&running)
-        .filter(|name| !ours.contains(*name))
-        .collect();
-    let names = |list: &[&String]| {
-        list.iter()
-            .map(|n| n.as_str())
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-
-    if !lost.is_empty() && younger {
-        let message = format!(
-            "kong.conf was edited after Kong last read it and lacks plugins that run: {}; reload Kong by hand, or list them again",
-            names(&lost)
-        );
-        return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
-    }
-
-    // A newer file may list more plugins, because the next reload loads them.
-    if !lost.is_empty() || (!gained.is_empty() && !younger) {
-        let (what, list) = if lost.is_empty() {
-            ("lacks", names(&gained))
-        } else {
-            ("has", names(&lost))
-        };
-        let message = format!(
-            "the running Kong {what} {list}, unlike its kong.conf: KONG_PLUGINS is set in Kong's start environment, so editing the file \
-             would have no effect; unset it there"
-        );
-        return Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
-    }
-
-    if prepared.conf.users_lua_path(path) != conf.conf.users_lua_path(path) {
-        let (code, why) = if younger {
-            (
-                Code::EFFECTIVE_CONFIG_DIFFERS,
-                "kong.conf was edited after Kong last read it; reload Kong by hand",
-            )
-        } else {
-            (
-                Code::ENV_OVERRIDES_CONF,
-                "KONG_LUA_PACKAGE_PATH is set in Kong's start environment; unset it there",
-            )
-        };
-        return Err(Failure::new(
-            code,
-            format!("the running `lua_package_path` differs from kong.conf: {why}"),
-        ));
-    }
-    Ok(())
-}
-
-/// Returns an error when kctl is about to edit `pluginserver_names`, but the running Kong has that list from elsewhere.
-///
-/// # Errors
-/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
-pub fn check_servers(
-    file: &ConfFile,
-    prepared: &KongEnv,
-    wanted: &WantedPlugins,
-) -> Result<(), Failure> {
-    let (Some(written), Some(running)) = (file.conf.as_conf(), prepared.conf.as_conf()) else {
-        return Ok(());
-    };
-    let only_in = |one: &KongConf, other: &KongConf| {
-        let known: BTreeSet<_> = other
-            .servers()
-            .into_iter()
-            .chain(other.replaced_servers().into_values())
-            .collect();
-        one.servers()
-            .into_iter()
-            .find(|server| !servers::is_own(server) && !known.contains(server))
-    };
-    let is_edited = wanted.in_go().next().is_some() || !written.own_servers().is_empty();
-    let Some(server) = only_in(running, written)
-        .or_else(|| only_in(written, running))
-        .filter(|_| is_edited)
-    else {
-        return Ok(());
-    };
-
-    let (code, why) = if file.modified > prepared.modified {
-        (
-            Code::EFFECTIVE_CONFIG_DIFFERS,
-            "the file was edited after Kong last read it; reload Kong by hand",
-        )
-    } else {
-        (
-            Code::ENV_OVERRIDES_CONF,
-            "KONG_PLUGINSERVER_NAMES is set in Kong's start environment; move it into the file",
-        )
-    };
-    Err(Failure::new(
-        code,
-        format!("the running Kong and kong.conf differ in the plugin server `{server}`: {why}"),
-    ))
-}
-
-/// Returns an error when the running Kong has other nginx directives under a key that kctl adds to, and they come
-/// neither from kong.conf nor from kctl. They come from Kong's start environment. A line of kctl in the file would have
-/// no effect there, or would remove them here.
-///
-/// Checks only directives that may be repeated. For others, the running value may be Kong's own default.
-///
-/// # Errors
-/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
-pub fn check_nginx(
-    conf: &ConfFile,
-    prepared: &KongEnv,
-    ours: &BTreeSet<NginxSetting>,
-) -> Result<(), Failure> {
-    let keys: BTreeSet<&str> = ours
-        .iter()
-        .filter(|s| s.is_repeatable())
-        .map(|s| s.key.as_str())
-        .collect();
-    let explained = &conf.conf.users_nginx() | ours;
-    let running = prepared.conf.nginx();
-    let foreign = running
-        .iter()
-        .find(|s| keys.contains(s.key.as_str()) && !explained.contains(*s));
-    let Some(setting) = foreign else {
-        return Ok(());
-    };
-    let key = &setting.key;
-    let (code, why) = if conf.modified > prepared.modified {
-        (
-            Code::EFFECTIVE_CONFIG_DIFFERS,
-            "the file was edited after Kong last read it; reload Kong by hand".to_owned(),
-        )
-    } else {
-        let variable = variable(key);
-        (
-            Code::ENV_OVERRIDES_CONF,
-            format!("{variable} is set in Kong's start environment; unset it there"),
-        )
-    };
-    Err(Failure::new(
-        code,
-        format!("the running Kong has `{setting}`, which is not in kong.conf: {why}"),
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_timeout_that_kong_start_sets_is_no_hidden_variable() {
-        let inferred = EnvironmentCache::default();
+        let cache = EnvironmentCache::default();
         for (key, is_hidden) in [("pg_timeout", false), ("pg_host", true)] {
-            inferred.known.lock().keys.insert(key.into());
-            inferred.compare(&Variables::default());
-            assert_eq!(inferred.is_hidden(), is_hidden, "{key}");
+            cache.inferred.lock().keys.insert(key.into());
+            cache.compare(&Variables::default());
+            assert_eq!(cache.is_hidden(), is_hidden, "{key}");
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Reads a node's configuration file, with a clear error for every problem, and replaces it atomically.
+//!
+//! The agent may be root while Kong's user owns the directory. So all access goes through a
+//! [`Place`], which pins that directory and knows whether another user could have planted a link.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -20,10 +23,10 @@ use crate::guarded::{self, Place};
 
 const STEP: &str = "conf.write";
 /// First line of a kong.conf that kctl creates because there was none.
-const NEW: &[u8] =
+const NEW_FILE_TEXT: &[u8] =
     b"# Created by kctl: this node had no kong.conf. KONG_... variables in Kong's start environment override it.\n";
 /// Backups kept beside the agent's state.
-const BACKUPS: usize = 10;
+const MAX_BACKUPS: usize = 10;
 /// Settings by which a file under another name shows that it is a kong.conf.
 const TYPICAL_KEYS: [&str; 8] = [
     "proxy_listen",
@@ -47,6 +50,7 @@ pub struct ConfFile {
     pub conf: NodeConf,
     pub modified: SystemTime,
     mode: u32,
+    /// The user and the group.
     pub owner: (u32, u32),
     /// The file does not exist yet.
     pub is_new: bool,
@@ -58,8 +62,8 @@ impl ConfFile {
     /// `CONF_YAML_UNSAFE`.
     pub fn read(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let shown = path.display();
-        let place = Place::of(path).map_err(|e| trouble(path, &e))?;
-        let metadata = place.metadata().map_err(|e| trouble(path, &e))?;
+        let place = Place::of(path).map_err(|e| read_failure(path, &e))?;
+        let metadata = place.metadata().map_err(|e| read_failure(path, &e))?;
         if !metadata.is_file() {
             let what = if metadata.is_dir() {
                 "a directory"
@@ -74,11 +78,11 @@ impl ConfFile {
             return Err(too_large());
         }
         let mut text = Vec::new();
-        let file = place.open().map_err(|e| trouble(path, &e))?;
-        let metadata = file.metadata().map_err(|e| trouble(path, &e))?;
+        let file = place.open().map_err(|e| read_failure(path, &e))?;
+        let metadata = file.metadata().map_err(|e| read_failure(path, &e))?;
         file.take(MAX_BYTES as u64 + 1)
             .read_to_end(&mut text)
-            .map_err(|e| trouble(path, &e))?;
+            .map_err(|e| read_failure(path, &e))?;
         if text.is_empty() {
             let message = format!(
                 "{shown} is empty, as after an interrupted write; restore it (a comment is enough for a node without settings)"
@@ -111,6 +115,7 @@ impl ConfFile {
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
+    // RENAME: check_readable_by
     pub fn check_open_to(&self, kong: impl FnOnce() -> Arc<Identity>) -> Result<(), Failure> {
         let exposed = self
             .origin
@@ -136,6 +141,7 @@ impl ConfFile {
     ///
     /// # Errors
     /// Also `CONF_UTF16` and `CONF_IS_NGINX`.
+    // RENAME: read_user_path
     pub fn read_named(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let file = Self::read(path, grammar)?;
         file.is_other()
@@ -143,6 +149,7 @@ impl ConfFile {
     }
 
     /// The kind of the file, if it is not a kong.conf.
+    // RENAME: wrong_file_kind
     pub fn is_other(&self) -> Option<NoKongConf> {
         self.conf.as_conf().and_then(|_| NoKongConf::of(&self.text))
     }
@@ -152,11 +159,12 @@ impl ConfFile {
     ///
     /// # Errors
     /// As [`Self::read`], except `CONF_MISSING`.
+    // RENAME: read_or_new
     pub fn read_or_begin(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         match Self::read(path, grammar) {
             Err(error) if error.code == Code::CONF_MISSING => Ok(Self {
-                conf: NodeConf::parse(NEW, grammar)?,
-                text: NEW.to_vec(),
+                conf: NodeConf::parse(NEW_FILE_TEXT, grammar)?,
+                text: NEW_FILE_TEXT.to_vec(),
                 modified: SystemTime::UNIX_EPOCH,
                 mode: 0o644,
                 owner: (geteuid().as_raw(), getegid().as_raw()),
@@ -174,13 +182,14 @@ impl ConfFile {
     /// # Errors
     /// Those of `mkdir` and `readdir`.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
+    // RENAME: plan_backup
     pub fn backup(&self, backups: &Path) -> io::Result<Option<PathBuf>> {
         durable::make_directories(backups)?;
-        let mut kept: Vec<PathBuf> = fs::read_dir(backups)?
-            .filter_map(|e| e.ok().map(|e| e.path()))
+        let mut existing: Vec<PathBuf> = fs::read_dir(backups)?
+            .filter_map(|entry| entry.ok().map(|entry| entry.path()))
             .collect();
-        kept.sort();
-        if kept
+        existing.sort();
+        if existing
             .last()
             .and_then(|newest| guarded::read(newest).ok())
             .as_ref()
@@ -188,10 +197,10 @@ impl ConfFile {
         {
             return Ok(None);
         }
-        let surplus = (kept.len() + 1).saturating_sub(BACKUPS);
-        kept.iter()
-            .take(surplus)
-            .for_each(|old| drop(guarded::remove_file(old)));
+        let surplus = (existing.len() + 1).saturating_sub(MAX_BACKUPS);
+        for oldest in existing.iter().take(surplus) {
+            let _best_effort = guarded::remove_file(oldest);
+        }
         let stamp = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default()
@@ -203,12 +212,12 @@ impl ConfFile {
     ///
     /// # Errors
     /// As [`Self::replace`].
+    // RENAME: replace_with_backup
     pub fn replace_keeping(&self, text: &[u8], backups: &Path) -> Result<(), Failure> {
         let copy = self.backup(backups).map_err(|e| self.not_written(&e))?;
-        let kept = copy.map_or(Ok(()), |copy| {
-            durable::replace("conf.backup", &copy, &self.text)
-        });
-        kept.map_err(|e| self.not_written(&e))?;
+        if let Some(copy) = copy {
+            durable::replace("conf.backup", &copy, &self.text).map_err(|e| self.not_written(&e))?;
+        }
         self.replace(text)
     }
 
@@ -228,36 +237,28 @@ impl ConfFile {
 
         let place = self.place_to_write()?;
         let temporary = temporary_beside(&place);
-        let renamed = || -> io::Result<()> {
-            durable::renamed(&temporary.pinned(), &place.pinned())?;
-            pass(STEP, "renamed")?;
-            durable::sync_directory(&place.pinned_directory())?;
-            pass(STEP, "done")
-        };
-        let written = self
-            .write_beside(&temporary, text)
-            .and_then(|()| self.unchanged(&place));
-        let done = written.and_then(|()| renamed().map_err(|e| self.not_written(&e)));
+        let result = self
+            .write_temporary(&temporary, text)
+            .and_then(|()| self.ensure_unchanged(&place))
+            .and_then(|()| rename_durably(&temporary, &place).map_err(|e| self.not_written(&e)));
 
-        if done.is_err() {
+        if result.is_err() {
             // Delete the temporary file, if it is still there.
             let _ = temporary.remove();
         }
-        done
+        result
     }
 
     fn place_to_write(&self) -> Result<Place, Failure> {
         let Some(place) = self.place() else {
             tracing::info!(path = %self.target.display(), "created, because this node had no kong.conf");
-            let made = self
-                .target
-                .parent()
-                .map_or(Ok(()), durable::make_directories);
-            return made
-                .and_then(|()| Place::to_change(&self.target))
-                .map_err(|e| self.not_written(&e));
+            if let Some(directory) = self.target.parent() {
+                durable::make_directories(directory).map_err(|e| self.not_written(&e))?;
+            }
+            return Place::to_change(&self.target).map_err(|e| self.not_written(&e));
         };
-        // Kong's package gives root's links to Kong's user. That user cannot make another file of root look like a kong.conf.
+        // Kong's package gives root's links to Kong's user, so such a link must be followed to a real
+        // kong.conf. That is safe, because this user cannot make another file of root look like one.
         if !self.is_clearly_kongs() {
             place
                 .check_writable()
@@ -266,7 +267,9 @@ impl ConfFile {
         Ok(place.clone())
     }
 
-    fn write_beside(&self, place: &Place, text: &[u8]) -> Result<(), Failure> {
+    /// Writes `text` with the owner and mode of the original. `pass` and `faults` are hooks for
+    /// tests that inject faults.
+    fn write_temporary(&self, place: &Place, text: &[u8]) -> Result<(), Failure> {
         // The owner or mode of a file that an earlier run left behind may be wrong.
         let _ = place.remove();
         let temporary = &place.pinned();
@@ -275,10 +278,10 @@ impl ConfFile {
         let mut file = place.create().map_err(failed)?;
         faults::created(temporary);
         file.write_all(text).map_err(failed)?;
-        let now = file.metadata().map_err(failed)?;
-        if (now.uid(), now.gid()) != self.owner {
+        let metadata = file.metadata().map_err(failed)?;
+        if (metadata.uid(), metadata.gid()) != self.owner {
             fchown(&file, Some(self.owner.0), Some(self.owner.1)).map_err(|_| {
-                let whom = if now.uid() == self.owner.0 { "group" } else { "user" };
+                let whom = if metadata.uid() == self.owner.0 { "group" } else { "user" };
                 let message = format!(
                     "{} belongs to another {whom}, and the agent may not write files for that {whom}",
                     self.target.display()
@@ -295,12 +298,12 @@ impl ConfFile {
         pass(STEP, "synced").map_err(failed)
     }
 
-    fn unchanged(&self, place: &Place) -> Result<(), Failure> {
-        let same = match place.read() {
-            Ok(now) => !self.is_new && now == self.text,
+    fn ensure_unchanged(&self, place: &Place) -> Result<(), Failure> {
+        let is_unchanged = match place.read() {
+            Ok(current) => !self.is_new && current == self.text,
             Err(error) => self.is_new && error.kind() == io::ErrorKind::NotFound,
         };
-        if same {
+        if is_unchanged {
             return Ok(());
         }
         let message = format!(
@@ -310,6 +313,7 @@ impl ConfFile {
         Err(Failure::new(Code::CONF_CHANGED, message))
     }
 
+    // RENAME: write_failure
     pub fn not_written(&self, error: &io::Error) -> Failure {
         let path = self.target.display();
         let (code, hint) = match error.kind() {
@@ -333,11 +337,19 @@ impl ConfFile {
     }
 }
 
+fn rename_durably(from: &Place, to: &Place) -> io::Result<()> {
+    durable::renamed(&from.pinned(), &to.pinned())?;
+    pass(STEP, "renamed")?;
+    durable::sync_directory(&to.pinned_directory())?;
+    pass(STEP, "done")
+}
+
 pub(crate) fn temporary_beside(target: &Place) -> Place {
     target.beside(format!(".{}.kctl-new", target.name().display()))
 }
 
 /// Deletes the temporary file that an agent left behind if it was killed during [`ConfFile::replace`].
+// RENAME: remove_leftover
 pub fn sweep(path: &Path) {
     if let Ok(target) = Place::of(path) {
         // Usually there is none.
@@ -345,7 +357,7 @@ pub fn sweep(path: &Path) {
     }
 }
 
-fn trouble(path: &Path, error: &io::Error) -> Failure {
+fn read_failure(path: &Path, error: &io::Error) -> Failure {
     let shown = path.display();
     match error.kind() {
         io::ErrorKind::NotFound => Failure::new(

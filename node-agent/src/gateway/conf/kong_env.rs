@@ -28,13 +28,17 @@ use crate::guarded;
 use crate::rights::Rights;
 
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
-const TRUSTED: &str = "lua_ssl_trusted_certificate";
+const TRUSTED_CERTIFICATES: &str = "lua_ssl_trusted_certificate";
+
+/// Kong's default for `db_update_frequency` and `worker_state_update_frequency`, in seconds.
+const DEFAULT_UPDATE_FREQUENCY: f64 = 5.0;
 
 /// Whether kctl may change the value. All others must stay the same.
-pub(super) fn is_ours(key: &str) -> bool {
+pub(super) fn is_managed_key(key: &str) -> bool {
     ["plugins", "custom_plugins", "lua_package_path"].contains(&key) || servers::is_own_key(key)
 }
 
+/// The *prepared* configuration of a prefix.
 #[derive(Clone, Debug)]
 pub struct KongEnv {
     pub(super) values: BTreeMap<String, String>,
@@ -62,7 +66,7 @@ impl KongEnv {
     /// # Errors
     /// As [`Self::read`].
     pub fn from_file(path: &Path, dialect: &Dialect) -> Result<Self, Failure> {
-        let failed = |error: io::Error| match error.kind() {
+        let read_failure = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => {
                 let message = format!(
                     "{} is missing or empty: no Kong was started with this prefix yet",
@@ -75,7 +79,7 @@ impl KongEnv {
                 format!("{} cannot be read ({error})", path.display()),
             ),
         };
-        let metadata = fs::metadata(path).map_err(failed)?;
+        let metadata = fs::metadata(path).map_err(read_failure)?;
         // Kong writes no comments after these values, whatever its rules for comments in kong.conf are.
         let grammar = match dialect.grammar {
             Grammar::Conf(style) => Grammar::Conf(Style {
@@ -84,9 +88,9 @@ impl KongEnv {
             }),
             Grammar::Yml(key) => Grammar::Yml(key),
         };
-        let conf = NodeConf::parse(&guarded::read(path).map_err(failed)?, grammar)?;
+        let conf = NodeConf::parse(&guarded::read(path).map_err(read_failure)?, grammar)?;
         if conf.get("prefix").is_none() {
-            return Err(failed(io::ErrorKind::NotFound.into()));
+            return Err(read_failure(io::ErrorKind::NotFound.into()));
         }
         let modified = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
         let owner = (metadata.uid(), metadata.gid());
@@ -103,14 +107,15 @@ impl KongEnv {
     ///
     /// # Errors
     /// `PREFIX_DIFFERS` when the file names another directory.
+    // RENAME: from_legacy_conf
     pub fn of(file: &ConfFile, prefix: &Path, dialect: Dialect) -> Result<Self, Failure> {
         let conf = &file.conf;
-        let there = conf
+        let working_dir = conf
             .get("nginx_working_dir")
             .unwrap_or_else(|| "/usr/local/kong/".into());
-        if !process::is_same(Path::new(&there), prefix) {
+        if !process::is_same(Path::new(&working_dir), prefix) {
             let message = format!(
-                "the file's nginx_working_dir is {there}, but the configured prefix is {}; make them equal",
+                "the file's nginx_working_dir is {working_dir}, but the configured prefix is {}; make them equal",
                 prefix.display()
             );
             return Err(Failure::new(Code::PREFIX_DIFFERS, message));
@@ -122,7 +127,7 @@ impl KongEnv {
             )
         });
         let values = BTreeMap::from([
-            ("prefix".to_owned(), there),
+            ("prefix".to_owned(), working_dir),
             ("admin_listen".to_owned(), admin),
             (
                 "database".to_owned(),
@@ -190,6 +195,7 @@ impl KongEnv {
     }
 
     /// A hash that is equal for nodes that share a database; empty without one.
+    // RENAME: datastore_hash
     pub fn datastore(&self) -> String {
         if self.home() != ConfigHome::Database {
             return String::new();
@@ -206,6 +212,7 @@ impl KongEnv {
 
     /// A hash that is equal for all Kongs of a hybrid cluster: of the certificate that they share, or of the one that
     /// signs theirs.
+    // RENAME: cluster_hash
     pub fn cluster(&self) -> String {
         if self.role() == KongRole::Traditional {
             return String::new();
@@ -239,23 +246,25 @@ impl KongEnv {
         if self.home() != ConfigHome::Database {
             return 0;
         }
-        let seconds = self.seconds("db_update_frequency", 5.0)
-            + self.seconds("db_update_propagation", 0.0)
-            + self.seconds("worker_state_update_frequency", 5.0);
+        let seconds = self.poll_seconds()
+            + self.seconds("worker_state_update_frequency", DEFAULT_UPDATE_FREQUENCY);
         (seconds * 1000.0).max(0.0) as u64
     }
 
-    /// See [`kctl_shared::spec::KongFacts::poll_ms`].
+    fn poll_seconds(&self) -> f64 {
+        self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
+            + self.seconds("db_update_propagation", 0.0)
+    }
+
+    /// Milliseconds until this Kong notices a write that another node made to the database.
     pub fn poll_ms(&self) -> u64 {
         if self.home() != ConfigHome::Database || self.role() == KongRole::ControlPlane {
             return 0;
         }
-        let seconds =
-            self.seconds("db_update_frequency", 5.0) + self.seconds("db_update_propagation", 0.0);
-        (seconds * 1000.0) as u64
+        (self.poll_seconds() * 1000.0) as u64
     }
 
-    /// See [`kctl_shared::spec::KongFacts::rebuild_ms`]. A control plane serves no clients.
+    /// Milliseconds from then until all workers use the change. A control plane serves no clients.
     pub fn rebuild_ms(&self) -> u64 {
         /// For the rebuild itself, and for timers that fire late.
         const MARGIN_MS: u64 = 500;
@@ -272,17 +281,17 @@ impl KongEnv {
         if self.role() != KongRole::DataPlane {
             return String::new();
         }
-        let kept = || guarded::read_to_string(prefix.join("kong.id")).unwrap_or_default();
-        self.get("node_id")
-            .map_or_else(kept, str::to_owned)
-            .trim()
-            .to_owned()
+        let id = match self.get("node_id") {
+            Some(id) => id.to_owned(),
+            None => guarded::read_to_string(prefix.join("kong.id")).unwrap_or_default(),
+        };
+        id.trim().to_owned()
     }
 
     /// How long a change may take from the database of a control plane to its data planes. Other control planes poll
     /// the database, and each waits as long again after a push.
     pub fn push_time(&self) -> Duration {
-        let seconds = 2.0 * self.seconds("db_update_frequency", 5.0)
+        let seconds = 2.0 * self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
             + self.seconds("db_update_propagation", 0.0);
         Duration::from_secs_f64((seconds + 1.0).clamp(1.0, 3600.0))
     }
@@ -322,21 +331,26 @@ impl KongEnv {
         other: &Self,
         others_prefix: &Path,
     ) -> BTreeSet<String> {
-        let here = prefix.to_string_lossy();
-        let there = others_prefix.to_string_lossy();
-        let keys: BTreeSet<&String> = self.values.keys().chain(other.values.keys()).collect();
-        let differs = |key: &&&String| {
-            let theirs = other.get(key).map(|value| value.replace(&*there, &here));
-            let same = match key.as_str() {
-                TRUSTED => set(self.get(key)) == set(theirs.as_deref()),
-                _ => self.get(key) == theirs.as_deref(),
+        let prefix = prefix.to_string_lossy();
+        let others_prefix = others_prefix.to_string_lossy();
+        let keys: BTreeSet<&str> = self.keys().chain(other.keys()).collect();
+
+        let mut differences = BTreeSet::new();
+        for key in keys {
+            let other_value = other
+                .get(key)
+                .map(|value| value.replace(&*others_prefix, &prefix));
+            let is_equal = match key {
+                TRUSTED_CERTIFICATES => {
+                    list_items(self.get(key)) == list_items(other_value.as_deref())
+                }
+                _ => self.get(key) == other_value.as_deref(),
             };
-            !is_ours(key) && !same
-        };
-        keys.iter()
-            .filter(differs)
-            .map(|key| (**key).clone())
-            .collect()
+            if !is_equal && !is_managed_key(key) {
+                differences.insert(key.to_owned());
+            }
+        }
+        differences
     }
 
     /// A key whose value is kept in an environment variable; its text is not in the file.
@@ -348,32 +362,25 @@ impl KongEnv {
     }
 
     /// Whether a value is in a vault. Kong keeps such values beside this file, encrypted with the file's hash.
+    // RENAME: has_vault_references
     pub fn has_references(&self) -> bool {
         self.values
             .values()
             .any(|value| value.contains("{vault://"))
     }
 
-    /// Whether the files that the settings name, such as certificates, are as Kong found them when it prepared `prefix`. Kong
-    /// also names files of its own in the prefix that it has not needed.
+    /// Whether the files that the settings name, such as certificates, are as Kong found them when it prepared `prefix`.
     pub fn has_same_files(&self, prefix: &Path) -> bool {
-        let is_input = |key: &str| {
-            !["_log", "_logs", "kong_env", "lua_package_", "_cmd"]
-                .iter()
-                .any(|w| key.contains(w))
-        };
-        let named = self
-            .values
-            .iter()
-            .filter(|(key, _)| is_input(key))
-            .flat_map(|(_, value)| value.split(','));
         let prefix = self.get("prefix").map_or(prefix, Path::new);
-
-        named
+        self.values
+            .iter()
+            .filter(|(key, _)| may_name_input_file(key))
+            .flat_map(|(_, value)| value.split(','))
             .map(|item| Path::new(item.trim()))
             .filter(|path| path.is_absolute())
             .all(|path| match fs::metadata(path) {
                 Ok(file) => !file.is_file() || changed_at(&file) <= self.modified,
+                // Kong also names files of its own in the prefix that it never had to create.
                 Err(_) => path.starts_with(prefix),
             })
     }
@@ -381,22 +388,31 @@ impl KongEnv {
     /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`. A key that is
     /// missing here was set to an empty value.
     pub fn as_environment(&self, keys: &BTreeSet<String>) -> BTreeMap<String, String> {
-        keys.iter().map(|k| (variable(k), self.given(k))).collect()
+        keys.iter()
+            .map(|key| (variable(key), self.user_value(key)))
+            .collect()
     }
 
     /// A value without the certificates that Kong itself added.
-    fn given(&self, key: &str) -> String {
+    fn user_value(&self, key: &str) -> String {
         let value = self.get(key).unwrap_or_default();
-        if key != TRUSTED || self.role() != KongRole::DataPlane {
+        if key != TRUSTED_CERTIFICATES || self.role() != KongRole::DataPlane {
             return value.to_owned();
         }
         let added = [self.get("cluster_cert"), self.get("cluster_ca_cert")];
-        let given = value
+        let user_items = value
             .split(',')
             .map(str::trim)
             .filter(|item| !added.contains(&Some(item)));
-        given.collect::<Vec<_>>().join(",")
+        user_items.collect::<Vec<_>>().join(",")
     }
+}
+
+/// Whether a path in this setting may be one that `kong prepare` reads.
+fn may_name_input_file(key: &str) -> bool {
+    !["_log", "_logs", "kong_env", "lua_package_", "_cmd"]
+        .iter()
+        .any(|part| key.contains(part))
 }
 
 /// When the content, owner or mode of a file last changed. Unlike the time of modification, no tool can set it back.
@@ -408,7 +424,7 @@ pub(crate) fn changed_at(file: &fs::Metadata) -> SystemTime {
         )
 }
 
-fn set(list: Option<&str>) -> BTreeSet<&str> {
+fn list_items(list: Option<&str>) -> BTreeSet<&str> {
     list.into_iter()
         .flat_map(|list| list.split(','))
         .map(str::trim)
@@ -433,6 +449,7 @@ pub fn rendered_lua_path(prefix: &Path) -> Option<String> {
 
 /// Entries that `LUA_PATH` of the command that rendered `prefix` added to `lua_path`, the path of its settings. Kong's
 /// own executable may be a script that sets it.
+// RENAME: extra_lua_path_entries
 pub fn stray_lua_path(prefix: &Path, lua_path: &str) -> Vec<String> {
     let rendered = rendered_lua_path(prefix).unwrap_or_default();
     let tail = rendered.strip_prefix(lua_path).unwrap_or_default();

@@ -24,7 +24,7 @@ impl Directive {
 
 /// The directives of `text` in order. Syntax errors are left for nginx to report.
 pub fn parse(text: &str) -> Vec<Directive> {
-    let mut found = Vec::new();
+    let mut directives = Vec::new();
     let mut context = Vec::new();
     let mut words = Vec::<String>::new();
     let mut at = 0;
@@ -32,60 +32,66 @@ pub fn parse(text: &str) -> Vec<Directive> {
 
     while let Some(&byte) = text.as_bytes().get(at) {
         let rest = &text[at..];
-        at += 1;
-        match byte {
-            b'#' => at += through(&rest[1..], "\n"),
-            b'}' => drop(context.pop()),
-            b';' | b'{' if words.is_empty() => {}
+        // Each arm returns the number of bytes that it has consumed.
+        at += match byte {
+            b'#' => length_through(rest, "\n"),
+            b'}' => {
+                context.pop();
+                1
+            }
+            b';' | b'{' if words.is_empty() => 1,
             b';' | b'{' => {
                 let name = words.remove(0);
-                let around = context.clone();
+                let outer_blocks = context.clone();
+                let mut length = 1;
                 if byte == b'{' && name.ends_with("_by_lua_block") {
-                    let code = &rest[..lua_block(rest)];
-                    words.push(code.split_whitespace().collect::<Vec<_>>().join(" "));
-                    at += code.len() - 1;
+                    length = lua_block_length(rest);
+                    let code: Vec<_> = rest[..length].split_whitespace().collect();
+                    words.push(code.join(" "));
                 } else if byte == b'{' {
                     context.push(name.clone());
                 }
-                let args = std::mem::take(&mut words);
-                found.push(Directive {
-                    context: around,
+                directives.push(Directive {
+                    context: outer_blocks,
                     name,
-                    args,
-                    span: start..at,
+                    args: std::mem::take(&mut words),
+                    span: start..at + length,
                 });
+                length
             }
-            _ if byte.is_ascii_whitespace() => {}
+            _ if byte.is_ascii_whitespace() => 1,
             _ => {
                 if words.is_empty() {
-                    start = at - 1;
+                    start = at;
                 }
-                let quote = matches!(byte, b'"' | b'\'').then_some(char::from(byte));
-                let word = &rest[..if quote.is_some() {
-                    quoted(rest)
-                } else {
-                    bare(rest)
-                }];
-                words.push(
-                    quote
-                        .and_then(|quote| word[1..].strip_suffix(quote))
-                        .unwrap_or(word)
-                        .to_owned(),
-                );
-                at += word.len() - 1;
+                let (word, length) = read_word(rest);
+                words.push(word.to_owned());
+                length
             }
-        }
+        };
     }
-    found
+    directives
+}
+
+/// The word that `text` begins with, without quotation marks, and its length with them.
+fn read_word(text: &str) -> (&str, usize) {
+    if text.starts_with(['"', '\'']) {
+        let word = &text[..string_length(text)];
+        let (quote, inner) = word.split_at(1);
+        (inner.strip_suffix(quote).unwrap_or(word), word.len())
+    } else {
+        let length = bare_word_length(text);
+        (&text[..length], length)
+    }
 }
 
 /// Length of `text` up to and including `end`, or of all of it.
-fn through(text: &str, end: &str) -> usize {
+fn length_through(text: &str, end: &str) -> usize {
     text.find(end).map_or(text.len(), |at| at + end.len())
 }
 
 /// Length of the string that `text` begins with.
-fn quoted(text: &str) -> usize {
+fn string_length(text: &str) -> usize {
     let mut bytes = text.bytes().enumerate();
     let quote = bytes.next().map(|(_, quote)| quote);
     while let Some((at, byte)) = bytes.next() {
@@ -99,20 +105,20 @@ fn quoted(text: &str) -> usize {
 }
 
 /// Length of the word that `text` begins with. The brace of `${name}` opens no block.
-fn bare(text: &str) -> usize {
-    let ends = |pair: &[u8]| match pair {
+fn bare_word_length(text: &str) -> usize {
+    let ends_word = |pair: &[u8]| match pair {
         [b'\\', _] | [b'$', b'{'] => false,
         [_, next] => next.is_ascii_whitespace() || b";{".contains(next),
         _ => false,
     };
     text.as_bytes()
         .windows(2)
-        .position(ends)
+        .position(ends_word)
         .map_or(text.len(), |at| at + 1)
 }
 
 /// Length of the `{ … }` that `text` begins with. Braces in Lua's strings and comments do not count.
-fn lua_block(text: &str) -> usize {
+fn lua_block_length(text: &str) -> usize {
     let mut at = 0;
     let mut depth = 0;
     while let Some(next) = text[at..].chars().next() {
@@ -120,10 +126,10 @@ fn lua_block(text: &str) -> usize {
         depth += i32::from(next == '{') - i32::from(next == '}');
         at += match (next, rest.strip_prefix("--")) {
             (_, Some(comment)) => {
-                2 + long_bracket(comment).unwrap_or_else(|| through(comment, "\n"))
+                2 + long_bracket_length(comment).unwrap_or_else(|| length_through(comment, "\n"))
             }
-            ('"' | '\'', _) => quoted(rest),
-            _ => long_bracket(rest).unwrap_or(next.len_utf8()),
+            ('"' | '\'', _) => string_length(rest),
+            _ => long_bracket_length(rest).unwrap_or(next.len_utf8()),
         };
         if depth == 0 {
             break;
@@ -133,12 +139,12 @@ fn lua_block(text: &str) -> usize {
 }
 
 /// Length of the `[==[ … ]==]` that `text` begins with.
-fn long_bracket(text: &str) -> Option<usize> {
+fn long_bracket_length(text: &str) -> Option<usize> {
     let inner = text.strip_prefix('[')?;
     let level = inner.bytes().take_while(|byte| *byte == b'=').count();
     inner[level..]
         .starts_with('[')
-        .then(|| through(text, &format!("]{}]", &inner[..level])))
+        .then(|| length_through(text, &format!("]{}]", &inner[..level])))
 }
 
 #[cfg(test)]
@@ -151,23 +157,25 @@ mod tests {
     fn strings_comments_and_lua_hide_their_braces() {
         let text = "http { # listen 1;\n server { set $a ${b}c; return 200 'a;}';\n\
                     content_by_lua_block { local n = #t -- it's }\n x = { [=[}]=], \"}\" } }\n listen 2; } }\npid p;";
-        let found = parse(text);
-        let names: Vec<_> = found
+        let directives = parse(text);
+        let depths_and_names: Vec<_> = directives
             .iter()
-            .map(|d| (d.context.len(), d.name.as_str()))
+            .map(|directive| (directive.context.len(), directive.name.as_str()))
             .collect();
-        let inner = [
-            (2, "set"),
-            (2, "return"),
-            (2, "content_by_lua_block"),
-            (2, "listen"),
-        ];
         assert_eq!(
-            names,
-            [&[(0, "http"), (1, "server")], &inner[..], &[(0, "pid")]].concat()
+            depths_and_names,
+            [
+                (0, "http"),
+                (1, "server"),
+                (2, "set"),
+                (2, "return"),
+                (2, "content_by_lua_block"),
+                (2, "listen"),
+                (0, "pid")
+            ]
         );
-        assert_eq!(found[3].args, ["200", "a;}"]);
-        assert_eq!(&text[found[5].span.clone()], "listen 2;");
+        assert_eq!(directives[3].args, ["200", "a;}"]);
+        assert_eq!(&text[directives[5].span.clone()], "listen 2;");
     }
 
     proptest! {

@@ -14,7 +14,9 @@ use crate::guarded;
 /// The file that a template is rendered to.
 pub const MAIN: &str = "nginx.conf";
 /// Differences that an error names, for each direction.
-const NAMED: usize = 6;
+const MAX_NAMED: usize = 6;
+/// An argument of at most this length is a number, a size or a switch, so an error may show it.
+const MAX_HARMLESS_BYTES: usize = 6;
 /// Directives whose arguments an error shows. Those of others may be secrets.
 const PUBLIC: [&str; 8] = [
     "listen",
@@ -40,16 +42,17 @@ impl NginxFiles {
     pub fn read(scratch: &Path, prefix: &Path) -> Self {
         let names = fs::read_dir(scratch).into_iter().flatten().flatten();
         let names = names.filter_map(|entry| entry.file_name().into_string().ok());
-        let there = scratch.to_string_lossy();
-        let here = prefix.to_string_lossy();
-        let files = names.filter(|name| is_kongs(name)).filter_map(|name| {
-            Some((
-                name.clone(),
-                read(&scratch.join(name))?.replace(&*there, &here),
-            ))
-        });
+        let scratch_prefix = scratch.to_string_lossy();
+        let real_prefix = prefix.to_string_lossy();
+
+        let mut files = BTreeMap::new();
+        for name in names.filter(|name| is_kongs(name)) {
+            if let Some(text) = read(&scratch.join(&name)) {
+                files.insert(name, text.replace(&*scratch_prefix, &real_prefix));
+            }
+        }
         Self {
-            files: files.collect(),
+            files,
             planned: Vec::new(),
         }
     }
@@ -69,7 +72,7 @@ impl NginxFiles {
     }
 
     /// Checks that the files in `prefix` have the same directives. `template` is the one that was rendered, and
-    /// `option` says how to name another.
+    /// `template_advice` says how to name another.
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
@@ -77,28 +80,28 @@ impl NginxFiles {
         &self,
         prefix: &Path,
         template: Option<&Path>,
-        option: &str,
+        template_advice: &str,
     ) -> Result<(), Failure> {
-        // nginx.conf is last in the map. Its remedy comes first.
+        // nginx.conf sorts last, but its difference should be the one to report.
         for (name, rendered) in self.files.iter().rev() {
             let path = prefix.join(name);
             let Some(difference) =
-                read(&path).and_then(|running| self.difference(&running, rendered))
+                read(&path).and_then(|running| self.describe_difference(&running, rendered))
             else {
                 continue;
             };
-            let cure = match (name.as_str(), template) {
+            let remedy = match (name.as_str(), template) {
                 (MAIN, Some(template)) => format!(
-                    "kctl rendered the template {}: if it was edited, reload Kong with it by hand; if Kong runs another one, {option}",
+                    "kctl rendered the template {}: if it was edited, reload Kong with it by hand; if Kong runs another one, {template_advice}",
                     template.display()
                 ),
                 (MAIN, None) => format!(
-                    "if Kong is started with --nginx-conf, {option}; otherwise move the difference into kong.conf and reload Kong by hand"
+                    "if Kong is started with --nginx-conf, {template_advice}; otherwise move the difference into kong.conf and reload Kong by hand"
                 ),
                 _ => "move the difference into kong.conf and reload Kong by hand".to_owned(),
             };
             let message = format!(
-                "kctl cannot reproduce {}: a reload would {difference}; {cure}",
+                "kctl cannot reproduce {}: a reload would {difference}; {remedy}",
                 path.display()
             );
             return Err(Failure::new(Code::NGINX_CONF_DIFFERS, message));
@@ -106,24 +109,39 @@ impl NginxFiles {
         Ok(())
     }
 
-    /// The order does not count, because some versions of Kong inject directives in random order.
-    fn difference(&self, running: &str, rendered: &str) -> Option<String> {
-        let mut lost = self.compared(running);
-        let mut added = self.compared(rendered);
-        lost.retain(|old| {
-            let twin = added
+    /// Describes the directives that a reload would lose and add. Their order does not count, because
+    /// some versions of Kong inject directives in random order.
+    fn describe_difference(&self, running: &str, rendered: &str) -> Option<String> {
+        let mut lost = Vec::new();
+        let mut added = self.directives_to_compare(rendered);
+        for old in self.directives_to_compare(running) {
+            let counterpart = added
                 .iter()
-                .position(|new| is_same(old, new) && old.context == new.context);
-            twin.map(|at| added.remove(at)).is_none()
-        });
+                .position(|new| is_same(&old, new) && old.context == new.context);
+            if let Some(index) = counterpart {
+                added.remove(index);
+            } else {
+                lost.push(old);
+            }
+        }
 
-        let line = |d: &Directive| running[..d.span.start].matches('\n').count() + 1;
+        let line_of =
+            |directive: &Directive| running[..directive.span.start].matches('\n').count() + 1;
         let lost = lost
             .iter()
-            .map(|d| format!("`{}` (line {})", shown(d), line(d)))
+            .map(|directive| {
+                format!(
+                    "`{}` (line {})",
+                    describe_directive(directive),
+                    line_of(directive)
+                )
+            })
             .collect();
-        let added = added.iter().map(|d| format!("`{}`", shown(d))).collect();
-        let parts: Vec<String> = [listed("lose", lost), listed("add", added)]
+        let added = added
+            .iter()
+            .map(|directive| format!("`{}`", describe_directive(directive)))
+            .collect();
+        let parts: Vec<String> = [format_list("lose", lost), format_list("add", added)]
             .into_iter()
             .flatten()
             .collect();
@@ -131,20 +149,28 @@ impl NginxFiles {
     }
 
     /// The directives of `text` that a change of plugins must leave alone.
-    fn compared(&self, text: &str) -> Vec<Directive> {
-        let follows_plugins = |d: &Directive| {
-            d.name == "lua_package_path"
-                || (d.name == "lua_shared_dict" && d.first().ends_with("prometheus_metrics"))
-        };
-        let mut all = nginx_conf::parse(text);
-        all.retain(|d| {
-            !follows_plugins(d) && !self.planned.iter().any(|planned| is_same(planned, d))
+    fn directives_to_compare(&self, text: &str) -> Vec<Directive> {
+        let mut directives = nginx_conf::parse(text);
+        directives.retain(|directive| {
+            !depends_on_plugins(directive)
+                && !self
+                    .planned
+                    .iter()
+                    .any(|planned| is_same(planned, directive))
         });
-        all
+        directives
     }
 }
 
+/// Whether Kong renders this directive from its list of plugins or their path.
+fn depends_on_plugins(directive: &Directive) -> bool {
+    directive.name == "lua_package_path"
+        || (directive.name == "lua_shared_dict"
+            && directive.first().ends_with("prometheus_metrics"))
+}
+
 /// Whether Kong renders a file of this name into its prefix.
+// RENAME: is_rendered_by_kong
 pub fn is_kongs(name: &str) -> bool {
     let stem = name.strip_suffix(".conf").unwrap_or_default();
     matches!(stem, "nginx" | "nginx-inject") || stem.starts_with("nginx-kong")
@@ -159,8 +185,9 @@ pub fn read(path: &Path) -> Option<String> {
 
 fn is_same(a: &Directive, b: &Directive) -> bool {
     // A script around Kong may repeat entries that its caller has set already.
-    let entries = |d: &Directive| {
-        d.first()
+    let entries = |directive: &Directive| {
+        directive
+            .first()
             .split(';')
             .map(str::to_owned)
             .collect::<BTreeSet<_>>()
@@ -169,10 +196,9 @@ fn is_same(a: &Directive, b: &Directive) -> bool {
         && (a.args == b.args || (a.name == "lua_package_cpath" && entries(a) == entries(b)))
 }
 
-fn shown(directive: &Directive) -> String {
+fn describe_directive(directive: &Directive) -> String {
     let Directive { name, args, .. } = directive;
-    // A number, a size or a switch.
-    let is_short = matches!(&args[..], [only] if only.len() <= 6);
+    let is_short = matches!(&args[..], [only] if only.len() <= MAX_HARMLESS_BYTES);
     if args.is_empty() {
         name.clone()
     } else if is_short || PUBLIC.contains(&name.as_str()) {
@@ -182,10 +208,12 @@ fn shown(directive: &Directive) -> String {
     }
 }
 
-fn listed(verb: &str, mut items: Vec<String>) -> Option<String> {
-    let more = items.len().saturating_sub(NAMED);
-    items.truncate(NAMED);
-    items.extend((more > 0).then(|| format!("{more} more")));
+fn format_list(verb: &str, mut items: Vec<String>) -> Option<String> {
+    let more = items.len().saturating_sub(MAX_NAMED);
+    items.truncate(MAX_NAMED);
+    if more > 0 {
+        items.push(format!("{more} more"));
+    }
     (!items.is_empty()).then(|| format!("{verb} {}", items.join(", ")))
 }
 
@@ -199,13 +227,13 @@ mod tests {
         rendered.permit("nginx_http_lua_shared_dict", "a 1m; lua_shared_dict b 1m");
         let new = "http { gzip on; lua_shared_dict b 1m; lua_package_path '/gen/2'; etag off; }";
         assert_eq!(
-            rendered.difference("# mine\nhttp {\n etag  'off';\n gzip on;\n}", new),
+            rendered.describe_difference("# mine\nhttp {\n etag  'off';\n gzip on;\n}", new),
             None
         );
 
         let running = "env TOKEN=hunter2;\nhttp { gzip on;\n lua_shared_dict c 1m; }";
         assert_eq!(
-            rendered.difference(running, new).unwrap(),
+            rendered.describe_difference(running, new).unwrap(),
             "lose `env …` (line 1), `lua_shared_dict c 1m` (line 3), and add `etag off`"
         );
     }

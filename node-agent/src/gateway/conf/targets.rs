@@ -1,7 +1,8 @@
-//! Remembers which files Kong's kong.conf and declarative file are.
+//! Remembers where the paths of kong.conf and of the declarative file lead, to notice a redirected link.
 //!
-//! Root may link kong.conf to a file of its own, and Kong's package then gives the link to Kong's user. Only the past tells
-//! that link from one that this user has made.
+//! Root may link kong.conf to a file of its own, and Kong's package then makes Kong's user the owner of
+//! that link. So the owner does not show who made a link. The agent trusts the first target that it
+//! sees, and accepts another one only if [`Place::check_writable`] does.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,6 +17,7 @@ use crate::guarded::Place;
 #[derive(Debug)]
 pub struct KnownTargets {
     file: PathBuf,
+    /// The real path behind each configured path.
     targets: Mutex<BTreeMap<PathBuf, PathBuf>>,
 }
 

@@ -21,7 +21,7 @@ use lmdb::{Snapshot, Version};
 
 const DATABASE: &str = "_default";
 /// How the keys of plugin entities begin: up to Kong 3.8, in 3.9, and later.
-const KEYS: [&str; 3] = ["plugins:", "plugins|", "I|plugins|"];
+const KEY_PREFIXES: [&str; 3] = ["plugins:", "plugins|", "I|plugins|"];
 /// With those of [`ScopeKind`], the fields that the Admin API shows too.
 const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
 /// Kong may write a new configuration while the former one is read.
@@ -35,18 +35,18 @@ pub struct ConfigCache {
 impl ConfigCache {
     /// The plugins that have entities; empty if the node is no data plane.
     pub fn names(&self, prefix: &Path, prepared: &KongEnv) -> BTreeSet<String> {
-        let Some(path) = file(prefix, prepared) else {
+        let Some(path) = lmdb_path(prefix, prepared) else {
             return BTreeSet::new();
         };
         let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
 
-        let mut known = self.names.lock();
-        if known.as_ref().map(|(version, _)| *version) != version {
+        let mut cache = self.names.lock();
+        if cache.as_ref().map(|(version, _)| *version) != version {
             let name = |row: &Value| row["name"].as_str().map(str::to_owned);
-            *known = rows(&path)
+            *cache = read_rows(&path)
                 .map(|(version, rows)| (version, rows.values().filter_map(name).collect()));
         }
-        known
+        cache
             .as_ref()
             .map(|(_, names)| names.clone())
             .unwrap_or_default()
@@ -55,35 +55,40 @@ impl ConfigCache {
 
 /// The entities of `plugin`; empty if the node is no data plane.
 pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> {
-    let (_, rows) = file(prefix, prepared)
-        .and_then(|path| rows(&path))
+    let (_, rows) = lmdb_path(prefix, prepared)
+        .and_then(|path| read_rows(&path))
         .unwrap_or_default();
-    let own = rows.iter().filter(|(_, row)| row["name"] == plugin);
-    own.map(|(id, row)| admin_api::entity(id, row, ""))
+    let plugin_rows = rows.iter().filter(|(_, row)| row["name"] == plugin);
+    plugin_rows
+        .map(|(id, row)| admin_api::entity(id, row, ""))
         .collect()
 }
 
-fn file(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
-    let directory = prepared
-        .get("lmdb_environment_path")
-        .filter(|_| prepared.role() == KongRole::DataPlane)?;
+fn lmdb_path(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
+    if prepared.role() != KongRole::DataPlane {
+        return None;
+    }
+    let directory = prepared.get("lmdb_environment_path")?;
     Some(prefix.join(directory).join("data.mdb"))
 }
 
 /// All plugin entities, by id.
-fn rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
+fn read_rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
     (0..TRIES).find_map(|_| {
         let snapshot = Snapshot::open(path)?;
         let mut rows = BTreeMap::new();
-        for prefix in KEYS {
-            snapshot.each_value(DATABASE, prefix, &mut |value| rows.extend(row(value)))?;
+        for prefix in KEY_PREFIXES {
+            snapshot.for_each_value(DATABASE, prefix, &mut |value| {
+                rows.extend(decode_row(value))
+            })?;
         }
+        // The rows are consistent only if Kong has written nothing meanwhile.
         (Snapshot::open(path)?.version == snapshot.version).then_some((snapshot.version, rows))
     })
 }
 
-/// `None` for the indexes that Kong keeps under similar keys.
-fn row(value: &[u8]) -> Option<(String, Value)> {
+/// Decodes an entity, and returns it with its id; `None` for the indexes that Kong keeps under similar keys.
+fn decode_row(value: &[u8]) -> Option<(String, Value)> {
     let Value::Object(mut row) = lua_value::decode(value)? else {
         return None;
     };

@@ -1,4 +1,7 @@
-//! Replaces a declarative file that belongs to somebody else. Links to it, its owner and its mode stay as they are.
+//! Replaces the user's declarative file. Links to it, its owner and its mode stay as they are.
+//!
+//! The new text is first *staged* beside the file, and later *committed* by a rename. In between, the
+//! caller can let Kong load it.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs::Metadata;
@@ -37,15 +40,19 @@ pub struct StagedFile<'a> {
 impl DeclarativeFile {
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`, also for a file that cannot be replaced.
-    pub fn open(path: PathBuf, kong: &Rights, known: &KnownTargets) -> Result<Self, Failure> {
+    pub fn open(
+        path: PathBuf,
+        kong_rights: &Rights,
+        known_targets: &KnownTargets,
+    ) -> Result<Self, Failure> {
         let target = Place::of(&path).map_err(|e| invalid(path.display(), e))?;
-        known
+        known_targets
             .accept(&path, &target)
             .map_err(|e| invalid(path.display(), e))?;
         let opened = target.open().map_err(|e| unreadable(&path, e))?;
         let metadata = opened.metadata().map_err(|e| unreadable(&path, e))?;
         target
-            .check_readable(&metadata, kong)
+            .check_readable(&metadata, kong_rights)
             .map_err(|e| unreadable(&path, e))?;
 
         let file = Self {
@@ -90,31 +97,35 @@ impl DeclarativeFile {
             file: self,
             temporary: temporary_beside(&self.target),
         };
-        let first = self
+        self.back_up_original().map_err(|e| self.not_written(&e))?;
+
+        // A killed agent can have left a temporary file.
+        let _ = staged.temporary.remove();
+        durable::write_like(
+            STEP,
+            &staged.temporary.pinned(),
+            text.as_bytes(),
+            &self.metadata,
+        )
+        .map_err(|e| self.not_written(&e))?;
+        Ok(staged)
+    }
+
+    /// Keeps a copy of the file from before kctl's first edit.
+    fn back_up_original(&self) -> io::Result<()> {
+        let backup = self
             .target
             .beside(format!("{}.before-kctl", self.target.name().display()));
-
-        let written = || -> io::Result<()> {
-            // The copy has the same mode, because the file can have keys in it.
-            if first.metadata().is_err() {
-                durable::write_like(
-                    "declarative.backup",
-                    &first.pinned(),
-                    self.text.as_bytes(),
-                    &self.metadata,
-                )?;
-            }
-            // A killed agent can have left one.
-            let _ = staged.temporary.remove();
-            durable::write_like(
-                STEP,
-                &staged.temporary.pinned(),
-                text.as_bytes(),
-                &self.metadata,
-            )
-        };
-        written().map_err(|e| self.not_written(&e))?;
-        Ok(staged)
+        if backup.metadata().is_ok() {
+            return Ok(());
+        }
+        // The copy has the same mode, because the file can have keys in it.
+        durable::write_like(
+            "declarative.backup",
+            &backup.pinned(),
+            self.text.as_bytes(),
+            &self.metadata,
+        )
     }
 
     fn not_written(&self, error: &io::Error) -> Failure {
@@ -129,10 +140,10 @@ impl StagedFile<'_> {
     /// Replaces the file, unless it has changed since it was read.
     pub fn commit(self) -> Result<(), Failure> {
         let file = self.file;
-        let now = Place::of(&file.path)
+        let current = Place::of(&file.path)
             .and_then(|place| place.open())
             .map_err(|e| unreadable(&file.path, e))?;
-        if text_of(&now, &file.path)? != file.text {
+        if text_of(&current, &file.path)? != file.text {
             return Err(invalid(
                 file.place(),
                 "another program changed it at the same moment; kctl tries again",

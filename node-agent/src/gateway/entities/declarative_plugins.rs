@@ -10,7 +10,7 @@ use kctl_kong_config::declarative::{self, Entities};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 
-use crate::gateway::admin_api::attachment;
+use crate::gateway::admin_api::format_scope;
 use crate::guarded;
 use crate::rights::Rights;
 
@@ -29,18 +29,18 @@ pub struct DeclarativePlugins {
 impl DeclarativePlugins {
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`.
-    pub fn read(path: &Path, kong: &Rights) -> Result<Self, Failure> {
-        Self::parse(read_text(path, kong)?, path.display().to_string())
+    pub fn read(path: &Path, kong_rights: &Rights) -> Result<Self, Failure> {
+        Self::parse(read_text(path, kong_rights)?, path.display().to_string())
     }
 
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`.
     pub fn parse(text: String, place: String) -> Result<Self, Failure> {
         let root = declarative::read(&text).map_err(|why| invalid(&place, why))?;
-        let all = Entities::new(&root);
-        let plugins = all
+        let entities = Entities::new(&root);
+        let plugins = entities
             .plugins()
-            .filter_map(|row| Some((row.name()?.to_owned(), entity(&all, row))))
+            .filter_map(|row| Some((row.name()?.to_owned(), to_entity(&entities, row))))
             .collect();
         Ok(Self {
             place,
@@ -53,9 +53,9 @@ impl DeclarativePlugins {
         self.plugins.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    pub fn of(&self, plugin: &str) -> Vec<Entity> {
-        let own = self.plugins.iter().filter(|(name, _)| name == plugin);
-        own.map(|(_, entity)| entity.clone()).collect()
+    pub fn entities_of(&self, plugin: &str) -> Vec<Entity> {
+        let matching = self.plugins.iter().filter(|(name, _)| name == plugin);
+        matching.map(|(_, entity)| entity.clone()).collect()
     }
 }
 
@@ -64,8 +64,11 @@ pub fn invalid(place: impl Display, why: impl Display) -> Failure {
 }
 
 /// Kong's settings name the file, so it is read with Kong's rights.
-pub fn read_text(path: &Path, kong: &Rights) -> Result<String, Failure> {
-    text_of(&kong.open(path).map_err(|e| unreadable(path, e))?, path)
+pub fn read_text(path: &Path, kong_rights: &Rights) -> Result<String, Failure> {
+    text_of(
+        &kong_rights.open(path).map_err(|e| unreadable(path, e))?,
+        path,
+    )
 }
 
 pub(super) fn text_of(file: &File, path: &Path) -> Result<String, Failure> {
@@ -83,9 +86,9 @@ pub(super) fn unreadable(path: &Path, why: impl Display) -> Failure {
     )
 }
 
-fn entity(all: &Entities, row: &declarative::Entity) -> Entity {
-    let parts = all.scope(row);
-    let (scope, target) = attachment(|kind| parts.get(kind));
+fn to_entity(entities: &Entities, row: &declarative::Entity) -> Entity {
+    let parts = entities.scope(row);
+    let (scope, target) = format_scope(|kind| parts.get(kind));
     Entity {
         id: row
             .fields
@@ -115,23 +118,22 @@ mod tests {
             declared.names(),
             ["cors", "hello"].map(str::to_owned).into()
         );
-        let hello = declared.of("hello");
+        let hello = declared.entities_of("hello");
         let targets: Vec<&str> = hello.iter().map(|entity| entity.target.as_str()).collect();
         assert_eq!(targets, ["service=s", "route=r", "route=r,consumer=c", ""]);
         assert_eq!(hello[2].scope, "route+consumer");
-        assert!(
-            DeclarativePlugins::parse(String::new(), String::new())
-                .unwrap()
-                .names()
-                .is_empty()
-        );
+    }
+
+    #[test]
+    fn an_empty_text_has_no_plugins() {
+        let declared = DeclarativePlugins::parse(String::new(), String::new()).unwrap();
+        assert!(declared.names().is_empty());
+    }
+
+    #[test]
+    fn json_is_read_too() {
         let json = r#"{"plugins": [{"name": "hello", "route": "r"}]}"#;
-        assert_eq!(
-            DeclarativePlugins::parse(json.into(), String::new())
-                .unwrap()
-                .names()
-                .len(),
-            1
-        );
+        let declared = DeclarativePlugins::parse(json.into(), String::new()).unwrap();
+        assert_eq!(declared.names().len(), 1);
     }
 }

@@ -7,21 +7,22 @@ use kctl_shared::spec::Entity;
 use serde_json::Value;
 
 /// The controller's default tag for its entities in a database.
-const MANAGED: &str = "managed-by-ingress-controller";
+const MANAGED_TAG: &str = "managed-by-ingress-controller";
 /// Most objects that a message names.
-const NAMED: usize = 10;
+const MAX_NAMED: usize = 10;
 /// Longest name of a Kubernetes object.
-const MAX_NAME: usize = 253;
+const MAX_NAME_BYTES: usize = 253;
 
 /// Whether the controller made this row of the Admin API.
+// RENAME: is_from_controller
 pub fn owns(row: &Value) -> bool {
-    tags(row).any(|tag| tag == MANAGED || tag.starts_with("k8s-name:"))
+    tags(row).any(|tag| tag == MANAGED_TAG || tag.starts_with("k8s-name:"))
 }
 
 /// The command that deletes the object behind a plugin entity; `None` if its tags do not name exactly one.
 pub fn delete_command(row: &Value) -> Option<String> {
-    let name = |key| value(row, key).filter(|name| is_name(name));
-    match value(row, "k8s-kind:")? {
+    let name = |key| tag_value(row, key).filter(|name| is_valid_name(name));
+    match tag_value(row, "k8s-kind:")? {
         "KongPlugin" => Some(format!(
             "kubectl delete kongplugin {} -n {}",
             name("k8s-name:")?,
@@ -43,16 +44,19 @@ fn tags(row: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-/// An annotation can add any tag. So a key with two values names nothing: one of them would be another team's object.
-fn value<'a>(row: &'a Value, key: &str) -> Option<&'a str> {
+/// The value of the tag `key`, if it has exactly one. An annotation can add any tag, so a second value may name another team's object.
+fn tag_value<'a>(row: &'a Value, key: &str) -> Option<&'a str> {
     let values: BTreeSet<&str> = tags(row).filter_map(|tag| tag.strip_prefix(key)).collect();
-    values.first().copied().filter(|_| values.len() == 1)
+    if values.len() > 1 {
+        return None;
+    }
+    values.first().copied()
 }
 
 /// Accepts only what Kubernetes accepts, which is neither an option nor special to a shell.
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    name.len() <= MAX_NAME
+    name.len() <= MAX_NAME_BYTES
         && name.starts_with(is_plain)
         && name.chars().all(|c| is_plain(c) || matches!(c, '-' | '.'))
 }
@@ -61,6 +65,7 @@ fn is_name(name: &str) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct Objects {
     commands: BTreeSet<String>,
+    /// The controller made an entity whose tags do not identify its object.
     has_unnamed: bool,
 }
 
@@ -75,7 +80,9 @@ impl Objects {
 
     pub fn add(&mut self, row: &Value) {
         match delete_command(row) {
-            Some(command) => drop(self.commands.insert(command)),
+            Some(command) => {
+                self.commands.insert(command);
+            }
             None => self.has_unnamed |= owns(row),
         }
     }
@@ -91,11 +98,11 @@ impl Objects {
         let commands: Vec<&str> = self
             .commands
             .iter()
-            .take(NAMED)
+            .take(MAX_NAMED)
             .map(String::as_str)
             .collect();
         let part = match self.commands.len() {
-            all if all > NAMED => format!(" ({NAMED} of {all})"),
+            all if all > MAX_NAMED => format!(" ({MAX_NAMED} of {all})"),
             _ => String::new(),
         };
         Some(format!(
@@ -148,7 +155,7 @@ mod tests {
             json!(["k8s-kind:KongClusterPlugin", "k8s-name:a", "k8s-name:b"]),
             json!(["k8s-kind:KongPlugin", "k8s-name:a"]),
             json!(["k8s-kind:Ingress", "k8s-name:a", "k8s-namespace:a"]),
-            json!([MANAGED]),
+            json!([MANAGED_TAG]),
         ];
         for tags in bad.into_iter().chain(unclear) {
             assert!(
@@ -170,6 +177,6 @@ mod tests {
             text.contains("(10 of 25): kubectl delete kongclusterplugin p0; "),
             "{text}"
         );
-        assert_eq!(text.matches("kubectl").count(), NAMED);
+        assert_eq!(text.matches("kubectl").count(), MAX_NAMED);
     }
 }

@@ -1,7 +1,8 @@
 //! Decides whether the data planes of a hybrid cluster run the plugin entities of their control plane.
 //!
 //! A data plane reports a hash of its configuration, but the control plane does not say which hash is right. So before a
-//! write, the agent records on disk which entities each reported hash stands for.
+//! write, the agent records a *baseline* on disk: which entities each reported hash stands for. A data plane that still
+//! reports that hash after the entities have changed is *late*.
 
 use std::collections::BTreeMap;
 
@@ -28,16 +29,16 @@ impl PlaneBaselines {
             .filter(|baseline| baseline.config_hash == plane.config_hash)
     }
 
-    /// Whether [`Self::before_write`] would learn nothing about the data plane.
-    pub fn is_unmoved(&self, plane: &DataPlane) -> bool {
+    /// Whether the data plane's baseline is complete, and is for the hash that it reports now.
+    pub fn is_up_to_date(&self, plane: &DataPlane) -> bool {
         self.baseline(plane)
             .is_some_and(|baseline| baseline.entities.is_some() || plane.incompatible.is_some())
     }
 
-    /// `entities`: the digest of the control plane's entities.
+    /// The baselines to record before a write. `entities` is the digest of the control plane's entities.
     pub fn before_write(&self, planes: &[DataPlane], entities: String) -> Self {
         let baseline = |plane: &DataPlane| match self.baseline(plane) {
-            Some(known) if self.is_unmoved(plane) => known.clone(),
+            Some(known) if self.is_up_to_date(plane) => known.clone(),
             _ => Baseline {
                 config_hash: plane.config_hash.clone(),
                 entities: plane.incompatible.is_none().then(|| entities.clone()),
@@ -59,7 +60,8 @@ impl PlaneBaselines {
                 .and_then(|baseline| baseline.entities.as_ref())
             {
                 Some(running) => *running != entities,
-                None => !follows(plane),
+                // Its hash has changed or was never recorded, so only its status can tell.
+                None => !receives_updates(plane),
             }
         });
         let late = |plane: DataPlane| LatePlane {
@@ -71,8 +73,8 @@ impl PlaneBaselines {
     }
 }
 
-/// A hash of zeros means that it has no configuration.
-fn follows(plane: &DataPlane) -> bool {
+/// Whether the data plane gets the control plane's updates. A hash of zeros means that it has no configuration.
+fn receives_updates(plane: &DataPlane) -> bool {
     plane.is_connected()
         && plane.incompatible.is_none()
         && plane.config_hash.bytes().any(|digit| digit != b'0')
@@ -85,29 +87,28 @@ mod tests {
     use super::*;
 
     fn plane(hash: &str) -> DataPlane {
-        let (id, name, silent_for, incompatible) = Default::default();
         DataPlane {
-            id,
-            name,
+            id: String::new(),
+            name: String::new(),
             config_hash: hash.to_owned(),
-            silent_for,
-            incompatible,
+            silent_for: Duration::ZERO,
+            incompatible: None,
         }
     }
 
-    fn is_late(known: &PlaneBaselines, plane: DataPlane, entities: &str) -> bool {
-        !known.late(vec![plane], entities.to_owned()).is_empty()
+    fn is_late(baselines: &PlaneBaselines, plane: DataPlane, entities: &str) -> bool {
+        !baselines.late(vec![plane], entities.to_owned()).is_empty()
     }
 
     #[test]
     fn a_data_plane_is_late_until_it_moves_or_the_write_is_undone() {
-        let known = PlaneBaselines::default().before_write(&[plane("1")], "old".into());
-        assert!(is_late(&known, plane("1"), "new"));
-        assert!(!is_late(&known, plane("2"), "new"));
+        let baselines = PlaneBaselines::default().before_write(&[plane("1")], "old".into());
+        assert!(is_late(&baselines, plane("1"), "new"));
+        assert!(!is_late(&baselines, plane("2"), "new"));
 
-        let known = known.before_write(&[plane("1")], "new".into());
-        assert!(is_late(&known, plane("1"), "newer"));
-        assert!(!is_late(&known, plane("1"), "old"));
+        let baselines = baselines.before_write(&[plane("1")], "new".into());
+        assert!(is_late(&baselines, plane("1"), "newer"));
+        assert!(!is_late(&baselines, plane("1"), "old"));
     }
 
     #[test]
@@ -124,9 +125,9 @@ mod tests {
             assert!(is_late(&PlaneBaselines::default(), behind, "new"));
         }
 
-        let known =
+        let baselines =
             PlaneBaselines::default().before_write(std::slice::from_ref(&refusing), "new".into());
-        assert!(is_late(&known, refusing, "old"));
-        assert!(!is_late(&known, plane("1"), "old"));
+        assert!(is_late(&baselines, refusing, "old"));
+        assert!(!is_late(&baselines, plane("1"), "old"));
     }
 }

@@ -17,7 +17,7 @@ use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::AdminApi;
 
 /// Enough for the 20 revisions of 50 plugins.
-const KEPT: usize = 1000;
+const MAX_SCHEMAS: usize = 1000;
 
 #[derive(Debug)]
 pub struct SchemaStore {
@@ -64,7 +64,9 @@ impl SchemaStore {
     pub async fn learn(&self, api: &AdminApi, plugins: &WantedPlugins) {
         for (plugin, release) in &plugins.listed {
             if self.get(&release.digest).is_none()
-                && let Ok(Some(schema)) = api.row(&format!("/schemas/plugins/{plugin}")).await
+                && let Ok(Some(schema)) = api
+                    .get_optional(&format!("/schemas/plugins/{plugin}"))
+                    .await
                 && let Err(error) = self.save(&release.digest, &schema.to_string())
             {
                 tracing::warn!(%plugin, %error, "cannot keep the schema");
@@ -75,7 +77,7 @@ impl SchemaStore {
     fn save(&self, release: &Digest, schema: &str) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
         let files: Vec<_> = fs::read_dir(&self.directory)?.flatten().collect();
-        if files.len() >= KEPT
+        if files.len() >= MAX_SCHEMAS
             && let Some(oldest) = files
                 .iter()
                 .min_by_key(|file| file.metadata().and_then(|m| m.modified()).ok())

@@ -32,7 +32,7 @@ pub(crate) const DEFAULT_PATH: &str =
     "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Commands that write nginx.conf.
-const RENDERING: [&str; 4] = ["prepare", "reload", "restart", "start"];
+const RENDERING_COMMANDS: [&str; 4] = ["prepare", "reload", "restart", "start"];
 
 /// A custom nginx template.
 #[derive(Clone, Debug)]
@@ -54,8 +54,10 @@ pub struct Cli {
     /// Variables that every command gets: Kong's own, without its settings unless `run` has started it.
     pub variables: Environment,
     /// Prefix of the node's Kong, whose workers show the user of those in a scratch Kong.
+    // RENAME: node_prefix
     pub node: Option<PathBuf>,
     /// Commands run at a lower priority.
+    // RENAME: has_low_priority
     pub gives_way: bool,
 }
 
@@ -73,6 +75,7 @@ impl CommandOutput {
     }
 
     /// Kong's own error message; empty if it printed none.
+    // RENAME: error_message
     pub fn words(&self) -> String {
         let words = kong_messages::sentence(&self.stderr);
         if words.is_empty() {
@@ -83,6 +86,7 @@ impl CommandOutput {
     }
 
     /// Why the command failed, for the end of a message.
+    // RENAME: failure_reason
     pub fn quoted(&self) -> String {
         match (self.words().as_str(), self.code) {
             ("", Some(code)) => format!("exit code {code} without a message"),
@@ -119,6 +123,7 @@ impl Cli {
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
+    // RENAME: check_can_read
     pub fn check_reads(&self, conf: &Path) -> Result<(), Failure> {
         if !self.identity.rights.is_denied(conf) {
             return Ok(());
@@ -144,7 +149,7 @@ impl Cli {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        self.run_in(usual_directory(), args, environment, limit)
+        self.run_in(default_directory(), args, environment, limit)
             .await
     }
 
@@ -162,25 +167,25 @@ impl Cli {
     ) -> Result<CommandOutput, Failure> {
         let mut command = self.command(&self.bin, directory)?;
         command.args(args).envs(environment);
-        if let Some(path) = self
-            .template_path()
-            .filter(|_| args.first().is_some_and(|verb| RENDERING.contains(verb)))
-        {
+        let renders_nginx_conf = args
+            .first()
+            .is_some_and(|verb| RENDERING_COMMANDS.contains(verb));
+        if renders_nginx_conf && let Some(path) = self.template_path() {
             command.arg(TEMPLATE).arg(path);
         }
 
         let (child, group) =
-            ProcessGroup::spawn(&mut command).map_err(|error| self.not_started(&error))?;
+            ProcessGroup::spawn(&mut command).map_err(|error| self.spawn_failure(&error))?;
         if self.gives_way {
             group.give_way();
         }
         match tokio::time::timeout(limit, wait(child)).await {
-            Ok(Ok(ended)) => {
+            Ok(Ok(output)) => {
                 // Its daemon, if it started one, is in a session of its own.
                 group.keep();
-                Ok(ended)
+                Ok(output)
             }
-            Ok(Err(error)) => Err(self.not_started(&error)),
+            Ok(Err(error)) => Err(self.spawn_failure(&error)),
             Err(_) => {
                 let message = format!(
                     "`kong {}` did not end within {limit:?} and was stopped",
@@ -193,8 +198,10 @@ impl Cli {
 
     /// Whether the nginx of `tree` accepts the files in `prefix`. This is the test with which `kong prepare` ends.
     pub async fn nginx_accepts(&self, tree: &ProcessTree, prefix: &Path, limit: Duration) -> bool {
-        let tested = async {
-            let mut command = self.command(&tree.executable()?, usual_directory()).ok()?;
+        let test = async {
+            let mut command = self
+                .command(&tree.executable()?, default_directory())
+                .ok()?;
             command
                 .arg0("nginx")
                 .args(["-t", "-c", "nginx.conf", "-p"])
@@ -203,11 +210,11 @@ impl Cli {
                 ProcessGroup::spawn(command.env("KONG_NGINX_CONF_CHECK", "true")).ok()?;
             wait(child).await.ok()
         };
-        tokio::time::timeout(limit, tested)
+        tokio::time::timeout(limit, test)
             .await
             .ok()
             .flatten()
-            .is_some_and(|ended| ended.succeeded())
+            .is_some_and(|output| output.succeeded())
     }
 
     /// `program` with the user, limits and variables of Kong's commands.
@@ -216,7 +223,11 @@ impl Cli {
         loosen_umask();
 
         let rights = &self.identity.rights;
-        let home = locate::home().filter(|_| !rights.drops_root());
+        let home = if rights.drops_root() {
+            None
+        } else {
+            locate::home()
+        };
         let mut command = rights.command(program, directory);
         command
             .env("PATH", locate::search_path())
@@ -243,7 +254,7 @@ impl Cli {
         })
     }
 
-    fn not_started(&self, error: &io::Error) -> Failure {
+    fn spawn_failure(&self, error: &io::Error) -> Failure {
         let bin = self.bin.display();
         match error.kind() {
             io::ErrorKind::NotFound => Failure::new(
@@ -263,10 +274,11 @@ impl Cli {
 /// Changes the umask of this process, which commands inherit. With 027, workers of another user could not read a new prefix.
 fn loosen_umask() {
     let usual = Mode::from_raw_mode(0o022);
+    // `umask` returns the former mask, and there is no other call that reads it.
     umask(umask(usual) & usual);
 }
 
-fn usual_directory() -> &'static Path {
+fn default_directory() -> &'static Path {
     Path::new(if supervised::is_supervised() {
         "."
     } else {
@@ -275,34 +287,34 @@ fn usual_directory() -> &'static Path {
 }
 
 async fn wait(mut child: Child) -> io::Result<CommandOutput> {
-    let stdout = tokio::spawn(read(child.stdout.take()));
-    let stderr = tokio::spawn(read(child.stderr.take()));
+    let stdout = tokio::spawn(read_bounded(child.stdout.take()));
+    let stderr = tokio::spawn(read_bounded(child.stderr.take()));
     let status = child.wait().await?;
     Ok(CommandOutput {
         code: status.code(),
-        stdout: settle(stdout).await,
-        stderr: settle(stderr).await,
+        stdout: finish_reading(stdout).await,
+        stderr: finish_reading(stderr).await,
     })
 }
 
-async fn settle(mut reader: tokio::task::JoinHandle<String>) -> String {
+async fn finish_reading(mut reader: tokio::task::JoinHandle<String>) -> String {
     let text = tokio::time::timeout(STREAM_GRACE, &mut reader).await;
     reader.abort();
     text.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {
+async fn read_bounded(stream: Option<impl AsyncRead + Unpin>) -> String {
     let Some(mut stream) = stream else {
         return String::new();
     };
-    let mut kept = Vec::new();
+    let mut bytes = Vec::new();
     if (&mut stream)
         .take(MAX_OUTPUT)
-        .read_to_end(&mut kept)
+        .read_to_end(&mut bytes)
         .await
         .is_ok()
     {
         let _broken = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
     }
-    String::from_utf8_lossy(&kept).into_owned()
+    String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -12,12 +12,12 @@ use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::cli::Cli;
+use super::cli::{Cli, CommandOutput};
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::scratch::Scratch;
 
 const PLUGIN: &str = "kctl-question";
-const QUESTION: &str = r#"
+const QUERY_SCRIPT: &str = r#"
 local names = {}
 for name in pairs(require("kong.constants").BUNDLED_PLUGINS) do names[#names + 1] = name end
 io.stdout:write("\nbundled=", table.concat(names, ","), "\npath=", package.path, ";", package.cpath, "\n")
@@ -36,55 +36,83 @@ pub struct Distribution {
 
 impl Distribution {
     /// `None` if Kong is too old for the question or does not answer it. `prefix` is that of the node.
-    pub async fn ask(cli: &Cli, prefix: &Path, dialect: &Dialect, limit: Duration) -> Option<Self> {
+    pub async fn ask(
+        cli: &Cli,
+        prefix: &Path,
+        dialect: &Dialect,
+        timeout: Duration,
+    ) -> Option<Self> {
         if dialect.trials != PreflightSupport::ParseAndBoot {
             return None;
         }
         let warn = |failure: &Failure| {
             tracing::warn!(%failure, "Kong did not name its bundled plugins; assuming those of open-source Kong");
         };
-        answer(cli, prefix, limit).await.inspect_err(warn).ok()
+        run_query_plugin(cli, prefix, timeout)
+            .await
+            .inspect_err(warn)
+            .ok()
     }
 }
 
-async fn answer(cli: &Cli, prefix: &Path, limit: Duration) -> Result<Distribution, Failure> {
+async fn run_query_plugin(
+    cli: &Cli,
+    prefix: &Path,
+    timeout: Duration,
+) -> Result<Distribution, Failure> {
     let scratch = Scratch::new(prefix, cli)?;
     // Depending on its version, Kong loads the schema or the handler first.
     let schema = scratch.write(
         &format!("kong/plugins/{PLUGIN}/schema.lua"),
-        QUESTION.as_bytes(),
+        QUERY_SCRIPT.as_bytes(),
     )?;
     scratch.write(
         &format!("kong/plugins/{PLUGIN}/handler.lua"),
-        QUESTION.as_bytes(),
+        QUERY_SCRIPT.as_bytes(),
     )?;
-    let own_path = scratch
+    let plugin_template = scratch
         .prefix()
         .with_file_name("?.lua")
         .to_string_lossy()
         .into_owned();
-    let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {own_path}\n");
+    let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {plugin_template}\n");
 
     // The node's settings would replace those of the question.
     let mut cli = cli.clone();
     cli.variables
         .retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
     let command = ["config", "parse", &*schema.to_string_lossy()];
-    let ended = scratch
-        .run(&cli, &command, conf.as_bytes(), &Environment::new(), limit)
+    let output = scratch
+        .run(
+            &cli,
+            &command,
+            conf.as_bytes(),
+            &Environment::new(),
+            timeout,
+        )
         .await?;
 
-    let list = |key: &str, separator: char| {
-        let line = ended.stdout.lines().find_map(|line| line.strip_prefix(key));
-        let line = line.ok_or_else(|| Failure::new(Code::KONG_NOT_RUNNABLE, ended.quoted()))?;
-        Ok::<_, Failure>(
-            line.split(separator)
-                .filter(|item| !item.is_empty() && *item != own_path)
-                .map(str::to_owned),
-        )
-    };
+    let bundled = parse_list(&output, "bundled=", ',')?;
+    let mut search_path = parse_list(&output, "path=", ';')?;
+    search_path.retain(|template| *template != plugin_template);
     Ok(Distribution {
-        bundled: Arc::new(list("bundled=", ',')?.collect()),
-        search_path: list("path=", ';')?.collect(),
+        bundled: Arc::new(BTreeSet::from_iter(bundled)),
+        search_path,
     })
+}
+
+/// The items on the line of the output that begins with `key`.
+fn parse_list(output: &CommandOutput, key: &str, separator: char) -> Result<Vec<String>, Failure> {
+    let Some(line) = output
+        .stdout
+        .lines()
+        .find_map(|line| line.strip_prefix(key))
+    else {
+        return Err(Failure::new(Code::KONG_NOT_RUNNABLE, output.quoted()));
+    };
+    Ok(line
+        .split(separator)
+        .filter(|item| !item.is_empty())
+        .map(str::to_owned)
+        .collect())
 }

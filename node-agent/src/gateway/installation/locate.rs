@@ -12,6 +12,7 @@ use super::cli::DEFAULT_PATH;
 use crate::gateway::process;
 
 /// Kong's default.
+// RENAME: DEFAULT_PREFIX
 pub const PREFIX: &str = "/usr/local/kong";
 
 /// Prefix of the running Kong; Kong's default prefix while none runs.
@@ -46,16 +47,20 @@ pub fn conf() -> PathBuf {
 }
 
 /// Where Kong itself looks for its configuration, in its order. Tests put another directory in place of the machine's.
+// RENAME: default_conf_paths
 pub fn usual_confs() -> [PathBuf; 2] {
     let etc = PathBuf::from(env::var_os("KCTL_TEST_ETC").unwrap_or_else(|| "/etc".into()));
     [etc.join("kong/kong.conf"), etc.join("kong.conf")]
 }
 
 /// Whether Kong finds the file without being given its path.
+// RENAME: is_default_conf_path
 pub fn is_usual(conf: &Path) -> bool {
     usual_confs().iter().any(|usual| conf == usual)
 }
 
+/// Kong's executable, in `PATH` or in the usual directories.
+///
 /// # Errors
 /// `KONG_NOT_LOCATED`.
 pub fn bin() -> Result<PathBuf, Fault> {

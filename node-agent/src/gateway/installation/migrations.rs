@@ -19,7 +19,10 @@ use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::Scratch;
 
 /// Time between two checks of migrations that another node runs.
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Exit codes of `kong migrations list` for a database that has work left.
+const EXIT_PENDING: i32 = 4;
+const EXIT_NEW: i32 = 5;
 
 /// Names of migrations by subsystem: `core` or a plugin.
 type Names = BTreeMap<String, String>;
@@ -35,23 +38,10 @@ pub struct DueMigrations {
 
 impl DueMigrations {
     /// Reads the text, because the exit code hides new migrations if there are pending ones too.
-    pub fn parse(listed: &str) -> Self {
-        let section = |title: &str| {
-            let lines = listed
-                .lines()
-                .skip_while(|line| !line.to_lowercase().starts_with(title))
-                .skip(1);
-            let rows = lines.map_while(|line| {
-                line.trim()
-                    .split_once(": ")
-                    .filter(|(name, _)| !name.contains(' '))
-            });
-            rows.map(|(subsystem, names)| (subsystem.to_owned(), names.to_owned()))
-                .collect()
-        };
+    pub fn parse(text: &str) -> Self {
         Self {
-            new: section("new migrations"),
-            pending: section("pending migrations"),
+            new: parse_section(text, "new migrations"),
+            pending: parse_section(text, "pending migrations"),
         }
     }
 
@@ -60,9 +50,20 @@ impl DueMigrations {
     }
 }
 
-/// `core (024_380_to_390), acl (005_next)`; `None` if no subsystem is chosen.
-fn named(names: &Names, chosen: impl Fn(&String) -> bool) -> Option<String> {
-    let rows = names.iter().filter(|(subsystem, _)| chosen(subsystem));
+/// Reads the lines `SUBSYSTEM: NAMES` below a heading.
+fn parse_section(text: &str, heading: &str) -> Names {
+    text.lines()
+        .skip_while(|line| !line.to_lowercase().starts_with(heading))
+        .skip(1)
+        .map_while(|line| line.trim().split_once(": "))
+        .take_while(|(subsystem, _)| !subsystem.contains(' '))
+        .map(|(subsystem, names)| (subsystem.to_owned(), names.to_owned()))
+        .collect()
+}
+
+/// Formats the selected subsystems like `core (024_380_to_390), acl (005_next)`; `None` without any.
+fn describe(names: &Names, is_selected: impl Fn(&String) -> bool) -> Option<String> {
+    let rows = names.iter().filter(|(subsystem, _)| is_selected(subsystem));
     let rows: Vec<String> = rows
         .map(|(subsystem, names)| format!("{subsystem} ({names})"))
         .collect();
@@ -88,30 +89,38 @@ pub struct Migrations<'a> {
     pub environment: Environment,
     pub dialect: Dialect,
     pub limit: Duration,
+    /// The plugins to migrate.
     pub planned: BTreeSet<String>,
 }
 
 impl Migrations<'_> {
     /// Runs the new migrations of the planned plugins. Kong lets only one node do this at a time; the others wait for it.
-    /// Calls `unfinished` first if [`Self::finish`] may have work afterwards.
+    /// Calls `record_unfinished` first if [`Self::finish`] may have work afterwards.
     ///
     /// # Errors
     /// `MIGRATIONS_NOT_OURS`, `MIGRATIONS_UNFINISHED`, `MIGRATIONS_FAILED`, `DATABASE_UNREACHABLE`.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-    pub async fn up(&self, unfinished: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
+    pub async fn up(
+        &self,
+        record_unfinished: impl Fn() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let deadline = Instant::now() + self.limit;
         let is_planned = |name: &String| self.planned.contains(name);
         loop {
-            let left = self.list().await?;
-            if let Some(others) = named(&left.new, |name| !is_planned(name)) {
-                return Err(not_ours(&others, "up"));
+            let due = self.list().await?;
+            if let Some(others) = describe(&due.new, |name| !is_planned(name)) {
+                return Err(foreign_migrations_failure(&others, "up"));
             }
-            let pending = named(&left.pending, is_planned);
-            let Some(new) = named(&left.new, is_planned) else {
-                return pending.map_or(Ok(()), |_| unfinished());
+            let pending = describe(&due.pending, is_planned);
+            let Some(new) = describe(&due.new, is_planned) else {
+                // Nothing new is left, whether this node or another one has run it.
+                if pending.is_some() {
+                    record_unfinished()?;
+                }
+                return Ok(());
             };
 
-            self.kong_is_migrated(&left)?;
+            self.ensure_kong_is_migrated(&due)?;
             if let Some(pending) = pending {
                 let message = format!(
                     "Kong cannot run {new} before {pending} is finished; kctl finishes that once every node of the group runs a \
@@ -120,14 +129,14 @@ impl Migrations<'_> {
                 return Err(Failure::new(Code::MIGRATIONS_UNFINISHED, message));
             }
 
-            unfinished()?;
-            let ended = self.run("up", &self.only_planned()).await?;
+            record_unfinished()?;
+            let output = self.run("up", &self.environment_for_planned()).await?;
             // Another node may have run them since the list was made.
-            let is_overtaken = ended.words().contains("has pending migrations");
-            if !(ended.succeeded() || is_overtaken) || Instant::now() > deadline {
-                return Err(failed(&ended));
+            let is_overtaken = output.words().contains("has pending migrations");
+            if !(output.succeeded() || is_overtaken) || Instant::now() > deadline {
+                return Err(command_failure(&output));
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -136,45 +145,42 @@ impl Migrations<'_> {
     /// # Errors
     /// As [`Self::up`].
     pub async fn finish(&self) -> Result<bool, Failure> {
-        let left = self.list().await?;
-        if !left.pending.keys().any(|name| self.planned.contains(name)) {
+        let due = self.list().await?;
+        if !due.pending.keys().any(|name| self.planned.contains(name)) {
             return Ok(true);
         }
 
-        self.kong_is_migrated(&left)?;
-        let ended = self.run("finish", &self.only_planned()).await?;
-        if ended.succeeded() {
-            Ok(!ended.stdout.contains("another node"))
+        self.ensure_kong_is_migrated(&due)?;
+        let output = self.run("finish", &self.environment_for_planned()).await?;
+        if output.succeeded() {
+            Ok(!output.stdout.contains("another node"))
         } else {
-            Err(failed(&ended))
+            Err(command_failure(&output))
         }
     }
 
     /// Returns an error in the middle of an upgrade of Kong.
-    fn kong_is_migrated(&self, left: &DueMigrations) -> Result<(), Failure> {
+    fn ensure_kong_is_migrated(&self, due: &DueMigrations) -> Result<(), Failure> {
         let custom = custom_plugins(self.conf, &self.dialect)?;
-        let kongs = |names, verb| {
-            Some(not_ours(
-                &named(names, |name| !custom.contains(name))?,
-                verb,
-            ))
-        };
-        kongs(&left.pending, "finish")
-            .or_else(|| kongs(&left.new, "up"))
-            .map_or(Ok(()), Err)
+        for (names, command) in [(&due.pending, "finish"), (&due.new, "up")] {
+            if let Some(description) = describe(names, |name| !custom.contains(name)) {
+                return Err(foreign_migrations_failure(&description, command));
+            }
+        }
+        Ok(())
     }
 
     async fn list(&self) -> Result<DueMigrations, Failure> {
-        let ended = self.run("list", &self.environment).await?;
-        let left = DueMigrations::parse(&ended.stdout);
-        match ended.code {
-            Some(0) => Ok(left),
-            Some(4 | 5) if left != DueMigrations::default() => Ok(left),
-            _ => Err(failed(&ended)),
+        let output = self.run("list", &self.environment).await?;
+        let due = DueMigrations::parse(&output.stdout);
+        match output.code {
+            Some(0) => Ok(due),
+            Some(EXIT_PENDING | EXIT_NEW) if due != DueMigrations::default() => Ok(due),
+            _ => Err(command_failure(&output)),
         }
     }
 
-    fn only_planned(&self) -> Environment {
+    fn environment_for_planned(&self) -> Environment {
         let names: Vec<&str> = self.planned.iter().map(String::as_str).collect();
         let mut environment = self.environment.clone();
         environment.insert("KONG_PLUGINS".into(), names.join(","));
@@ -196,7 +202,7 @@ impl Migrations<'_> {
     }
 }
 
-fn not_ours(names: &str, verb: &str) -> Failure {
+fn foreign_migrations_failure(names: &str, verb: &str) -> Failure {
     let message = format!(
         "the database waits for migrations that kctl does not run, because they belong to Kong or to another plugin: {names}; \
          when all nodes are ready for them: kong migrations {verb}"
@@ -204,17 +210,15 @@ fn not_ours(names: &str, verb: &str) -> Failure {
     Failure::new(Code::MIGRATIONS_NOT_OURS, message)
 }
 
-fn failed(ended: &CommandOutput) -> Failure {
-    let words = ended.words();
+fn command_failure(output: &CommandOutput) -> Failure {
+    let message = output.words();
     // Kong reports faulty SQL as an error of its database too.
     let is_unreachable =
-        kong_messages::is_about_database(&words) && !words.contains("failed to run migration");
-    Failure::new(
-        if is_unreachable {
-            Code::DATABASE_UNREACHABLE
-        } else {
-            Code::MIGRATIONS_FAILED
-        },
-        ended.quoted(),
-    )
+        kong_messages::is_about_database(&message) && !message.contains("failed to run migration");
+    let code = if is_unreachable {
+        Code::DATABASE_UNREACHABLE
+    } else {
+        Code::MIGRATIONS_FAILED
+    };
+    Failure::new(code, output.quoted())
 }

@@ -11,7 +11,7 @@ use kctl_package::KnownKong;
 const MAX_ENTRIES: usize = 20_000;
 const EXTENSIONS: [&str; 3] = ["lua", "ljbc", "so"];
 /// One file of C may have several modules.
-const IN_LIBRARY: [(&str, &[&str]); 3] = [
+const C_SUBMODULES: [(&str, &[&str]); 3] = [
     ("cjson", &["cjson.safe"]),
     (
         "pb",
@@ -35,23 +35,23 @@ pub fn roots(search_path: &[String]) -> BTreeSet<&Path> {
 }
 
 /// The modules in a directory.
-pub fn below(root: &Path) -> BTreeSet<String> {
+pub fn list(root: &Path) -> BTreeSet<String> {
     let mut modules = BTreeSet::new();
-    let mut todo = vec![(root.to_owned(), String::new())];
-    let mut seen = 0;
-    while let Some((directory, parent)) = todo.pop() {
+    let mut to_visit = vec![(root.to_owned(), String::new())];
+    let mut entry_count = 0;
+    while let Some((directory, parent)) = to_visit.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             match name.split_once('.') {
-                None => todo.push((entry.path(), format!("{parent}{name}."))),
+                None => to_visit.push((entry.path(), format!("{parent}{name}."))),
                 Some((stem, extension)) if EXTENSIONS.contains(&extension) => {
                     modules.insert(without_init(&format!("{parent}{stem}")).to_owned());
                 }
                 Some(_) => {}
             }
 
-            seen += 1;
-            if seen > MAX_ENTRIES {
+            entry_count += 1;
+            if entry_count > MAX_ENTRIES {
                 return BTreeSet::new();
             }
         }
@@ -63,36 +63,20 @@ pub fn without_init(module: &str) -> &str {
     module.strip_suffix(".init").unwrap_or(module)
 }
 
-/// Kong's own among the modules of all `roots`; empty if Kong itself is not among them. `owned` has the modules of rocks, and
-/// tells whether Kong ships that rock.
-pub fn of_kong(
-    roots: &[BTreeSet<String>],
-    owned: &BTreeMap<&str, bool>,
+/// Selects the modules that Kong ships; empty if Kong itself is not among them.
+///
+/// `rock_modules` has each module that belongs to a rock, and tells whether Kong ships that rock.
+pub fn select_shipped(
+    modules_by_root: &[BTreeSet<String>],
+    rock_modules: &BTreeMap<&str, bool>,
     dialect: &Dialect,
 ) -> BTreeSet<String> {
-    let usual = KnownKong::of_line(dialect.version.line());
-    let mut modules = BTreeSet::new();
-    for root in roots {
-        let handler = |plugin: &str| format!("kong.plugins.{plugin}.handler");
-        let plugins: BTreeSet<&str> = root.iter().filter_map(|module| plugin_of(module)).collect();
-        let custom: BTreeSet<&str> = plugins
-            .into_iter()
-            .filter(|plugin| root.contains(&handler(plugin)) && !dialect.has(plugin))
-            .collect();
-        // Where people copy plugins by hand, they copy libraries too.
-        let has_copies = custom
-            .iter()
-            .any(|plugin| !owned.contains_key(handler(plugin).as_str()));
+    let mut modules: BTreeSet<String> = modules_by_root
+        .iter()
+        .flat_map(|root| select_in_root(root, rock_modules, dialect))
+        .collect();
 
-        let is_kongs = |module: &&String| match plugin_of(module) {
-            Some(plugin) if dialect.has(plugin) => true,
-            Some(plugin) if custom.contains(plugin) => false,
-            _ => usual.has(module) || owned.get(module.as_str()).copied().unwrap_or(!has_copies),
-        };
-        modules.extend(root.iter().filter(is_kongs).cloned());
-    }
-
-    for (library, parts) in IN_LIBRARY {
+    for (library, parts) in C_SUBMODULES {
         if modules.contains(library) {
             modules.extend(parts.iter().map(|part| (*part).to_owned()));
         }
@@ -102,6 +86,42 @@ pub fn of_kong(
     } else {
         BTreeSet::new()
     }
+}
+
+fn select_in_root(
+    modules: &BTreeSet<String>,
+    rock_modules: &BTreeMap<&str, bool>,
+    dialect: &Dialect,
+) -> Vec<String> {
+    let known_kong = KnownKong::of_line(dialect.version.line());
+    let custom_plugins: BTreeSet<&str> = modules
+        .iter()
+        .filter_map(|module| plugin_of(module))
+        .filter(|plugin| !dialect.has(plugin) && modules.contains(&handler_of(plugin)))
+        .collect();
+    // A module without a rock counts as Kong's, unless a plugin was copied here by hand. People who
+    // do that copy libraries too.
+    let has_copies = custom_plugins
+        .iter()
+        .any(|plugin| !rock_modules.contains_key(handler_of(plugin).as_str()));
+
+    modules
+        .iter()
+        .filter(|module| match plugin_of(module) {
+            Some(plugin) if dialect.has(plugin) => true,
+            Some(plugin) if custom_plugins.contains(plugin) => false,
+            _ if known_kong.has(module) => true,
+            _ => rock_modules
+                .get(module.as_str())
+                .copied()
+                .unwrap_or(!has_copies),
+        })
+        .cloned()
+        .collect()
+}
+
+fn handler_of(plugin: &str) -> String {
+    format!("kong.plugins.{plugin}.handler")
 }
 
 /// The plugin that a module is a part of.

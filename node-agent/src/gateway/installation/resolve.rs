@@ -1,5 +1,7 @@
 //! Finds the files that Lua loads for a plugin. Checks that they are the expected release and that Kong's workers can
 //! read them.
+//!
+//! A release's *extras* are the modules that come with it, but are outside the plugin's directory.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -17,9 +19,10 @@ use crate::gateway::conf::effective::Environment;
 use crate::guarded;
 
 /// Both must exist, in the same directory.
-const MODULES: [&str; 2] = ["handler", "schema"];
+const REQUIRED_MODULES: [&str; 2] = ["handler", "schema"];
 
 /// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by default.
+// RENAME: BUILTIN_LUA_PATH
 pub const BUILTIN: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
 
 /// The errors of [`check`].
@@ -32,6 +35,10 @@ pub const FAILURES: [Code; 4] = [
 
 /// Overrides the line in kong.conf.
 const LUA_PATH: &str = "KONG_LUA_PACKAGE_PATH";
+
+/// Permission bits, as for "others" in a file's mode.
+const READ: u32 = 0o4;
+const ENTER: u32 = 0o1;
 
 /// Effective user and all groups of Kong's workers.
 pub type WorkerUser = (u32, Vec<u32>);
@@ -60,6 +67,7 @@ pub fn absolute(lua_path: &str, directory: &Path) -> String {
 
 /// Environment for a test run of the text `conf` in another directory. Makes relative Lua paths absolute, so that the
 /// test finds the same files as the node's own Kong does from `directory`.
+// RENAME: with_absolute_lua_path
 pub fn spelled_out(
     environment: &Environment,
     conf: &[u8],
@@ -70,11 +78,11 @@ pub fn spelled_out(
     let (Grammar::Conf(style), Ok(conf)) = (grammar, NodeConf::parse(conf, grammar)) else {
         return environment;
     };
-    let set = environment
+    let configured = environment
         .get(LUA_PATH)
         .cloned()
         .or_else(|| conf.get("lua_package_path"));
-    let path = set
+    let path = configured
         .filter(|path| !path.is_empty())
         .unwrap_or_else(|| style.lua_path.to_owned());
     let is_relative = |entry: &str| !entry.is_empty() && !entry.starts_with('/');
@@ -87,56 +95,26 @@ pub fn spelled_out(
     environment
 }
 
-/// Proves that Lua finds `plugin` in `link_dir`, that its files are `release`, and that `reader` can read them all.
+/// Proves that Lua finds `plugin` in `link_dir`, that its files are `release`, and that `worker` can read them all.
 ///
 /// # Errors
 /// One of [`FAILURES`].
+// RENAME: check_plugin_files
 pub fn check(
     lua_path: &str,
-    running_in: &Path,
+    working_dir: &Path,
     link_dir: Option<&Path>,
     plugin: &PluginName,
     release: &ReleaseRef,
-    reader: Option<&WorkerUser>,
+    worker: Option<&WorkerUser>,
 ) -> Result<(), Failure> {
-    let mut directory =
-        link_dir.map(|link_dir| link_dir.join("kong/plugins").join(plugin.as_str()));
-    for part in MODULES {
-        let module = format!("kong.plugins.{plugin}.{part}");
-        let found = resolve(lua_path, running_in, &module).ok_or_else(|| {
-            Failure::new(
-                Code::FILES_MISSING,
-                format!("no file for {module} on lua_package_path {lua_path}"),
-            )
-        })?;
-        let place = found.parent().unwrap_or(Path::new("/"));
-        let expected = directory.get_or_insert_with(|| place.to_owned());
-        if place != expected.as_path() {
-            let message = format!(
-                "Lua loads {module} from {} instead of {}; remove that copy",
-                found.display(),
-                expected.display()
-            );
-            return Err(Failure::new(Code::FILES_SHADOWED, message));
-        }
-        *expected = place.to_owned();
-    }
-
-    let directory = directory.unwrap_or_default();
+    let directory = find_plugin_directory(lua_path, working_dir, link_dir, plugin)?;
     let root = link_dir.unwrap_or(Path::new("/"));
-    let extras = link_dir.map(|g| extras_of(g, plugin)).unwrap_or_default();
+    let extras = link_dir
+        .map(|dir| extras_of(dir, plugin))
+        .unwrap_or_default();
     for extra in &extras {
-        let module = extra.trim_end_matches(".lua");
-        let module = module.strip_suffix("/init").unwrap_or(module);
-        let found = resolve(lua_path, running_in, module);
-        if found.as_ref() != Some(&root.join(extra)) {
-            let found = found.map_or("nowhere".to_owned(), |f| format!("at {}", f.display()));
-            let message = format!(
-                "Lua finds {module}, a module of {plugin}, {found}, but it must be at {}",
-                root.join(extra).display()
-            );
-            return Err(Failure::new(Code::FILES_SHADOWED, message));
-        }
+        check_extra_is_found(lua_path, working_dir, root, plugin, extra)?;
     }
 
     let (digest, files, _) = hash_release(&directory, plugin, root, &extras).map_err(|e| {
@@ -155,31 +133,73 @@ pub fn check(
         return Err(Failure::new(Code::FILES_CHANGED, message));
     }
 
-    let Some(reader) = reader else { return Ok(()) };
+    let Some(worker) = worker else { return Ok(()) };
     for file in &files {
-        readable(&directory.join(&file.path), reader)?;
+        check_readable(&directory.join(&file.path), worker)?;
     }
     extras
         .iter()
-        .try_for_each(|extra| readable(&root.join(extra), reader))
+        .try_for_each(|extra| check_readable(&root.join(extra), worker))
+}
+
+/// The directory from which Lua loads both the handler and the schema. It must be in `link_dir`, if given.
+fn find_plugin_directory(
+    lua_path: &str,
+    working_dir: &Path,
+    link_dir: Option<&Path>,
+    plugin: &PluginName,
+) -> Result<PathBuf, Failure> {
+    let mut directory = link_dir.map(|dir| dir.join("kong/plugins").join(plugin.as_str()));
+    for part in REQUIRED_MODULES {
+        let module = format!("kong.plugins.{plugin}.{part}");
+        let Some(file) = resolve(lua_path, working_dir, &module) else {
+            let message = format!("no file for {module} on lua_package_path {lua_path}");
+            return Err(Failure::new(Code::FILES_MISSING, message));
+        };
+
+        let actual = file.parent().unwrap_or(Path::new("/"));
+        if let Some(expected) = &directory
+            && expected != actual
+        {
+            let message = format!(
+                "Lua loads {module} from {} instead of {}; remove that copy",
+                file.display(),
+                expected.display()
+            );
+            return Err(Failure::new(Code::FILES_SHADOWED, message));
+        }
+        directory = Some(actual.to_owned());
+    }
+    Ok(directory.unwrap_or_default())
+}
+
+/// Checks that Lua loads the file `extra` from `root`, and not another copy of that module.
+fn check_extra_is_found(
+    lua_path: &str,
+    working_dir: &Path,
+    root: &Path,
+    plugin: &PluginName,
+    extra: &str,
+) -> Result<(), Failure> {
+    let module = extra.trim_end_matches(".lua");
+    let module = module.strip_suffix("/init").unwrap_or(module);
+    let expected = root.join(extra);
+    let location = match resolve(lua_path, working_dir, module) {
+        Some(file) if file == expected => return Ok(()),
+        Some(file) => format!("at {}", file.display()),
+        None => "nowhere".to_owned(),
+    };
+    let message = format!(
+        "Lua finds {module}, a module of {plugin}, {location}, but it must be at {}",
+        expected.display()
+    );
+    Err(Failure::new(Code::FILES_SHADOWED, message))
 }
 
 /// When the files that Lua finds for a plugin, or a link on the way to them, last changed (ctime). Unlike a file's
 /// mtime, only the system sets it.
+// RENAME: plugin_changed_at
 pub fn changed(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<SystemTime> {
-    fn newest(path: &Path) -> i64 {
-        let Ok(metadata) = fs::symlink_metadata(path) else {
-            return i64::MIN;
-        };
-        let entries = fs::read_dir(path)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter(|_| metadata.is_dir());
-        entries
-            .map(|entry| newest(&entry.path()))
-            .fold(metadata.ctime(), i64::max)
-    }
     let handler = resolve(lua_path, prefix, &format!("kong.plugins.{plugin}.handler"))?;
     let directory = handler.parent()?;
     let steps = directory
@@ -188,11 +208,26 @@ pub fn changed(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<Sys
     let links = steps
         .filter(fs::Metadata::is_symlink)
         .map(|link| link.ctime());
-    let seconds = links.fold(newest(&fs::canonicalize(directory).ok()?), i64::max);
+    let seconds = links.fold(newest_ctime(&fs::canonicalize(directory).ok()?), i64::max);
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).ok()?))
 }
 
+/// The latest ctime at or below `path`, in seconds. Follows no links.
+fn newest_ctime(path: &Path) -> i64 {
+    let Ok(metadata) = fs::symlink_metadata(path) else {
+        return i64::MIN;
+    };
+    if !metadata.is_dir() {
+        return metadata.ctime();
+    }
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    entries
+        .map(|entry| newest_ctime(&entry.path()))
+        .fold(metadata.ctime(), i64::max)
+}
+
 /// Path in a link directory of the list of modules that come with a plugin but are outside its directory.
+// RENAME: extras_list_path
 pub(crate) fn extras_list(plugin: &PluginName) -> String {
     format!(".kctl/{plugin}.json")
 }
@@ -203,8 +238,8 @@ pub(crate) fn extras_of(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Checks that `reader` can enter every directory on the way, links followed, and read the file itself.
-fn readable(path: &Path, reader: &WorkerUser) -> Result<(), Failure> {
+/// Checks that `worker` can enter every directory on the way, links followed, and read the file itself.
+fn check_readable(path: &Path, worker: &WorkerUser) -> Result<(), Failure> {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     for route in [path, &real] {
         for step in route.ancestors() {
@@ -214,13 +249,13 @@ fn readable(path: &Path, reader: &WorkerUser) -> Result<(), Failure> {
                     format!("{} cannot be accessed", step.display()),
                 ));
             };
-            let needed = if metadata.is_dir() { 0o1 } else { 0o4 };
-            if !permits(&metadata, needed, reader) {
+            let needed = if metadata.is_dir() { ENTER } else { READ };
+            if !permits(&metadata, needed, worker) {
                 let message = format!(
                     "{} (mode {:o}) is not readable for user {}, who runs Kong's workers; directories need 0755, files 0644",
                     step.display(),
                     metadata.permissions().mode() & 0o7777,
-                    reader.0
+                    worker.0
                 );
                 return Err(Failure::new(Code::FILES_UNREADABLE, message));
             }
@@ -229,7 +264,9 @@ fn readable(path: &Path, reader: &WorkerUser) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Whether the file's mode gives the user the permission bit `needed`.
 pub fn permits(metadata: &fs::Metadata, needed: u32, (user, groups): &WorkerUser) -> bool {
+    // A mode has three bits each for the owner, the group and others.
     let shift = if metadata.uid() == *user {
         6
     } else if groups.contains(&metadata.gid()) {
@@ -246,7 +283,8 @@ mod tests {
     use kctl_package::hash_tree;
     use kctl_shared::digest::Digest;
 
-    fn world() -> (tempfile::TempDir, PluginName, ReleaseRef, PathBuf) {
+    /// A release of `hello` in a link directory, whose path is returned last.
+    fn installed_plugin() -> (tempfile::TempDir, PluginName, ReleaseRef, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let link_dir = dir.path().join("gen/1");
@@ -265,7 +303,7 @@ mod tests {
 
     #[test]
     fn the_expected_release_passes() {
-        let (dir, name, release, link_dir) = world();
+        let (dir, name, release, link_dir) = installed_plugin();
         let path = path_of(&link_dir);
         assert_eq!(
             check(
@@ -286,9 +324,9 @@ mod tests {
 
     #[test]
     fn shadowed_missing_changed_and_unreadable_files_have_their_own_codes() {
-        let (dir, name, release, link_dir) = world();
-        let code = |path: &str, release: &ReleaseRef, reader: Option<&WorkerUser>| {
-            check(path, dir.path(), Some(&link_dir), &name, release, reader)
+        let (dir, name, release, link_dir) = installed_plugin();
+        let code = |path: &str, release: &ReleaseRef, worker: Option<&WorkerUser>| {
+            check(path, dir.path(), Some(&link_dir), &name, release, worker)
                 .unwrap_err()
                 .code
         };
@@ -316,7 +354,7 @@ mod tests {
 
     #[test]
     fn relative_entries_start_in_kongs_working_directory() {
-        let (dir, ..) = world();
+        let (dir, ..) = installed_plugin();
         let link_dir = dir.path().join("gen/1");
         assert!(
             resolve(
@@ -327,30 +365,40 @@ mod tests {
             .is_some()
         );
         assert!(resolve("./?.lua", dir.path(), "kong.plugins.hello.handler").is_none());
+    }
+
+    #[test]
+    fn relative_entries_are_made_absolute_for_a_scratch_kong() {
         let path = |environment: &Environment, conf: &str, directory: &str| {
             let grammar = Grammar::default();
             let found = spelled_out(environment, conf.as_bytes(), grammar, Path::new(directory));
             found.get(LUA_PATH).cloned()
         };
-        let none = Environment::new();
+        let no_variables = Environment::new();
         assert_eq!(
-            path(&none, "", "/srv").as_deref(),
+            path(&no_variables, "", "/srv").as_deref(),
             Some("/srv/?.lua;/srv/?/init.lua")
         );
         let mixed = "lua_package_path = /a/?.lua;lua/?.lua;;";
         assert_eq!(
-            path(&none, mixed, "/srv").as_deref(),
+            path(&no_variables, mixed, "/srv").as_deref(),
             Some("/a/?.lua;/srv/lua/?.lua")
         );
-        assert_eq!(path(&none, mixed, "/"), None);
-        assert_eq!(path(&none, "lua_package_path = /a/?.lua;;", "/srv"), None);
-        let set = Environment::from([(LUA_PATH.to_owned(), "./?.lua".to_owned())]);
-        assert_eq!(path(&set, mixed, "/srv").as_deref(), Some("/srv/?.lua"));
+        assert_eq!(path(&no_variables, mixed, "/"), None);
+        assert_eq!(
+            path(&no_variables, "lua_package_path = /a/?.lua;;", "/srv"),
+            None
+        );
+        let configured = Environment::from([(LUA_PATH.to_owned(), "./?.lua".to_owned())]);
+        assert_eq!(
+            path(&configured, mixed, "/srv").as_deref(),
+            Some("/srv/?.lua")
+        );
     }
 
     #[test]
     fn modules_beside_the_plugin_are_part_of_the_proof() {
-        let (dir, name, plain, link_dir) = world();
+        let (dir, name, plain, link_dir) = installed_plugin();
         let extras = vec!["resty/foo.lua".to_owned()];
         fs::create_dir_all(link_dir.join("resty")).unwrap();
         fs::write(link_dir.join("resty/foo.lua"), "f").unwrap();
@@ -367,10 +415,13 @@ mod tests {
         // Without the list, the modules do not belong to the plugin.
         assert_eq!(code(&path, &plain), Ok(()));
         assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
+
         let list = link_dir.join(extras_list(&name));
         fs::create_dir_all(list.parent().unwrap()).unwrap();
         fs::write(list, serde_json::to_string(&extras).unwrap()).unwrap();
         assert_eq!(code(&path, &release), Ok(()));
+
+        // An earlier copy of the module shadows it, and an edit changes the digest.
         let other = dir.path().join("other");
         fs::create_dir_all(other.join("resty")).unwrap();
         fs::write(other.join("resty/foo.lua"), "f").unwrap();

@@ -1,4 +1,6 @@
 //! Separates the rocks that come with Kong from rocks added to its tree later.
+//!
+//! It reads the tree's LuaRocks manifest, and follows the dependencies of the rock `kong`.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
@@ -30,7 +32,8 @@ pub struct Manifest {
 impl Manifest {
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut manifest = Self::default();
-        let read = visit_strings(text, |path, value| match *path {
+        // `path` has the keys that lead to each string of the Lua table; "" stands for an item of a list.
+        let result = visit_strings(text, |path, value| match *path {
             ["repository", name, version, "", "arch"] => {
                 manifest
                     .versions
@@ -57,11 +60,11 @@ impl Manifest {
             }
             _ => {}
         });
-        read.is_ok().then_some(manifest)
+        result.is_ok().then_some(manifest)
     }
 
     /// The installed rock that meets a dependency of Kong; `None` for what LuaJIT or OpenResty provide.
-    fn dependency(&self, name: &str) -> Option<Rock> {
+    fn resolve_dependency(&self, name: &str) -> Option<Rock> {
         let versions = self.versions.get(name)?;
         let version = self
             .chosen
@@ -72,28 +75,30 @@ impl Manifest {
 
     /// The rocks of Kong and of its bundled plugins, with their transitive dependencies; `None` if this tree lacks that Kong.
     pub fn shipped(&self, dialect: &Dialect) -> Option<KongRocks> {
-        let with = |version| {
+        let find_kong_rock = |version| {
             self.versions
                 .get(KONG)?
                 .iter()
                 .find(|rock| KongVersion::parse(rock) == Ok(version))
         };
-        let kong = with(dialect.version).or_else(|| with(dialect.version.core()))?;
-        let of_plugins = self.owners.iter().filter(|(module, _)| {
+        let kong =
+            find_kong_rock(dialect.version).or_else(|| find_kong_rock(dialect.version.core()))?;
+        let bundled_handlers = self.owners.iter().filter(|(module, _)| {
             module.ends_with(".handler")
                 && plugin_of(module).is_some_and(|plugin| dialect.has(plugin))
         });
 
         let mut rocks = KongRocks::new();
-        let mut todo: Vec<Rock> = of_plugins
-            .filter_map(|(_, rock)| self.dependency(rock))
+        let mut to_visit: Vec<Rock> = bundled_handlers
+            .filter_map(|(_, rock)| self.resolve_dependency(rock))
             .collect();
-        todo.push((KONG.to_owned(), kong.clone()));
-        while let Some(rock) = todo.pop() {
-            if let Entry::Vacant(entry) = rocks.entry(rock.0.clone()) {
+        to_visit.push((KONG.to_owned(), kong.clone()));
+        while let Some(rock) = to_visit.pop() {
+            let (name, version) = &rock;
+            if let Entry::Vacant(entry) = rocks.entry(name.clone()) {
+                entry.insert(version.clone());
                 let names = self.dependencies.get(&rock).into_iter().flatten();
-                todo.extend(names.filter_map(|name| self.dependency(name)));
-                entry.insert(rock.1);
+                to_visit.extend(names.filter_map(|name| self.resolve_dependency(name)));
             }
         }
         Some(rocks)

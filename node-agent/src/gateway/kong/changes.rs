@@ -1,13 +1,18 @@
-//! Tests a change of plugins, makes it, proves it, and rolls it back.
+//! Implements [`Changes`]: tests a change of plugins, makes it, proves it, and rolls it back.
+//!
+//! A change passes through `scratch_setup` (the preflight), `enact` (checks, edit, rollback),
+//! `reload` and `prove`. The other modules each handle one special case on that way.
 
 pub(super) mod boot_check;
 mod broken_workers;
+mod conf_files;
 mod database;
 mod dropped_values;
-pub(super) mod enact;
+mod enact;
 mod fast_prepare;
 pub(super) mod migrate;
 mod next_start;
+pub(super) mod preconditions;
 pub(super) mod prove;
 mod reload;
 mod render;
@@ -33,20 +38,22 @@ impl Changes for Kong {
     async fn preflight(
         &self,
         wanted: &WantedPlugins,
-        how: Preflight,
+        mode: Preflight,
         plugins: &ConfigChecks,
     ) -> Result<(), Failure> {
-        self.unless_stopping(self.run_preflight(wanted, how, plugins).await)
+        self.unless_stopping(self.run_preflight(wanted, mode, plugins).await)
             .await
     }
 
     async fn preflight_start(
         &self,
         wanted: &WantedPlugins,
-        how: Preflight,
+        mode: Preflight,
         plugin: &PluginName,
     ) -> Result<(), Failure> {
-        self.tried_for_start(wanted, plugin, how).await.map(drop)
+        self.preflight_for_next_start(wanted, plugin, mode)
+            .await
+            .map(drop)
     }
 
     async fn arrange_start(
@@ -54,31 +61,34 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         plugin: &PluginName,
     ) -> Result<(), Failure> {
-        let prepared = self.prepared().ok();
+        let prepared = self.read_prepared().ok();
         self.set_up_servers(wanted).await?;
         if wanted.listed.contains_key(plugin) {
-            let (environment, other) = self
-                .tried_for_start(wanted, plugin, Preflight::Parse)
+            let (environment, other_plugins_failure) = self
+                .preflight_for_next_start(wanted, plugin, Preflight::Parse)
                 .await?;
             let cli = self.cli(None)?;
-            let (_, edited) = self.edited(&self.change_for(wanted))?;
+            let (_, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
             let obstacle = match self
                 .migrate_up(&[plugin], &edited, &cli, &environment)
                 .await
             {
                 // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
                 Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
-                migrated => migrated.map(|()| other)?,
+                Err(failure) => return Err(failure),
+                Ok(()) => other_plugins_failure,
             };
-            *self.obstacle.lock() = obstacle;
+            *self.start_obstacle.lock() = obstacle;
         }
 
         let logs = prepared
             .map(|prepared| prepared.error_logs(self.prefix()))
             .unwrap_or_default();
-        self.record
-            .awaiting_start(ErrorLog::from_now(&logs).marks())?;
-        self.note_start(self.written()?.1.is_none(), None);
+        self.state_file
+            .record_log_ends(ErrorLog::from_now(&logs).marks())?;
+        let (_, link_dir) = self.written()?;
+        let is_first_change = link_dir.is_none();
+        self.record_start_visibility(is_first_change, None);
         self.arrange(wanted).await.map(drop)
     }
 
@@ -89,24 +99,30 @@ impl Changes for Kong {
         intent: &Intent,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
-        let _one = self.changing.lock().await;
-        self.ask_version().await.map_err(EnactError::Refused)?;
-        // Another schema changes the entities that data planes get, as a write does.
-        let planes = tokio::time::timeout(self.patience(intent.purpose), self.remember_planes());
-        let (dropped, _unknown_planes) =
-            tokio::join!(self.find_dropped(wanted, before, intent), planes);
-        self.unless_stopping(
-            self.enact_now(wanted, before, intent.purpose, progress)
-                .await,
-        )
-        .await?;
+        let _change_guard = self.change_lock.lock().await;
+        self.detect_version().await.map_err(EnactError::Refused)?;
+
+        // Both readings need the old release. Another schema changes the entities that data planes
+        // get, as a write does. The change goes on even if the data planes stay unknown.
+        let remember_planes = tokio::time::timeout(
+            self.optional_request_timeout(intent.purpose),
+            self.remember_planes(),
+        );
+        let (dropped, _planes_result) =
+            tokio::join!(self.find_dropped(wanted, before, intent), remember_planes);
+
+        let result = self
+            .enact_locked(wanted, before, intent.purpose, progress)
+            .await;
+        self.unless_stopping(result).await?;
+
         self.report_dropped(intent, dropped);
         self.learn_running_schemas().await;
         Ok(())
     }
 
     async fn tend_servers(&self) {
-        self.tend_servers_now().await;
+        self.keep_or_remove_servers().await;
     }
 
     fn give_up_proof(&self) {
@@ -118,16 +134,17 @@ impl Changes for Kong {
         before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), Failure> {
-        let _one = self.changing.lock().await;
-        self.ask_version().await?;
-        self.roll_back_now(before, progress).await
+        let _change_guard = self.change_lock.lock().await;
+        self.detect_version().await?;
+        self.roll_back_locked(before, progress).await
     }
 
     async fn finish_migrations(&self) -> Result<(), Failure> {
-        // The request does not hold for what a change in progress brings. The leader repeats it.
-        let Ok(_one) = self.changing.try_lock() else {
+        // A change in progress may bring migrations that this request is not about. Skip it; the
+        // leader asks again.
+        let Ok(_change_guard) = self.change_lock.try_lock() else {
             return Ok(());
         };
-        self.finish_now().await
+        self.finish_migrations_if_due().await
     }
 }

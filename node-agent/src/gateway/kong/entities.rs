@@ -21,19 +21,19 @@ use crate::gateway::{Entities, POSTED};
 #[async_trait]
 impl Entities for Kong {
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
-        self.ask_version().await?;
-        match self.declared(&self.prepared()?)? {
-            Some(declared) => Ok(declared.of(plugin.as_str())),
+        self.detect_version().await?;
+        match self.read_declared_plugins(&self.read_prepared()?)? {
+            Some(declared) => Ok(declared.entities_of(plugin.as_str())),
             None => self.entities_api()?.entities(plugin).await,
         }
     }
 
     fn declared_in(&self) -> Option<String> {
         let prepared = self
-            .prepared()
+            .read_prepared()
             .ok()
             .filter(|prepared| prepared.home() != ConfigHome::Database)?;
-        let declared = self.declared(&prepared).ok().flatten();
+        let declared = self.read_declared_plugins(&prepared).ok().flatten();
         Some(declared.map_or_else(|| POSTED.to_owned(), |declared| declared.place))
     }
 
@@ -51,49 +51,54 @@ impl Entities for Kong {
         plugin: &PluginName,
         entities: &[Entity],
     ) -> Result<Vec<LatePlane>, Failure> {
-        let prepared = self.prepared()?;
+        let prepared = self.read_prepared()?;
         match prepared.home() {
             ConfigHome::Database => {
-                self.have_followed(plugin, entities, prepared.push_time())
+                self.find_planes_with_plugin(plugin, entities, prepared.push_time())
                     .await
             }
             _ if entities.is_empty() => Ok(Vec::new()),
-            _ => Err(self.is_declared(&prepared, plugin, entities)),
+            _ => Err(self.still_declared_failure(&prepared, plugin, entities)),
         }
     }
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
-        self.ask_version().await?;
+        self.detect_version().await?;
         self.entities_api()?.delete(id).await
     }
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
-        self.ask_version().await?;
+        self.detect_version().await?;
         let api = self.entities_api()?;
         match api.put(entity).await {
             // An undo may restore another release than the one that a removal saved the entity with.
-            Err(why) if why.code == Code::ENTITY_REFUSED => {
-                api.put(&fit_to_loaded(&api, entity).await.ok_or(why)?)
-                    .await
+            Err(refusal) if refusal.code == Code::ENTITY_REFUSED => {
+                let fitted = fit_to_loaded(&api, entity).await.ok_or(refusal)?;
+                api.put(&fitted).await
             }
             outcome => outcome,
         }
     }
 
-    /// Records it on disk, so that a restarted agent still knows it.
+    /// Writes the baselines to disk, so that a restarted agent still has them.
     async fn remember_planes(&self) -> Result<(), Failure> {
-        let _one = self.following.recording.lock().await;
+        let _recording_guard = self.detach_watches.recording.lock().await;
         let planes = self.data_planes().await?;
-        let known = self.followers();
-        if planes.iter().all(|plane| known.is_unmoved(plane)) {
+        let baselines = self.read_plane_baselines();
+        if planes.iter().all(|plane| baselines.is_up_to_date(plane)) {
             return Ok(());
         }
 
-        let followers = known.before_write(&planes, self.entities_api()?.exported_digest().await?);
-        let path = self.followers_file();
-        let bytes = serde_json::to_vec(&followers).unwrap_or_default();
-        durable::replace("data-planes", &path, &bytes)
-            .map_err(|e| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {e}", path.display())))
+        let new_baselines =
+            baselines.before_write(&planes, self.entities_api()?.exported_digest().await?);
+        let path = self.plane_baselines_path();
+        let bytes = serde_json::to_vec(&new_baselines).unwrap_or_default();
+        durable::replace("data-planes", &path, &bytes).map_err(|error| {
+            Failure::new(
+                Code::STATE_NOT_WRITTEN,
+                format!("{}: {error}", path.display()),
+            )
+        })
     }
 
     async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
@@ -102,7 +107,7 @@ impl Entities for Kong {
             return Ok(Vec::new());
         }
         Ok(self
-            .followers()
+            .read_plane_baselines()
             .late(planes, self.entities_api()?.exported_digest().await?))
     }
 }

@@ -15,10 +15,13 @@ use crate::gateway::{KongObservation, Runtime, WantedPlugins};
 #[async_trait]
 impl Runtime for Kong {
     async fn observe(&self) -> KongObservation {
-        let seen = self.observed().await;
-        supervised::wait_if_stopping(self.prefix(), seen.trouble.is_some() || !seen.facts.ready)
-            .await;
-        seen
+        let observation = self.build_observation().await;
+        supervised::wait_if_stopping(
+            self.prefix(),
+            observation.trouble.is_some() || !observation.facts.ready,
+        )
+        .await;
+        observation
     }
 
     fn old_workers(&self) -> u32 {
@@ -27,7 +30,8 @@ impl Runtime for Kong {
     }
 
     async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        self.ask_version().await?;
-        self.unless_stopping(self.proven_now(wanted).await).await
+        self.detect_version().await?;
+        self.unless_stopping(self.prove_current_state(wanted).await)
+            .await
     }
 }

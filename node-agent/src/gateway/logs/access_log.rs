@@ -1,7 +1,9 @@
-//! Reads the status of answers from nginx's access log, in whatever format the node's owner has chosen.
+//! Reads the status of responses from nginx's access log, in whatever format the node's owner has chosen.
 //!
-//! A client can put the format's separators into its headers. So a line is matched in every way that its variables allow, and has
-//! a status only if all ways agree. nginx escapes quotation marks and tabs, so usual formats allow one way.
+//! A `log_format` is split into *fields*: a variable, and the literal *separator* after it. A client
+//! can put those separators into its headers. So a backtracking search tries every way to split a
+//! line, and the line has a status only if all ways agree. nginx escapes quotation marks and tabs in
+//! values, so usual formats allow only one way.
 #![deny(clippy::disallowed_methods)]
 
 use std::borrow::Cow;
@@ -22,13 +24,26 @@ const JSON_KEYS: [&str; 4] = [
     r#""status": ""#,
 ];
 /// A line is given up after so many tries to end a variable.
-const MOST_TRIES: usize = 2_000;
-/// The lengths of `$time_iso8601` and `$time_local`.
-const TIME_LENGTHS: [usize; 2] = [25, 26];
+const MAX_TRIES: usize = 2_000;
+/// Characters that nginx escapes in values. In a separator, they fix the position of a field.
+const ESCAPED_CHARS: [char; 2] = ['"', '\t'];
+/// `$time_local` and `$time_iso8601`.
+const TIME_LAYOUTS: [TimeLayout; 2] = [
+    TimeLayout {
+        pattern: "%d/%b/%Y:%T %z",
+        length: 26,
+        first_colon: 11,
+    },
+    TimeLayout {
+        pattern: "%FT%T%:z",
+        length: 25,
+        first_colon: 13,
+    },
+];
 
 /// What a line says about its request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct Response {
     pub status: [u8; 3],
     /// Whether the request went to an upstream, if the format says so.
     pub was_proxied: Option<bool>,
@@ -42,15 +57,17 @@ pub struct Formats(Vec<Format>);
 
 #[derive(Debug)]
 struct Format {
+    /// The text before the first variable.
     beginning: String,
-    /// Each variable with the text after it.
+    /// Each variable with its separator.
     fields: Vec<(Field, Finder<'static>)>,
     /// The line ends after the last of `fields`.
-    is_whole: bool,
+    covers_whole_line: bool,
     /// No value has a bare quotation mark or tab.
     is_escaped: bool,
 }
 
+/// The kind of a variable, which limits the values that it can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Field {
     Status,
@@ -58,7 +75,7 @@ enum Field {
     Time,
     /// A number, or one for each upstream that was tried.
     Numbers,
-    /// Likewise a word without spaces.
+    /// A word without spaces, or one for each upstream.
     Words,
     /// Anything that a client may send.
     Text,
@@ -67,23 +84,17 @@ enum Field {
 }
 
 impl Formats {
-    /// `name`: the format of the log, if it has one. `confs`: the texts of nginx's configuration files.
+    /// Finds the format `name` in `confs`, the texts of nginx's configuration files.
     pub fn of(name: Option<&str>, confs: &[String]) -> Self {
         let mut directives = confs.iter().flat_map(|text| nginx_conf::parse(text));
-        let Some(named) = directives.find(|d| d.name == "log_format" && Some(d.first()) == name)
+        let Some(definition) = directives
+            .find(|directive| directive.name == "log_format" && Some(directive.first()) == name)
         else {
-            let combined = Format {
-                is_whole: false,
-                ..Format::parse(COMBINED, true)
-            };
-            return Self(
-                std::iter::once(combined)
-                    .chain(JSON_KEYS.map(Format::guess_json))
-                    .collect(),
-            );
+            return Self::guess();
         };
-        let is_escaped = named.args.iter().all(|part| part != "escape=none");
-        let text: String = named
+
+        let is_escaped = definition.args.iter().all(|part| part != "escape=none");
+        let text: String = definition
             .args
             .into_iter()
             .skip(1)
@@ -97,8 +108,19 @@ impl Formats {
         Self(vec![Format::parse(&text, is_escaped)])
     }
 
+    /// The usual formats, for a log whose format is not defined in the known files.
+    fn guess() -> Self {
+        let is_escaped = true;
+        let mut formats = vec![Format {
+            covers_whole_line: false,
+            ..Format::parse(COMBINED, is_escaped)
+        }];
+        formats.extend(JSON_KEYS.map(Format::guess_json));
+        Self(formats)
+    }
+
     /// `None` for a line of another format, of one without `$status`, or with an ambiguous status.
-    pub fn read(&self, line: &[u8]) -> Option<Answer> {
+    pub fn read(&self, line: &[u8]) -> Option<Response> {
         // The error log may be the same file.
         if entry::begins_with_time(line) && entry::Entry::parse(&entry::decode(line)).is_some() {
             return None;
@@ -108,7 +130,7 @@ impl Formats {
 
     /// When the request of a line ended.
     pub fn time_of(&self, line: &[u8]) -> Option<Timestamp> {
-        find_time(&line[self.read(line).map_or(0, |answer| answer.time_at)..])
+        find_time(&line[self.read(line).map_or(0, |response| response.time_at)..])
     }
 }
 
@@ -139,28 +161,42 @@ impl Field {
     }
 
     fn allows(self, value: &[u8]) -> bool {
-        // nginx joins the values of several upstreams with `, ` and ` : `.
-        let joins = |at: usize| {
-            matches!(value[..at].last(), Some(b',' | b':')) || value.get(at + 1) == Some(&b':')
-        };
-        let is_list = || !value.ends_with(b",") && memchr::memchr_iter(b' ', value).all(joins);
         match self {
             Self::Status => value.len() == 3 && value.iter().all(u8::is_ascii_digit),
-            Self::Time => TIME_LENGTHS.contains(&value.len()),
+            Self::Time => TIME_LAYOUTS
+                .iter()
+                .any(|layout| layout.length == value.len()),
             Self::UpstreamStatus | Self::Numbers => {
                 value
                     .iter()
                     .all(|byte| byte.is_ascii_digit() || b".-,: ".contains(byte))
-                    && is_list()
+                    && is_word_list(value)
             }
-            Self::Words => is_list(),
+            Self::Words => is_word_list(value),
             Self::Text | Self::Unknown => true,
         }
     }
 
-    fn is_read(self) -> bool {
+    fn is_extracted(self) -> bool {
         matches!(self, Self::Status | Self::UpstreamStatus | Self::Time)
     }
+}
+
+/// Whether `value` has spaces only where nginx joins the values of several upstreams: `, ` and ` : `.
+fn is_word_list(value: &[u8]) -> bool {
+    !value.ends_with(b",")
+        && memchr::memchr_iter(b' ', value).all(|at| {
+            matches!(value[..at].last(), Some(b',' | b':')) || value.get(at + 1) == Some(&b':')
+        })
+}
+
+/// Splits the text after a `$` into the variable's name, which may be in braces, and its separator.
+fn split_variable(text: &str) -> (&str, &str) {
+    if let Some(parts) = text.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
+        return parts;
+    }
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    text.split_at(end.unwrap_or(text.len()))
 }
 
 impl Format {
@@ -170,45 +206,40 @@ impl Format {
 
         let mut fields: Vec<(Field, &str)> = Vec::new();
         for part in parts {
-            let end = part
-                .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-                .unwrap_or(part.len());
-            let (name, after) = part
-                .strip_prefix('{')
-                .and_then(|p| p.split_once('}'))
-                .unwrap_or(part.split_at(end));
+            let (name, separator) = split_variable(part);
             let field = Field::of(name);
             match fields.last_mut() {
-                // Such as `$uri$is_args$args`.
-                Some(last @ (_, "")) if !last.0.is_read() && !field.is_read() => {
-                    *last = (Field::Text, after)
+                // Variables without a separator, such as `$uri$is_args$args`, become one text.
+                Some(last @ (_, "")) if !last.0.is_extracted() && !field.is_extracted() => {
+                    *last = (Field::Text, separator)
                 }
                 // It does not matter where one text ends and the next begins.
-                Some((Field::Text, between))
-                    if field == Field::Text && !between.contains(['"', '\t']) =>
+                Some((Field::Text, last_separator))
+                    if field == Field::Text && !last_separator.contains(ESCAPED_CHARS) =>
                 {
-                    *between = after
+                    *last_separator = separator
                 }
-                _ => fields.push((field, after)),
+                _ => fields.push((field, separator)),
             }
         }
 
-        // Nothing behind a quotation mark or a tab can move the variables before it.
-        let last_read = fields
+        // Nothing behind a quotation mark or a tab can move the variables before it. So matching stops
+        // at the first such anchor after the last field that is extracted.
+        let last_extracted = fields
             .iter()
-            .rposition(|(field, _)| field.is_read())
+            .rposition(|(field, _)| field.is_extracted())
             .unwrap_or(0);
-        let anchor =
-            (last_read..fields.len()).find(|at| is_escaped && fields[*at].1.contains(['"', '\t']));
+        let anchor = (last_extracted..fields.len())
+            .find(|at| is_escaped && fields[*at].1.contains(ESCAPED_CHARS));
         fields.truncate(anchor.map_or(fields.len(), |at| at + 1));
         let fields = fields
             .into_iter()
-            .map(|(field, after)| (field, Finder::new(after).into_owned()))
+            .map(|(field, separator)| (field, Finder::new(separator).into_owned()))
             .collect();
         Self {
             beginning,
             fields,
-            is_whole: anchor.is_none(),
+            covers_whole_line: anchor.is_none(),
             is_escaped,
         }
     }
@@ -221,12 +252,12 @@ impl Format {
         Self {
             beginning: "{".into(),
             fields,
-            is_whole: false,
+            covers_whole_line: false,
             is_escaped: true,
         }
     }
 
-    fn read(&self, line: &[u8]) -> Option<Answer> {
+    fn read(&self, line: &[u8]) -> Option<Response> {
         if !line.starts_with(self.beginning.as_bytes()) {
             return None;
         }
@@ -238,13 +269,15 @@ impl Format {
         let mut search = Search {
             format: self,
             line: &line,
-            tries_left: MOST_TRIES,
+            tries_left: MAX_TRIES,
             found: None,
         };
-        search.match_from(0, self.beginning.len(), Answer::default())?;
+        search
+            .match_from(0, self.beginning.len(), Response::default())
+            .ok()?;
         search
             .found
-            .filter(|answer| Field::Status.allows(&answer.status))
+            .filter(|response| Field::Status.allows(&response.status))
     }
 }
 
@@ -264,84 +297,104 @@ struct Search<'a> {
     format: &'a Format,
     line: &'a [u8],
     tries_left: usize,
-    found: Option<Answer>,
+    found: Option<Response>,
 }
 
+/// Two ways to match a line give different statuses, or there are too many ways to try.
+struct Ambiguous;
+
 impl Search<'_> {
-    /// Matches the fields from `index` on with the line from `start` on. `None`: the status is ambiguous.
-    fn match_from(&mut self, index: usize, start: usize, mut answer: Answer) -> Option<()> {
+    /// Matches the fields from `index` on with the line from byte `start` on, and records each match.
+    fn match_from(
+        &mut self,
+        index: usize,
+        start: usize,
+        mut response: Response,
+    ) -> Result<(), Ambiguous> {
         let format = self.format;
         let rest = &self.line[start..];
-        let Some((field, after)) = format.fields.get(index) else {
-            return if format.is_whole && !rest.is_empty() {
-                Some(())
-            } else {
-                self.add(answer)
-            };
+        let Some((field, separator)) = format.fields.get(index) else {
+            if rest.is_empty() || !format.covers_whole_line {
+                self.record_match(response)?;
+            }
+            return Ok(());
         };
 
-        let longest = match field {
-            Field::Status => rest.len().min(answer.status.len()),
-            Field::Unknown => after.find(rest).unwrap_or(0),
+        // Bound the length of the value. The last variable of a format takes all that it can.
+        let max_length = match field {
+            Field::Status => rest.len().min(response.status.len()),
+            Field::Unknown => separator.find(rest).unwrap_or(0),
             _ if format.is_escaped => memchr::memchr2(b'"', b'\t', rest).unwrap_or(rest.len()),
             _ => rest.len(),
         };
-        let separator = after.needle().len();
-        let window = &rest[..rest.len().min(longest + separator)];
-        let ends_format = separator == 0 && index + 1 == format.fields.len();
-        let mut shortest = if ends_format { longest } else { 0 };
+        let separator_length = separator.needle().len();
+        let ends_format = separator_length == 0 && index + 1 == format.fields.len();
+        let mut min_length = if ends_format { max_length } else { 0 };
+        let window = &rest[..rest.len().min(max_length + separator_length)];
 
-        while let Some(more) = window.get(shortest..).and_then(|window| after.find(window)) {
-            self.tries_left = self.tries_left.checked_sub(1)?;
-            let value = &rest[..shortest + more];
-            shortest = value.len() + 1;
+        // Each occurrence of the separator is a possible end of the value.
+        while let Some(offset) = window
+            .get(min_length..)
+            .and_then(|tail| separator.find(tail))
+        {
+            self.tries_left = self.tries_left.checked_sub(1).ok_or(Ambiguous)?;
+            let value = &rest[..min_length + offset];
+            min_length = value.len() + 1;
             if !field.allows(value) {
                 continue;
             }
             match field {
-                Field::Status => answer.status.copy_from_slice(value),
+                Field::Status => response.status.copy_from_slice(value),
                 Field::UpstreamStatus => {
-                    answer.was_proxied = Some(value.first().is_some_and(u8::is_ascii_digit))
+                    response.was_proxied = Some(value.first().is_some_and(u8::is_ascii_digit))
                 }
-                Field::Time => answer.time_at = start,
+                Field::Time => response.time_at = start,
                 Field::Numbers | Field::Words | Field::Text | Field::Unknown => {}
             }
-            self.match_from(index + 1, start + value.len() + separator, answer)?;
+            self.match_from(index + 1, start + value.len() + separator_length, response)?;
         }
-        Some(())
+        Ok(())
     }
 
-    fn add(&mut self, answer: Answer) -> Option<()> {
-        let found = self.found.get_or_insert(answer);
-        if found.was_proxied != answer.was_proxied {
-            found.was_proxied = None;
+    fn record_match(&mut self, response: Response) -> Result<(), Ambiguous> {
+        let first = self.found.get_or_insert(response);
+        if first.status != response.status {
+            return Err(Ambiguous);
         }
-        (found.status == answer.status).then_some(())
+        if first.was_proxied != response.was_proxied {
+            first.was_proxied = None;
+        }
+        Ok(())
+    }
+}
+
+struct TimeLayout {
+    /// For `strptime`.
+    pattern: &'static str,
+    length: usize,
+    first_colon: usize,
+}
+
+impl TimeLayout {
+    /// Parses the time whose first colon is at the position `colon` of `line`.
+    fn parse_around(&self, line: &[u8], colon: usize) -> Option<jiff::Timestamp> {
+        let start = colon.checked_sub(self.first_colon)?;
+        let text = line.get(start..start + self.length)?;
+        if !text.first()?.is_ascii_digit() {
+            return None;
+        }
+        jiff::Timestamp::strptime(self.pattern, text).ok()
     }
 }
 
 /// Finds the first `$time_local` or `$time_iso8601` in a line.
 fn find_time(line: &[u8]) -> Option<Timestamp> {
-    // Each layout with its length, and the position of its first colon.
-    const LAYOUTS: [(&str, usize, usize); 2] = [("%d/%b/%Y:%T %z", 26, 11), ("%FT%T%:z", 25, 13)];
-    let around = |colon: usize| {
-        LAYOUTS.iter().find_map(|(layout, length, before)| {
-            let text = line.get(colon.checked_sub(*before)?..)?.get(..*length)?;
-            jiff::Timestamp::strptime(
-                layout,
-                text.first()
-                    .is_some_and(u8::is_ascii_digit)
-                    .then_some(text)?,
-            )
-            .ok()
-        })
-    };
-    memchr::memchr_iter(b':', line)
-        .find_map(around)?
-        .as_millisecond()
-        .try_into()
-        .ok()
-        .map(Timestamp)
+    let time = memchr::memchr_iter(b':', line).find_map(|colon| {
+        TIME_LAYOUTS
+            .iter()
+            .find_map(|layout| layout.parse_around(line, colon))
+    })?;
+    time.as_millisecond().try_into().ok().map(Timestamp)
 }
 
 #[cfg(test)]
@@ -373,6 +426,7 @@ mod tests {
     fn the_status_is_found_by_the_format_of_the_log() {
         let json =
             r#"escape=json '{"path":"$uri","code":$status,' '"upstream":"$upstream_status"}'"#;
+        // The expected value is the status, and whether the request was proxied.
         for (format, line, expected) in [
             (
                 "",
@@ -420,12 +474,17 @@ mod tests {
             ("'$remote_addr $body_bytes_sent'", "::1 500", None),
         ] {
             let conf = format!("http {{ log_format other '$status'; log_format mine {format}; }}");
-            let formats = Formats::of(Some("mine").filter(|_| !format.is_empty()), &[conf]);
-            let answer = formats
+            let name = if format.is_empty() {
+                None
+            } else {
+                Some("mine")
+            };
+            let formats = Formats::of(name, &[conf]);
+            let response = formats
                 .read(line.as_bytes())
-                .map(|answer| (answer.status.to_vec(), answer.was_proxied));
+                .map(|response| (response.status.to_vec(), response.was_proxied));
             assert_eq!(
-                answer,
+                response,
                 expected.map(|(status, proxied)| (status.as_bytes().to_vec(), proxied)),
                 "{line}"
             );

@@ -8,7 +8,9 @@
 //! nginx escapes nothing here. Clients control most of the context and any text that the message quotes. So a reader decides by the
 //! header and by the *beginning* of the message, and never searches an entry.
 //!
-//! A quoted line break lets a client write a header too. [`entries`] finds most of these, and readers check the pid.
+//! If a message quotes a line break, a client can forge a header too. So [`entries`] first splits the
+//! log into *pieces* at every header, and then joins the pieces that belong to one entry. That catches
+//! most forgeries, and readers also check the pid.
 #![deny(clippy::disallowed_methods)]
 
 use std::borrow::Cow;
@@ -17,9 +19,10 @@ use std::ops::Range;
 use jiff::civil::DateTime;
 
 /// OpenResty cuts an entry off at so many bytes, with its line break.
-pub(super) const LONGEST: usize = 4096;
+pub(super) const MAX_ENTRY_BYTES: usize = 4096;
 /// The beginning of a header; `0` stands for a digit.
-const TIME: &str = "0000/00/00 00:00:00";
+const TIME_PATTERN: &str = "0000/00/00 00:00:00";
+/// A context begins with one of these for a request, and with [`PHASE_MARK`] otherwise.
 const CLIENT_MARKS: [&str; 2] = [", client: ", ", udp client: "];
 const PHASE_MARK: &str = ", context: ";
 
@@ -63,7 +66,7 @@ pub struct Entry<'a> {
     header: &'a str,
     /// Header, message and context.
     text: &'a str,
-    /// Requests have one, and so do timers and `init_worker`.
+    /// The header has a connection number (`*25`). Requests have one, and so do timers and `init_worker`.
     has_connection: bool,
 }
 
@@ -75,6 +78,7 @@ pub struct LuaMessage<'a> {
     pub line: u32,
     /// Empty if the entry names none.
     pub function: &'a str,
+    // RENAME: text
     pub words: &'a str,
 }
 
@@ -84,7 +88,9 @@ impl<'a> Entry<'a> {
         if !begins_with_time(text.as_bytes()) {
             return None;
         }
-        let (level, rest) = text[TIME.len()..].strip_prefix(" [")?.split_once("] ")?;
+        let (level, rest) = text[TIME_PATTERN.len()..]
+            .strip_prefix(" [")?
+            .split_once("] ")?;
         let (pid, rest) = rest.split_once('#')?;
         let rest = skip_digits(rest).strip_prefix(": ")?;
         let after_connection = rest
@@ -95,9 +101,9 @@ impl<'a> Entry<'a> {
 
         let end = body.trim_end_matches('\n').len();
         let context = find_context(body).unwrap_or(end..end);
-        // An entry that was cut off may go on after a mark that it quotes.
-        let cut_at = if text.as_bytes().get(LONGEST - 1) == Some(&b'\n') {
-            LONGEST - 1
+        // If nginx cut the entry off, it reaches up to the cut, even past a context mark that it quotes.
+        let cut_at = if text.as_bytes().get(MAX_ENTRY_BYTES - 1) == Some(&b'\n') {
+            MAX_ENTRY_BYTES - 1
         } else {
             0
         };
@@ -114,21 +120,24 @@ impl<'a> Entry<'a> {
 
     /// In Kong's time zone.
     pub fn time(&self) -> Option<DateTime> {
-        DateTime::strptime("%Y/%m/%d %T", &self.header[..TIME.len()]).ok()
+        DateTime::strptime("%Y/%m/%d %T", &self.header[..TIME_PATTERN.len()]).ok()
     }
 
     /// The first line of the message, if a process wrote it outside of any request or timer.
+    // RENAME: process_message
     pub fn of_process(&self) -> Option<&'a str> {
         (!self.has_connection).then(|| first_line(self.message))
     }
 
     /// Whether the entry is about a request. A cut-off entry counts too, because it may have lost its context.
+    // RENAME: is_about_request
     pub fn is_of_request(&self) -> bool {
         let names_client = CLIENT_MARKS.iter().any(|mark| self.context.contains(mark));
-        self.has_connection && (names_client || self.text.len() + 1 >= LONGEST)
+        self.has_connection && (names_client || self.text.len() + 1 >= MAX_ENTRY_BYTES)
     }
 
     /// Reads `[lua] init.lua:12: function(): words`.
+    // RENAME: parse_ngx_log
     pub fn of_ngx_log(&self) -> Option<LuaMessage<'a>> {
         let message = self.message.strip_prefix("stream ").unwrap_or(self.message);
         let (source, rest) = message.strip_prefix("[lua] ")?.split_once(": ")?;
@@ -146,6 +155,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Reads `[kong] init.lua:12 words`. A plugin's words begin with its name in brackets.
+    // RENAME: parse_kong_log
     pub fn of_kong_log(&self) -> Option<LuaMessage<'a>> {
         let (source, words) = self.message.strip_prefix("[kong] ")?.split_once(' ')?;
         let (file, line) = source.split_once(':')?;
@@ -164,22 +174,23 @@ impl<'a> Entry<'a> {
         Some(value.trim_end_matches('"'))
     }
 
-    /// Whether the context is still to come. nginx leaves it out only from some of its own notes below `notice`.
+    /// Whether the entry should have a context, which must then be in a later piece. nginx leaves the
+    /// context out only from some of its own notes below `notice`.
     fn lacks_context(&self) -> bool {
-        let gets_one = self.level >= Level::Notice || self.message.starts_with('[');
-        self.has_connection && gets_one && self.context.is_empty()
+        let should_have_one = self.level >= Level::Notice || self.message.starts_with('[');
+        self.has_connection && should_have_one && self.context.is_empty()
     }
 }
 
 pub(super) fn begins_with_time(line: &[u8]) -> bool {
-    let fits = |(byte, wanted): (&u8, u8)| {
-        if wanted == b'0' {
-            byte.is_ascii_digit()
-        } else {
-            *byte == wanted
-        }
-    };
-    line.len() > TIME.len() && line.iter().zip(TIME.bytes()).all(fits)
+    line.len() > TIME_PATTERN.len()
+        && line
+            .iter()
+            .zip(TIME_PATTERN.bytes())
+            .all(|(byte, pattern)| match pattern {
+                b'0' => byte.is_ascii_digit(),
+                _ => *byte == pattern,
+            })
 }
 
 fn skip_digits(text: &str) -> &str {
@@ -189,10 +200,10 @@ fn skip_digits(text: &str) -> &str {
 /// The first line of a message, without anything that looks like a context.
 pub fn first_line(message: &str) -> &str {
     let line = message.lines().next().unwrap_or_default();
-    &line[..find_mark(line).unwrap_or(line.len())]
+    &line[..find_context_mark(line).unwrap_or(line.len())]
 }
 
-fn find_mark(line: &str) -> Option<usize> {
+fn find_context_mark(line: &str) -> Option<usize> {
     let is_mark = |at: &usize| {
         CLIENT_MARKS
             .iter()
@@ -207,7 +218,7 @@ fn find_context(body: &str) -> Option<Range<usize>> {
     let mut end = body.len();
     for line in body.rsplit('\n') {
         let start = end - line.len();
-        if let Some(at) = find_mark(line) {
+        if let Some(at) = find_context_mark(line) {
             return Some(start + at..end);
         }
         end = start.saturating_sub(1);
@@ -230,20 +241,21 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
 
 /// The entries of a log. Text before the first one is skipped.
 pub fn entries(text: &str) -> Vec<Entry<'_>> {
-    let pieces = join_requested(text, split_at_headers(text));
-    let mut found = Vec::with_capacity(pieces.len());
+    let pieces = join_forged_pieces(text, split_at_headers(text));
+    let mut entries = Vec::with_capacity(pieces.len());
     let mut rest = pieces.as_slice();
     while let Some(first) = rest.first() {
         let mut entry = Entry::parse(&text[first.clone()]);
         let mut last = 0;
         if entry.is_some_and(|entry| entry.lacks_context()) {
+            // The headers before its context are quoted text, so the entry spans several pieces.
             last = find_end(text, rest).unwrap_or(0);
             entry = Entry::parse(&text[first.start..rest[last].end]);
         }
-        found.extend(entry);
+        entries.extend(entry);
         rest = &rest[last + 1..];
     }
-    found
+    entries
 }
 
 /// The output of a Kong without its entries about requests.
@@ -274,33 +286,35 @@ fn split_at_headers(text: &str) -> Vec<Range<usize>> {
     pieces
 }
 
-/// Joins the pieces whose headers came in a URL to the entry that quotes them. The context at its end has that URL.
-fn join_requested(text: &str, pieces: Vec<Range<usize>>) -> Vec<Range<usize>> {
+/// Joins each piece whose header a client sent in a URL to the entry that quotes the decoded URL.
+///
+/// The context at the end of that entry has the same URL still encoded, with `%0A` for the line break.
+fn join_forged_pieces(text: &str, pieces: Vec<Range<usize>>) -> Vec<Range<usize>> {
     let mut joined = Vec::with_capacity(pieces.len());
     for piece in pieces {
         joined.push(piece.clone());
-        let written = &text[piece.clone()];
-        if !written.contains("%0A") && !written.contains("%0a") {
+        let raw = &text[piece.clone()];
+        if !raw.contains("%0A") && !raw.contains("%0a") {
             continue;
         }
-        let decoded = percent_encoding::percent_decode_str(written)
+        let decoded = percent_encoding::percent_decode_str(raw)
             .decode_utf8_lossy()
             .replace('+', " ");
-        let is_requested = |piece: &mut Range<usize>| {
+        let is_forged = |piece: &mut Range<usize>| {
             Entry::parse(&text[piece.clone()])
                 .is_some_and(|entry| decoded.contains(&format!("\n{}", entry.header)))
         };
-        while joined.pop_if(is_requested).is_some() {}
-        if let Some(quoting) = joined.last_mut() {
-            quoting.end = piece.end;
+        while joined.pop_if(is_forged).is_some() {}
+        if let Some(real_entry) = joined.last_mut() {
+            real_entry.end = piece.end;
         }
     }
     joined
 }
 
-/// The piece that ends the entry of the first one: it has the context, or nginx cut the entry off there.
+/// The index of the piece that completes the first one: it has the context, or nginx cut the entry off there.
 fn find_end(text: &str, pieces: &[Range<usize>]) -> Option<usize> {
-    let limit = pieces.first()?.start + LONGEST;
-    let mut within = pieces.iter().take_while(|piece| piece.end <= limit);
-    within.position(|piece| piece.end == limit || find_context(&text[piece.clone()]).is_some())
+    let limit = pieces.first()?.start + MAX_ENTRY_BYTES;
+    let mut candidates = pieces.iter().take_while(|piece| piece.end <= limit);
+    candidates.position(|piece| piece.end == limit || find_context(&text[piece.clone()]).is_some())
 }

@@ -13,6 +13,8 @@ use crate::gateway::process;
 /// Bytes that are read at once. A reload that writes more has logged its errors in the first part.
 const MAX_READ: u64 = 8 << 20;
 const RECENT: Duration = Duration::from_secs(60);
+/// The longest description of a crash that is passed on.
+const MAX_CRASH_CHARS: usize = 60;
 /// How nginx begins a message about a connection that failed.
 const CONNECTION_FAILURES: [&str; 10] = [
     "connect() ",
@@ -109,16 +111,16 @@ impl ErrorLog {
             .iter_mut()
             .flat_map(|file| file.read(MAX_READ))
             .collect();
-        let mut found = Vec::new();
+        let mut errors = Vec::new();
         for entry in entry::entries(&entry::decode(&bytes)) {
             if let Some(error) = finding(&entry)
                 && !self.ignored.contains(&entry.pid)
                 && is_writer(entry.pid)
             {
-                found.push(error);
+                errors.push(error);
             }
         }
-        found
+        errors
     }
 }
 
@@ -127,10 +129,12 @@ impl ErrorLog {
 pub struct Crash {
     pub pid: i32,
     /// Such as `on signal 11`.
+    // RENAME: cause
     pub how: String,
 }
 
 /// The crash that `master` reports in an entry.
+// RENAME: parse_crash
 pub fn crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
     let (pid, how) = entry
         .of_process()?
@@ -141,7 +145,7 @@ pub fn crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
     }
     Some(Crash {
         pid: pid.parse().ok()?,
-        how: how.chars().take(60).collect(),
+        how: how.chars().take(MAX_CRASH_CHARS).collect(),
     })
 }
 
@@ -159,14 +163,15 @@ pub(crate) fn blames_upstream(entry: &Entry<'_>) -> bool {
         return matches!(lua.file, "init.lua" | "balancer.lua")
             && lua.words.starts_with("DNS resolution failed");
     }
-    let words = entry::first_line(entry.message);
+    let text = entry::first_line(entry.message);
     CONNECTION_FAILURES
         .iter()
-        .any(|failure| words.starts_with(failure))
-        && words.ends_with(" upstream")
+        .any(|failure| text.starts_with(failure))
+        && text.ends_with(" upstream")
 }
 
 /// Why Kong could not rebuild its plugins iterator, if the entry says so.
+// RENAME: parse_iterator_failure
 pub fn stale_iterator(entry: &Entry<'_>) -> Option<String> {
     let lua = entry.of_ngx_log()?;
     // Kong's file is a `handler.lua`, like that of every plugin.
@@ -194,6 +199,7 @@ pub fn tail(path: &Path, bytes: u64) -> (String, Duration) {
 
 /// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from the last entry, because
 /// Kong's time zone may differ from that of this process.
+// RENAME: recent_entries
 pub fn recent(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
     let entries = entry::entries(text);
     let last = entries.last().and_then(Entry::time);
@@ -203,29 +209,33 @@ pub fn recent(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
     })
 }
 
+/// The text of an entry that Kong's own `init.lua` logged.
+fn kong_init_message<'a>(entry: &Entry<'a>) -> Option<&'a str> {
+    let message = entry.of_ngx_log()?;
+    (message.file == "init.lua").then_some(message.words)
+}
+
+/// Classifies an entry that shows a failed start or reload; `None` for any other.
+// RENAME: classify_error
 pub fn finding(entry: &Entry<'_>) -> Option<LoggedError> {
-    let begins = |words: &str| entry.message.starts_with(words);
-    let sentence = || kong_messages::sentence(entry.message);
-    let of_kong = || {
-        entry
-            .of_ngx_log()
-            .filter(|lua| lua.file == "init.lua")
-            .map(|lua| lua.words)
-    };
+    let starts_with = |text: &str| entry.message.starts_with(text);
+    let message = || kong_messages::sentence(entry.message);
     match entry.level {
-        Level::Error if begins("init_by_lua error: ") => Some(LoggedError::InitFailed(sentence())),
-        Level::Error if begins("init_worker_by_lua error: ") => {
-            Some(LoggedError::WorkerInit(sentence()))
+        Level::Error if starts_with("init_by_lua error: ") => {
+            Some(LoggedError::InitFailed(message()))
         }
-        Level::Error if begins("lua entry thread aborted: runtime error: ") => {
+        Level::Error if starts_with("init_worker_by_lua error: ") => {
+            Some(LoggedError::WorkerInit(message()))
+        }
+        Level::Error if starts_with("lua entry thread aborted: runtime error: ") => {
             let is_of_proxy = entry.context.contains(", server: kong,");
-            (!is_of_proxy).then(|| LoggedError::Runtime(sentence()))
+            (!is_of_proxy).then(|| LoggedError::Runtime(message()))
         }
-        Level::Crit if of_kong()?.starts_with("worker initialization error: ") => {
-            Some(LoggedError::WorkerInit(sentence()))
+        Level::Crit if kong_init_message(entry)?.starts_with("worker initialization error: ") => {
+            Some(LoggedError::WorkerInit(message()))
         }
         Level::Alert => {
-            let rest = of_kong()?
+            let rest = kong_init_message(entry)?
                 .strip_prefix("unsafe request processing due to earlier initialization errors")?;
             let reason = rest
                 .strip_prefix("; this node must be restarted (")
@@ -249,10 +259,10 @@ mod tests {
     use super::*;
 
     const NOISE: &str = "2026/11/21 00:42:05 [notice] 9037#0: signal 1 (SIGHUP) received from 9236, reconfiguring\n";
-    const REFUSED: &str = "2026/11/21 00:42:05 [error] 9037#0: init_by_lua error: /k/kong/init.lua:708: error loading plugin schemas: on \
+    const INIT_FAILURE_ENTRY: &str = "2026/11/21 00:42:05 [error] 9037#0: init_by_lua error: /k/kong/init.lua:708: error loading plugin schemas: on \
         plugin 'absent': absent plugin is enabled but not installed;\nno plugin found\nstack traceback:\n\t[C]: in function 'assert'\n";
 
-    fn words() -> LoggedError {
+    fn init_failure() -> LoggedError {
         LoggedError::InitFailed(
             "error loading plugin schemas: on plugin 'absent': absent plugin is enabled but not installed; no plugin found".into(),
         )
@@ -262,16 +272,16 @@ mod tests {
     fn only_errors_after_the_mark_are_found() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("error.log");
-        fs::write(&path, format!("{NOISE}{REFUSED}")).unwrap();
+        fs::write(&path, format!("{NOISE}{INIT_FAILURE_ENTRY}")).unwrap();
         let mut log = ErrorLog::from_now(std::slice::from_ref(&path));
         let mark = log.marks();
         assert_eq!(log.poll(), []);
         let mut file = File::options().append(true).open(&path).unwrap();
-        file.write_all(format!("{NOISE}{REFUSED}{NOISE}").as_bytes())
+        file.write_all(format!("{NOISE}{INIT_FAILURE_ENTRY}{NOISE}").as_bytes())
             .unwrap();
-        assert_eq!(log.poll(), [words()]);
+        assert_eq!(log.poll(), [init_failure()]);
         assert_eq!(log.poll(), []);
-        assert_eq!(ErrorLog::from_marks(&mark).poll(), [words()]);
+        assert_eq!(ErrorLog::from_marks(&mark).poll(), [init_failure()]);
     }
 
     #[test]
@@ -284,16 +294,16 @@ mod tests {
             .append(true)
             .open(&path)
             .unwrap()
-            .write_all(REFUSED.as_bytes())
+            .write_all(INIT_FAILURE_ENTRY.as_bytes())
             .unwrap();
         fs::rename(&path, dir.path().join("error.log.1")).unwrap();
-        fs::write(&path, REFUSED).unwrap();
-        assert_eq!(log.poll(), [words(), words()]);
+        fs::write(&path, INIT_FAILURE_ENTRY).unwrap();
+        assert_eq!(log.poll(), [init_failure(), init_failure()]);
         // Emptied in place.
         fs::write(&path, "").unwrap();
         log.poll();
-        fs::write(&path, REFUSED).unwrap();
-        assert_eq!(log.poll(), [words()]);
+        fs::write(&path, INIT_FAILURE_ENTRY).unwrap();
+        assert_eq!(log.poll(), [init_failure()]);
     }
 
     #[test]
@@ -301,35 +311,38 @@ mod tests {
         let text = "2026/11/20 23:58:00 [error] 1#0: a\n\
                     2026/11/20 23:59:40 [error] 1#0: b\n\
                     2026/11/21 00:00:10 [error] 1#0: c\n";
-        assert_eq!(
-            [0, 40, 61].map(|idle| recent(text, Duration::from_secs(idle)).count()),
-            [2, 1, 0]
-        );
+        let count_after = |idle_seconds| recent(text, Duration::from_secs(idle_seconds)).count();
+        assert_eq!(count_after(0), 2);
+        assert_eq!(count_after(40), 1);
+        assert_eq!(count_after(61), 0);
     }
 
     #[test]
     fn entries_of_other_processes_are_skipped() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(file.path(), REFUSED).unwrap();
-        assert_eq!(ErrorLog::from_start(file.path()).poll_of(9037), [words()]);
+        fs::write(file.path(), INIT_FAILURE_ENTRY).unwrap();
+        assert_eq!(
+            ErrorLog::from_start(file.path()).poll_of(9037),
+            [init_failure()]
+        );
         assert_eq!(ErrorLog::from_start(file.path()).poll_of(i32::MAX), []);
     }
 
     #[test]
     fn errors_are_classified() {
-        let finding = |text| finding(&Entry::parse(text).unwrap());
+        let classify = |text| finding(&Entry::parse(text).unwrap());
         let unsafe_line = "2026/11/21 02:27:17 [alert] 12610#0: *2 [lua] init.lua:1874: admin_content(): unsafe request processing due to \
             earlier initialization errors; this node must be restarted (failed to execute the \"init_worker\" handler for plugin \
             \"broken\": /x/kong/plugins/broken/handler.lua:2: boom), client: 127.0.0.1, server: kong_admin, request: \"GET / HTTP/1.1\"\n";
         assert_eq!(
-            finding(unsafe_line),
+            classify(unsafe_line),
             Some(LoggedError::Unsafe(
                 "failed to execute the \"init_worker\" handler for plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom".into()
             ))
         );
         let emerg = "2026/11/21 02:27:17 [emerg] 12610#0: bind() to 127.0.0.1:80 failed (98: Address already in use)\n";
         assert_eq!(
-            finding(emerg),
+            classify(emerg),
             Some(LoggedError::Emergency(
                 "bind() to 127.0.0.1:80 failed (98: Address already in use)".into()
             ))
@@ -337,7 +350,7 @@ mod tests {
         let thrown = "2026/11/21 02:27:17 [error] 12610#0: init_worker_by_lua error: /k/kong/db/dao/plugins.lua:84: attempt to compare \
             number with string\nstack traceback:\n\t[C]: in function 'sort'\n";
         assert_eq!(
-            finding(thrown),
+            classify(thrown),
             Some(LoggedError::WorkerInit(
                 "attempt to compare number with string".into()
             ))

@@ -6,10 +6,11 @@ use kctl_shared::codes::Code;
 const MAX_CHARS: usize = 1000;
 
 /// In a message, kctl's own words stand before this and Kong's after it.
+// RENAME: QUOTE_PREFIX
 pub const SAID: &str = "Kong said: ";
 
 /// Markers right before the actual message; the last one in the text wins.
-const MARKERS: [&str; 6] = [
+const START_MARKERS: [&str; 6] = [
     "init_by_lua error: ",
     "init_worker_by_lua error: ",
     "worker initialization error: ",
@@ -19,29 +20,43 @@ const MARKERS: [&str; 6] = [
     "Startup error: ",
 ];
 
+/// Markers right after the actual message; the first one in the text wins.
+const END_MARKERS: [&str; 3] = [
+    "\nstack traceback:",
+    "\n\n  Run with --v",
+    "; this node must be restarted",
+];
+
+/// Parts of the paths of Kong's and OpenResty's own Lua files.
+const CORE_PATHS: [&str; 7] = [
+    "/kong/init.lua",
+    "/kong/cmd/",
+    "/kong/tools/",
+    "/kong/db/",
+    "/kong/api/",
+    "/kong/runloop/",
+    "/resty/core/",
+];
+
 /// The actual error message on one line, without the places in Kong's own files, the traceback and the list of searched
 /// paths.
+// RENAME: extract_message
 pub fn sentence(text: &str) -> String {
-    let start = MARKERS
+    let start = START_MARKERS
         .iter()
-        .filter_map(|m| text.rfind(m).map(|i| i + m.len()))
+        .filter_map(|marker| text.rfind(marker).map(|i| i + marker.len()))
         .max();
     let text = match start {
         Some(start) => &text[start..],
         None => after_error(text),
     };
-    let end = [
-        "\nstack traceback:",
-        "\n\n  Run with --v",
-        "; this node must be restarted",
-    ];
-    let end = end
+    let end = END_MARKERS
         .iter()
         .filter_map(|mark| text.find(mark))
         .min()
         .unwrap_or(text.len());
     let mut text = text[..end].trim();
-    while let Some(rest) = without_own_place(text) {
+    while let Some(rest) = strip_core_position(text) {
         text = rest;
     }
     let lines = text.lines().map(str::trim).filter(|line| !is_noise(line));
@@ -52,41 +67,29 @@ pub fn sentence(text: &str) -> String {
         .collect()
 }
 
-/// Marks `words` as Kong's own. Nothing may be appended to the result.
-pub fn quote(words: &str) -> String {
-    format!("{SAID}{words}")
+/// Marks `message` as Kong's own. Nothing may be appended to the result.
+pub fn quote(message: &str) -> String {
+    format!("{SAID}{message}")
 }
 
 /// The text after the last `Error: ` at the beginning of a line.
 fn after_error(text: &str) -> &str {
-    match text
-        .rfind("\nError: ")
-        .map(|i| i + 1)
-        .or_else(|| text.starts_with("Error: ").then_some(0))
-    {
-        Some(start) => &text[start + "Error: ".len()..],
-        None => text,
+    match text.rsplit_once("\nError: ") {
+        Some((_, rest)) => rest,
+        None => text.strip_prefix("Error: ").unwrap_or(text),
     }
 }
 
 /// Cuts `…/kong/tools/module.lua:29: ` off the front; a plugin's own file and line are part of what Kong says.
-fn without_own_place(text: &str) -> Option<&str> {
+fn strip_core_position(text: &str) -> Option<&str> {
     let (place, rest) = text.split_once(": ")?;
     let (file, line) = place.rsplit_once(':')?;
-    let own = file.ends_with(".lua")
+    let is_position_outside_plugins = file.ends_with(".lua")
         && !file.contains(char::is_whitespace)
         && line.bytes().all(|b| b.is_ascii_digit())
         && !file.contains("kong/plugins/");
-    let core = [
-        "/kong/init.lua",
-        "/kong/cmd/",
-        "/kong/tools/",
-        "/kong/db/",
-        "/kong/api/",
-        "/kong/runloop/",
-        "/resty/core/",
-    ];
-    (own && core.iter().any(|part| file.contains(part))).then_some(rest)
+    (is_position_outside_plugins && CORE_PATHS.iter().any(|part| file.contains(part)))
+        .then_some(rest)
 }
 
 fn is_noise(line: &str) -> bool {
@@ -98,77 +101,77 @@ fn is_noise(line: &str) -> bool {
         || (line.contains("[warn]") && line.starts_with("20"))
 }
 
-/// The error code for a list of plugins that does not load, from Kong's message; `otherwise` for unknown messages.
-pub fn load_failure_code(words: &str, otherwise: Code) -> Code {
-    let says = |part: &str| words.contains(part);
-    if says("is in use but not enabled")
-        || says("using a plugin that has not been enabled in the configuration")
+/// The error code for a list of plugins that does not load, from Kong's message; `fallback` for unknown messages.
+pub fn load_failure_code(message: &str, fallback: Code) -> Code {
+    let contains = |part: &str| message.contains(part);
+    if contains("is in use but not enabled")
+        || contains("using a plugin that has not been enabled in the configuration")
     {
         Code::IN_USE_NOT_ENABLED
-    } else if says("PRIORITY field is not") {
+    } else if contains("PRIORITY field is not") {
         Code::BAD_PRIORITY
-    } else if says("VERSION field does not") {
+    } else if contains("VERSION field does not") {
         Code::BAD_VERSION
-    } else if says("plugin is enabled but not installed")
-        || says("enabled in the configuration but it is not installed on the system")
+    } else if contains("plugin is enabled but not installed")
+        || contains("enabled in the configuration but it is not installed on the system")
     {
         Code::NO_HANDLER
-    } else if says("no configuration schema found for plugin")
-        || says("Cannot find the schema for the following plugin")
+    } else if contains("no configuration schema found for plugin")
+        || contains("Cannot find the schema for the following plugin")
     {
         Code::NO_SCHEMA
-    } else if says("module '") && says("' not found") {
+    } else if contains("module '") && contains("' not found") {
         Code::MISSING_DEPENDENCY
-    } else if says("error loading module '") && says("' from file '") {
+    } else if contains("error loading module '") && contains("' from file '") {
         Code::PLUGIN_SYNTAX_ERROR
-    } else if says("schema violation")
-        || says("error initializing schema")
-        || says("schema of custom plugin entity")
-        || says("non-array daos definition")
+    } else if contains("schema violation")
+        || contains("error initializing schema")
+        || contains("schema of custom plugin entity")
+        || contains("non-array daos definition")
     {
         Code::BAD_SCHEMA
-    } else if says("New migrations available") {
+    } else if contains("New migrations available") {
         Code::MIGRATIONS_PENDING
-    } else if is_about_database(words) {
+    } else if is_about_database(message) {
         Code::DATABASE_UNREACHABLE
     } else {
-        otherwise
+        fallback
     }
 }
 
 /// Whether Kong could not talk to its database, so that no plugin is the cause.
-pub fn is_about_database(words: &str) -> bool {
-    words.contains("[PostgreSQL error]")
-        || words.contains("failed to retrieve PostgreSQL server_version_num")
-        || words.contains("could not connect to database")
+pub fn is_about_database(message: &str) -> bool {
+    message.contains("[PostgreSQL error]")
+        || message.contains("failed to retrieve PostgreSQL server_version_num")
+        || message.contains("could not connect to database")
 }
 
 /// Whether Kong Enterprise asks for a licence. A plugin's own error about a licence does not count.
-pub fn is_about_licence(words: &str) -> bool {
-    let words = words.to_lowercase();
-    let names_one = words
+pub fn is_about_licence(message: &str) -> bool {
+    let message = message.to_lowercase();
+    let mentions_licence = message
         .split_whitespace()
         .any(|word| word.trim_end_matches([':', ',', '.', ';', ')']) == "license");
-    let is_plugins = [
+    let plugin_markers = [
         "kong/plugins/",
         "kong.plugins.",
         "plugin '",
         "plugin \"",
         "in 'config'",
     ];
-    words.contains("is an enterprise only plugin")
-        || (names_one && !is_plugins.iter().any(|mark| words.contains(mark)))
+    message.contains("is an enterprise only plugin")
+        || (mentions_licence && !plugin_markers.iter().any(|mark| message.contains(mark)))
 }
 
 /// Whether Kong or nginx could not open a port or a file. Kong reports a key that it may not read like a damaged one.
-pub fn may_lack_rights(words: &str) -> bool {
+pub fn may_lack_rights(message: &str) -> bool {
     [
         "Permission denied",
         "failed loading key",
         "failed loading certificate",
     ]
     .iter()
-    .any(|part| words.contains(part))
+    .any(|part| message.contains(part))
 }
 
 #[cfg(test)]
@@ -180,13 +183,13 @@ mod tests {
         let stderr = "Error: /k/share/lua/5.1/kong/cmd/start.lua:99: nginx: [error] init_by_lua error: /k/share/lua/5.1/kong/init.lua:708: \
             error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not installed;\nno plugin found\n\
             stack traceback:\n\t[C]: in function 'assert'\n\n\n  Run with --v (verbose) or --vv (debug) for more details\n";
-        let words = sentence(stderr);
+        let message = sentence(stderr);
         assert_eq!(
-            words,
+            message,
             "error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not installed; no plugin found"
         );
         assert_eq!(
-            load_failure_code(&words, Code::PREFLIGHT_FAILED),
+            load_failure_code(&message, Code::PREFLIGHT_FAILED),
             Code::NO_HANDLER
         );
     }
@@ -196,13 +199,13 @@ mod tests {
         let stderr = "Error: error loading module 'kong.plugins.broken.handler':\n/x/kong/plugins/broken/handler.lua:1: module \
             'no.such.module' not found:\n\tno field package.preload['no.such.module']\n\tno file '/x/no/such/module.lua'\n\
             stack traceback:\n\t[C]: in function 'require'\n";
-        let words = sentence(stderr);
+        let message = sentence(stderr);
         assert_eq!(
-            words,
+            message,
             "error loading module 'kong.plugins.broken.handler': /x/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:"
         );
         assert_eq!(
-            load_failure_code(&words, Code::PREFLIGHT_FAILED),
+            load_failure_code(&message, Code::PREFLIGHT_FAILED),
             Code::MISSING_DEPENDENCY
         );
     }
@@ -226,7 +229,7 @@ mod tests {
 
     #[test]
     fn only_kongs_own_licence_counts() {
-        for (words, expected) in [
+        for (message, expected) in [
             (
                 "nginx: [alert] Error validating Kong license: license path environment variable not set",
                 true,
@@ -246,13 +249,13 @@ mod tests {
             ("in 'config': in 'key': a license is required", false),
             ("open() \"/etc/license/a.conf\" failed", false),
         ] {
-            assert_eq!(is_about_licence(words), expected, "{words}");
+            assert_eq!(is_about_licence(message), expected, "{message}");
         }
     }
 
     #[test]
     fn messages_map_to_codes() {
-        for (words, code) in [
+        for (message, code) in [
             (
                 "on plugin 'x': no configuration schema found for plugin: x",
                 Code::NO_SCHEMA,
@@ -287,9 +290,9 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                load_failure_code(words, Code::PREFLIGHT_FAILED),
+                load_failure_code(message, Code::PREFLIGHT_FAILED),
                 code,
-                "{words}"
+                "{message}"
             );
         }
     }

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::gateway::process::{ProcessTree, supervised};
 use crate::guarded::{self, Place};
 
+/// The device and the inode of a file.
+pub type FileId = (u64, u64);
+
 /// A position in a log file that stays valid when the agent restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogMark {
@@ -23,7 +26,7 @@ pub struct LogMark {
 #[derive(Debug)]
 pub struct LogFile {
     path: PathBuf,
-    present: Option<Cursor>,
+    current: Option<Cursor>,
     /// The file before the last rotation. nginx writes to it until it is told to reopen its logs.
     rotated: Option<Cursor>,
 }
@@ -33,7 +36,7 @@ impl LogFile {
     pub fn near_end(path: &Path, back: u64) -> Self {
         let mut log = Self {
             path: path.to_owned(),
-            present: Cursor::open(path),
+            current: Cursor::open(path),
             rotated: None,
         };
         log.skip(back);
@@ -42,25 +45,25 @@ impl LogFile {
 
     /// Starts at a remembered position, or at the beginning if the log was rotated since.
     pub fn at(mark: &LogMark) -> Self {
-        let mut present = Cursor::open(&mark.path);
-        if let Some(cursor) = present
+        let mut current = Cursor::open(&mark.path);
+        if let Some(cursor) = current
             .as_mut()
-            .filter(|c| c.id == (mark.device, mark.inode))
+            .filter(|cursor| cursor.id == (mark.device, mark.inode))
         {
             cursor.offset = mark.offset;
         }
         Self {
             path: mark.path.clone(),
-            present,
+            current,
             rotated: None,
         }
     }
 
     pub fn mark(&self) -> LogMark {
         let ((device, inode), offset) = self
-            .present
+            .current
             .as_ref()
-            .map(|c| (c.id, c.offset))
+            .map(|cursor| (cursor.id, cursor.offset))
             .unwrap_or_default();
         LogMark {
             path: self.path.clone(),
@@ -75,8 +78,8 @@ impl LogFile {
     }
 
     /// Device and inode of the files that are being followed.
-    pub fn ids(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.present
+    pub fn ids(&self) -> impl Iterator<Item = FileId> {
+        self.current
             .iter()
             .chain(&self.rotated)
             .map(|cursor| cursor.id)
@@ -92,50 +95,53 @@ impl LogFile {
 
     /// Leaves at most `keep` bytes of each file unread; returns the number of skipped bytes.
     pub fn skip(&mut self, keep: u64) -> u64 {
-        let skip = |cursor: &mut Cursor| {
-            let skipped = cursor.unread().saturating_sub(keep);
+        let mut total = 0;
+        for cursor in self.cursors() {
+            let skipped = cursor.unread_bytes().saturating_sub(keep);
             cursor.offset += skipped;
-            skipped
-        };
-        self.cursors().map(skip).sum()
+            total += skipped;
+        }
+        total
     }
 
-    /// The files to read, oldest first.
+    /// Detects a rotation, and returns the files to read, oldest first.
     fn cursors(&mut self) -> impl Iterator<Item = &mut Cursor> {
         // An open file keeps its disk space after it is deleted.
-        self.rotated
-            .take_if(|old| old.unread() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0));
+        self.rotated.take_if(|old| {
+            old.unread_bytes() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0)
+        });
 
-        let known = self.present.as_ref().map(|cursor| cursor.id);
-        if id(&self.path) != known
-            && let Some(new) = Cursor::open(&self.path).filter(|new| Some(new.id) != known)
+        let current_id = self.current.as_ref().map(|cursor| cursor.id);
+        if file_id(&self.path) != current_id
+            && let Some(new) = Cursor::open(&self.path).filter(|new| Some(new.id) != current_id)
         {
-            self.rotated = self.present.replace(new);
+            self.rotated = self.current.replace(new);
         }
-        self.rotated.iter_mut().chain(&mut self.present)
+        self.rotated.iter_mut().chain(&mut self.current)
     }
 }
 
 /// The file of the log that a setting names; `None` if Kong's master may not read it.
 pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
     let path = supervised::readable(prefix.join(name));
-    let Some(tree) = ProcessTree::of(prefix).filter(|_| !supervised::is_copy(&path)) else {
+    if supervised::is_copy(&path) {
+        return Some(path);
+    }
+    let Some(tree) = ProcessTree::of(prefix) else {
         return Some(path);
     };
     if tree.rights.user != 0 {
         return Some(path).filter(|path| !tree.rights.is_denied(path));
     }
     // Root's master writes through a link of Kong's user even to a file that this user may not read.
-    Some(
-        Place::of(&path)
-            .ok()
-            .filter(Place::has_foreign_link)
-            .map_or(path, |place| place.real_path()),
-    )
+    match Place::of(&path) {
+        Ok(place) if place.has_foreign_link() => Some(place.real_path()),
+        _ => Some(path),
+    }
 }
 
-/// Device and inode of a file. Follows links.
-pub fn id(path: &Path) -> Option<(u64, u64)> {
+/// Identifies the file at `path`. Follows links.
+pub fn file_id(path: &Path) -> Option<FileId> {
     fs::metadata(path)
         .ok()
         .map(|metadata| (metadata.dev(), metadata.ino()))
@@ -144,7 +150,7 @@ pub fn id(path: &Path) -> Option<(u64, u64)> {
 #[derive(Debug)]
 struct Cursor {
     file: File,
-    id: (u64, u64),
+    id: FileId,
     offset: u64,
 }
 
@@ -159,7 +165,7 @@ impl Cursor {
         })
     }
 
-    fn unread(&mut self) -> u64 {
+    fn unread_bytes(&mut self) -> u64 {
         let length = self
             .file
             .metadata()
@@ -173,26 +179,26 @@ impl Cursor {
 
     fn read(&mut self, limit: u64, text: &mut Vec<u8>) {
         let begin = text.len();
-        let unread = self.unread();
+        let unread = self.unread_bytes();
         if unread == 0 || self.file.seek(SeekFrom::Start(self.offset)).is_err() {
             return;
         }
         text.reserve(usize::try_from(unread.min(limit)).unwrap_or(0));
-        let is_full = (&self.file)
+        let reached_limit = (&self.file)
             .take(limit)
             .read_to_end(text)
             .is_ok_and(|count| count as u64 == limit);
 
         // An unfinished line waits until it is complete, unless it is longer than the limit.
-        let whole = text[begin..]
+        let complete_bytes = text[begin..]
             .iter()
             .rposition(|b| *b == b'\n')
             .map_or(0, |at| at + 1);
-        text.truncate(begin + whole);
-        self.offset += if whole == 0 && is_full {
+        text.truncate(begin + complete_bytes);
+        self.offset += if complete_bytes == 0 && reached_limit {
             limit
         } else {
-            whole as u64
+            complete_bytes as u64
         };
     }
 }

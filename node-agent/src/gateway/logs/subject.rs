@@ -1,30 +1,57 @@
 //! Finds the plugin that a message of Kong is about.
 #![deny(clippy::disallowed_methods)]
 
+const MAX_NAME_BYTES: usize = 64;
+
+/// Where a plugin's name stands in a message.
+enum Pattern {
+    /// Right before this text.
+    Before(&'static str),
+    /// After this text, up to one of these characters.
+    After(&'static str, &'static [char]),
+}
+
+/// The first match wins. Paths come last, because they may be those of another plugin's module.
+const PATTERNS: [Pattern; 11] = [
+    Pattern::Before(" plugin is in use but not enabled"),
+    Pattern::After("error loading module 'kong.plugins.", &['.', '\'']),
+    Pattern::After("on plugin '", &['\'']),
+    Pattern::After("for plugin: ", &[' ', ';', ',', '\n']),
+    Pattern::After("handler for plugin \"", &['"']),
+    Pattern::After("Plugin \"", &['"']),
+    Pattern::After("plugin \"", &['"']),
+    Pattern::After("plugin '", &['\'']),
+    Pattern::Before(" plugin is enabled but not installed"),
+    Pattern::After("/kong/plugins/", &['/']),
+    Pattern::After("kong.plugins.", &['.', '\'', ' ']),
+];
+
+impl Pattern {
+    fn find_name<'a>(&self, message: &'a str) -> Option<&'a str> {
+        match *self {
+            Self::Before(marker) => {
+                let (head, _) = message.split_once(marker)?;
+                head.rsplit([' ', ':', '\n']).next()
+            }
+            Self::After(marker, terminators) => {
+                let (_, rest) = message.split_once(marker)?;
+                let name = rest.split(terminators).next()?.trim();
+                let is_plausible =
+                    name.len() <= MAX_NAME_BYTES && !name.contains(char::is_whitespace);
+                is_plausible.then_some(name)
+            }
+        }
+    }
+}
+
 /// The plugin that a message of Kong is about.
-pub fn subject(words: &str) -> Option<String> {
-    let between = |start: &str, end: &[char]| {
-        let rest = words.split_once(start)?.1;
-        let name = rest.split(end).next().unwrap_or(rest).trim();
-        (!name.is_empty() && name.len() <= 64 && !name.contains(char::is_whitespace))
-            .then(|| name.to_owned())
-    };
-    let before = |mark: &str| {
-        let head = words.split_once(mark)?.0;
-        let name = head.rsplit([' ', ':', '\n']).next()?;
-        (!name.is_empty()).then(|| name.to_owned())
-    };
-    before(" plugin is in use but not enabled")
-        .or_else(|| between("error loading module 'kong.plugins.", &['.', '\'']))
-        .or_else(|| between("on plugin '", &['\'']))
-        .or_else(|| between("for plugin: ", &[' ', ';', ',', '\n']))
-        .or_else(|| between("handler for plugin \"", &['"']))
-        .or_else(|| between("Plugin \"", &['"']))
-        .or_else(|| between("plugin \"", &['"']))
-        .or_else(|| between("plugin '", &['\'']))
-        .or_else(|| before(" plugin is enabled but not installed"))
-        .or_else(|| between("/kong/plugins/", &['/']))
-        .or_else(|| between("kong.plugins.", &['.', '\'', ' ']))
+// RENAME: find_plugin_name
+pub fn subject(message: &str) -> Option<String> {
+    PATTERNS
+        .iter()
+        .filter_map(|pattern| pattern.find_name(message))
+        .find(|name| !name.is_empty())
+        .map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -33,7 +60,7 @@ mod tests {
 
     #[test]
     fn plugin_is_found_in_messages_of_kong() {
-        for (words, name) in [
+        for (message, name) in [
             (
                 "error loading plugin schemas: on plugin 'a-b': a-b plugin is enabled but not installed; no plugin found",
                 Some("a-b"),
@@ -64,7 +91,7 @@ mod tests {
             ),
             ("attempt to index upvalue 'kong'", None),
         ] {
-            assert_eq!(subject(words).as_deref(), name, "{words}");
+            assert_eq!(subject(message).as_deref(), name, "{message}");
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Text from clients does not change what kctl finds in Kong's logs.
+//! Property tests: text from clients does not change what kctl finds in Kong's logs.
+//!
+//! Each test writes a log line as nginx would, with client text that imitates entries and
+//! separators. The readers must conclude the same as for a line with harmless text.
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::time::Timestamp;
@@ -7,13 +10,13 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::access_log::Formats;
-use super::error_log::LoggedError;
+use super::error_log::{Crash, LoggedError};
 use super::{entry, error_log, uncaught};
 
 const MASTER: i32 = 7;
 const TIME: &str = "2026/11/21 00:42:05";
 
-/// Entries that mean something to a reader, without their time.
+/// Entries that one of the readers reacts to, without their time.
 const MEANINGFUL: &[&str] = &[
     "[emerg] 7#0: bind() to 0.0.0.0:80 failed",
     "[error] 7#0: init_by_lua error: x plugin is in use but not enabled",
@@ -27,6 +30,7 @@ const MEANINGFUL: &[&str] = &[
     "[error] 8#0: *1 connect() failed while connecting to upstream, client: ::1",
     "[error] 8#0: *1 [kong] init.lua:406 [other] /k/kong/plugins/other/handler.lua:2: boom, client: ::1",
 ];
+/// Text that has a meaning in the syntax of one of the logs.
 const SEPARATORS: &[&str] = &[
     ", client: ",
     ", context: ngx.timer",
@@ -46,7 +50,7 @@ const SEPARATORS: &[&str] = &[
 ];
 
 /// Entries about a request: what stands before the text that they quote, and after it.
-const QUOTING: &[(&str, &str)] = &[
+const TEMPLATES: &[(&str, &str)] = &[
     (
         "[error] 8#0: *25 open() \"/srv/",
         "\" failed (2: No such file or directory)",
@@ -70,13 +74,13 @@ const QUOTING: &[(&str, &str)] = &[
 ];
 const STACK: &str = "\nstack traceback:\n\t/k/kong/plugins/moody/handler.lua:2: in function 'log'";
 
-/// A line of a client: entries and their ends, separators, and any bytes.
-fn hostile() -> impl Strategy<Value = Vec<u8>> {
-    let end_of =
+/// One line of client text: a mix of whole entries, tails of entries, separators and any bytes.
+fn client_text() -> impl Strategy<Value = Vec<u8>> {
+    let tail_of =
         |(entry, skipped): (&str, usize)| entry.splitn(skipped + 1, ' ').last().unwrap().into();
     let part = prop_oneof![
         select(MEANINGFUL).prop_map(|entry| format!("{TIME} {entry}").into_bytes()),
-        (select(MEANINGFUL), 0..7_usize).prop_map(end_of),
+        (select(MEANINGFUL), 0..7_usize).prop_map(tail_of),
         select(SEPARATORS).prop_map(Vec::from),
         prop::collection::vec(b'\n' + 1.., 0..6),
     ];
@@ -85,11 +89,15 @@ fn hostile() -> impl Strategy<Value = Vec<u8>> {
 
 /// Invalid UTF-8, often enough of it for nginx to cut the entry off.
 fn padding() -> impl Strategy<Value = Vec<u8>> {
-    prop_oneof![Just(0), entry::LONGEST - 600..entry::LONGEST].prop_map(|length| vec![0xff; length])
+    prop_oneof![
+        Just(0),
+        entry::MAX_ENTRY_BYTES - 600..entry::MAX_ENTRY_BYTES
+    ]
+    .prop_map(|length| vec![0xff; length])
 }
 
-/// An entry as nginx writes it.
-fn write(
+/// An entry as nginx writes it: a message that quotes client text, and the context of the request.
+fn error_entry(
     (before, after): (&str, &str),
     quoted: &[u8],
     [target, host, referrer]: [&[u8]; 3],
@@ -109,34 +117,51 @@ fn write(
         .concat(),
     );
     entry.extend([b", host: \"", host, b"\", referrer: \"", referrer, b"\""].concat());
-    entry.truncate(entry::LONGEST - 1);
+    entry.truncate(entry::MAX_ENTRY_BYTES - 1);
     entry.push(b'\n');
     entry
 }
 
-fn harmless(quoting: (&str, &str)) -> Vec<u8> {
-    write(quoting, b"a", [b"a"; 3])
+fn harmless_entry(template: (&str, &str)) -> Vec<u8> {
+    error_entry(template, b"a", [b"a"; 3])
 }
 
-/// What the readers decide about a log that has `neighbour` before and after `entry`.
-fn decisions(entry: &[u8], neighbour: &str) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
+/// What all readers conclude from one entry.
+#[derive(Debug, PartialEq)]
+struct Conclusions {
+    load_error: Option<LoggedError>,
+    crash: Option<Crash>,
+    starts_workers: bool,
+    blames_upstream: bool,
+    stale_iterator: Option<String>,
+    /// Without its text, which may quote the client.
+    plugin_error: Option<uncaught::UncaughtError>,
+}
+
+fn conclude(entry: &entry::Entry<'_>) -> Conclusions {
+    let mut plugin_error = uncaught::parse(entry, KongVersion::new(3, 9, 1), &[]);
+    if let Some(error) = &mut plugin_error {
+        error.words.clear();
+    }
+    Conclusions {
+        // A runtime error only explains a failure that the Admin API has already shown.
+        load_error: error_log::finding(entry)
+            .filter(|error| !matches!(error, LoggedError::Runtime(_))),
+        crash: error_log::crash(entry, MASTER),
+        starts_workers: error_log::starts_workers(entry),
+        blames_upstream: error_log::blames_upstream(entry),
+        stale_iterator: error_log::stale_iterator(entry),
+        plugin_error,
+    }
+}
+
+/// Reads a log that has `neighbour` before and after `entry`.
+fn read_log(entry: &[u8], neighbour: &str) -> Vec<Conclusions> {
     let neighbour = format!("{TIME} {neighbour}\n");
     let log = [neighbour.as_bytes(), entry, neighbour.as_bytes()].concat();
-    let decide = |entry: &entry::Entry<'_>| {
-        (
-            // That one only adds words to a failure that the Admin API has shown.
-            error_log::finding(entry).filter(|error| !matches!(error, LoggedError::Runtime(_))),
-            error_log::crash(entry, MASTER),
-            error_log::starts_workers(entry),
-            error_log::blames_upstream(entry),
-            error_log::stale_iterator(entry),
-            uncaught::parse(entry, KongVersion::new(3, 9, 1), &[])
-                .map(|error| (error.plugin, error.file, error.line)),
-        )
-    };
     entry::entries(&entry::decode(&log))
         .iter()
-        .map(decide)
+        .map(conclude)
         .collect()
 }
 
@@ -177,7 +202,7 @@ fn formats((escape, format): (&str, &str)) -> Formats {
     )
 }
 
-/// The line of a request that got 200.
+/// The access log line of a request that got 200. `sent` fills the variables that a client controls.
 fn access_line((escape, format): (&str, &str), sent: &[Vec<u8>; 3]) -> Vec<u8> {
     let escaped = |byte: &u8| match (escape, *byte) {
         ("default", b'"' | b'\\' | ..b' ' | 0x7f..) => format!("\\x{byte:02X}").into_bytes(),
@@ -206,8 +231,8 @@ fn access_line((escape, format): (&str, &str), sent: &[Vec<u8>; 3]) -> Vec<u8> {
 fn each_meaningful_entry_is_recognised() {
     for entry in MEANINGFUL {
         assert_ne!(
-            decisions(b"", entry),
-            decisions(b"", "[error] 7#0: nothing"),
+            read_log(b"", entry),
+            read_log(b"", "[error] 7#0: nothing"),
             "{entry}"
         );
     }
@@ -217,18 +242,21 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn text_within_a_line_decides_nothing(
-        quoting in select(QUOTING),
+    fn client_text_without_line_breaks_changes_no_conclusion(
+        template in select(TEMPLATES),
         neighbour in select(MEANINGFUL),
-        mut sent in [hostile(), hostile(), hostile(), hostile()],
+        mut sent in [client_text(), client_text(), client_text(), client_text()],
         (padded, padding) in (0..4_usize, padding()),
     ) {
         sent[padded].extend(padding);
-        let entry = write(quoting, &sent[0], [&sent[1], &sent[2], &sent[3]]);
-        prop_assert_eq!(decisions(&entry, neighbour), decisions(&harmless(quoting), neighbour));
+        let entry = error_entry(template, &sent[0], [&sent[1], &sent[2], &sent[3]]);
+        prop_assert_eq!(read_log(&entry, neighbour), read_log(&harmless_entry(template), neighbour));
 
+        // The whole entry counts as one about a request.
         let kept = entry::without_requests(&entry::decode(&entry));
         prop_assert_eq!(kept.trim(), "");
+
+        // It is never taken for a line of the access log, which may be the same file.
         for format in FORMATS.iter().chain(AMBIGUOUS_FORMATS) {
             prop_assert_eq!(formats(*format).read(entry.split(|byte| *byte == b'\n').next().unwrap()), None);
         }
@@ -238,45 +266,45 @@ proptest! {
     }
 
     #[test]
-    fn quoted_text_does_not_hide_the_stack(quoted in hostile(), referrer in hostile()) {
-        let quoting = ("[error] 8#0: *25 failed to run log_by_lua*: /k/kong/pdk/request.lua:9: ", STACK);
-        let entry = write(quoting, &quoted, [b"a", b"a", &referrer]);
-        prop_assert_eq!(decisions(&entry, MEANINGFUL[0]), decisions(&harmless(quoting), MEANINGFUL[0]));
+    fn quoted_text_does_not_hide_the_stack(quoted in client_text(), referrer in client_text()) {
+        let template = ("[error] 8#0: *25 failed to run log_by_lua*: /k/kong/pdk/request.lua:9: ", STACK);
+        let entry = error_entry(template, &quoted, [b"a", b"a", &referrer]);
+        prop_assert_eq!(read_log(&entry, MEANINGFUL[0]), read_log(&harmless_entry(template), MEANINGFUL[0]));
     }
 
     #[test]
     fn line_breaks_in_a_decoded_path_begin_no_entry(
-        quoting in select(QUOTING),
+        template in select(TEMPLATES),
         neighbour in select(MEANINGFUL),
-        lines in prop::collection::vec(hostile(), 2..4),
+        lines in prop::collection::vec(client_text(), 2..4),
     ) {
         let path = lines.join(&b'\n');
         let target = percent_encode(&path, NON_ALPHANUMERIC).to_string();
-        let entry = write(quoting, &path, [target.as_bytes(), b"a", b"a"]);
-        prop_assume!(entry.len() < entry::LONGEST);
-        prop_assert_eq!(decisions(&entry, neighbour), decisions(&harmless(quoting), neighbour));
+        let entry = error_entry(template, &path, [target.as_bytes(), b"a", b"a"]);
+        prop_assume!(entry.len() < entry::MAX_ENTRY_BYTES);
+        prop_assert_eq!(read_log(&entry, neighbour), read_log(&harmless_entry(template), neighbour));
     }
 
     #[test]
     fn a_line_break_before_the_context_begins_no_entry(
-        quoting in select(QUOTING),
+        template in select(TEMPLATES),
         neighbour in select(MEANINGFUL),
-        line in hostile(),
+        line in client_text(),
         padding in padding(),
     ) {
-        let entry = write(quoting, &[b"a\n".to_vec(), line, padding].concat(), [b"a"; 3]);
-        prop_assert_eq!(decisions(&entry, neighbour), decisions(&harmless(quoting), neighbour));
+        let entry = error_entry(template, &[b"a\n".to_vec(), line, padding].concat(), [b"a"; 3]);
+        prop_assert_eq!(read_log(&entry, neighbour), read_log(&harmless_entry(template), neighbour));
     }
 
     #[test]
-    fn status_and_time_are_those_of_nginx(format in select(FORMATS), sent in [hostile(), hostile(), hostile()]) {
+    fn client_text_changes_neither_status_nor_time(format in select(FORMATS), sent in [client_text(), client_text(), client_text()]) {
         let line = access_line(format, &sent);
         prop_assert_eq!(formats(format).read(&line).map(|answer| answer.status), Some(*b"200"));
         prop_assert_eq!(formats(format).time_of(&line), Some(Timestamp(7_000)));
     }
 
     #[test]
-    fn an_ambiguous_line_has_no_wrong_status(format in select(AMBIGUOUS_FORMATS), sent in [hostile(), hostile(), hostile()]) {
+    fn an_ambiguous_line_has_no_wrong_status(format in select(AMBIGUOUS_FORMATS), sent in [client_text(), client_text(), client_text()]) {
         let answer = formats(format).read(&access_line(format, &sent));
         prop_assert!(answer.is_none_or(|answer| answer.status == *b"200"));
     }

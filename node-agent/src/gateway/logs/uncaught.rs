@@ -1,5 +1,8 @@
 //! Recognises the uncaught Lua errors of plugins in Kong's error log.
 //!
+//! Such an error is logged in one of two ways. In `access` and `configure`, Kong catches it and names
+//! the plugin. Elsewhere, OpenResty aborts the phase or timer, and the plugin follows from the stack.
+//!
 //! Clients choose parts of an entry, and plugins log what they like. So every pattern is anchored at the beginning of
 //! the entry, and a plugin is named only by Kong's own prefix, by the position before Lua's words, or by a stack frame.
 #![deny(clippy::disallowed_methods)]
@@ -10,27 +13,42 @@ use kctl_shared::traffic::SCRUBBED;
 use super::entry::{Entry, Level, LuaMessage, first_line};
 
 /// Longest text of an error, in characters.
-const MAX_WORDS: usize = 200;
+const MAX_CHARS: usize = 200;
 /// Shorter parts of a request are too likely to be ordinary words of a message.
-const SHORTEST_DATA: usize = 3;
-const PLUGINS: &str = "kong/plugins/";
-const TIMER: &str = "[lua] job.lua:";
+const MIN_SCRUBBED_BYTES: usize = 3;
+const PLUGINS_DIR: &str = "kong/plugins/";
+const TIMER_PREFIX: &str = "[lua] job.lua:";
 
-/// Lines of `kong/init.lua` by version: the one that logs an error of the access phase, and those that call plugins in
-/// the other phases.
-const LINES: [((u16, u16), u32, [u32; 2]); 11] = [
-    ((2, 8), 297, [316, 326]),
-    ((3, 0), 290, [322, 341]),
-    ((3, 1), 333, [292, 374]),
-    ((3, 2), 354, [313, 395]),
-    ((3, 3), 359, [318, 400]),
-    ((3, 4), 363, [322, 404]),
-    ((3, 5), 405, [340, 461]),
-    ((3, 6), 405, [340, 461]),
-    ((3, 7), 409, [344, 465]),
-    ((3, 8), 409, [344, 465]),
-    ((3, 9), 406, [341, 462]),
-];
+/// The lines of `kong/init.lua` that show in entries about plugins. They tell an error that Kong
+/// caught from text that a plugin logged.
+struct InitLines {
+    /// Logs an error of the access phase.
+    logs_error: u32,
+    /// Call plugins in the other phases.
+    calls_plugins: [u32; 2],
+}
+
+impl InitLines {
+    fn of(kong: KongVersion) -> Option<Self> {
+        let (logs_error, calls_plugins) = match kong.line() {
+            (2, 8) => (297, [316, 326]),
+            (3, 0) => (290, [322, 341]),
+            (3, 1) => (333, [292, 374]),
+            (3, 2) => (354, [313, 395]),
+            (3, 3) => (359, [318, 400]),
+            (3, 4) => (363, [322, 404]),
+            (3, 5 | 6) => (405, [340, 461]),
+            (3, 7 | 8) => (409, [344, 465]),
+            (3, 9) => (406, [341, 462]),
+            _ => return None,
+        };
+        Some(Self {
+            logs_error,
+            calls_plugins,
+        })
+    }
+}
+
 /// In other builds of Kong the line for errors is unknown, but not before this one. A plugin's own `init.lua` is rarely as long.
 const EARLIEST_ACCESS_LINE: u32 = 200;
 
@@ -43,6 +61,7 @@ pub struct UncaughtError {
     /// Empty if Lua named no file.
     pub file: String,
     pub line: u32,
+    // RENAME: message
     pub words: String,
 }
 
@@ -53,7 +72,19 @@ pub struct Module {
     pub path: String,
 }
 
+impl Module {
+    /// Whether `path` is this file below some Lua root, or its end as Lua shortens it (`...`).
+    fn is_logged_as(&self, path: &str) -> bool {
+        path.strip_suffix(&self.path)
+            .is_some_and(|root| root.ends_with('/'))
+            || path
+                .strip_prefix("...")
+                .is_some_and(|end| self.path.ends_with(end))
+    }
+}
+
 /// The warning or error that a plugin logged with `kong.log`, if the entry is one.
+// RENAME: parse_plugin_log
 pub fn logged(entry: &Entry<'_>) -> Option<UncaughtError> {
     if entry.level < Level::Warn {
         return None;
@@ -62,7 +93,7 @@ pub fn logged(entry: &Entry<'_>) -> Option<UncaughtError> {
         file, line, words, ..
     } = entry.of_kong_log()?;
     let (plugin, words) = words.strip_prefix('[')?.split_once("] ")?;
-    let words = scrub(first_line(words), entry);
+    let words = scrub_request_data(first_line(words), entry);
     Some(UncaughtError {
         pid: entry.pid,
         plugin: printable(plugin),
@@ -78,44 +109,32 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
     if entry.level != Level::Error {
         return None;
     }
-    let text = entry.message;
-
-    let (named, error) = match caught_by_kong(entry, kong) {
+    let (named_plugin, error) = match parse_caught_error(entry, kong) {
         Some((plugin, error)) => (Some(plugin), error),
-        None => (None, aborted(text)?),
+        None => (None, parse_abort(entry.message)?),
     };
-    let first = first_line(error);
-    let raised = position(first);
+    let headline = first_line(error);
+    let raised_at = parse_position(headline);
     // Kong's own error about a plugin server is no fault in a plugin's code.
-    if raised.is_some_and(|at| at.path.contains("/runloop/plugin_servers/")) {
+    if raised_at.is_some_and(|at| at.path.contains("/runloop/plugin_servers/")) {
         return None;
     }
-    let stack = error
-        .rsplit_once("\nstack traceback:")
-        .map_or("", |(_, stack)| stack);
-    let frames = || {
-        raised.into_iter().chain(
-            stack
-                .lines()
-                .filter_map(|l| position(l.strip_prefix('\t')?)),
-        )
+
+    // Plugins call each other's modules. Kong called the outermost one, so the error is that plugin's.
+    let frames = plugin_frames(error, named_plugin, modules);
+    let plugin = match named_plugin.or(frames.last().map(|frame| frame.plugin)) {
+        Some(plugin) => plugin,
+        None if entry.message.starts_with(TIMER_PREFIX) => "",
+        None => return None,
     };
 
-    // Plugins call each other's modules. Kong called the outermost one.
-    let owned =
-        || frames().filter_map(|frame| Some((owner(frame.path, named, modules)?, frame.line)));
-    let outermost = || owned().next_back().map(|((plugin, _), _)| plugin);
-    let plugin = named
-        .or_else(outermost)
-        .or(text.starts_with(TIMER).then_some(""))?;
-    let own = owned()
-        .find(|((owner, _), _)| *owner == plugin)
-        .map(|((_, file), line)| (file, line));
-    let (file, line) = own
-        .or(raised.map(|at| (library(at.path), at.line)))
-        .unwrap_or_default();
+    // Point to the plugin's innermost frame, or else to the library that raised the error.
+    let (file, line) = match frames.iter().find(|frame| frame.plugin == plugin) {
+        Some(frame) => (frame.file, frame.line),
+        None => raised_at.map_or(("", 0), |at| (strip_lua_root(at.path), at.line)),
+    };
 
-    let words = scrub(raised.map_or(first, |at| at.rest), entry);
+    let words = scrub_request_data(raised_at.map_or(headline, |at| at.rest), entry);
     Some(UncaughtError {
         pid: entry.pid,
         plugin: plugin.into(),
@@ -125,8 +144,35 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
     })
 }
 
+/// A stack frame in a file of a plugin.
+struct PluginFrame<'a> {
+    plugin: &'a str,
+    file: &'a str,
+    line: u32,
+}
+
+/// The position of `error` and the frames of its stack, as far as they are in plugins; innermost first.
+fn plugin_frames<'a>(
+    error: &'a str,
+    named_plugin: Option<&str>,
+    modules: &'a [Module],
+) -> Vec<PluginFrame<'a>> {
+    let stack = error
+        .rsplit_once("\nstack traceback:")
+        .map_or("", |(_, stack)| stack);
+    let stack_lines = stack.lines().filter_map(|line| line.strip_prefix('\t'));
+    std::iter::once(first_line(error))
+        .chain(stack_lines)
+        .filter_map(|text| {
+            let Position { path, line, .. } = parse_position(text)?;
+            let (plugin, file) = find_owner(path, named_plugin, modules)?;
+            Some(PluginFrame { plugin, file, line })
+        })
+        .collect()
+}
+
 /// Plugin and error of the phases that Kong guards itself: `access` and `configure`.
-fn caught_by_kong<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a str, &'a str)> {
+fn parse_caught_error<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a str, &'a str)> {
     let LuaMessage {
         file,
         line,
@@ -140,34 +186,39 @@ fn caught_by_kong<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a str, 
         return Some((plugin, error.trim_end().strip_suffix(')').unwrap_or(error)));
     }
 
-    // `return kong.log.err(…)` is logged with the line of `init.lua` that called the plugin.
-    let (plugin, error) = text
-        .strip_prefix('[')
-        .filter(|_| file == "init.lua")?
-        .split_once("] ")?;
+    if file != "init.lua" {
+        return None;
+    }
+    let (plugin, error) = text.strip_prefix('[')?.split_once("] ")?;
+
+    // A plugin's tail call `return kong.log.err(…)` looks the same, but has the line of `init.lua`
+    // that called the plugin.
     let is_later_phase = [" while logging request", " from upstream", " to client"]
         .iter()
-        .any(|w| error.ends_with(w));
-    let looks_thrown = line >= EARLIEST_ACCESS_LINE && position(error).is_some() && !is_later_phase;
-    let is_thrown = match LINES.iter().find(|(version, ..)| *version == kong.line()) {
-        Some((_, logs, calls)) => line == *logs || (looks_thrown && !calls.contains(&line)),
+        .any(|ending| error.ends_with(ending));
+    let looks_thrown =
+        line >= EARLIEST_ACCESS_LINE && parse_position(error).is_some() && !is_later_phase;
+    let is_thrown = match InitLines::of(kong) {
+        Some(lines) => {
+            line == lines.logs_error || (looks_thrown && !lines.calls_plugins.contains(&line))
+        }
         None => looks_thrown,
     };
     is_thrown.then_some((plugin, error))
 }
 
 /// The error that ended a phase, a thread or a timer.
-fn aborted(text: &str) -> Option<&str> {
+fn parse_abort(text: &str) -> Option<&str> {
     if let Some(rest) = text.strip_prefix("failed to run ") {
         return rest.split_once("_by_lua*: ").map(|(_, error)| error);
     }
-    if let Some(rest) = text.strip_prefix(TIMER) {
+    if let Some(rest) = text.strip_prefix(TIMER_PREFIX) {
         let (_, timer) = rest.split_once("(): [timer-ng] failed to run timer ")?;
         return timer.split_once(": ").map(|(_, error)| error);
     }
     let rest = ["lua entry thread aborted: ", "lua user thread aborted: "]
         .iter()
-        .find_map(|p| text.strip_prefix(p))?;
+        .find_map(|prefix| text.strip_prefix(prefix))?;
     rest.split_once(": ").map(|(_, error)| error)
 }
 
@@ -179,7 +230,7 @@ struct Position<'a> {
 }
 
 /// Splits `path.lua:12: rest`.
-fn position(text: &str) -> Option<Position<'_>> {
+fn parse_position(text: &str) -> Option<Position<'_>> {
     let (path, rest) = text.split_once(':')?;
     let (line, rest) = rest.split_once(':')?;
     let is_path = path.ends_with(".lua") && (path.starts_with(['/', '.']) || !path.contains(' '));
@@ -190,31 +241,27 @@ fn position(text: &str) -> Option<Position<'_>> {
     })
 }
 
-/// The plugin that has this file, and the file's path below its Lua root. Of several, `named` wins.
-fn owner<'a>(
+/// The plugin that has this file, and the file's path below its Lua root. Of several, `named_plugin` wins.
+fn find_owner<'a>(
     path: &'a str,
-    named: Option<&str>,
+    named_plugin: Option<&str>,
     modules: &'a [Module],
 ) -> Option<(&'a str, &'a str)> {
-    if let Some(at) = path.rfind(PLUGINS) {
-        return Some((path[at + PLUGINS.len()..].split_once('/')?.0, &path[at..]));
+    if let Some(at) = path.rfind(PLUGINS_DIR) {
+        return Some((
+            path[at + PLUGINS_DIR.len()..].split_once('/')?.0,
+            &path[at..],
+        ));
     }
-    let is_it = |module: &&Module| {
-        path.strip_suffix(&module.path)
-            .is_some_and(|root| root.ends_with('/'))
-            || path
-                .strip_prefix("...")
-                .is_some_and(|end| module.path.ends_with(end))
-    };
     let module = modules
         .iter()
-        .filter(is_it)
-        .min_by_key(|module| Some(&*module.plugin) != named)?;
+        .filter(|module| module.is_logged_as(path))
+        .min_by_key(|module| Some(&*module.plugin) != named_plugin)?;
     Some((&module.plugin, &module.path))
 }
 
 /// The path of a library without its Lua root, which differs between nodes.
-fn library(path: &str) -> &str {
+fn strip_lua_root(path: &str) -> &str {
     ["/kong/", "/resty/"]
         .iter()
         .find_map(|top| path.rfind(top))
@@ -222,7 +269,7 @@ fn library(path: &str) -> &str {
 }
 
 /// Removes the parts of the request that the entry reveals: path, query and host.
-fn scrub(words: &str, entry: &Entry<'_>) -> String {
+fn scrub_request_data(words: &str, entry: &Entry<'_>) -> String {
     let target = entry
         .field("request")
         .and_then(|line| line.split(' ').nth(1))
@@ -239,7 +286,7 @@ fn scrub(words: &str, entry: &Entry<'_>) -> String {
         .chain(entry.field("host"))
     {
         let decoded = percent_encoding::percent_decode_str(data).decode_utf8_lossy();
-        if decoded.len() >= SHORTEST_DATA {
+        if decoded.len() >= MIN_SCRUBBED_BYTES {
             words = words.replace(data, SCRUBBED).replace(&*decoded, SCRUBBED);
         }
     }
@@ -249,7 +296,7 @@ fn scrub(words: &str, entry: &Entry<'_>) -> String {
 fn printable(text: &str) -> String {
     text.chars()
         .filter(|c| !c.is_control())
-        .take(MAX_WORDS)
+        .take(MAX_CHARS)
         .collect()
 }
 

@@ -1,18 +1,20 @@
-//! Moves a process into the control groups of another, in version 1 and 2.
+//! Moves a process into the control groups of another, with cgroups v1 or v2.
 //!
 //! systemd ends all processes in the group of a unit or a login, including those with a session of their own.
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 use procfs::ProcessCGroup;
 use procfs::process::{MountInfo, Process};
 
-/// A process that stays in another group.
+/// The error of a move: the process stays in `group`.
 #[derive(Debug)]
+// RENAME: MoveError
 pub struct Stray {
     pub group: String,
+    // RENAME: cause
     pub why: io::Error,
 }
 
@@ -31,9 +33,9 @@ pub fn join(pid: i32, other: i32) -> Result<(), Stray> {
             continue;
         };
         if target.pathname != group.pathname
-            && let Err(why) = enter(pid, target)
+            && let Err(why) = move_into(pid, target)
             && why.raw_os_error() != Some(libc::ESRCH)
-            && tracks_units(&group)
+            && is_used_by_systemd(&group)
         {
             outcome = Err(Stray {
                 group: group.pathname,
@@ -46,7 +48,7 @@ pub fn join(pid: i32, other: i32) -> Result<(), Stray> {
 
 /// Whether `mount` shows the hierarchy of `group`.
 pub fn is_mounted_at(group: &ProcessCGroup, mount: &MountInfo) -> bool {
-    let is_option = |controller: &String| match controller.split_once('=') {
+    let is_mount_option = |controller: &String| match controller.split_once('=') {
         Some((key, name)) => mount
             .super_options
             .get(key)
@@ -55,7 +57,7 @@ pub fn is_mounted_at(group: &ProcessCGroup, mount: &MountInfo) -> bool {
     };
     match mount.fs_type.as_str() {
         "cgroup2" => group.controllers.is_empty(),
-        "cgroup" => group.controllers.iter().any(is_option),
+        "cgroup" => group.controllers.iter().any(is_mount_option),
         _ => false,
     }
 }
@@ -67,23 +69,27 @@ fn groups_of(pid: i32) -> Vec<ProcessCGroup> {
         .unwrap_or_default()
 }
 
-fn tracks_units(group: &ProcessCGroup) -> bool {
+fn is_used_by_systemd(group: &ProcessCGroup) -> bool {
     group.controllers.is_empty() || group.controllers == ["name=systemd"]
 }
 
-fn enter(pid: i32, group: &ProcessCGroup) -> io::Result<()> {
-    let directory_at = |mount: MountInfo| {
-        let below = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
-        // The path of a group outside this process's namespace begins with `..`.
-        let is_visible = below.components().all(|part| part != Component::ParentDir);
-        (is_visible && is_mounted_at(group, &mount)).then(|| mount.mount_point.join(below))
-    };
+/// The directory of `group`, if `mount` shows it.
+fn directory_of(group: &ProcessCGroup, mount: &MountInfo) -> Option<PathBuf> {
+    let relative = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
+    // The path of a group outside this process's namespace begins with `..`.
+    let is_visible = relative
+        .components()
+        .all(|part| part != Component::ParentDir);
+    (is_visible && is_mounted_at(group, mount)).then(|| mount.mount_point.join(relative))
+}
+
+fn move_into(pid: i32, group: &ProcessCGroup) -> io::Result<()> {
     let mounts = Process::myself()
         .and_then(|me| me.mountinfo())
         .map_err(io::Error::other)?;
     let directory = mounts
         .into_iter()
-        .find_map(directory_at)
+        .find_map(|mount| directory_of(group, &mount))
         .ok_or_else(|| io::Error::other("it is not mounted here"))?;
     File::options()
         .write(true)

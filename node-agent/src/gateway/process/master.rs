@@ -16,42 +16,52 @@ use crate::rights::Rights;
 pub(super) fn verify(process: &Process, prefix: &Path) -> Option<Rights> {
     let rights = Rights::of_process(process.pid())?;
     // A master outlives its deleted prefix.
-    let real = prefix
+    let real_path = prefix
         .ancestors()
         .find_map(|directory| fs::canonicalize(directory).ok())?;
-    let ours = fs::metadata(&real).ok()?;
-    if !rights.may_change(&ours) && !has_written(process, &rights, prefix) {
+    let agent_view = fs::metadata(&real_path).ok()?;
+    if !rights.may_change(&agent_view) && !has_written(process, &rights, prefix) {
         return None;
     }
 
-    let its_root = format!("/proc/{}/root", process.pid());
-    let sees_it = match fs::metadata(Path::new(&its_root).join(real.strip_prefix("/").ok()?)) {
-        Ok(its) => is_same_file(&its, &ours),
-        // In a container, even root may not look into the process of another user.
-        Err(error) => error.kind() == ErrorKind::PermissionDenied,
-    };
-    sees_it.then_some(rights)
+    let process_root = format!("/proc/{}/root", process.pid());
+    let sees_same_directory =
+        match fs::metadata(Path::new(&process_root).join(real_path.strip_prefix("/").ok()?)) {
+            Ok(process_view) => is_same_file(&process_view, &agent_view),
+            // In a container, even root may not look into the process of another user.
+            Err(error) => error.kind() == ErrorKind::PermissionDenied,
+        };
+    sees_same_directory.then_some(rights)
 }
 
-/// Kong's package may have given the prefix to another user since the master started.
+/// Whether the process shows that it once could write in `prefix`. Kong's package may have given
+/// the prefix to another user since the master started.
 fn has_written(process: &Process, rights: &Rights, prefix: &Path) -> bool {
     let Ok(prefix) = fs::canonicalize(prefix) else {
         return false;
     };
-    let writes_there = |open: FDInfo| {
-        let FDTarget::Path(path) = &open.target else {
-            return false;
-        };
-        let its = || fs::metadata(format!("/proc/{}/fd/{}", process.pid(), open.fd));
-        let is_closed_file = |ours: fs::Metadata| {
-            ours.mode() & libc::S_IWOTH == 0 && its().is_ok_and(|its| is_same_file(&its, &ours))
-        };
-        open.mode().contains(FDPermissions::WRITE)
-            && path.starts_with(&prefix)
-            && fs::metadata(path).is_ok_and(is_closed_file)
+    let pid_file = fs::symlink_metadata(prefix.join("pids/nginx.pid"));
+    if pid_file.is_ok_and(|file| file.uid() == rights.user) {
+        return true;
+    }
+    let mut descriptors = process.fd().into_iter().flatten().flatten();
+    descriptors.any(|descriptor| writes_protected_file(process, &descriptor, &prefix))
+}
+
+/// Whether `descriptor` is open for writing to a file in `prefix` that not every user may write.
+fn writes_protected_file(process: &Process, descriptor: &FDInfo, prefix: &Path) -> bool {
+    let FDTarget::Path(path) = &descriptor.target else {
+        return false;
     };
-    fs::symlink_metadata(prefix.join("pids/nginx.pid")).is_ok_and(|file| file.uid() == rights.user)
-        || process
-            .fd()
-            .is_ok_and(|all| all.flatten().any(writes_there))
+    if !descriptor.mode().contains(FDPermissions::WRITE) || !path.starts_with(prefix) {
+        return false;
+    }
+    let Ok(file) = fs::metadata(path) else {
+        return false;
+    };
+    let is_world_writable = file.mode() & libc::S_IWOTH != 0;
+
+    // In a container, the same path names another file.
+    let open_file = format!("/proc/{}/fd/{}", process.pid(), descriptor.fd);
+    !is_world_writable && fs::metadata(open_file).is_ok_and(|open| is_same_file(&open, &file))
 }

@@ -26,6 +26,7 @@ pub const RECENT_MS: u64 = 60_000;
 /// Kong starts a server with its new workers. The server gets this time to listen.
 const START_TIME: Duration = Duration::from_secs(5);
 /// Where Kong looks for a program that no setting names.
+// RENAME: DEFAULT_PROGRAM_DIR
 pub const PROGRAMS: &str = "/usr/local/bin";
 /// Bytes at the end of a log that are searched for exits.
 const LOG_TAIL: u64 = 256 << 10;
@@ -42,13 +43,15 @@ pub struct PluginServer {
 }
 
 impl PluginServer {
-    /// The server of kctl's that this is.
+    /// The [`Server`] behind these settings, if kctl manages it.
+    // RENAME: managed_server
     pub fn own(&self) -> Option<Server> {
         Server::of_query(self.query.as_deref()?)
     }
 
     /// The same with a query command that starts nothing.
     #[must_use]
+    // RENAME: with_passive_query
     pub fn passive(self) -> Self {
         Self {
             query: self.own().map(|own| own.passive_query()).or(self.query),
@@ -63,50 +66,65 @@ pub fn configured(
     kong: KongVersion,
 ) -> Vec<PluginServer> {
     let setting = |key: &str| setting(key).filter(|value| !value.is_empty());
-    let program =
-        |name: &str| Some(format!("{PROGRAMS}/{name}")).filter(|path| Path::new(path).exists());
     let prefix = PathBuf::from(setting("prefix").unwrap_or_else(|| locate::PREFIX.into()));
 
-    let named = |name: &str| {
-        let name = name.to_lowercase();
-        let (sockets, query) = if kong.line() >= (3, 9) {
-            (prefix.as_path(), program(&name).map(|path| path + " -dump"))
-        } else {
-            (Path::new(locate::PREFIX), program(&format!("query_{name}")))
-        };
-        PluginServer {
-            socket: setting(&key(&name, "socket"))
-                .map_or_else(|| sockets.join(format!("{name}.socket")), PathBuf::from),
-            start: setting(&key(&name, "start_cmd")).or_else(|| program(&name)),
-            query: setting(&key(&name, "query_cmd")).or(query),
-            name,
-        }
-    };
     let names = setting("pluginserver_names").unwrap_or_default();
-    let names = names
+    let servers: Vec<_> = names
         .split(',')
         .map(str::trim)
-        .filter(|name| !matches!(*name, "" | "off"));
-    let servers: Vec<_> = names.map(named).collect();
-
-    // Before 3.0, two older settings describe one server for all Go plugins.
-    match setting("go_plugins_dir")
-        .filter(|dir| dir != "off" && servers.is_empty() && kong.line() < (3, 0))
-    {
-        None => servers,
-        Some(directory) => {
-            let exe =
-                setting("go_pluginserver_exe").unwrap_or(format!("{PROGRAMS}/go-pluginserver"));
-            vec![PluginServer {
-                name: "go-pluginserver".into(),
-                socket: prefix.join("go_pluginserver.sock"),
-                query: Some(format!(
-                    "{exe} -dump-all-plugins -plugins-directory {directory:?}"
-                )),
-                start: Some(exe),
-            }]
-        }
+        .filter(|name| !matches!(*name, "" | "off"))
+        .map(|name| named_server(name.to_lowercase(), setting, &prefix, kong))
+        .collect();
+    if servers.is_empty() && kong.line() < (3, 0) {
+        return Vec::from_iter(legacy_go_server(setting, &prefix));
     }
+    servers
+}
+
+/// Reads the `pluginserver_NAME_…` settings, and fills in Kong's defaults.
+fn named_server(
+    name: String,
+    setting: impl Fn(&str) -> Option<String>,
+    prefix: &Path,
+    kong: KongVersion,
+) -> PluginServer {
+    let (socket_dir, default_query) = if kong.line() >= (3, 9) {
+        (prefix, find_program(&name).map(|path| path + " -dump"))
+    } else {
+        (
+            Path::new(locate::PREFIX),
+            find_program(&format!("query_{name}")),
+        )
+    };
+    PluginServer {
+        socket: setting(&key(&name, "socket"))
+            .map_or_else(|| socket_dir.join(format!("{name}.socket")), PathBuf::from),
+        start: setting(&key(&name, "start_cmd")).or_else(|| find_program(&name)),
+        query: setting(&key(&name, "query_cmd")).or(default_query),
+        name,
+    }
+}
+
+fn find_program(name: &str) -> Option<String> {
+    let path = format!("{PROGRAMS}/{name}");
+    Path::new(&path).exists().then_some(path)
+}
+
+/// Before Kong 3.0, two older settings describe one server for all Go plugins.
+fn legacy_go_server(
+    setting: impl Fn(&str) -> Option<String>,
+    prefix: &Path,
+) -> Option<PluginServer> {
+    let directory = setting("go_plugins_dir").filter(|directory| directory != "off")?;
+    let exe = setting("go_pluginserver_exe").unwrap_or(format!("{PROGRAMS}/go-pluginserver"));
+    Some(PluginServer {
+        name: "go-pluginserver".into(),
+        socket: prefix.join("go_pluginserver.sock"),
+        query: Some(format!(
+            "{exe} -dump-all-plugins -plugins-directory {directory:?}"
+        )),
+        start: Some(exe),
+    })
 }
 
 /// The servers of the prepared configuration.
@@ -139,6 +157,7 @@ pub fn start_time_left(tree: &ProcessTree) -> Duration {
 
 /// The servers of a running Kong that accept no connection, or that exited in the last minute. Relative sockets are in
 /// `directory`.
+// RENAME: find_outages
 pub async fn outages(
     prepared: &KongEnv,
     tree: &ProcessTree,
@@ -151,53 +170,67 @@ pub async fn outages(
         return Vec::new();
     }
 
-    let mut exits = BTreeMap::new();
-    for log in prepared.error_logs(prefix) {
-        let (text, idle) = error_log::tail(&log, LOG_TAIL);
-        // An old worker ends its server on purpose.
-        let logged = error_log::recent(&text, idle).filter_map(exit);
-        let logged = logged.filter(|exit| tree.serving().any(|worker| worker.pid == exit.worker));
-        exits.extend(logged.map(|exit| (exit.server.to_owned(), exit.how.to_owned())));
-    }
-
+    let exits = read_recent_exits(prepared, tree, prefix);
     let mut outages = Vec::new();
     for server in servers {
-        let own = server.own();
+        let managed_server = server.own();
         let PluginServer { name, socket, .. } = server;
         let is_dead = is_dead(&directory.join(&socket)).await;
-        let what = match (&own, exits.get(&name)) {
-            (Some(own), _) if is_dead => {
-                let exit =
-                    Some(own.exits()).filter(|exit| Timestamp::now().since(exit.at) < RECENT_MS);
-                let how = exit.map_or("does not listen".to_owned(), |exit| exit.last);
-                format!("{how}; its output is in {}", own.log().display())
-            }
-            // Its exits are among the errors of its release.
-            (Some(_), _) => continue,
-            (None, Some(how)) if is_dead => {
+        let problem = match (&managed_server, exits.get(&name)) {
+            (Some(managed_server), _) if is_dead => {
+                let exit = Some(managed_server.exits())
+                    .filter(|exit| Timestamp::now().since(exit.at) < RECENT_MS);
+                let cause = exit.map_or("does not listen".to_owned(), |exit| exit.last);
                 format!(
-                    "exited ({how}), and nothing listens on {}",
+                    "{cause}; its output is in {}",
+                    managed_server.log().display()
+                )
+            }
+            // The exits of kctl's servers are reported with the errors of their release.
+            (Some(_), _) => continue,
+            (None, Some(cause)) if is_dead => {
+                format!(
+                    "exited ({cause}), and nothing listens on {}",
                     socket.display()
                 )
             }
-            (None, Some(how)) => format!("exited ({how}) in the last minute"),
+            (None, Some(cause)) => format!("exited ({cause}) in the last minute"),
             (None, None) if is_dead => format!("does not listen on {}", socket.display()),
             (None, None) => continue,
         };
         let message = format!(
-            "the plugin server `{name}` {what}; {}",
-            effect(prepared.dialect.version)
+            "the plugin server `{name}` {problem}; {}",
+            effect_on_requests(prepared.dialect.version)
         );
         outages.push(Outage {
             server: name,
-            is_own: own.is_some(),
+            is_own: managed_server.is_some(),
             failure: Failure::new(Code::PLUGIN_SERVER_DOWN, message),
         });
     }
     outages
 }
 
-/// Other errors, such as a socket that this user may not open, say nothing about the server.
+/// How each server last exited, by its name, as the serving workers have logged it.
+fn read_recent_exits(
+    prepared: &KongEnv,
+    tree: &ProcessTree,
+    prefix: &Path,
+) -> BTreeMap<String, String> {
+    let mut exits = BTreeMap::new();
+    for log in prepared.error_logs(prefix) {
+        let (text, idle) = error_log::tail(&log, LOG_TAIL);
+        for exit in error_log::recent(&text, idle).filter_map(parse_exit) {
+            // An old worker ends its server on purpose.
+            if tree.serving().any(|worker| worker.pid == exit.worker) {
+                exits.insert(exit.server.to_owned(), exit.cause.to_owned());
+            }
+        }
+    }
+    exits
+}
+
+/// Whether nothing listens on `socket`. Other errors, such as a lack of rights, say nothing about the server.
 async fn is_dead(socket: &Path) -> bool {
     let connected = tokio::net::UnixStream::connect(socket).await;
     connected.is_err_and(|error| {
@@ -208,7 +241,7 @@ async fn is_dead(socket: &Path) -> bool {
     })
 }
 
-fn effect(kong: KongVersion) -> String {
+fn effect_on_requests(kong: KongVersion) -> String {
     if kong.line() < (3, 8) {
         return format!("while it is down, Kong {kong} lets requests through without its plugins");
     }
@@ -220,34 +253,33 @@ fn effect(kong: KongVersion) -> String {
 struct Exit<'a> {
     worker: i32,
     server: &'a str,
-    how: &'a str,
+    cause: &'a str,
 }
 
 /// Reads `… [notice] 7#0: *1 [kong] process.lua:232 external pluginserver 'go' terminated: exit 2, context: ngx.timer`.
-fn exit(entry: Entry<'_>) -> Option<Exit<'_>> {
+fn parse_exit(entry: Entry<'_>) -> Option<Exit<'_>> {
     // Kong also logs what a server prints, but without this beginning.
-    let words = first_line(
+    let text = first_line(
         entry
             .of_kong_log()
             .filter(|lua| lua.file == "process.lua")?
             .words,
     );
-    let words = words
+    let text = text
         .strip_prefix("[pluginserver] ")
-        .unwrap_or(words)
+        .unwrap_or(text)
         .strip_prefix("external pluginserver ")?;
 
-    let (server, how) = words.get(1..)?.split_once(['\'', '"'])?;
-    let how = match how.strip_prefix(" terminated: ") {
-        Some(how) => how,
-        None => how
-            .ends_with("\"command not found\"")
-            .then_some("command not found")?,
+    let (server, cause) = text.get(1..)?.split_once(['\'', '"'])?;
+    let cause = match cause.strip_prefix(" terminated: ") {
+        Some(cause) => cause,
+        None if cause.ends_with("\"command not found\"") => "command not found",
+        None => return None,
     };
     Some(Exit {
         worker: entry.pid,
         server,
-        how,
+        cause,
     })
 }
 
@@ -313,11 +345,11 @@ mod tests {
         };
         let ended = entry("external pluginserver 'go' terminated: exit 2, context: ngx.timer");
         assert_eq!(
-            exit(Entry::parse(&ended).unwrap()),
+            parse_exit(Entry::parse(&ended).unwrap()),
             Some(Exit {
                 worker: 7,
                 server: "go",
-                how: "exit 2"
+                cause: "exit 2"
             })
         );
 
@@ -325,20 +357,20 @@ mod tests {
             "[pluginserver] external pluginserver \"go\" start command \"x\" exited with \"command not found\", context: ngx.timer",
         );
         assert_eq!(
-            exit(Entry::parse(&missing).unwrap()),
+            parse_exit(Entry::parse(&missing).unwrap()),
             Some(Exit {
                 worker: 7,
                 server: "go",
-                how: "command not found"
+                cause: "command not found"
             })
         );
 
         let forged = entry(
             "no, request: \"GET /external pluginserver 'go' terminated: x, context: ngx.timer\"",
         );
-        assert_eq!(exit(Entry::parse(&forged).unwrap()), None);
+        assert_eq!(parse_exit(Entry::parse(&forged).unwrap()), None);
 
         let printed = ended.replace("[kong]", "[go:9] no user [kong]");
-        assert_eq!(exit(Entry::parse(&printed).unwrap()), None);
+        assert_eq!(parse_exit(Entry::parse(&printed).unwrap()), None);
     }
 }

@@ -10,30 +10,31 @@ use crate::gateway::process;
 use crate::guarded;
 
 /// Kong's option for a custom nginx template.
+// RENAME: TEMPLATE_OPTION
 pub const TEMPLATE: &str = "--nginx-conf";
-/// A copy of the pid file, with which the starter of that master states that it set no `KONG_…` variables.
+/// A program that starts Kong can copy the pid file here, to state that it set no `KONG_…` variables.
 const PLAIN_START: &str = "pids/plain-start.pid";
 
 fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
-    let mut found = Unit::of(prefix, tree)
+    let mut commands = Unit::of(prefix, tree)
         .map(|unit| unit.commands())
         .unwrap_or_default();
-    found.extend(
-        tree.into_iter()
-            .flat_map(|tree| process::commands_above(tree.master.pid)),
-    );
-    found
+    if let Some(tree) = tree {
+        commands.extend(process::commands_above(tree.master.pid));
+    }
+    commands
 }
 
 /// The custom nginx template that Kong is started with, if its command is visible.
 pub fn template(prefix: &Path, tree: Option<&ProcessTree>) -> Option<PathBuf> {
     let commands = commands(prefix, tree);
-    let named = commands.iter().filter_map(|words| template_in(words));
-    named
+    let templates = commands.iter().filter_map(|words| template_in(words));
+    templates
         .map(|path| working_directory::of(prefix).join(path))
         .find(|path| path.is_file())
 }
 
+/// Reads `--nginx-conf PATH` or `--nginx-conf=PATH`.
 fn template_in(words: &[String]) -> Option<&str> {
     let path =
         words
@@ -52,10 +53,10 @@ pub fn is_visible(prefix: &Path, tree: Option<&ProcessTree>) -> bool {
         let program = words.first().and_then(|path| path.rsplit('/').next());
         matches!(program, Some("kong" | "nginx"))
     };
-    let stated = guarded::read_to_string(prefix.join(PLAIN_START))
+    let plain_start_pid = guarded::read_to_string(prefix.join(PLAIN_START))
         .ok()
         .and_then(|pid| pid.trim().parse().ok());
-    tree.is_some_and(|tree| stated == Some(tree.master.pid))
+    tree.is_some_and(|tree| plain_start_pid == Some(tree.master.pid))
         || commands(prefix, tree).iter().any(runs_kong)
 }
 

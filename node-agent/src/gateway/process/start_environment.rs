@@ -39,26 +39,24 @@ pub fn own() -> Variables {
 }
 
 /// Variables that the master was started with, as far as its parent and its unit show them.
-fn started(tree: &ProcessTree) -> impl Iterator<Item = (String, String)> {
-    let pid = tree.master.pid;
-    process::parent_environment(pid).into_iter().chain(
-        Unit::of_process(pid)
-            .map(|unit| unit.variables())
-            .unwrap_or_default(),
-    )
+fn master_variables(tree: &ProcessTree) -> impl Iterator<Item = (String, String)> {
+    let mut variables = process::parent_environment(tree.master.pid);
+    if let Some(unit) = Unit::of_process(tree.master.pid) {
+        variables.extend(unit.variables());
+    }
+    variables.into_iter()
 }
 
 /// `KONG_…` variables of this process, of the master's parent and of its systemd unit.
 pub fn of(tree: Option<&ProcessTree>) -> Variables {
-    let mut found = own();
-    // `run` makes Kong's variables from the agent's kong.conf at every start.
-    let tree = tree.filter(|_| !supervised::is_supervised());
-    found.extend(
-        tree.into_iter()
-            .flat_map(started)
-            .filter(|(key, _)| key.starts_with("KONG_")),
-    );
-    found
+    let mut variables = own();
+    // `kctl node-agent run` makes Kong's variables from the agent's kong.conf at every start.
+    if !supervised::is_supervised()
+        && let Some(tree) = tree
+    {
+        variables.extend(master_variables(tree).filter(|(key, _)| key.starts_with("KONG_")));
+    }
+    variables
 }
 
 /// `KONG_…` variables of this process, and of the systemd unit that starts the stopped Kong of `prefix`.
@@ -75,17 +73,19 @@ pub fn of_next_start(prefix: &Path) -> Variables {
 
 /// Variables that nginx passes from its own environment to Kong's workers: the names in `nginx_main_env` without a
 /// value.
-fn handed_on(main_env: &str) -> impl Iterator<Item = &str> {
+fn passed_to_workers(main_env: &str) -> impl Iterator<Item = &str> {
     let entries = main_env
         .split(';')
         .map(|entry| entry.trim().trim_start_matches("env ").trim());
     entries.filter(|entry| !entry.is_empty() && !entry.contains('='))
 }
 
-/// Variables that Kong needs at its start besides its settings. Kong's user writes `main_env`, so it never names root's.
+/// Variables that Kong needs at its start besides its settings. Kong's user can write `main_env`, so
+/// if the agent is root and Kong is not, the values never come from the agent's environment.
+// RENAME: restart_variables
 pub fn to_restart_with(main_env: &str, identity: &Identity) -> Variables {
-    let named: Vec<&str> = handed_on(main_env).collect();
-    let needed = |key: &str| named.contains(&key) || READ_BY_KONG.contains(&key);
+    let worker_variables: Vec<&str> = passed_to_workers(main_env).collect();
+    let needed = |key: &str| worker_variables.contains(&key) || READ_BY_KONG.contains(&key);
     let mut variables = if identity.rights.drops_root() {
         identity.variables.clone()
     } else {
@@ -99,18 +99,22 @@ pub fn to_restart_with(main_env: &str, identity: &Identity) -> Variables {
 ///
 /// # Errors
 /// `RESTART_LOSES_ENVIRONMENT`.
+// RENAME: check_can_restart
 pub fn can_restart(
     tree: Option<&ProcessTree>,
     main_env: &str,
     identity: &Identity,
 ) -> Result<(), Failure> {
-    let read = tree.into_iter().flat_map(started).map(|(key, _)| key);
-    let read = read.filter(|key| READ_BY_KONG.contains(&key.as_str()));
-    let needed: BTreeSet<String> = handed_on(main_env).map(str::to_owned).chain(read).collect();
-    let own = to_restart_with(main_env, identity);
+    let mut needed: BTreeSet<String> = passed_to_workers(main_env).map(str::to_owned).collect();
+    if let Some(tree) = tree {
+        let names = master_variables(tree).map(|(name, _)| name);
+        needed.extend(names.filter(|name| READ_BY_KONG.contains(&name.as_str())));
+    }
+
+    let available = to_restart_with(main_env, identity);
     let missing: Vec<String> = needed
         .into_iter()
-        .filter(|key| !own.contains_key(key))
+        .filter(|key| !available.contains_key(key))
         .collect();
     if missing.is_empty() {
         return Ok(());
@@ -126,16 +130,21 @@ pub fn can_restart(
 ///
 /// # Errors
 /// `ENV_OVERRIDES_CONF`.
+// RENAME: check_no_override
 pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failure> {
-    let overrides = |message: String| Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
-    let before = "is set in Kong's start environment and overrides kong.conf";
+    if wanted.listed.is_empty() {
+        return Ok(());
+    }
+
+    let fail = |message: String| Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
+    let explanation = "is set in Kong's start environment and overrides kong.conf";
     if let Some(value) = variables.get("KONG_PLUGINS") {
-        let listed = |plugin: &str| value.split(',').any(|name| name.trim() == plugin);
+        let is_listed = |plugin: &str| value.split(',').any(|name| name.trim() == plugin);
         let missing: Vec<&str> = wanted
             .listed
             .keys()
             .map(|p| p.as_str())
-            .filter(|p| !listed(p))
+            .filter(|p| !is_listed(p))
             .collect();
         if !missing.is_empty() {
             let names = missing.join(",");
@@ -144,19 +153,23 @@ pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failur
             } else {
                 format!("{value},{names}")
             };
-            return overrides(format!(
-                "KONG_PLUGINS {before}: Kong's next start would drop {names}; unset it there, or set KONG_PLUGINS={value}"
+            return fail(format!(
+                "KONG_PLUGINS {explanation}: Kong's next start would drop {names}; unset it there, or set KONG_PLUGINS={value}"
             ));
         }
     }
-    let mut others = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
-    others.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
-    others.extend(wanted.in_go().next().map(|_| variable(servers::NAMES)));
-    match others
+
+    // Unlike KONG_PLUGINS, these have no value that would stay right.
+    let mut forbidden = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
+    forbidden.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
+    if wanted.in_go().next().is_some() {
+        forbidden.push(variable(servers::NAMES));
+    }
+    match forbidden
         .into_iter()
-        .find(|key| !wanted.listed.is_empty() && variables.contains_key(key))
+        .find(|key| variables.contains_key(key))
     {
-        Some(key) => overrides(format!("{key} {before}; unset it there")),
+        Some(key) => fail(format!("{key} {explanation}; unset it there")),
         None => Ok(()),
     }
 }
@@ -189,24 +202,25 @@ mod tests {
             listed: [(PluginName::parse("hello").unwrap(), release)].into(),
             ..WantedPlugins::default()
         };
-        let with = |key: &str, value: &str| Variables::from([(key.to_owned(), value.to_owned())]);
-        let failure = check(&with("KONG_PLUGINS", "bundled"), &wanted).unwrap_err();
+        let only_variable =
+            |key: &str, value: &str| Variables::from([(key.to_owned(), value.to_owned())]);
+        let failure = check(&only_variable("KONG_PLUGINS", "bundled"), &wanted).unwrap_err();
         assert!(
             failure.message.ends_with("KONG_PLUGINS=bundled,hello"),
             "{failure}"
         );
         assert_eq!(
-            check(&with("KONG_PLUGINS", "bundled, hello"), &wanted),
+            check(&only_variable("KONG_PLUGINS", "bundled, hello"), &wanted),
             Ok(())
         );
-        assert!(check(&with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &wanted).is_err());
+        assert!(check(&only_variable("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &wanted).is_err());
         assert_eq!(
             check(
-                &with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"),
+                &only_variable("KONG_LUA_PACKAGE_PATH", "/x/?.lua"),
                 &WantedPlugins::default()
             ),
             Ok(())
         );
-        assert_eq!(check(&with("KONG_PG_HOST", "db"), &wanted), Ok(()));
+        assert_eq!(check(&only_variable("KONG_PG_HOST", "db"), &wanted), Ok(()));
     }
 }

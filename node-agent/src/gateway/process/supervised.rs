@@ -1,6 +1,7 @@
-//! What differs for an agent that `run` started in Kong's container.
+//! Supports a *supervised* agent: one that `kctl node-agent run` has started beside Kong in a container.
 //!
-//! It has Kong's own environment, copies of Kong's standard streams, and a supervisor that ends it when Kong stops.
+//! Such an agent has Kong's own environment, and its supervisor ends it when Kong stops. Kong usually
+//! logs to its standard streams there, so the supervisor writes a *copy* of each to a file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use crate::gateway::process;
 /// Links that are followed to find out whether a log is a standard stream.
 const MAX_LINKS: usize = 8;
 /// After a failure, Kong's processes get this time to show that they are stopping.
-const SETTLE: Duration = Duration::from_millis(100);
+const STOP_CHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// A standard stream of Kong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,7 @@ impl Stream {
         }
     }
 
+    // RENAME: copy_path
     pub fn copy(self) -> Option<PathBuf> {
         std::env::var_os(self.variable()).map(PathBuf::from)
     }
@@ -68,19 +70,28 @@ pub fn environment() -> Variables {
 }
 
 /// The copy if `log` is a standard stream of Kong or a link to one, and otherwise `log`.
+// RENAME: readable_log_path
 pub fn readable(log: PathBuf) -> PathBuf {
-    let chain = std::iter::successors(Some(log.clone()), |path| {
-        Some(path.parent()?.join(fs::read_link(path).ok()?))
-    });
-    let stream = |path: PathBuf| {
-        Stream::ALL
+    if !is_supervised() {
+        return log;
+    }
+    find_stream(log.clone())
+        .and_then(Stream::copy)
+        .unwrap_or(log)
+}
+
+/// Follows links from `path` until it is the name of a standard stream.
+fn find_stream(mut path: PathBuf) -> Option<Stream> {
+    for _ in 0..MAX_LINKS {
+        if let Some(stream) = Stream::ALL
             .into_iter()
             .find(|stream| stream.has_name(&path))
-    };
-    is_supervised()
-        .then(|| chain.take(MAX_LINKS).find_map(stream)?.copy())
-        .flatten()
-        .unwrap_or(log)
+        {
+            return Some(stream);
+        }
+        path = path.parent()?.join(fs::read_link(&path).ok()?);
+    }
+    None
 }
 
 /// Does not return while Kong stops, so that the agent reports nothing that the stop caused. A failure would roll back
@@ -90,9 +101,9 @@ pub async fn wait_if_stopping(prefix: &Path, has_failed: bool) {
         return;
     }
     if has_failed {
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(STOP_CHECK_DELAY).await;
     }
     while ProcessTree::of(prefix).is_none_or(|tree| tree.is_quitting()) {
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(STOP_CHECK_DELAY).await;
     }
 }

@@ -16,7 +16,7 @@ const PACKAGED: [&str; 2] = ["kong.service", "kong-enterprise-edition.service"];
 const PROPERTIES: &str = "--property=Id,MainPID,LoadState,UnitFileState,Job,User,Group,SupplementaryGroups,AmbientCapabilities,\
     WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
 
-/// The answer of `systemctl show` about one unit.
+/// The output of `systemctl show` for one unit: lines of `Key=value`, in which a key may repeat.
 #[derive(Clone, Debug)]
 pub struct Unit(String);
 
@@ -88,59 +88,42 @@ impl Unit {
     }
 
     fn starts(&self, prefix: &Path) -> bool {
-        let names =
+        let is_prefix_option =
             |pair: &[String]| pair[0] == "-p" && process::is_same(Path::new(&pair[1]), prefix);
         self.is_loaded()
             && self
                 .commands()
                 .iter()
-                .any(|words| words.windows(2).any(names))
+                .any(|words| words.windows(2).any(is_prefix_option))
     }
 
     /// The words of the commands that start and reload it, with its variables filled in.
     pub fn commands(&self) -> Vec<Vec<String>> {
         let variables = self.variables();
-        let expand = |word: &str| {
-            // The last assignment counts.
-            variables
-                .iter()
-                .rev()
-                .fold(word.to_owned(), |word, (key, value)| {
-                    if word.strip_prefix('$') == Some(key) {
-                        value.clone()
-                    } else {
-                        word.replace(&format!("${{{key}}}"), value)
-                    }
-                })
-        };
-        let words = |line: &str| {
-            let expanded: Vec<String> = line.split_whitespace().map(expand).collect();
-            expanded
-                .iter()
-                .flat_map(|word| word.split_whitespace())
-                .map(str::to_owned)
-                .collect()
-        };
-        let all = ["ExecStartPre", "ExecStart", "ExecReload"]
+        ["ExecStartPre", "ExecStart", "ExecReload"]
             .into_iter()
-            .flat_map(|key| self.values(key));
-        all.filter_map(|value| value.split_once("argv[]=")?.1.split(" ; ").next())
-            .map(words)
+            .flat_map(|key| self.values(key))
+            // A value looks like `{ path=/bin/kong ; argv[]=/bin/kong start ; pid=0 }`.
+            .filter_map(|value| value.split_once("argv[]=")?.1.split(" ; ").next())
+            .map(|line| expand_command(line, &variables))
             .collect()
     }
 
     /// Its variables, followed by those of the files that it names.
     pub fn variables(&self) -> Vec<(String, String)> {
-        let mut found: Vec<_> = self.values("Environment").flat_map(assignments).collect();
+        let mut variables: Vec<_> = self
+            .values("Environment")
+            .flat_map(parse_assignments)
+            .collect();
         for file in self.values("EnvironmentFiles") {
             let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
             let text = guarded::read_to_string(path).unwrap_or_default();
             let lines = text
                 .lines()
                 .filter(|line| !line.trim_start().starts_with(['#', ';']));
-            found.extend(lines.flat_map(assignments));
+            variables.extend(lines.flat_map(parse_assignments));
         }
-        found
+        variables
     }
 
     /// The directory in which it starts Kong.
@@ -158,6 +141,24 @@ impl Unit {
     }
 }
 
+/// Splits a command line into words, and replaces `$NAME` as a whole word and `${NAME}` anywhere.
+fn expand_command(line: &str, variables: &[(String, String)]) -> Vec<String> {
+    let mut words = Vec::new();
+    for word in line.split_whitespace() {
+        let mut word = word.to_owned();
+        // The last assignment counts.
+        for (key, value) in variables.iter().rev() {
+            word = if word.strip_prefix('$') == Some(key) {
+                value.clone()
+            } else {
+                word.replace(&format!("${{{key}}}"), value)
+            };
+        }
+        words.extend(word.split_whitespace().map(str::to_owned));
+    }
+    words
+}
+
 /// systemd shows names such as `cap_net_bind_service`. Old versions show a number.
 fn capability_bits(word: &str) -> Option<u64> {
     match word.strip_prefix("cap_") {
@@ -168,16 +169,16 @@ fn capability_bits(word: &str) -> Option<u64> {
     }
 }
 
-/// Empty without systemd.
+/// Runs `systemctl show`. Returns no units without systemd.
 fn show(names: &[&str]) -> Vec<Unit> {
-    let answer = Command::new("systemctl")
+    let output = Command::new("systemctl")
         .args(["show", PROPERTIES, "--"])
         .args(names)
         .output();
-    let text = answer
+    let text = output
         .ok()
-        .filter(|answer| answer.status.success())
-        .map(|answer| answer.stdout)
+        .filter(|output| output.status.success())
+        .map(|output| output.stdout)
         .unwrap_or_default();
     String::from_utf8_lossy(&text)
         .split_terminator("\n\n")
@@ -185,8 +186,8 @@ fn show(names: &[&str]) -> Vec<Unit> {
         .collect()
 }
 
-/// `A=1 "B=two words"`.
-fn assignments(text: &str) -> Vec<(String, String)> {
+/// Parses `A=1 "B=two words"`.
+fn parse_assignments(text: &str) -> Vec<(String, String)> {
     let words = shlex::split(text).unwrap_or_default();
     words
         .iter()
@@ -210,10 +211,10 @@ mod tests {
             "Environment=KONG_NGINX_DAEMON=off \"KONG_PG_PASSWORD=two words\"\nEnvironmentFiles={} (ignore_errors=yes)\n",
             file.path().display()
         ));
-        let found: Variables = unit.variables().into_iter().collect();
-        assert_eq!(found["KONG_PG_PASSWORD"], "two words");
-        assert_eq!(found["KONG_PLUGINS"], "bundled, mine");
-        assert_eq!(found.len(), 4);
+        let variables: Variables = unit.variables().into_iter().collect();
+        assert_eq!(variables["KONG_PG_PASSWORD"], "two words");
+        assert_eq!(variables["KONG_PLUGINS"], "bundled, mine");
+        assert_eq!(variables.len(), 4);
     }
 
     #[test]
@@ -224,7 +225,7 @@ mod tests {
                  Environment=BASE=/usr/local \"MORE=--nginx-conf /etc/t\"\nWorkingDirectory={folder}\nLoadState={state}\n"
             ))
         };
-        for (folder, found) in [
+        for (folder, expected) in [
             ("/srv", Some("/srv")),
             ("!/srv", Some("/srv")),
             ("", Some("/")),
@@ -232,7 +233,7 @@ mod tests {
         ] {
             assert_eq!(
                 unit("loaded", folder).directory(),
-                found.map(PathBuf::from),
+                expected.map(PathBuf::from),
                 "{folder}"
             );
         }

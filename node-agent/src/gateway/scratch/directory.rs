@@ -51,7 +51,7 @@ impl PrivateDirectory {
     }
 
     /// Creates a directory for `owner`. From then on, only that user's rights may write there.
-    pub fn give_directory(&self, name: &str, owner: &Rights) -> io::Result<()> {
+    pub fn create_subdirectory_for(&self, name: &str, owner: &Rights) -> io::Result<()> {
         let path = self.path().join(name);
         make_directories(&path)?;
         if owner.drops_root() {

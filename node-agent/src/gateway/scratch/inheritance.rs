@@ -13,7 +13,7 @@ use crate::gateway::conf::effective::{Environment, variable};
 use crate::gateway::process::plugin_servers::{self, PluginServer};
 
 /// A scratch Kong inherits these, although some name a file or a name server. Kong only reads from them.
-const SETTINGS: &str = "\
+const INHERITED_KEYS: &str = "\
     plugins custom_plugins lua_package_path lua_package_cpath lua_socket_pool_size openresty_path license_data license_path \
     dns_resolver dns_hostsfile resolver_address resolver_hosts_file new_dns_client wasm_filters_path wasm_dynamic_module \
     cluster_cert cluster_cert_key cluster_ca_cert client_ssl client_max_body_size client_body_buffer_size \
@@ -23,24 +23,24 @@ const SETTINGS: &str = "\
     tracing_instrumentations tracing_sampling_rate opentelemetry_tracing opentelemetry_tracing_sampling_rate \
     tls_certificate_verify schema_alias_conflict_mode enforce_route_path_pattern";
 
-/// Beginnings of inherited keys. A key that [`reaches_out`] is left out all the same, so that a later Kong can add one.
-const FAMILIES: &str = "\
+/// Prefixes of inherited keys. A key for which [`names_external_resource`] holds is still left out, because a later Kong may add one.
+const INHERITED_PREFIXES: &str = "\
     lua_ untrusted_lua vaults dns_ resolver_ ssl_ client_ssl_ admin_ssl_ status_ssl_ headers real_ip_ error_template_ \
     upstream_keepalive db_cache_ db_update_ worker_ router_ route_ request_debug wasm pdk_";
 
-/// Beginnings of keys that are always inherited. [`super::isolation`] takes care of the directives for nginx.
-const OPEN_FAMILIES: &str = "nginx_ vault_";
+/// Prefixes of keys that are always inherited. [`super::isolation`] takes care of the directives for nginx.
+const ALWAYS_INHERITED_PREFIXES: &str = "nginx_ vault_";
 
-/// Beginnings of the keys of the database, for a Kong that cannot start without one.
-const DATABASE: &str = "database pg_ cassandra_";
+/// Prefixes of the database's keys. Only a Kong that cannot start without a database inherits them.
+const DATABASE_PREFIXES: &str = "database pg_ cassandra_";
 
 /// Words in a key that stand for a command, a socket, a listener, a file or a peer.
-const OUTSIDE: &str = "\
+const EXTERNAL_RESOURCE_WORDS: &str = "\
     cmd command exe exec socket sock listen log path dir file pid dump \
     host port address endpoint server servers url uri storage";
 
-/// First words of the other settings of Kong and Kong Enterprise. They tell Kong's variables from those of plugins.
-const KONGS: &str = "\
+/// First words of the other settings of Kong and Kong Enterprise. A `KONG_*` variable with another first word is a plugin's.
+const OTHER_SETTING_WORDS: &str = "\
     prefix role database pg cassandra db declarative lmdb node log anonymous proxy stream admin status debug cluster \
     incremental legacy pluginserver go portal vitals smtp keyring audit tracing generate analytics konnect event enforce \
     rbac custom identity ai";
@@ -54,42 +54,40 @@ const PROCESS_VARIABLES: &str =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Datastore {
     /// It has no database.
-    Own,
+    DbLess,
     /// It reads the node's database.
-    Nodes,
+    NodeDatabase,
+}
+
+impl Datastore {
+    /// Whether a scratch Kong with this datastore inherits the setting `key`.
+    fn inherits(self, key: &str) -> bool {
+        is_inherited(key) || (self == Self::NodeDatabase && has_prefix_in(key, DATABASE_PREFIXES))
+    }
 }
 
 /// The kong.conf and the whole environment of a scratch Kong.
 #[derive(Clone, Debug)]
-pub struct Inherited {
+pub struct ScratchConfig {
     pub conf: Vec<u8>,
     pub environment: Environment,
 }
 
-impl Inherited {
-    /// Takes from the node's file and variables what a scratch Kong may have.
-    pub fn from(conf: &KongConf, environment: &Environment, datastore: Datastore) -> Self {
-        let inherits = |key: &str| {
-            is_inherited(key) || (datastore == Datastore::Nodes && begins_with(key, DATABASE))
-        };
-        let conf = conf.only(inherits);
+impl ScratchConfig {
+    /// Selects the lines of the node's kong.conf and the variables that a scratch Kong may have.
+    pub fn from_node(conf: &KongConf, environment: &Environment, datastore: Datastore) -> Self {
+        let conf = conf.only(|key| datastore.inherits(key));
+        let settings_text = searchable_settings(&conf, environment, datastore);
 
-        // nginx's `env` directive and `{vault://env/…}` name the variables that plugins need.
-        let settings = environment
-            .iter()
-            .filter(|(name, _)| key_of(name).is_some_and(|key| inherits(&key)));
-        let mut mentioned = String::from_utf8_lossy(&conf).into_owned();
-        mentioned.extend(settings.map(|(_, value)| format!("\n{value}")));
-        let mentioned = mentioned.to_uppercase().replace('-', "_");
-
-        let passes = |name: &str| match key_of(name) {
-            None => true,
-            Some(key) if inherits(&key) => true,
-            Some(key) if is_kongs(&key) => false,
-            Some(key) => !reaches_out(&key) || mentioned.contains(name),
-        };
         let mut environment = environment.clone();
-        environment.retain(|name, _| passes(name));
+        environment.retain(|name, _| match key_of(name) {
+            None => true,
+            Some(key) if datastore.inherits(&key) => true,
+            Some(key) if is_kong_setting(&key) => false,
+            // This is a plugin's variable, or a setting that kctl does not know. nginx's `env`
+            // directive and `{vault://env/…}` name the variables that plugins need.
+            Some(key) => !names_external_resource(&key) || settings_text.contains(name),
+        });
         Self { conf, environment }
     }
 
@@ -101,9 +99,9 @@ impl Inherited {
     ///
     /// Kong rejects an empty start command, and without one it runs the program that has the server's name. So the servers
     /// get other names.
-    pub fn query(&mut self, servers: &[PluginServer], directory: &Path) {
+    pub fn add_query_only_servers(&mut self, servers: &[PluginServer], directory: &Path) {
         let directory = directory.to_str().filter(|path| *path != "/");
-        let enter = directory
+        let cd_command = directory
             .and_then(|path| shlex::try_quote(path).ok())
             .map(|path| format!("cd {path}; "));
 
@@ -112,7 +110,7 @@ impl Inherited {
             let name = format!("kctl_query_{}", names.len());
             self.set(
                 &plugin_servers::key(&name, "query_cmd"),
-                enter.clone().unwrap_or_default() + query,
+                cd_command.clone().unwrap_or_default() + query,
             );
             names.push(name);
         }
@@ -120,6 +118,18 @@ impl Inherited {
             self.set("pluginserver_names", names.join(","));
         }
     }
+}
+
+/// The inherited settings as one text in upper case, in which to search for names of variables.
+fn searchable_settings(conf: &[u8], environment: &Environment, datastore: Datastore) -> String {
+    let mut text = String::from_utf8_lossy(conf).into_owned();
+    for (name, value) in environment {
+        if key_of(name).is_some_and(|key| datastore.inherits(&key)) {
+            text.push('\n');
+            text.push_str(value);
+        }
+    }
+    text.to_uppercase().replace('-', "_")
 }
 
 /// The setting that a variable would override.
@@ -133,34 +143,41 @@ pub fn key_of(variable: &str) -> Option<String> {
 /// Whether a variable of Kong's start is one for plugins, or the licence. Kong's settings are taken from what it has rendered.
 pub fn is_for_plugins(name: &str) -> bool {
     let is_setting =
-        |key: String| (is_inherited(&key) || is_kongs(&key)) && !key.starts_with("license_");
+        |key: String| (is_inherited(&key) || is_kong_setting(&key)) && !key.starts_with("license_");
     // `NGINX` lists the sockets that a new master takes over.
     !matches!(name, "PATH" | "NGINX")
-        && !begins_with(name, PROCESS_VARIABLES)
+        && !has_prefix_in(name, PROCESS_VARIABLES)
         && !key_of(name).is_some_and(is_setting)
 }
 
 fn is_inherited(key: &str) -> bool {
-    SETTINGS.split_whitespace().any(|listed| listed == key)
-        || begins_with(key, OPEN_FAMILIES)
-        || (begins_with(key, FAMILIES) && !reaches_out(key))
-}
-
-fn is_kongs(key: &str) -> bool {
-    let first = key.split('_').next().unwrap_or_default();
-    KONGS.split_whitespace().any(|word| word == first) || begins_with(key, FAMILIES)
-}
-
-fn begins_with(key: &str, beginnings: &str) -> bool {
-    beginnings
+    INHERITED_KEYS
         .split_whitespace()
-        .any(|beginning| key.starts_with(beginning))
+        .any(|listed| listed == key)
+        || has_prefix_in(key, ALWAYS_INHERITED_PREFIXES)
+        || (has_prefix_in(key, INHERITED_PREFIXES) && !names_external_resource(key))
+}
+
+fn is_kong_setting(key: &str) -> bool {
+    let first = key.split('_').next().unwrap_or_default();
+    OTHER_SETTING_WORDS
+        .split_whitespace()
+        .any(|word| word == first)
+        || has_prefix_in(key, INHERITED_PREFIXES)
+}
+
+fn has_prefix_in(key: &str, prefixes: &str) -> bool {
+    prefixes
+        .split_whitespace()
+        .any(|prefix| key.starts_with(prefix))
 }
 
 /// Whether a setting's name ends like that of a command, a socket, a listener, a file or a peer.
-fn reaches_out(key: &str) -> bool {
+fn names_external_resource(key: &str) -> bool {
     let last = key.rsplit('_').next().unwrap_or_default();
-    OUTSIDE.split_whitespace().any(|word| word == last)
+    EXTERNAL_RESOURCE_WORDS
+        .split_whitespace()
+        .any(|word| word == last)
 }
 
 #[cfg(test)]
@@ -187,7 +204,8 @@ mod tests {
     const UNKNOWN: &str =
         "future_listen lua_debugger_listen worker_start_cmd router_socket wasm_log dns_cache_file";
 
-    fn inherited(keys: &str, datastore: Datastore) -> (Vec<String>, Vec<String>) {
+    /// Sets `keys` both in kong.conf and as variables, and returns those inherited from each.
+    fn inherit_keys(keys: &str, datastore: Datastore) -> (Vec<String>, Vec<String>) {
         let text: String = keys
             .split_whitespace()
             .map(|key| format!("{key} = x\n"))
@@ -196,7 +214,7 @@ mod tests {
             .split_whitespace()
             .map(|key| (variable(key), "x".to_owned()))
             .collect();
-        let scratch = Inherited::from(
+        let scratch = ScratchConfig::from_node(
             &KongConf::parse(text.as_bytes()).unwrap(),
             &environment,
             datastore,
@@ -218,32 +236,36 @@ mod tests {
 
     #[test]
     fn nothing_that_reaches_the_running_kong_or_its_peers_is_inherited() {
-        assert_eq!(
-            inherited(&format!("{WITHHELD} {UNKNOWN}"), Datastore::Own),
-            (vec![], vec![])
-        );
+        let (from_file, from_variables) =
+            inherit_keys(&format!("{WITHHELD} {UNKNOWN}"), Datastore::DbLess);
+        assert!(from_file.is_empty(), "{from_file:?}");
+        assert!(from_variables.is_empty(), "{from_variables:?}");
     }
 
     #[test]
-    fn what_plugins_load_with_is_inherited() {
+    fn settings_that_affect_loading_are_inherited() {
         let keys = "license_data lua_package_path lua_ssl_trusted_certificate nginx_http_lua_shared_dict plugins \
                     untrusted_lua_sandbox_requires vault_hcv_host wasm";
         let all: Vec<String> = keys.split_whitespace().map(str::to_owned).collect();
-        assert_eq!(inherited(keys, Datastore::Own), (all.clone(), all));
-        assert_eq!(
-            inherited("pg_host proxy_listen", Datastore::Nodes).0,
-            ["pg_host"]
-        );
+        let (from_file, from_variables) = inherit_keys(keys, Datastore::DbLess);
+        assert_eq!(from_file, all);
+        assert_eq!(from_variables, all);
+    }
+
+    #[test]
+    fn a_kong_that_needs_the_database_inherits_its_settings() {
+        let (from_file, _) = inherit_keys("pg_host proxy_listen", Datastore::NodeDatabase);
+        assert_eq!(from_file, ["pg_host"]);
     }
 
     #[test]
     fn inherited_lines_are_read_as_before() {
         let text =
             b"plugins = a\nplugins = bundled,\\\n# note\n  b # why\nrole = data_plane\nheaders = a\\#b";
-        let scratch = Inherited::from(
+        let scratch = ScratchConfig::from_node(
             &KongConf::parse(text).unwrap(),
             &Environment::new(),
-            Datastore::Own,
+            Datastore::DbLess,
         );
         let mut expected = KongConf::parse(text).unwrap().to_map();
         expected.remove("role");
@@ -263,16 +285,16 @@ mod tests {
         let environment = names.map(|name| (name.to_owned(), "x".to_owned())).into();
         let text =
             b"nginx_main_env = KONG_REDIS_HOST; env KONG_ROLE\nssl_cert = {vault://env/kong-secret-url}\n";
-        let scratch = Inherited::from(
+        let scratch = ScratchConfig::from_node(
             &KongConf::parse(text).unwrap(),
             &environment,
-            Datastore::Own,
+            Datastore::DbLess,
         );
         assert!(scratch.environment.keys().eq(&names[..4]), "{scratch:?}");
     }
 
     #[test]
-    fn of_kongs_start_variables_only_those_for_plugins_count() {
+    fn settings_and_process_variables_are_not_for_plugins() {
         let names = "REGION KONG_MY_KEY KONG_LICENSE_DATA KONG_PLUGINS KONG_PREFIX KONG_PROCESS_SECRETS_HTTP NGINX NOTIFY_SOCKET \
                      LUA_PATH PATH KCTL_TOKEN";
         let kept: Vec<_> = names
@@ -290,11 +312,11 @@ mod tests {
             start: Some("./go".into()),
             query: query.map(str::to_owned),
         };
-        let mut scratch = Inherited {
+        let mut scratch = ScratchConfig {
             conf: Vec::new(),
             environment: Environment::new(),
         };
-        scratch.query(
+        scratch.add_query_only_servers(
             &[server(None), server(Some("./go -dump"))],
             Path::new("/my kong"),
         );

@@ -1,7 +1,7 @@
 //! Lets a scratch Kong use the node's own nginx configuration: a custom template, or files that kong.conf includes.
 //!
 //! Plugins may need its dictionaries and variables. But it also names ports, logs and caches of the running Kong, which
-//! a second one must not touch.
+//! a second one must not touch. So [`isolate`] inlines all includes, and rewrites or deletes each such directive.
 //!
 //! Kong's user can include any file, so call this module with Kong's rights.
 
@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use kctl_conf_editor::dialect::Dialect;
 
+use super::listeners::Listeners;
 use super::secret::Secret;
 use crate::gateway::conf::nginx_conf::{self, Directive};
 use crate::gateway::conf::rendered::{self, MAIN};
@@ -17,36 +18,36 @@ use crate::rights::Rights;
 
 /// Depth to which includes are followed. It also ends a cycle.
 const MAX_DEPTH: usize = 8;
-/// The position of the stream listener among the addresses. It has no routes, and no headers for a secret.
-const STREAM: usize = 3;
-const LMDB: [(&str, &str); 2] = [
+/// Endings of the directives whose first argument is a file that nginx reads.
+const FILE_DIRECTIVES: [&str; 7] = [
+    "include",
+    "load_module",
+    "_file",
+    "_certificate",
+    "_key",
+    "_dhparam",
+    "_crl",
+];
+/// Directives that a modern Kong needs to run without a database.
+const LMDB_DIRECTIVES: [(&str, &str); 2] = [
     ("lmdb_environment_path", "dbless.lmdb"),
     ("lmdb_map_size", "128m"),
 ];
 
-/// The owner's files in `prefix` that its nginx configuration names by a relative path. nginx looks for them in a
+/// The user's own files in `prefix` that its nginx configuration names by a relative path. nginx looks for them in a
 /// scratch prefix too.
-pub fn owners_files(prefix: &Path) -> Vec<PathBuf> {
+pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut open = vec![(prefix.join(MAIN), 0)];
-    while let Some((file, depth)) = open.pop() {
+    let mut to_visit = vec![(prefix.join(MAIN), 0)];
+    while let Some((file, depth)) = to_visit.pop() {
         for directive in nginx_conf::parse(&read(&file)) {
             let name = directive.name.as_str();
             let path = directive.first();
-            let reads = [
-                "include",
-                "load_module",
-                "_file",
-                "_certificate",
-                "_key",
-                "_dhparam",
-                "_crl",
-            ];
-            if !reads.iter().any(|end| name.ends_with(end)) {
+            if !FILE_DIRECTIVES.iter().any(|ending| name.ends_with(ending)) {
                 continue;
             }
 
-            let files = matching(&prefix.join(path));
+            let files = expand_glob(&prefix.join(path));
             let is_inside = Path::new(path)
                 .components()
                 .all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
@@ -58,7 +59,7 @@ pub fn owners_files(prefix: &Path) -> Vec<PathBuf> {
                 );
             }
             if name == "include" && depth < MAX_DEPTH {
-                open.extend(files.into_iter().map(|file| (file, depth + 1)));
+                to_visit.extend(files.into_iter().map(|file| (file, depth + 1)));
             }
         }
     }
@@ -70,7 +71,7 @@ fn read(path: &Path) -> String {
 }
 
 /// The files that a path with `*` and `?` in it names, in order.
-fn matching(pattern: &Path) -> Vec<PathBuf> {
+fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
     let mut found = vec![PathBuf::new()];
     for part in pattern {
         let mask = part.as_encoded_bytes();
@@ -79,10 +80,10 @@ fn matching(pattern: &Path) -> Vec<PathBuf> {
             continue;
         }
         let entries = found.iter().flat_map(fs::read_dir).flatten().flatten();
-        let is_named = |name: &[u8]| !name.starts_with(b".") && fits(mask, name);
+        let is_match = |name: &[u8]| !name.starts_with(b".") && matches_glob(mask, name);
         found = entries
-            .filter(|e| is_named(e.file_name().as_encoded_bytes()))
-            .map(|e| e.path())
+            .filter(|entry| is_match(entry.file_name().as_encoded_bytes()))
+            .map(|entry| entry.path())
             .collect();
     }
     found.retain(|path| path.is_file());
@@ -90,65 +91,71 @@ fn matching(pattern: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn fits(mask: &[u8], name: &[u8]) -> bool {
+fn matches_glob(mask: &[u8], name: &[u8]) -> bool {
     match (mask, name) {
-        ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| fits(rest, &name[at..])),
+        ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| matches_glob(rest, &name[at..])),
         ([wanted, mask @ ..], [byte, name @ ..]) => {
-            (wanted == byte || *wanted == b'?') && fits(mask, name)
+            (wanted == byte || *wanted == b'?') && matches_glob(mask, name)
         }
         _ => mask.is_empty() && name.is_empty(),
     }
 }
 
-/// The configuration that is rendered in the prefix `scratch`, as one text that writes only there. It listens on
-/// `addresses` for callers with the secret, and on sockets in that prefix in place of all others.
-pub fn isolated(
+/// Rewrites the configuration that is rendered in the prefix `scratch` as one text that writes only
+/// there. It listens on `listeners` for callers with the secret, and otherwise only on unix sockets
+/// in that prefix.
+pub fn isolate(
     scratch: &Path,
-    addresses: &[String],
+    listeners: &Listeners,
     secret: &Secret,
     dialect: &Dialect,
 ) -> String {
-    let text = Isolation {
+    let mut isolation = Isolation {
         scratch,
-        addresses,
+        listeners,
         secret,
-        moved: 0,
-    }
-    .file(&scratch.join(MAIN), 0);
-    completed(text, &read(&scratch.join("nginx-kong.conf")), dialect)
+        allocated_paths: 0,
+    };
+    let text = isolation.rewrite_file(&scratch.join(MAIN), 0);
+    add_dbless_directives(text, &read(&scratch.join("nginx-kong.conf")), dialect)
 }
 
-/// Adds what a Kong without a database needs, and what a template for one with a database may lack. `kongs` is the text that
-/// Kong's own template gives for the `http` block.
-fn completed(mut text: String, kongs: &str, dialect: &Dialect) -> String {
-    let present = nginx_conf::parse(&text);
+/// Adds the directives that a Kong without a database needs, which a custom template may lack.
+/// `default_http` is the text that Kong's own template gives for the `http` block.
+fn add_dbless_directives(mut text: String, default_http: &str, dialect: &Dialect) -> String {
+    let directives = nginx_conf::parse(&text);
 
-    if let Some(http) = present.iter().find(|directive| directive.name == "http") {
-        let has = |name: &str| {
-            present
-                .iter()
-                .any(|d| d.name == "lua_shared_dict" && d.first() == name && d.context == ["http"])
-        };
-        let own = nginx_conf::parse(kongs)
+    if let Some(http) = directives.iter().find(|directive| directive.name == "http") {
+        let missing_dicts: String = nginx_conf::parse(default_http)
             .into_iter()
-            .filter(|d| d.name == "lua_shared_dict");
-        let missing = own.filter(|d| d.first().starts_with("kong_") && !has(d.first()));
-        text.insert_str(
-            http.span.end,
-            &missing.map(|d| &kongs[d.span]).collect::<String>(),
-        );
+            .filter(|directive| directive.name == "lua_shared_dict")
+            .filter(|dict| dict.first().starts_with("kong_"))
+            .filter(|dict| !has_shared_dict(&directives, dict.first()))
+            .map(|dict| &default_http[dict.span])
+            .collect();
+        text.insert_str(http.span.end, &missing_dicts);
     }
 
-    for (name, value) in LMDB.iter().filter(|_| dialect.is_modern()) {
-        if present.iter().all(|directive| directive.name != *name) {
-            text.push_str(&format!("{name} {value};\n"));
+    if dialect.is_modern() {
+        for (name, value) in LMDB_DIRECTIVES {
+            if directives.iter().all(|directive| directive.name != name) {
+                text.push_str(&format!("{name} {value};\n"));
+            }
         }
     }
     text
 }
 
+fn has_shared_dict(directives: &[Directive], name: &str) -> bool {
+    directives.iter().any(|directive| {
+        directive.name == "lua_shared_dict"
+            && directive.first() == name
+            && directive.context == ["http"]
+    })
+}
+
 /// Whether the setting `nginx_<block>_<directive> = value` could make a scratch Kong use a port, file or peer of the running one.
-pub fn concerns(key: &str, value: &str) -> bool {
+pub fn is_needed_for_setting(key: &str, value: &str) -> bool {
     let Some((_, name)) = key
         .strip_prefix("nginx_")
         .and_then(|rest| rest.split_once('_'))
@@ -157,11 +164,11 @@ pub fn concerns(key: &str, value: &str) -> bool {
     };
     nginx_conf::parse(&format!("{name} {value};"))
         .iter()
-        .any(|directive| reaches_out(&directive.name))
+        .any(|directive| names_external_resource(&directive.name))
 }
 
 /// Whether a directive names, or may bring, something outside the prefix that nginx uses without a request.
-fn reaches_out(directive: &str) -> bool {
+fn names_external_resource(directive: &str) -> bool {
     let first = directive.split('_').next();
     let last = directive.rsplit('_').next();
     matches!(
@@ -178,75 +185,44 @@ fn reaches_out(directive: &str) -> bool {
 
 struct Isolation<'a> {
     scratch: &'a Path,
-    addresses: &'a [String],
+    listeners: &'a Listeners,
     secret: &'a Secret,
     /// Number of sockets and directories that were moved into the scratch prefix.
-    moved: usize,
+    allocated_paths: usize,
 }
 
 impl Isolation<'_> {
-    fn file(&mut self, path: &Path, depth: usize) -> String {
+    fn rewrite_file(&mut self, path: &Path, depth: usize) -> String {
         let mut text = if depth <= MAX_DEPTH {
             read(path)
         } else {
             String::new()
         };
+        // Go backwards, so that a replacement does not move the spans that are still to do.
         for directive in nginx_conf::parse(&text).into_iter().rev() {
             let is_block = text[directive.span.clone()].ends_with('{');
-            if let Some(new) = self.replacement(&directive, is_block, depth) {
+            if let Some(new) = self.rewrite_directive(&directive, is_block, depth) {
                 text.replace_range(directive.span, &new);
             }
         }
         text + "\n"
     }
 
-    fn replacement(
+    /// The text that replaces `directive`: empty to delete it, `None` to keep it.
+    fn rewrite_directive(
         &mut self,
         directive: &Directive,
         is_block: bool,
         depth: usize,
     ) -> Option<String> {
         let name = directive.name.as_str();
-        let first = directive.first();
-        let is_port = self.addresses.iter().any(|address| address == first);
-        let is_own =
-            is_port || Path::new(first.trim_start_matches("unix:")).starts_with(self.scratch);
         let value = match name {
-            "include" => {
-                // A template may name Kong's own files by their path in the real prefix.
-                let own = first
-                    .rsplit('/')
-                    .next()
-                    .filter(|name| rendered::is_kongs(name));
-                let own = own
-                    .map(|name| self.scratch.join(name))
-                    .filter(|path| path.is_file());
-                let files = matching(&own.unwrap_or_else(|| self.scratch.join(first)));
-                return Some(
-                    files
-                        .iter()
-                        .map(|file| self.file(file, depth + 1))
-                        .collect(),
-                );
-            }
+            "include" => return Some(self.inline_include(directive.first(), depth)),
             // Without a `listen`, nginx would open port 80. Another one does no harm.
             "server" if directive.args.is_empty() => {
-                return Some(format!("server {{ listen unix:{};", self.place()));
+                return Some(format!("server {{ listen unix:{};", self.allocate_path()));
             }
-            "listen"
-                if is_port
-                    && self
-                        .addresses
-                        .get(STREAM)
-                        .is_none_or(|stream| stream != first) =>
-            {
-                return Some(format!(
-                    "listen {}; {}",
-                    directive.args.join(" "),
-                    self.secret.directive()
-                ));
-            }
-            "listen" => return (!is_own).then(String::new),
+            "listen" => return self.rewrite_listen(directive),
             // A member of an `upstream`.
             "server" => return None,
             "pid" => "pids/nginx.pid".to_owned(),
@@ -256,7 +232,11 @@ impl Isolation<'_> {
             "access_log" => "off".to_owned(),
             "lmdb_environment_path" => "dbless.lmdb".to_owned(),
             _ if name.ends_with("_cache_path") || name.ends_with("_temp_path") => {
-                format!("{} {}", self.place(), directive.args.get(1..)?.join(" "))
+                format!(
+                    "{} {}",
+                    self.allocate_path(),
+                    directive.args.get(1..)?.join(" ")
+                )
             }
             // Other modules' directives of these kinds are left out. The head of a block has to stay.
             _ => {
@@ -264,15 +244,49 @@ impl Isolation<'_> {
                     .args
                     .iter()
                     .any(|arg| arg.contains(['/', ':', '.']));
-                return (reaches_out(name) && names_a_place && !is_block).then(String::new);
+                return (names_external_resource(name) && names_a_place && !is_block)
+                    .then(String::new);
             }
         };
         Some(format!("{name} {value};"))
     }
 
-    fn place(&mut self) -> String {
-        self.moved += 1;
-        format!("{}/moved{}", self.scratch.display(), self.moved)
+    fn inline_include(&mut self, pattern: &str, depth: usize) -> String {
+        // A template may name Kong's own files by their path in the real prefix.
+        let scratch_copy = pattern
+            .rsplit('/')
+            .next()
+            .filter(|name| rendered::is_kongs(name))
+            .map(|name| self.scratch.join(name))
+            .filter(|path| path.is_file());
+        let pattern = scratch_copy.unwrap_or_else(|| self.scratch.join(pattern));
+        expand_glob(&pattern)
+            .iter()
+            .map(|file| self.rewrite_file(file, depth + 1))
+            .collect()
+    }
+
+    /// Guards the scratch Kong's HTTP listeners with the secret, and deletes those of the node.
+    fn rewrite_listen(&self, directive: &Directive) -> Option<String> {
+        let address = directive.first();
+        if self.listeners.is_http(address) {
+            let args = directive.args.join(" ");
+            return Some(format!("listen {args}; {}", self.secret.directive()));
+        }
+
+        // The stream listener has no headers for a secret, but it has no routes either.
+        let is_own_socket =
+            Path::new(address.trim_start_matches("unix:")).starts_with(self.scratch);
+        if address == self.listeners.stream || is_own_socket {
+            return None;
+        }
+        Some(String::new())
+    }
+
+    /// A new path in the scratch prefix, for a socket or a directory.
+    fn allocate_path(&mut self) -> String {
+        self.allocated_paths += 1;
+        format!("{}/moved{}", self.scratch.display(), self.allocated_paths)
     }
 }
 
@@ -297,9 +311,9 @@ mod tests {
         );
 
         let secret = Secret::generate();
-        let text = isolated(
+        let text = isolate(
             prefix.path(),
-            &["127.0.0.1:7".into()],
+            &Listeners::on_ports([7, 8, 9, 10]),
             &secret,
             &Dialect::default(),
         );
@@ -318,15 +332,18 @@ mod tests {
         ] {
             assert!(text.contains(kept), "{kept}: {text}");
         }
-        assert_eq!(owners_files(prefix.path()), [Path::new("conf.d/mine.conf")]);
+        assert_eq!(
+            find_user_files(prefix.path()),
+            [Path::new("conf.d/mine.conf")]
+        );
     }
 
     #[test]
     fn a_template_for_a_database_gets_what_kong_needs_without_one() {
-        let kongs = "lua_shared_dict kong_locks 8m; lua_shared_dict kong_db_cache_2 1m; lua_shared_dict mine 1m;";
-        let text = completed(
+        let default_http = "lua_shared_dict kong_locks 8m; lua_shared_dict kong_db_cache_2 1m; lua_shared_dict mine 1m;";
+        let text = add_dbless_directives(
             "http { lua_shared_dict kong_locks 1m; }\n".into(),
-            kongs,
+            default_http,
             &Dialect::default(),
         );
         assert_eq!(
@@ -334,21 +351,24 @@ mod tests {
             "http {lua_shared_dict kong_db_cache_2 1m; lua_shared_dict kong_locks 1m; }\n\
              lmdb_environment_path dbless.lmdb;\nlmdb_map_size 128m;\n"
         );
-        assert_eq!(completed(text.clone(), kongs, &Dialect::default()), text);
+        assert_eq!(
+            add_dbless_directives(text.clone(), default_http, &Dialect::default()),
+            text
+        );
     }
 
     #[test]
     fn settings_for_nginx_are_isolated_like_a_template() {
-        assert!(concerns(
+        assert!(is_needed_for_setting(
             "nginx_http_proxy_cache_path",
             "/cache keys_zone=z:1m"
         ));
-        assert!(concerns("nginx_admin_listen", "9001"));
-        assert!(concerns(
+        assert!(is_needed_for_setting("nginx_admin_listen", "9001"));
+        assert!(is_needed_for_setting(
             "nginx_http_lua_shared_dict",
             "a 1m; access_log /log"
         ));
-        assert!(!concerns("nginx_http_lua_shared_dict", "a 1m"));
-        assert!(!concerns("nginx_user", "kong"));
+        assert!(!is_needed_for_setting("nginx_http_lua_shared_dict", "a 1m"));
+        assert!(!is_needed_for_setting("nginx_user", "kong"));
     }
 }

@@ -32,15 +32,15 @@ const LAYOUTS: [Layout; 2] = [
 ];
 
 /// Bytes that are left below the tightest limit of this process's cgroups; `u64::MAX` without a limit.
-pub fn room() -> u64 {
-    room_of(std::process::id().cast_signed())
+pub fn available() -> u64 {
+    available_to(std::process::id().cast_signed())
 }
 
 /// The same for another process. Under systemd, Kong and the agent have limits of their own.
-pub fn room_of(pid: i32) -> u64 {
+pub fn available_to(pid: i32) -> u64 {
     cgroups_of(pid)
         .iter()
-        .filter_map(|cgroup| room_in(cgroup))
+        .filter_map(|cgroup| available_in(cgroup))
         .min()
         .unwrap_or(u64::MAX)
 }
@@ -61,18 +61,22 @@ fn cgroups_of(pid: i32) -> Vec<PathBuf> {
             .filter(|cgroup| is_mounted_at(cgroup, &mount))
         {
             // A container may see only its own cgroup, at the mount point.
-            let below = Path::new(&cgroup.pathname)
+            let relative_path = Path::new(&cgroup.pathname)
                 .strip_prefix(&mount.root)
                 .unwrap_or(Path::new(""));
-            found.extend(below.ancestors().map(|path| mount.mount_point.join(path)));
+            found.extend(
+                relative_path
+                    .ancestors()
+                    .map(|path| mount.mount_point.join(path)),
+            );
         }
     }
     found
 }
 
 /// `None` if the cgroup has no limit.
-fn room_in(cgroup: &Path) -> Option<u64> {
-    let number = |name: &str| {
+fn available_in(cgroup: &Path) -> Option<u64> {
+    let read_number = |name: &str| {
         fs::read_to_string(cgroup.join(name))
             .ok()?
             .trim()
@@ -80,12 +84,13 @@ fn room_in(cgroup: &Path) -> Option<u64> {
             .ok()
     };
     LAYOUTS.iter().find_map(|layout| {
-        let limit = number(layout.limit)?;
-        let usage = number(layout.usage)?;
+        let limit = read_number(layout.limit)?;
+        let usage = read_number(layout.usage)?;
         let stat = fs::read_to_string(cgroup.join("memory.stat")).unwrap_or_default();
-        let cache = stat.lines().filter_map(|line| line.split_once(' '));
-        let cache = cache.filter(|(key, _)| layout.cache.contains(key));
-        let cache: u64 = cache
+        let cache: u64 = stat
+            .lines()
+            .filter_map(|line| line.split_once(' '))
+            .filter(|(key, _)| layout.cache.contains(key))
             .filter_map(|(_, bytes)| bytes.parse::<u64>().ok())
             .sum();
         Some(limit.saturating_sub(usage.saturating_sub(cache)))
@@ -96,12 +101,12 @@ fn room_in(cgroup: &Path) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn room(files: &[(&str, &str)]) -> Option<u64> {
+    fn available_with(files: &[(&str, &str)]) -> Option<u64> {
         let cgroup = tempfile::tempdir().unwrap();
         files
             .iter()
             .for_each(|(name, text)| fs::write(cgroup.path().join(name), text).unwrap());
-        room_in(cgroup.path())
+        available_in(cgroup.path())
     }
 
     #[test]
@@ -111,20 +116,20 @@ mod tests {
             "anon 600\nshmem 100\nactive_file 50\ninactive_file 150\n",
         );
         assert_eq!(
-            room(&[("memory.max", "1000\n"), ("memory.current", "900\n"), stat]),
+            available_with(&[("memory.max", "1000\n"), ("memory.current", "900\n"), stat]),
             Some(300)
         );
         assert_eq!(
-            room(&[("memory.max", "max\n"), ("memory.current", "900\n"), stat]),
+            available_with(&[("memory.max", "max\n"), ("memory.current", "900\n"), stat]),
             None
         );
 
         let stat = ("memory.stat", "inactive_file 7\ntotal_inactive_file 150\n");
-        let old = [
+        let version_1 = [
             ("memory.limit_in_bytes", "1000\n"),
             ("memory.usage_in_bytes", "900\n"),
             stat,
         ];
-        assert_eq!(room(&old), Some(250));
+        assert_eq!(available_with(&version_1), Some(250));
     }
 }

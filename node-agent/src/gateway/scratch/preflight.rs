@@ -1,17 +1,26 @@
-//! Test-loads a list of plugins in a scratch prefix, with the node's own Kong and settings. The running Kong does not
-//! change.
+//! The preflight: tests that a list of plugins loads, with the node's own Kong and settings, in a
+//! scratch prefix. It also tests that new releases accept their existing configurations. The
+//! running Kong does not change.
 //!
-//! `kong config parse` loads every handler and schema in about a second, but is wrong in both directions: it accepts
-//! what the real init rejects (timers, sockets) and rejects what init accepts (`kong.db`, `ngx.sleep`). For a missing
-//! plugin, its message is useless. When it rejects a list, a Kong is started for a moment, and that result counts.
-//! The same goes for a node with `stream_listen`: only a started Kong loads plugins in the stream subsystem too.
+//! There are two checks:
 //!
-//! Where a Kong is started anyway, the command runs only for what that Kong cannot tell: a declarative file, or a failed start.
+//! - The *parse check* (`parse.rs`) runs `kong config parse`, which loads every handler and schema
+//!   in about a second. It can be wrong in both directions: it accepts what Kong's real init
+//!   rejects (timers, sockets), and rejects what init accepts (`kong.db`, `ngx.sleep`). For a
+//!   missing plugin, its message is useless. But only this check reads the declarative file.
+//! - The *boot check* (`boot.rs`) starts a Kong for a moment. It is reliable, but needs memory and,
+//!   with Kong Enterprise, a licence.
 //!
-//! The same two steps check the configurations of a plugin that is upgraded.
+//! This file decides which of them run, and combines their results:
 //!
-//! Without memory or a licence for a second Kong, `kong config parse` is the only check, and the result says so.
+//! | Parse check | Boot check | Result |
+//! |---|---|---|
+//! | passed | not required | The list passes |
+//! | rejected the declarative file | any | The list fails |
+//! | any other | ran | The boot check decides |
+//! | any other | lacks memory or a licence | The parse check decides, and the result says so |
 
+mod boot;
 mod existing_configs;
 mod parse;
 mod settings;
@@ -19,50 +28,42 @@ mod settings;
 use std::path::Path;
 use std::time::Duration;
 
-pub use existing_configs::{ExistingConfigs, HiddenFields};
-use futures_util::future::try_join_all;
-use kctl_conf_editor::dialect::{Dialect, PreflightSupport, ReloadMethod};
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::inheritance::Inherited;
-use super::secret::Secret;
-use super::{Scratch, free_ports, isolation, memory};
-use crate::gateway::admin_api::AdminApi;
-use crate::gateway::admin_api::listen::Endpoint;
+pub use self::existing_configs::{ExistingConfigs, HiddenFields};
+use self::parse::ParseOutcome;
+use self::settings::Settings;
+use super::memory;
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::conf::nginx_conf;
 use crate::gateway::entities::schemas::SchemaStore;
-use crate::gateway::installation::cli::{Cli, CommandOutput, Template};
-use crate::gateway::logs::error_log::{ErrorLog, LoggedError};
-use crate::gateway::logs::kong_messages::{self, quote};
-use crate::gateway::process::ProcessTree;
+use crate::gateway::installation::cli::Cli;
+use crate::gateway::logs::kong_messages;
 use crate::gateway::{Preflight, WantedPlugins};
-use parse::Parsed;
-use settings::Settings;
 
-const POLL: Duration = Duration::from_millis(10);
-/// A port that was free may be taken a moment later.
-const BOOT_TRIES: usize = 3;
+const MIB: u64 = 1 << 20;
 
 /// Bytes that a scratch Kong and the command that starts it take at their peak.
-pub const MEMORY: u64 = 160 << 20;
+// RENAME: SCRATCH_KONG_MEMORY
+pub const MEMORY: u64 = 160 * MIB;
 
-/// How far a list that passed was checked.
+/// How thoroughly a list that passed was checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Checked {
-    /// As the trial asked.
+    /// Every required check ran.
     Fully,
-    /// By `kong config parse`, although the trial asked for a started Kong.
+    /// A required boot check could not run. The failure is a warning that says why.
     ByParsing(Failure),
 }
 
 impl Checked {
-    /// What was left out, and why.
+    /// The warning about skipped checks, if there were any.
+    // RENAME: into_warning
     pub fn gap(self) -> Option<Failure> {
         match self {
             Self::Fully => None,
-            Self::ByParsing(gap) => Some(gap),
+            Self::ByParsing(warning) => Some(warning),
         }
     }
 }
@@ -83,343 +84,259 @@ pub fn is_inconclusive(code: &Code) -> bool {
     )
 }
 
-/// What to load, and how.
+/// Whether the plugins load, and only their configurations were rejected.
+pub(crate) fn is_about_configs(code: &Code) -> bool {
+    matches!(code, Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID)
+}
+
+/// The inputs of a preflight, apart from the kong.conf to test.
 #[derive(Debug)]
+// RENAME: PreflightCheck
 pub struct Trial<'a> {
     pub cli: &'a Cli,
+    /// The prefix of the node's Kong. Scratch prefixes are named after it.
     pub prefix: &'a Path,
+    /// The node's settings that are not in kong.conf, as `KONG_*` variables.
     pub environment: &'a Environment,
+    // RENAME: mode
     pub how: Preflight,
-    /// Check that a Kong starts with the list, even if `how` does not ask for one.
+    /// Requires the boot check even in the mode [`Preflight::Parse`].
     pub must_start: bool,
+    /// The time limit for each of Kong's commands, and for its first answer.
+    // RENAME: timeout
     pub limit: Duration,
-    /// Bytes that must be free to start a Kong; see [`MEMORY`].
+    /// Bytes that must be free to start a Kong.
+    // RENAME: required_memory
     pub memory: u64,
     pub dialect: Dialect,
-    /// Working directory of the node's Kong.
+    /// The working directory of the node's Kong, in which relative paths start.
+    // RENAME: working_dir
     pub directory: &'a Path,
-    /// The declarative configuration of a node without a database.
+    /// The declarative file of a node without a database.
+    // RENAME: declarative_file
     pub declared: Option<&'a Path>,
-    /// The text that this file gets before the reload, if it changes.
+    /// The text that the declarative file gets before the reload, if it changes.
+    // RENAME: new_declarative_text
     pub refitted: Option<&'a str>,
-    /// Where a started Kong leaves the schemas of these releases, which it loads.
+    /// The boot check saves the schemas of these releases in this store.
+    // RENAME: save_schemas
     pub learns: Option<(&'a SchemaStore, &'a WantedPlugins)>,
     /// Configurations of the plugins that are being upgraded, to check against their new schemas.
+    // RENAME: existing_configs
     pub stored: &'a [ExistingConfigs],
 }
 
+/// The order in which the two checks run.
+enum CheckOrder {
+    /// The boot check follows if it is required, or if the parse check fails.
+    ParseFirst,
+    /// The boot check is required anyway. The parse check only follows a failed start.
+    BootFirst,
+    /// Both are required, and there is memory for both.
+    Concurrent,
+}
+
 impl Trial<'_> {
-    /// Loads the list of `edited`. If that fails, checks whether the list of `present` fails as well.
+    /// Tests the kong.conf `edited`. If it fails, also tests the `current` one, so that a change
+    /// is not blamed for a node that was broken before.
     ///
     /// # Errors
-    /// `NODE_ALREADY_BROKEN`, and those of [`Self::load`].
-    pub async fn judge(&self, edited: &[u8], present: &[u8]) -> Result<Checked, Failure> {
-        let refused = match self.load(edited).await {
+    /// `NODE_ALREADY_BROKEN` if both fail, and otherwise the failure of `edited`.
+    // RENAME: test_change
+    pub async fn judge(&self, edited: &[u8], current: &[u8]) -> Result<Checked, Failure> {
+        let failure = match self.load(edited).await {
             Ok(checked) => return Ok(checked),
-            Err(refused) => refused,
+            Err(failure) => failure,
         };
-        // With these codes, only the configurations do not fit.
-        let list_loads = matches!(
-            refused.code,
-            Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID
-        );
-        if list_loads || is_inconclusive(&refused.code) {
-            return Err(refused);
+        if is_about_configs(&failure.code) || is_inconclusive(&failure.code) {
+            return Err(failure);
         }
-        if edited != present
-            && let Some(before) = self.rejection(present).await
+
+        if edited != current
+            && let Some(existing_failure) = self.find_existing_failure(current).await
         {
             let message = format!(
                 "the node's present plugins do not load either: {}",
-                before.message
+                existing_failure.message
             );
             return Err(Failure::new(Code::NODE_ALREADY_BROKEN, message));
         }
-        Err(refused)
+        Err(failure)
     }
 
-    /// Kong's error, if it is certain that the list of `conf` does not load.
-    pub async fn rejection(&self, conf: &[u8]) -> Option<Failure> {
-        // `conf` is the present list, so nothing of the new releases applies to it.
-        let present = Self {
+    /// Returns Kong's error if it is certain that the node's `current` kong.conf does not load.
+    pub async fn find_existing_failure(&self, current: &[u8]) -> Option<Failure> {
+        let without_new_releases = Self {
             refitted: None,
             learns: None,
             dialect: self.dialect.clone(),
             ..*self
         };
-        present
-            .load(conf)
-            .await
+        let result = without_new_releases.load(current).await;
+        result
             .err()
             .filter(|failure| !is_inconclusive(&failure.code))
     }
 
-    /// Loads the list of `conf`, the text of a kong.conf.
+    /// Tests that Kong loads the plugins of `conf`, the text of a kong.conf.
     ///
     /// # Errors
-    /// Kong's message, with a code that names the cause, or a code that [`is_inconclusive`].
+    /// Kong's message with a code that names the cause, or a code that [`is_inconclusive`].
+    // RENAME: test_conf
     pub async fn load(&self, conf: &[u8]) -> Result<Checked, Failure> {
-        let settings = Settings::of(self, conf)?;
+        let settings = Settings::new(self, conf)?;
         if self.dialect.trials == PreflightSupport::BootOnDatabase {
-            return self.boot(&settings).await.map(|()| Checked::Fully);
-        }
-
-        let must_boot = self.how == Preflight::Boot || self.must_start || settings.streams;
-        let room = memory::room();
-        let parsing = async { self.parse(&settings.to_parse()).await };
-        let (parsed, booted) = match self.declared {
-            None if must_boot && room > self.memory => match self.boot(&settings).await {
-                Ok(()) => return Ok(Checked::Fully),
-                Err(failure) if self.how == Preflight::Boot && !lacks_licence(&failure) => {
-                    return Err(settings.explain(failure));
-                }
-                failed => (parsing.await?, Some(failed)),
-            },
-            Some(_) if must_boot && room / 2 > self.memory => {
-                let (parsed, booted) = tokio::join!(parsing, self.boot(&settings));
-                (parsed?, Some(booted))
-            }
-            _ => (parsing.await?, None),
-        };
-
-        if let (Parsed::ConfigsFail(words), Some(file)) = (&parsed, self.declared) {
-            if kong_messages::is_about_licence(words) {
-                return self.without_boot(&settings, parsed, unlicensed()).await;
-            }
-            let message = format!("Kong rejects {}: {words}", file.display());
-            return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
-        }
-        if parsed == Parsed::Passed && !must_boot {
+            // This Kong is too old to have `kong config parse`.
+            self.boot(&settings).await?;
             return Ok(Checked::Fully);
         }
 
-        let booted = match booted {
-            Some(booted) => booted,
-            None if memory::room() > self.memory => self.boot(&settings).await,
-            None => {
-                return self
-                    .without_boot(&settings, parsed, self.lack_of_memory())
-                    .await;
-            }
-        };
-        let boot_decides = matches!(parsed, Parsed::ListFails(_)) || self.how == Preflight::Boot;
-        match booted {
-            Ok(()) => Ok(Checked::Fully),
-            // Kong has started. `parse` is the choice for plugins whose `init_worker` needs the real node.
-            Err(failure) if failure.code == Code::INIT_WORKER_FAILED && !boot_decides => {
-                Ok(Checked::Fully)
-            }
-            Err(failure) if lacks_licence(&failure) => {
-                self.without_boot(&settings, parsed, unlicensed()).await
-            }
-            Err(failure) => Err(settings.explain(failure)),
+        match self.choose_order(&settings) {
+            CheckOrder::ParseFirst => self.parse_first(&settings).await,
+            CheckOrder::BootFirst => self.boot_first(&settings).await,
+            CheckOrder::Concurrent => self.parse_and_boot(&settings).await,
         }
     }
 
-    fn lack_of_memory(&self) -> Failure {
-        let why = format!(
-            "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers of a reload",
-            self.memory >> 20
-        );
-        Failure::new(Code::NO_PREFLIGHT, why)
+    fn is_boot_required(&self, settings: &Settings) -> bool {
+        // Only a started Kong loads the plugins in the stream subsystem too.
+        self.how == Preflight::Boot || self.must_start || settings.has_stream_listener
     }
 
-    /// Kong's command line without the node's variables. A scratch Kong gets only inherited variables.
-    fn bare_cli(&self) -> Cli {
+    fn choose_order(&self, settings: &Settings) -> CheckOrder {
+        if !self.is_boot_required(settings) {
+            return CheckOrder::ParseFirst;
+        }
+
+        let available = memory::available();
+        let is_parse_required = self.declared.is_some();
+        if !is_parse_required && available > self.memory {
+            CheckOrder::BootFirst
+        } else if is_parse_required && available / 2 > self.memory {
+            CheckOrder::Concurrent
+        } else {
+            CheckOrder::ParseFirst
+        }
+    }
+
+    async fn parse_first(&self, settings: &Settings) -> Result<Checked, Failure> {
+        let parsed = self.parse(&settings.for_parse()).await?;
+        if self.check_declarative_file(&parsed)? == Licence::Missing {
+            return self
+                .decide_without_boot(settings, parsed, missing_licence())
+                .await;
+        }
+        if parsed == ParseOutcome::Passed && !self.is_boot_required(settings) {
+            return Ok(Checked::Fully);
+        }
+        if memory::available() <= self.memory {
+            return self
+                .decide_without_boot(settings, parsed, self.lack_of_memory())
+                .await;
+        }
+
+        let boot_result = self.boot(settings).await;
+        self.decide(settings, parsed, boot_result).await
+    }
+
+    async fn boot_first(&self, settings: &Settings) -> Result<Checked, Failure> {
+        let Err(failure) = self.boot(settings).await else {
+            return Ok(Checked::Fully);
+        };
+        if self.how == Preflight::Boot && !is_missing_licence(&failure) {
+            // No result of the parse check could change this verdict.
+            return Err(settings.add_environment_hint(failure));
+        }
+
+        let parsed = self.parse(&settings.for_parse()).await?;
+        self.decide(settings, parsed, Err(failure)).await
+    }
+
+    async fn parse_and_boot(&self, settings: &Settings) -> Result<Checked, Failure> {
+        let parse_config = settings.for_parse();
+        let (parsed, boot_result) = tokio::join!(self.parse(&parse_config), self.boot(settings));
+        let parsed = parsed?;
+
+        if self.check_declarative_file(&parsed)? == Licence::Missing {
+            return self
+                .decide_without_boot(settings, parsed, missing_licence())
+                .await;
+        }
+        self.decide(settings, parsed, boot_result).await
+    }
+
+    /// Fails if the parse check rejected the node's declarative file, unless it only lacked a
+    /// licence. The boot check cannot overrule this, because its Kong starts without the file.
+    fn check_declarative_file(&self, parsed: &ParseOutcome) -> Result<Licence, Failure> {
+        if let Some(file) = self.declared
+            && let ParseOutcome::ConfigsRejected(reason) = parsed
+        {
+            if kong_messages::is_about_licence(reason) {
+                return Ok(Licence::Missing);
+            }
+            let message = format!("Kong rejects {}: {reason}", file.display());
+            return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
+        }
+        Ok(Licence::NoObstacle)
+    }
+
+    /// Combines the results of both checks.
+    async fn decide(
+        &self,
+        settings: &Settings,
+        parsed: ParseOutcome,
+        boot_result: Result<(), Failure>,
+    ) -> Result<Checked, Failure> {
+        match boot_result {
+            Ok(()) => Ok(Checked::Fully),
+            Err(failure) if self.is_tolerated(&failure, &parsed) => Ok(Checked::Fully),
+            Err(failure) if is_missing_licence(&failure) => {
+                self.decide_without_boot(settings, parsed, missing_licence())
+                    .await
+            }
+            Err(failure) => Err(settings.add_environment_hint(failure)),
+        }
+    }
+
+    /// Users choose the mode `parse` for plugins whose `init_worker` needs the real node. In that
+    /// mode, it is enough that the parse check loaded the plugins and that Kong started.
+    fn is_tolerated(&self, boot_failure: &Failure, parsed: &ParseOutcome) -> bool {
+        boot_failure.code == Code::INIT_WORKER_FAILED
+            && self.how == Preflight::Parse
+            && !matches!(parsed, ParseOutcome::PluginsRejected(_))
+    }
+
+    fn lack_of_memory(&self) -> Failure {
+        let message = format!(
+            "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers of a reload",
+            self.memory / MIB
+        );
+        Failure::new(Code::NO_PREFLIGHT, message)
+    }
+
+    /// Kong's command line without the node's variables. A scratch Kong gets only inherited ones.
+    fn cli_without_variables(&self) -> Cli {
         Cli {
             variables: Environment::new(),
             ..self.cli.clone()
         }
     }
-
-    async fn boot(&self, settings: &Settings) -> Result<(), Failure> {
-        let mut tries = 0;
-        loop {
-            tries += 1;
-            let scratch = Scratch::for_nginx(self.prefix, self.cli)?;
-            let verdict = self.boot_in(&scratch, settings).await;
-            scratch.stop().await;
-            match verdict {
-                Err(failure)
-                    if failure.message.contains("Address already in use") && tries < BOOT_TRIES => {
-                }
-                verdict => return verdict,
-            }
-        }
-    }
-
-    async fn boot_in(&self, scratch: &Scratch, settings: &Settings) -> Result<(), Failure> {
-        let prefix = scratch.prefix();
-        let ports @ [admin, _, _, _] = free_ports()?;
-        let secret = Secret::generate();
-        self.start(scratch, settings, ports, &secret).await?;
-
-        let api = AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit)
-            .with_secret(secret);
-        let asked = self.ask(&api, &prefix).await;
-        let findings = ErrorLog::from_start(&prefix.join("logs/error.log")).poll();
-        if asked.is_ok()
-            && let Some((schemas, plugins)) = self.learns
-        {
-            schemas.learn(&api, plugins).await;
-        }
-        let checks = self.stored.iter().filter(|_| asked.is_ok());
-        let fits = try_join_all(checks.map(|stored| stored.check(&api)))
-            .await
-            .map(drop);
-
-        // A failed `init_worker` may be tolerated, so it must not hide a rejected configuration.
-        match (fits, crippled(&findings)) {
-            (Err(failure), _) if failure.code == Code::CONFIG_BREAKS => return Err(failure),
-            (_, Some(failure)) | (Err(failure), None) => return Err(failure),
-            (Ok(()), None) => {}
-        }
-        asked.map_err(|failure| match findings.iter().find_map(runtime) {
-            Some(words) if failure.code != Code::KONG_HANGS => {
-                Failure::new(Code::ADMIN_API_BROKEN, quote(&words))
-            }
-            _ => failure,
-        })
-    }
-
-    /// Starts the scratch Kong. It listens only on `ports`; the first is that of its Admin API.
-    async fn start(
-        &self,
-        scratch: &Scratch,
-        settings: &Settings,
-        ports: [u16; 4],
-        secret: &Secret,
-    ) -> Result<(), Failure> {
-        let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
-        let mut inherited = settings.to_start(&addresses);
-        for server in ["admin", "status", "proxy"]
-            .into_iter()
-            .filter(|_| self.dialect.injects())
-        {
-            let (key, value) = secret.setting(server);
-            inherited.set(&key, value);
-        }
-        let Inherited { conf, environment } = inherited;
-        let file = scratch.write("kong.conf", &conf)?;
-        let prefix = scratch.prefix();
-        let file = file.to_string_lossy();
-        let there = prefix.to_string_lossy();
-        let args = |verb| [verb, "-c", &*file, "-p", &*there];
-
-        let mut cli = self.bare_cli();
-        let mut workers_user = settings.workers_user.clone();
-        let lacks_secret = !self.dialect.injects() && self.dialect.takes == ReloadMethod::Reload;
-        if cli.template.is_some() || settings.nginx_reaches_out || lacks_secret {
-            let dialect = &self.dialect;
-            let isolate = || {
-                let read = || Ok(isolation::isolated(&prefix, &addresses, secret, dialect));
-                scratch
-                    .rights
-                    .act(read)
-                    .map_err(|error| super::failed(&error))
-            };
-            succeeded(&cli.run(&args("prepare"), &environment, self.limit).await?)?;
-            let mut text = isolate()?;
-            if !text.contains(&addresses[0]) {
-                // A template that ignores `admin_listen` would leave nothing to ask.
-                cli.template = None;
-                succeeded(&cli.run(&args("prepare"), &environment, self.limit).await?)?;
-                text = isolate()?;
-            }
-            let user = nginx_conf::parse(&text)
-                .into_iter()
-                .find(|found| found.name == "user" && found.context.is_empty());
-            workers_user = Some(user.map_or_else(|| "nobody".into(), |user| user.args.join(" ")));
-            // Kong must not take the rendered text for a template again.
-            let whole = scratch.write("isolated.conf", text.as_bytes())?;
-            let path = scratch.write(
-                "isolated.template",
-                format!("include '{}';\n", whole.display()).as_bytes(),
-            )?;
-            cli.template = Some(Template {
-                path,
-                prefix: prefix.clone(),
-            });
-        }
-
-        scratch.admit_workers(&cli, workers_user.as_deref())?;
-        succeeded(&cli.run(&args("start"), &environment, self.limit).await?)
-    }
-
-    /// Waits for the Admin API's first answer.
-    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-    async fn ask(&self, api: &AdminApi, prefix: &Path) -> Result<(), Failure> {
-        let deadline = tokio::time::Instant::now() + self.limit;
-        loop {
-            match api.root().await {
-                Ok(_) => return Ok(()),
-                Err(failure) if failure.code == Code::ADMIN_API_REFUSED => return Ok(()),
-                Err(failure) if failure.code != Code::ADMIN_API_UNREACHABLE => return Err(failure),
-                Err(_) if ProcessTree::of(prefix).is_none() => {
-                    let message = "Kong exited without a message while it loaded this list; a plugin may call os.exit";
-                    return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
-                }
-                Err(_) if tokio::time::Instant::now() > deadline => {
-                    let message = format!(
-                        "the scratch Kong did not answer within {:?} and was stopped",
-                        self.limit
-                    );
-                    return Err(Failure::new(Code::KONG_HANGS, message));
-                }
-                Err(_) => tokio::time::sleep(POLL).await,
-            }
-        }
-    }
 }
 
-fn unlicensed() -> Failure {
+/// Whether the lack of an Enterprise licence kept Kong from judging the declarative file.
+#[derive(PartialEq, Eq)]
+enum Licence {
+    Missing,
+    NoObstacle,
+}
+
+fn missing_licence() -> Failure {
     Failure::new(
         Code::SCRATCH_UNLICENSED,
         "a scratch Kong lacks the licence of Kong Enterprise",
     )
 }
 
-fn lacks_licence(failure: &Failure) -> bool {
+fn is_missing_licence(failure: &Failure) -> bool {
     failure.code != Code::CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message)
-}
-
-fn succeeded(ended: &CommandOutput) -> Result<(), Failure> {
-    if ended.succeeded() {
-        return Ok(());
-    }
-    Err(Failure::new(
-        kong_messages::load_failure_code(&ended.words(), Code::PREFLIGHT_FAILED),
-        ended.quoted(),
-    ))
-}
-
-/// The first error of a worker that failed to initialize, or of a master that rejected its configuration.
-pub fn crippled(findings: &[LoggedError]) -> Option<Failure> {
-    findings.iter().find_map(|finding| match finding {
-        LoggedError::InitFailed(words) => Some(Failure::new(
-            kong_messages::load_failure_code(words, Code::RELOAD_NOT_TAKEN),
-            quote(words),
-        )),
-        LoggedError::Emergency(words) => Some(Failure::new(Code::RELOAD_NOT_TAKEN, quote(words))),
-        LoggedError::WorkerInit(words) | LoggedError::Unsafe(words) => {
-            let code = if words.contains("is in use but not enabled") {
-                Code::IN_USE_NOT_ENABLED
-            } else {
-                Code::INIT_WORKER_FAILED
-            };
-            Some(Failure::new(code, quote(words)))
-        }
-        LoggedError::Runtime(_) => None,
-    })
-}
-
-/// The cause when the Admin API answers 500. Later requests log only that loading failed before; those lines are
-/// skipped.
-pub fn runtime(finding: &LoggedError) -> Option<String> {
-    match finding {
-        LoggedError::Runtime(words) if !words.contains("loop or previous error") => {
-            Some(words.clone())
-        }
-        _ => None,
-    }
 }

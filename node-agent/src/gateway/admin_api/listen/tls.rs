@@ -58,9 +58,12 @@ impl ClientCertificate {
             .load_private_key(key)
             .map_err(|e| invalid(key_file, e))?;
 
-        let certified =
+        let certificate_key =
             public_key(&chain[0]).map_err(|_| invalid(cert_file, "the certificate is damaged"))?;
-        if key.public_key().is_some_and(|own| *own != *certified.raw) {
+        if key
+            .public_key()
+            .is_some_and(|public| *public != *certificate_key.raw)
+        {
             return Err(invalid(
                 key_file,
                 format!("this is not the key of {}", cert_file.display()),
@@ -75,11 +78,13 @@ impl ClientCertificate {
 pub fn config(
     address: SocketAddr,
     files: Option<&[PathBuf]>,
-    own: Option<&ClientCertificate>,
+    client_certificate: Option<&ClientCertificate>,
 ) -> Result<ClientConfig, Failure> {
     let provider = kctl_net::tls::provider();
-    let own = own.map(|own| own.load(&provider)).transpose()?;
-    let pins = Pins {
+    let client_certificate = client_certificate
+        .map(|client_certificate| client_certificate.load(&provider))
+        .transpose()?;
+    let verifier = PinnedKeyVerifier {
         address,
         files: files.map(<[_]>::to_vec),
         algorithms: provider.signature_verification_algorithms,
@@ -89,15 +94,20 @@ pub fn config(
         .with_safe_default_protocol_versions()
         .map_err(|e| Failure::new(Code::INTERNAL, e.to_string()))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(pins));
-    Ok(match own {
-        Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    Ok(match client_certificate {
+        Some(client_certificate) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client_certificate)))
+        }
         None => builder.with_no_client_auth(),
     })
 }
 
 /// Explains `error` if its cause is that the listener shows none of the certificates in `files`.
-pub fn distrust(error: &(dyn std::error::Error + 'static), files: &[PathBuf]) -> Option<String> {
+pub fn explain_certificate_error(
+    error: &(dyn std::error::Error + 'static),
+    files: &[PathBuf],
+) -> Option<String> {
     // `source` skips the error that an `io::Error` wraps.
     let mut causes = std::iter::successors(Some(error), |&error| {
         match error.downcast_ref::<io::Error>() {
@@ -147,13 +157,13 @@ fn invalid(file: &Path, why: impl Display) -> Failure {
 
 /// Accepts a server that owns the key of the first certificate in one of the files.
 #[derive(Debug)]
-struct Pins {
+struct PinnedKeyVerifier {
     address: SocketAddr,
     files: Option<Vec<PathBuf>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Pins {
+impl ServerCertVerifier for PinnedKeyVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -165,13 +175,14 @@ impl ServerCertVerifier for Pins {
         let Some(files) = &self.files else {
             return Ok(ServerCertVerified::assertion());
         };
-        let shown = public_key(certificate)?.raw;
+        let server_key = public_key(certificate)?.raw;
         let mut chains = files.iter().filter_map(|file| read_chain(file).ok());
-        let is_named = chains.any(|chain| public_key(&chain[0]).is_ok_and(|key| key.raw == shown));
+        let is_configured =
+            chains.any(|chain| public_key(&chain[0]).is_ok_and(|key| key.raw == server_key));
 
-        let pin = (self.address, shown.to_vec());
+        let pin = (self.address, server_key.to_vec());
         let mut accepted = ACCEPTED.lock();
-        if !is_named && !accepted.contains(&pin) {
+        if !is_configured && !accepted.contains(&pin) {
             return Err(NOT_PINNED);
         }
         accepted.insert(pin);

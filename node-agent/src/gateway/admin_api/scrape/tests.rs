@@ -1,4 +1,4 @@
-//! Tests with real bodies in pieces, and with malformed ones.
+//! Tests the parser of `/metrics` with real bodies, whole and in pieces, and with malformed ones.
 
 use proptest::prelude::*;
 
@@ -33,7 +33,8 @@ kong_http_status_total 100
 kong_latency_bucket{service="s1",route="r1",type="kong",le="00001.0"} 4
 "#;
 
-fn scraped(text: &str) -> Option<(u64, u64)> {
+/// The number of all responses in a body, and of those with 5xx.
+fn count_responses(text: &str) -> Option<(u64, u64)> {
     let mut scrape = Scrape::default();
     scrape.feed(text.as_bytes());
     scrape
@@ -43,8 +44,8 @@ fn scraped(text: &str) -> Option<(u64, u64)> {
 
 #[test]
 fn counters_before_and_since_kong_3_are_read() {
-    assert_eq!(scraped(SINCE_3), Some((20, 8)));
-    assert_eq!(scraped(BEFORE_3), Some((9, 2)));
+    assert_eq!(count_responses(SINCE_3), Some((20, 8)));
+    assert_eq!(count_responses(BEFORE_3), Some((9, 2)));
 }
 
 #[test]
@@ -59,7 +60,7 @@ fn bodies_without_counters_yield_none() {
         "kong_datastore_reachable 1\nkong_nginx_metric_errors_tota 0\n",
         "# kong_http_status{code=\"500\"} 3\n",
     ] {
-        assert_eq!(scraped(text), None, "{text:?}");
+        assert_eq!(count_responses(text), None, "{text:?}");
     }
 }
 
@@ -90,7 +91,7 @@ fn label_values_may_contain_any_character() {
         (r#"kong_http_status{code="500"} 1e300"#, None),
         (r#"kong_http_status{service="x"} 4"#, Some((0, 0))),
     ] {
-        assert_eq!(scraped(line), expected, "{line}");
+        assert_eq!(count_responses(line), expected, "{line}");
     }
 }
 
@@ -114,23 +115,33 @@ fn endless_lines_are_not_buffered() {
 
 proptest! {
     #[test]
-    fn the_result_does_not_depend_on_the_pieces(cuts in prop::collection::vec(0..SINCE_3.len(), 0..9), old in any::<bool>()) {
-        let text = if old { BEFORE_3 } else { SINCE_3 }.as_bytes();
-        let mut cuts: Vec<_> = cuts.into_iter().map(|c| c.min(text.len())).chain([0, text.len()]).collect();
+    fn the_result_does_not_depend_on_the_pieces(
+        cuts in prop::collection::vec(0..SINCE_3.len(), 0..9),
+        is_before_3 in any::<bool>(),
+    ) {
+        let (text, expected) = if is_before_3 { (BEFORE_3, (9, 2)) } else { (SINCE_3, (20, 8)) };
+        let mut cuts: Vec<_> = cuts.into_iter().map(|cut| cut.min(text.len())).collect();
+        cuts.extend([0, text.len()]);
         cuts.sort_unstable();
+
         let mut scrape = Scrape::default();
-        cuts.windows(2).for_each(|cut| scrape.feed(&text[cut[0]..cut[1]]));
-        let whole = scrape.end().map(|a| (a.answers(), a.server_errors));
-        prop_assert_eq!(whole, if old { Some((9, 2)) } else { Some((20, 8)) });
+        for piece in cuts.windows(2) {
+            scrape.feed(&text.as_bytes()[piece[0]..piece[1]]);
+        }
+
+        let totals = scrape.end().map(|counts| (counts.answers(), counts.server_errors));
+        prop_assert_eq!(totals, Some(expected));
     }
 
     #[test]
-    fn garbage_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), line in "kong_http_status\\{[a-z=\",\\\\{}]{0,40}[ 0-9e.+-]{0,9}\n") {
+    fn garbage_does_not_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..400),
+        line in "kong_http_status\\{[a-z=\",\\\\{}]{0,40}[ 0-9e.+-]{0,9}\n",
+    ) {
         let mut scrape = Scrape::default();
         scrape.feed(line.as_bytes());
         scrape.feed(&bytes);
-        let counted = scrape.end();
-        prop_assert!(counted.is_none_or(|a| a.server_errors <= a.answers()));
+        prop_assert!(scrape.end().is_none_or(|counts| counts.server_errors <= counts.answers()));
     }
 }
 

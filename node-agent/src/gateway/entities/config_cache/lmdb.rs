@@ -1,5 +1,9 @@
 //! Reads an LMDB file of a 64-bit machine without taking part in its locks, so that Kong never notices.
 //!
+//! The file is an array of pages. The first two are *meta pages*, which describe the last two
+//! transactions. Each names the root of a B+ tree that lists the named databases, and each of those is
+//! a B+ tree too. *Branch* pages point to other pages, and *leaf* pages hold the values.
+//!
 //! LMDB does not overwrite the pages of its newest transaction. So what was read is consistent if the [`Version`] is still the
 //! same afterwards. Every function returns `None` for a file that is not as expected.
 
@@ -13,8 +17,8 @@ const MAGIC: u32 = 0xBEEF_C0DE;
 const FORMAT: u32 = 1;
 const PAGE_HEADER: usize = 16;
 const NODE_HEADER: usize = 8;
-/// Where the record of a database names its root page.
-const ROOT: usize = 40;
+/// Bytes of a meta page after its header.
+const META_SIZE: usize = 136;
 /// The root of an empty database.
 const NO_PAGE: u64 = u64::MAX;
 
@@ -28,6 +32,25 @@ const OVERFLOWS: u16 = 1;
 const MAX_DEPTH: usize = 8;
 const MAX_VALUE: usize = 64 << 20;
 
+/// Byte offsets of the fields that are read.
+mod offset {
+    // In the header of a page.
+    pub const PAGE_FLAGS: usize = 10;
+    pub const END_OF_NODE_POINTERS: usize = 12;
+    // In a meta page, after its header.
+    pub const MAGIC: usize = 0;
+    pub const FORMAT: usize = 4;
+    pub const PAGE_SIZE: usize = 24;
+    pub const MAIN_DATABASE: usize = 72;
+    pub const TRANSACTION: usize = 128;
+    // In the record of a database.
+    pub const ROOT_PAGE: usize = 40;
+    // In the header of a node.
+    pub const NODE_SIZE: usize = 0;
+    pub const NODE_FLAGS: usize = 4;
+    pub const KEY_LENGTH: usize = 6;
+}
+
 /// Identifies the content: the file's inode and its newest transaction.
 pub type Version = (u64, u64);
 
@@ -35,7 +58,7 @@ pub type Version = (u64, u64);
 pub struct Snapshot {
     file: File,
     page_size: usize,
-    /// Of the database that lists the named ones.
+    /// The root page of the main database, which lists the named ones.
     root: u64,
     pub version: Version,
 }
@@ -50,134 +73,164 @@ struct Node<'a> {
     rest: &'a [u8],
 }
 
+impl<'a> Node<'a> {
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let key_length = u16_at(bytes, offset::KEY_LENGTH)?;
+        let (key, rest) = bytes
+            .get(NODE_HEADER..)?
+            .split_at_checked(key_length.into())?;
+        Some(Self {
+            key,
+            size: u32_at(bytes, offset::NODE_SIZE)?,
+            flags: u16_at(bytes, offset::NODE_FLAGS)?,
+            rest,
+        })
+    }
+
+    /// In a branch, the flags hold the high half of the child's page number.
+    fn child_page(&self) -> u64 {
+        u64::from(self.size) | u64::from(self.flags) << 32
+    }
+}
+
+/// Ordered by transaction, so the greater one is newer.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MetaPage {
+    transaction: u64,
+    root: u64,
+    page_size: u32,
+}
+
+impl MetaPage {
+    fn read(file: &File, position: u64) -> Option<Self> {
+        let bytes = read_at(file, position + PAGE_HEADER as u64, META_SIZE)?;
+        if u32_at(&bytes, offset::MAGIC)? != MAGIC || u32_at(&bytes, offset::FORMAT)? != FORMAT {
+            return None;
+        }
+        Some(Self {
+            transaction: u64_at(&bytes, offset::TRANSACTION)?,
+            root: u64_at(&bytes, offset::MAIN_DATABASE + offset::ROOT_PAGE)?,
+            page_size: u32_at(&bytes, offset::PAGE_SIZE)?,
+        })
+    }
+}
+
 impl Snapshot {
     pub fn open(path: &Path) -> Option<Self> {
         let file = guarded::open(path).ok()?;
-        // The first two pages describe the last two transactions.
-        let meta = |offset: u64| {
-            let meta = read(&file, offset + PAGE_HEADER as u64, 136)?;
-            let is_known = u32::from_ne_bytes(at(&meta, 0)?) == MAGIC
-                && u32::from_ne_bytes(at(&meta, 4)?) == FORMAT;
-            let page_size = u32::from_ne_bytes(at(&meta, 24)?);
-            is_known.then_some((
-                u64::from_ne_bytes(at(&meta, 128)?),
-                u64::from_ne_bytes(at(&meta, 72 + ROOT)?),
-                page_size,
-            ))
-        };
-        let first @ (_, _, page_size) = meta(0)?;
-        let (transaction, root, _) = first.max(meta(page_size.into())?);
+        let first = MetaPage::read(&file, 0)?;
+        let page_size = first.page_size;
+        let second = MetaPage::read(&file, page_size.into())?;
+        let newest = first.max(second);
 
-        let version = (file.metadata().ok()?.ino(), transaction);
+        let version = (file.metadata().ok()?.ino(), newest.transaction);
         Some(Self {
             file,
             page_size: page_size as usize,
-            root,
+            root: newest.root,
             version,
         })
     }
 
-    /// Calls `take` with the value of each key of `database` that begins with `prefix`.
-    pub fn each_value(
+    /// Calls `visit` with the value of each key of `database` that begins with `prefix`.
+    pub fn for_each_value(
         &self,
         database: &str,
         prefix: &str,
-        take: &mut dyn FnMut(&[u8]),
+        visit: &mut dyn FnMut(&[u8]),
     ) -> Option<()> {
-        let mut root = None;
+        let mut database_root = None;
         self.walk(self.root, database.as_bytes(), 0, &mut |record| {
-            root = root.or(at(record, ROOT))
+            database_root = database_root.or(u64_at(record, offset::ROOT_PAGE));
         })?;
         self.walk(
-            root.map_or(NO_PAGE, u64::from_ne_bytes),
+            database_root.unwrap_or(NO_PAGE),
             prefix.as_bytes(),
             0,
-            take,
+            visit,
         )
     }
 
+    /// Visits the values below one page whose keys begin with `prefix`.
     fn walk(
         &self,
-        number: u64,
+        page_number: u64,
         prefix: &[u8],
         depth: usize,
-        take: &mut dyn FnMut(&[u8]),
+        visit: &mut dyn FnMut(&[u8]),
     ) -> Option<()> {
-        if number == NO_PAGE {
+        if page_number == NO_PAGE {
             return Some(());
         }
-        let page = self
-            .read(number, self.page_size)
-            .filter(|_| depth < MAX_DEPTH)?;
-        let nodes = nodes(&page)?;
+        if depth >= MAX_DEPTH {
+            return None;
+        }
+        let page = self.read_from_page(page_number, self.page_size)?;
+        let nodes = parse_nodes(&page)?;
 
-        match u16::from_ne_bytes(at(&page, 10)?) & (BRANCH | LEAF) {
-            LEAF => nodes
-                .iter()
-                .filter(|node| node.key.starts_with(prefix))
-                .try_for_each(|node| {
-                    take(&self.value(node)?);
-                    Some(())
-                }),
+        match u16_at(&page, offset::PAGE_FLAGS)? & (BRANCH | LEAF) {
+            LEAF => {
+                for node in nodes.iter().filter(|node| node.key.starts_with(prefix)) {
+                    visit(&self.read_value(node)?);
+                }
+            }
             BRANCH => {
                 // A child has the keys from its own up to that of the next one. The first child's key does not count.
-                let keys = || nodes.iter().skip(1).map(|node| node.key);
-                let first = keys().take_while(|key| *key <= prefix).count();
-                let last = keys()
+                let keys = nodes.iter().skip(1).map(|node| node.key);
+                let first = keys.clone().take_while(|key| *key <= prefix).count();
+                let last = keys
                     .take_while(|key| *key <= prefix || key.starts_with(prefix))
                     .count();
-                nodes.get(first..=last)?.iter().try_for_each(|node| {
-                    self.walk(
-                        u64::from(node.size) | u64::from(node.flags) << 32,
-                        prefix,
-                        depth + 1,
-                        take,
-                    )
-                })
+                for node in nodes.get(first..=last)? {
+                    self.walk(node.child_page(), prefix, depth + 1, visit)?;
+                }
             }
-            _ => None,
+            _ => return None,
         }
+        Some(())
     }
 
-    fn value(&self, node: &Node<'_>) -> Option<Vec<u8>> {
+    fn read_value(&self, node: &Node<'_>) -> Option<Vec<u8>> {
         let size = node.size as usize;
         if node.flags & OVERFLOWS == 0 {
             return node.rest.get(..size).map(<[u8]>::to_vec);
         }
-        Some(
-            self.read(u64::from_ne_bytes(at(node.rest, 0)?), PAGE_HEADER + size)?
-                .split_off(PAGE_HEADER),
-        )
+        let overflow_page = u64_at(node.rest, 0)?;
+        let mut bytes = self.read_from_page(overflow_page, PAGE_HEADER + size)?;
+        Some(bytes.split_off(PAGE_HEADER))
     }
 
-    fn read(&self, page: u64, length: usize) -> Option<Vec<u8>> {
-        read(&self.file, page.checked_mul(self.page_size as u64)?, length)
+    fn read_from_page(&self, page: u64, length: usize) -> Option<Vec<u8>> {
+        read_at(&self.file, page.checked_mul(self.page_size as u64)?, length)
     }
 }
 
-fn nodes(page: &[u8]) -> Option<Vec<Node<'_>>> {
-    let offsets = page.get(PAGE_HEADER..u16::from_ne_bytes(at(page, 12)?).into())?;
-    let node = |offset: &[u8]| {
-        let node = page.get(u16::from_ne_bytes(at(offset, 0)?).into()..)?;
-        let (key, rest) = node
-            .get(NODE_HEADER..)?
-            .split_at_checked(u16::from_ne_bytes(at(node, 6)?).into())?;
-        Some(Node {
-            key,
-            size: u32::from_ne_bytes(at(node, 0)?),
-            flags: u16::from_ne_bytes(at(node, 4)?),
-            rest,
-        })
-    };
-    offsets.chunks(2).map(node).collect()
+/// After its header, a page has a 16-bit pointer to each of its nodes, in the order of their keys.
+fn parse_nodes(page: &[u8]) -> Option<Vec<Node<'_>>> {
+    let end = u16_at(page, offset::END_OF_NODE_POINTERS)?;
+    page.get(PAGE_HEADER..end.into())?
+        .chunks(size_of::<u16>())
+        .map(|pointer| Node::parse(page.get(u16_at(pointer, 0)?.into()..)?))
+        .collect()
 }
 
-fn read(file: &File, offset: u64, length: usize) -> Option<Vec<u8>> {
-    let mut bytes = (length <= MAX_VALUE).then(|| vec![0; length])?;
-    file.read_exact_at(&mut bytes, offset).ok()?;
+fn read_at(file: &File, position: u64, length: usize) -> Option<Vec<u8>> {
+    if length > MAX_VALUE {
+        return None;
+    }
+    let mut bytes = vec![0; length];
+    file.read_exact_at(&mut bytes, position).ok()?;
     Some(bytes)
 }
 
-fn at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
-    bytes.get(offset..)?.first_chunk().copied()
+fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_ne_bytes(*bytes.get(offset..)?.first_chunk()?))
+}
+
+fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_ne_bytes(*bytes.get(offset..)?.first_chunk()?))
+}
+
+fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_ne_bytes(*bytes.get(offset..)?.first_chunk()?))
 }

@@ -1,83 +1,119 @@
 //! Decodes what LuaJIT's `string.buffer.encode` writes, as far as JSON can hold it.
+//!
+//! Each value is a tag, followed by its content. Any other type, and any damage, gives `None`.
 
 use serde_json::{Map, Value};
 
 /// LuaJIT's own limit.
 const MAX_DEPTH: usize = 100;
-/// A string's tag is this plus its length.
-const STRING: u32 = 0x20;
 
-pub fn decode(bytes: &[u8]) -> Option<Value> {
-    let mut reader = Reader(bytes);
-    reader.value(0).filter(|_| reader.0.is_empty())
+mod tag {
+    pub const NIL: u32 = 0;
+    pub const FALSE: u32 = 1;
+    pub const TRUE: u32 = 2;
+    /// `ngx.null`.
+    pub const NULL: u32 = 3;
+    pub const INTEGER: u32 = 6;
+    pub const FLOAT: u32 = 7;
+    pub const FIRST_TABLE: u32 = 8;
+    pub const LAST_TABLE: u32 = 13;
+    /// A string's tag is this plus its length.
+    pub const STRING: u32 = 0x20;
+
+    // The low bits of a table's tag tell which parts it has.
+    pub const HAS_HASH: u32 = 1;
+    pub const HAS_ARRAY_FROM_0: u32 = 2;
+    pub const HAS_ARRAY_FROM_1: u32 = 4;
 }
 
-struct Reader<'a>(&'a [u8]);
+/// Decodes one value that takes all of `read_bytes`.
+pub fn decode(bytes: &[u8]) -> Option<Value> {
+    let mut reader = Reader { rest: bytes };
+    let value = reader.read_value(0)?;
+    reader.rest.is_empty().then_some(value)
+}
+
+struct Reader<'a> {
+    rest: &'a [u8],
+}
 
 impl Reader<'_> {
-    fn value(&mut self, depth: usize) -> Option<Value> {
-        Some(match self.count()? {
-            // `nil` and `ngx.null`.
-            0 | 3 => Value::Null,
-            tag @ (1 | 2) => (tag == 2).into(),
-            6 => i32::from_le_bytes(self.bytes()?).into(),
-            7 => number(f64::from_le_bytes(self.bytes()?)),
-            tag @ 8..=13 if depth < MAX_DEPTH => self.table(tag, depth + 1)?,
-            tag => String::from_utf8_lossy(self.0.split_off(..tag.checked_sub(STRING)? as usize)?)
-                .into(),
+    fn read_value(&mut self, depth: usize) -> Option<Value> {
+        let tag = self.read_varint()?;
+        Some(match tag {
+            tag::NIL | tag::NULL => Value::Null,
+            tag::FALSE => false.into(),
+            tag::TRUE => true.into(),
+            tag::INTEGER => i32::from_le_bytes(self.read_bytes()?).into(),
+            tag::FLOAT => number_to_json(f64::from_le_bytes(self.read_bytes()?)),
+            tag::FIRST_TABLE..=tag::LAST_TABLE if depth < MAX_DEPTH => {
+                self.read_table(tag, depth + 1)?
+            }
+            _ => {
+                let length = tag.checked_sub(tag::STRING)? as usize;
+                String::from_utf8_lossy(self.rest.split_off(..length)?).into()
+            }
         })
     }
 
-    /// The bits of `tag` tell whether there is a hash part (1), and an array part that begins at index 0 (2) or 1 (4).
-    fn table(&mut self, tag: u32, depth: usize) -> Option<Value> {
-        let slots = if tag & 6 == 0 { 0 } else { self.count()? };
-        let pairs = if tag & 1 == 0 { 0 } else { self.count()? };
-        let items: Vec<Value> = (u32::from(tag & 4 != 0)..slots)
-            .map(|_| self.value(depth))
-            .collect::<Option<_>>()?;
-        let pairs: Vec<(Value, Value)> = (0..pairs)
-            .map(|_| Some((self.value(depth)?, self.value(depth)?)))
-            .collect::<Option<_>>()?;
+    fn read_table(&mut self, tag: u32, depth: usize) -> Option<Value> {
+        let has_array = tag & (tag::HAS_ARRAY_FROM_0 | tag::HAS_ARRAY_FROM_1) != 0;
+        let has_hash = tag & tag::HAS_HASH != 0;
+        let array_start = u32::from(tag & tag::HAS_ARRAY_FROM_1 != 0);
+        let array_end = if has_array { self.read_varint()? } else { 0 };
+        let pair_count = if has_hash { self.read_varint()? } else { 0 };
 
-        // LuaJIT may keep items of a list in the hash part.
-        if pairs.iter().all(|(key, _)| key.is_u64()) && !(items.is_empty() && pairs.is_empty()) {
-            let mut later = pairs;
-            later.sort_by_key(|(index, _)| index.as_u64());
-            return Some(
-                items
-                    .into_iter()
-                    .chain(later.into_iter().map(|(_, item)| item))
-                    .collect(),
-            );
+        let mut items = Vec::new();
+        for _ in array_start..array_end {
+            items.push(self.read_value(depth)?);
         }
-        let name = |key: Value| key.as_str().map_or_else(|| key.to_string(), str::to_owned);
-        Some(
-            pairs
-                .into_iter()
-                .map(|(key, value)| (name(key), value))
-                .collect::<Map<_, _>>()
-                .into(),
-        )
+        let mut pairs = Vec::new();
+        for _ in 0..pair_count {
+            pairs.push((self.read_value(depth)?, self.read_value(depth)?));
+        }
+        Some(table_to_json(items, pairs))
     }
 
-    /// A number in one, two or five bytes.
-    fn count(&mut self) -> Option<u32> {
-        Some(match self.bytes()? {
-            [0xff] => u32::from_le_bytes(self.bytes()?),
+    /// Reads an unsigned number: one byte below 0xe0, four more after 0xff, and otherwise 13 bits
+    /// that count from 0xe0.
+    fn read_varint(&mut self) -> Option<u32> {
+        Some(match self.read_bytes()? {
+            [0xff] => u32::from_le_bytes(self.read_bytes()?),
             [high @ 0xe0..=0xfe] => {
-                u32::from(u16::from_be_bytes([high & 0x1f, self.bytes::<1>()?[0]])) + 0xe0
+                u32::from(u16::from_be_bytes([
+                    high & 0x1f,
+                    self.read_bytes::<1>()?[0],
+                ])) + 0xe0
             }
             [small] => small.into(),
         })
     }
 
-    fn bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.0.split_off(..N)?.try_into().ok()
+    fn read_bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.rest.split_off(..N)?.try_into().ok()
     }
 }
 
+/// Makes an array of a table with only numeric keys, and an object of any other or an empty one.
+fn table_to_json(mut items: Vec<Value>, mut pairs: Vec<(Value, Value)>) -> Value {
+    let is_empty = items.is_empty() && pairs.is_empty();
+    if !is_empty && pairs.iter().all(|(key, _)| key.is_u64()) {
+        // LuaJIT may keep items of a list in the hash part.
+        pairs.sort_by_key(|(index, _)| index.as_u64());
+        items.extend(pairs.into_iter().map(|(_, item)| item));
+        return Value::Array(items);
+    }
+
+    let mut object = Map::new();
+    for (key, value) in pairs {
+        let name = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
+        object.insert(name, value);
+    }
+    Value::Object(object)
+}
+
 /// Lua has only floats, and prints a whole one without a fraction.
-fn number(float: f64) -> Value {
+fn number_to_json(float: f64) -> Value {
     float
         .to_string()
         .parse::<i64>()

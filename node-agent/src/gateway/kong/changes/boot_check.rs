@@ -1,4 +1,7 @@
-//! Tests a list of plugins for the boot gate, and finds out whether a failure is a plugin's.
+//! Tests a list of plugins for the boot gate, which runs before Kong starts.
+//!
+//! If the test fails, it is repeated with only Kong's bundled plugins. The list counts as rejected
+//! only if that second test passes.
 
 use std::time::Duration;
 
@@ -12,7 +15,7 @@ use crate::gateway::scratch::preflight::{Trial, is_inconclusive};
 use crate::gateway::{Preflight, WantedPlugins};
 
 /// Half of the time after which systemd fails the gate's unit, and with it Kong's.
-const LIMIT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Debug)]
 pub enum LoadVerdict {
@@ -25,54 +28,67 @@ pub enum LoadVerdict {
 
 impl Kong {
     /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it uses only the settings
-    /// that kong.conf does not have. Those came from Kong's start environment, like `own`.
-    pub async fn test_load(&self, wanted: &WantedPlugins, own: &Environment) -> LoadVerdict {
-        let too_slow = |_| {
-            Err(Failure::new(
-                Code::KONG_HANGS,
-                format!("the test did not end within {LIMIT:?}"),
-            ))
-        };
-        let verdict = tokio::time::timeout(LIMIT, Box::pin(self.judge_load(wanted, own))).await;
-        verdict
-            .unwrap_or_else(too_slow)
-            .unwrap_or_else(LoadVerdict::Untested)
+    /// that kong.conf does not have. Those came from Kong's start environment, like `start_variables`.
+    pub async fn test_load(
+        &self,
+        wanted: &WantedPlugins,
+        start_variables: &Environment,
+    ) -> LoadVerdict {
+        match tokio::time::timeout(TIMEOUT, Box::pin(self.judge_load(wanted, start_variables)))
+            .await
+        {
+            Ok(Ok(verdict)) => verdict,
+            Ok(Err(failure)) => LoadVerdict::Untested(failure),
+            Err(_) => {
+                let message = format!("the test did not end within {TIMEOUT:?}");
+                LoadVerdict::Untested(Failure::new(Code::KONG_HANGS, message))
+            }
+        }
     }
 
+    /// An error means that the test says nothing about the plugins.
     async fn judge_load(
         &self,
         wanted: &WantedPlugins,
-        own: &Environment,
+        start_variables: &Environment,
     ) -> Result<LoadVerdict, Failure> {
-        let dialect = self.ask_version().await?;
-        let (conf, edited) = self.edited(&self.change_for(wanted))?;
+        let dialect = self.detect_version().await?;
+        let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok(LoadVerdict::Loads);
         }
         let cli = self.cli(None)?;
-        let directory = self.running_in();
-        let judge = async || {
-            let environment = self.start_settings(&cli, &conf, wanted, own).await?;
-            self.trial(&cli, &environment, &directory, Preflight::Parse)
-                .judge(&edited, &conf.text)
-                .await
+        let directory = self.working_dir();
+
+        let result = match self
+            .next_start_environment(&cli, &conf, wanted, start_variables)
+            .await
+        {
+            Ok(environment) => {
+                let check = self.preflight_check(&cli, &environment, &directory, Preflight::Parse);
+                check.judge(&edited, &conf.text).await
+            }
+            Err(failure) => Err(failure),
         };
-        let failure = match judge().await {
+        let failure = match result {
             Ok(_) => return Ok(LoadVerdict::Loads),
             Err(failure) if is_inconclusive(&failure.code) => return Err(failure),
             Err(failure) => failure,
         };
 
-        let none = WantedPlugins::default();
-        let mut environment = self.start_settings(&cli, &conf, &none, own).await?;
+        // Blame the plugins only if Kong starts without them.
+        let no_plugins = WantedPlugins::default();
+        let mut environment = self
+            .next_start_environment(&cli, &conf, &no_plugins, start_variables)
+            .await?;
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
-        let trial = Trial {
+        let bundled_only = Trial {
             must_start: true,
-            ..self.trial(&cli, &environment, &directory, Preflight::Parse)
+            ..self.preflight_check(&cli, &environment, &directory, Preflight::Parse)
         };
-        trial
-            .load(&self.edit(&conf, &self.change_for(&none))?)
+        bundled_only
+            .load(&self.apply_change(&conf, &self.change_for(&no_plugins))?)
             .await?;
         Ok(LoadVerdict::Rejected(failure))
     }

@@ -1,7 +1,9 @@
-//! Replaces workers that a release has made crash or hang, without waiting for their APIs.
+//! Lets a change go on when a release has made Kong's workers crash or hang.
 //!
-//! Only workers that the samples have shown to be in distress are treated so. A frozen database also delays `/status`, but such
-//! workers still answer other requests, and a reload must wait for the database.
+//! Such workers may never answer the requests that come before a reload, so the agent stops waiting
+//! for them. It does so only if the traffic samples have shown a recent crash or stall. A frozen
+//! database also delays `/status`, but then the workers still answer other requests, and a reload
+//! must wait for the database.
 
 use std::time::Duration;
 
@@ -13,13 +15,13 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
 
 /// A crash or a stall counts for so long.
-const LATELY: Duration = Duration::from_secs(5);
+const RECENT_WINDOW: Duration = Duration::from_secs(5);
 /// A worker that does not hang answers the simplest request within this time.
-const PATIENCE: Duration = Duration::from_millis(500);
-const POLL: Duration = Duration::from_millis(100);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn is_recent(moment: Option<Instant>) -> bool {
-    moment.is_some_and(|at| at.elapsed() < LATELY)
+    moment.is_some_and(|at| at.elapsed() < RECENT_WINDOW)
 }
 
 impl Kong {
@@ -27,7 +29,7 @@ impl Kong {
         is_recent(self.sampler.lock().crashed_at)
     }
 
-    pub(crate) fn is_in_distress(&self) -> bool {
+    pub(crate) fn has_broken_workers(&self) -> bool {
         self.has_crashes() || is_recent(self.gauges.lock().stalled_at)
     }
 
@@ -35,45 +37,53 @@ impl Kong {
     pub(crate) async fn unless_unresponsive<T>(
         &self,
         prepared: &KongEnv,
-        asking: impl Future<Output = T>,
+        requests: impl Future<Output = T>,
     ) -> Option<T> {
-        let unresponsive = async {
-            loop {
-                tokio::time::sleep(POLL).await;
-                let api = self
-                    .is_in_distress()
-                    .then(|| self.status_api(prepared).or_else(|| self.admin(prepared)))
-                    .flatten();
-                let Some(api) = api else { continue };
-                if is_recent(self.gauges.lock().hung_at) {
-                    return;
-                }
-                if tokio::time::timeout(PATIENCE, api.is_answering()).await != Ok(true) {
-                    self.gauges.lock().hung_at = Some(Instant::now());
-                    return;
-                }
-            }
-        };
         // Requests are idempotent, so they can be dropped.
         tokio::select! {
             biased;
-            answer = asking => Some(answer),
-            () = unresponsive => None,
+            answer = requests => Some(answer),
+            () = self.wait_until_unresponsive(prepared) => None,
         }
     }
 
-    /// Runs the checks before a reload that lists `names`. Unresponsive workers fail them only if the reload drops a plugin: Kong
-    /// may still use that one.
+    /// Returns once the workers are known not to answer. Never returns while they are healthy.
+    async fn wait_until_unresponsive(&self, prepared: &KongEnv) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if !self.has_broken_workers() {
+                continue;
+            }
+            let Some(api) = self
+                .status_api(prepared)
+                .or_else(|| self.admin_api(prepared))
+            else {
+                continue;
+            };
+
+            if is_recent(self.gauges.lock().hung_at) {
+                return;
+            }
+            if tokio::time::timeout(ANSWER_TIMEOUT, api.is_answering()).await != Ok(true) {
+                self.gauges.lock().hung_at = Some(Instant::now());
+                return;
+            }
+        }
+    }
+
+    /// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the
+    /// workers do not answer.
     pub(super) async fn check_if_responsive(
         &self,
         prepared: &KongEnv,
         names: &[String],
         checks: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
-        if !prepared
+        let keeps_all_plugins = prepared
             .plugins()
-            .is_ok_and(|running| running.iter().all(|name| names.contains(name)))
-        {
+            .is_ok_and(|running| running.iter().all(|name| names.contains(name)));
+        if !keeps_all_plugins {
+            // Kong may still use the plugin that the reload drops, so the checks must pass.
             return checks.await;
         }
         match self.unless_unresponsive(prepared, checks).await {
@@ -82,7 +92,8 @@ impl Kong {
             {
                 Ok(())
             }
-            checked => checked.unwrap_or(Ok(())),
+            Some(result) => result,
+            None => Ok(()),
         }
     }
 }

@@ -14,11 +14,12 @@ use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::kong::Kong;
 
-const POLL: Duration = Duration::from_millis(500);
-/// The release itself may have cut the workers off. So `kong reload` is tried this often: it has a connection of its own.
-const SECOND_OPINION_AFTER: Duration = Duration::from_secs(10);
-/// The database answers before each further reload. If it is gone after so many, the release is the cause.
-const MOST_RELOADS: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The release itself may have cut the workers off from the database. So `kong reload`, which has a
+/// connection of its own, is tried at this interval even during an outage.
+const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// If this many reloads lose a database that answered before each of them, the release is the cause.
+const MAX_RELOADS: usize = 3;
 
 impl Kong {
     /// Asks Kong whether it lacks its database. If Kong does not answer, that counts as no outage.
@@ -38,7 +39,7 @@ impl Kong {
 
     /// The outage that keeps new workers from starting. They wait for their database without a time limit, and answer nothing.
     pub(super) async fn find_outage_at_start(&self) -> Option<Failure> {
-        if self.running().ok()?.starting == 0 {
+        if self.running_processes().ok()?.starting == 0 {
             return None;
         }
         self.any_api()?.find_hanging_database().await
@@ -46,7 +47,8 @@ impl Kong {
 
     fn any_api(&self) -> Option<AdminApi> {
         let prepared = self.prepared_for_samples()?;
-        self.status_api(&prepared).or_else(|| self.admin(&prepared))
+        self.status_api(&prepared)
+            .or_else(|| self.admin_api(&prepared))
     }
 
     /// As [`Self::find_outage`], but asks only if an outage is known.
@@ -69,47 +71,53 @@ impl Kong {
         wanted: &WantedPlugins,
         reload: impl Fn() -> F,
     ) -> Result<(), ReloadFailure> {
-        let mut sent = 0;
+        let mut signals_sent = 0;
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let outcome = reload().await;
             // Each try moves the marks in the logs, so only workers of the latest one can be proven.
             let may_be_loaded = matches!(outcome, Err(ReloadFailure::Sent(_)));
             match outcome {
                 Ok(()) => return Ok(()),
                 Err(ReloadFailure::Sent(failure)) => {
-                    sent += 1;
-                    if self.running().is_err()
-                        || !self.is_explained_by_outage(&failure, began).await
+                    signals_sent += 1;
+                    if self.running_processes().is_err()
+                        || !self.is_explained_by_outage(&failure, started_at).await
                     {
                         return Err(ReloadFailure::Sent(failure));
                     }
-                    if sent == MOST_RELOADS {
+                    if signals_sent == MAX_RELOADS {
                         return Err(ReloadFailure::Sent(blame_release(failure)));
                     }
                     tracing::info!(%failure, "the reload waits for the database");
                 }
-                Err(not_sent) if sent == 0 => return Err(not_sent),
+                Err(not_sent) if signals_sent == 0 => return Err(not_sent),
                 Err(ReloadFailure::NotSent(failure))
                     if failure.code == Code::DATABASE_UNREACHABLE => {}
                 // An earlier try sent a signal.
                 Err(ReloadFailure::NotSent(failure)) => return Err(ReloadFailure::Sent(failure)),
             }
 
-            let deadline = Instant::now() + SECOND_OPINION_AFTER;
-            sleep(POLL).await;
-            while self.find_outage().await.is_some() && Instant::now() < deadline {
-                sleep(POLL).await;
-            }
-            if may_be_loaded && self.proven_now(wanted).await.is_ok() {
+            self.wait_for_database().await;
+            if may_be_loaded && self.prove_current_state(wanted).await.is_ok() {
                 return Ok(());
             }
         }
     }
 
-    async fn is_explained_by_outage(&self, failure: &Failure, began: Instant) -> bool {
+    /// Waits until the outage ends, or until the next reload is due anyway.
+    async fn wait_for_database(&self) {
+        let deadline = Instant::now() + RELOAD_RETRY_INTERVAL;
+        sleep(POLL_INTERVAL).await;
+        while self.find_outage().await.is_some() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn is_explained_by_outage(&self, failure: &Failure, started_at: Instant) -> bool {
         self.look_for_outage().await;
-        failure.code == Code::DATABASE_UNREACHABLE || self.database_outage.since(began).is_some()
+        failure.code == Code::DATABASE_UNREACHABLE
+            || self.database_outage.since(started_at).is_some()
     }
 }
 
@@ -118,7 +126,7 @@ fn blame_release(failure: Failure) -> Failure {
         return failure;
     }
     let message = format!(
-        "{MOST_RELOADS} reloads failed, although the database answered before each: {}",
+        "{MAX_RELOADS} reloads failed, although the database answered before each: {}",
         failure.message
     );
     Failure::new(Code::RELOAD_FAILED, message)

@@ -1,4 +1,8 @@
 //! Finds the values that a change of release takes out of effect, to show them to the user.
+//!
+//! A value is *dropped* if the new release's schema has no field for it. It stays in the database,
+//! but Kong no longer shows it. The agent records the paths of such *hidden* fields, so that the
+//! preflight of a later release that has them again does not report them as missing.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,63 +22,59 @@ use crate::gateway::scratch::preflight::HiddenFields;
 use crate::gateway::{Intent, WantedPlugins};
 
 /// Values that a report names.
-const NAMED: usize = 10;
+const MAX_NAMED: usize = 10;
 /// A value may be a whole certificate or script.
 const SHOWN_CHARS: usize = 80;
 /// How long a rescue waits for a list that only informs.
-const RESCUE_PATIENCE: Duration = Duration::from_secs(1);
+const RESCUE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Kong {
     /// How long a change waits for an answer of Kong that it can do without.
-    pub(super) fn patience(&self, purpose: Purpose) -> Duration {
+    pub(super) fn optional_request_timeout(&self, purpose: Purpose) -> Duration {
         if purpose == Purpose::Rescue {
-            RESCUE_PATIENCE
+            RESCUE_TIMEOUT
         } else {
             self.limits.proof
         }
     }
 
-    /// Call it before the reload. Afterwards, Kong no longer shows these values.
+    /// Lists the values that each changed plugin loses. Call it before the reload, while Kong still shows them.
     pub(super) async fn find_dropped(
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
         intent: &Intent,
     ) -> Vec<DroppedValues> {
-        let mut found = Vec::new();
+        let mut reports = Vec::new();
         for (plugin, operation) in &intent.operations {
             let Some((old, new)) = before.listed.get(plugin).zip(wanted.listed.get(plugin)) else {
                 continue;
             };
-            let Some((mut from, to)) = self
+            let Some((mut old_schema, new_schema)) = self
                 .schemas()
                 .get(&old.digest)
                 .zip(self.schemas().get(&new.digest))
             else {
                 continue;
             };
-            if !loses_fields(&from.config, &to.config) {
+            if !loses_fields(&old_schema.config, &new_schema.config) {
                 continue;
             }
 
-            from.secrets.extend(
-                intent
-                    .secrets
-                    .get(plugin.as_str())
-                    .into_iter()
-                    .flatten()
-                    .cloned(),
-            );
+            if let Some(secrets) = intent.secrets.get(plugin.as_str()) {
+                old_schema.secrets.extend(secrets.iter().cloned());
+            }
             let listing = tokio::time::timeout(
-                self.patience(intent.purpose),
-                self.list_dropped(plugin, &from, &to),
+                self.optional_request_timeout(intent.purpose),
+                self.list_dropped(plugin, &old_schema, &new_schema),
             );
             let (first, count) = match listing.await {
                 Ok(Ok((_, 0))) => continue,
                 Ok(Ok(listed)) => listed,
+                // Kong did not answer, so values may be dropped that cannot be named.
                 _ => (Vec::new(), 0),
             };
-            found.push(DroppedValues {
+            reports.push(DroppedValues {
                 plugin: plugin.to_string(),
                 operation: operation.clone(),
                 version: new.version.clone(),
@@ -82,19 +82,19 @@ impl Kong {
                 count,
             });
         }
-        found
+        reports
     }
 
     /// Replaces what the node reports about the changed plugins.
-    pub(super) fn report_dropped(&self, intent: &Intent, found: Vec<DroppedValues>) {
-        let mut reported = self.dropped.lock();
+    pub(super) fn report_dropped(&self, intent: &Intent, reports: Vec<DroppedValues>) {
+        let mut reported = self.dropped_values.lock();
         reported.retain(|values| {
             intent
                 .operations
                 .keys()
                 .all(|plugin| plugin.as_str() != values.plugin)
         });
-        reported.extend(found);
+        reported.extend(reports);
     }
 
     fn hidden_path(&self, plugin: &PluginName) -> PathBuf {
@@ -106,15 +106,16 @@ impl Kong {
         read_json(&self.hidden_path(plugin)).unwrap_or_default()
     }
 
-    /// Lines for the first values, and the number of all. Defaults come last. Also records the [`Self::hidden_fields`].
+    /// Returns descriptions of the first dropped values, and the total count. Defaults come last.
+    /// Also records the [`Self::hidden_fields`].
     async fn list_dropped(
         &self,
         plugin: &PluginName,
-        from: &Schema,
-        to: &Schema,
+        old_schema: &Schema,
+        new_schema: &Schema,
     ) -> Result<(Vec<String>, u64), Failure> {
-        let prepared = self.prepared()?;
-        let api = self.admin(&prepared);
+        let prepared = self.read_prepared()?;
+        let api = self.admin_api(&prepared);
         let entities = match &api {
             Some(api) => api.entities(plugin).await?,
             None => config_cache::entities(self.prefix(), &prepared, plugin.as_str()),
@@ -123,22 +124,20 @@ impl Kong {
             .iter()
             .filter_map(|entity| serde_json::from_str(&entity.body).ok())
             .collect();
-        let mut earlier = self.hidden_fields(plugin);
+
+        let mut hidden_before = self.hidden_fields(plugin);
         let mut hidden = HiddenFields::new();
-        let mut all = Vec::new();
+        let mut all_losses = Vec::new();
         for body in &bodies {
             let Some(config) = body["config"].as_object() else {
                 continue;
             };
-            let lost = losses(from, to, config);
+            let entity_losses = losses(old_schema, new_schema, config);
             let id = body["id"].as_str().unwrap_or_default();
-            let paths = earlier
-                .remove(id)
-                .into_iter()
-                .flatten()
-                .chain(lost.iter().map(|loss| loss.path.clone()));
-            hidden.insert(id.to_owned(), paths.collect());
-            all.extend(lost.into_iter().map(|loss| (body, loss)));
+            let mut paths = hidden_before.remove(id).unwrap_or_default();
+            paths.extend(entity_losses.iter().map(|loss| loss.path.clone()));
+            hidden.insert(id.to_owned(), paths);
+            all_losses.extend(entity_losses.into_iter().map(|loss| (body, loss)));
         }
         if let Err(error) = write_private(
             &self.hidden_path(plugin),
@@ -151,17 +150,17 @@ impl Kong {
         let Some(api) = api else {
             return Ok((Vec::new(), 0));
         };
-        all.sort_by_key(|(_, loss)| loss.is_default);
+        all_losses.sort_by_key(|(_, loss)| loss.is_default);
 
         let mut lines = Vec::new();
-        for (body, loss) in all.iter().take(NAMED) {
+        for (body, loss) in all_losses.iter().take(MAX_NAMED) {
             lines.push(format!(
                 "{}: {}",
                 api.scope_of(body).await.describe(),
                 describe(loss)
             ));
         }
-        Ok((lines, all.len() as u64))
+        Ok((lines, all_losses.len() as u64))
     }
 }
 

@@ -5,7 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kctl_conf_editor::node_conf::NodeConf;
 
@@ -19,82 +19,84 @@ use crate::guarded::Place;
 
 const STEP: &str = "kong.repoint";
 
-/// Two directories as they stand in the prepared files, each with its final slash.
+/// A directory to replace in the prepared files, and its replacement. Both end with a slash.
 #[derive(Debug)]
-pub(super) struct Repointing {
+pub(super) struct PathReplacement {
     from: String,
     to: String,
 }
 
 impl Kong {
-    /// What to replace, if the link directory is all that `kong prepare` would change once `conf` is `edited`, and nginx accepts the
-    /// prepared files.
-    pub(super) async fn repointing(
+    /// Plans the shortcut for the change from `conf` to `edited`. Returns `None` if `kong prepare`
+    /// might change more than the link directory, or if nginx rejects the prepared files.
+    pub(super) async fn plan_fast_prepare(
         &self,
         conf: &ConfFile,
         edited: &[u8],
         prepared: &KongEnv,
         tree: &ProcessTree,
-    ) -> Option<Repointing> {
-        let name = |conf: &NodeConf| Some(format!("{}/", conf.link_dir(&self.ours)?.to_str()?));
-        let from = name(&prepared.conf)?;
-        let to = name(&NodeConf::parse(edited, prepared.dialect.grammar).ok()?)?;
+    ) -> Option<PathReplacement> {
+        let link_dir_of =
+            |conf: &NodeConf| Some(format!("{}/", conf.link_dir(&self.managed_path)?.to_str()?));
+        let from = link_dir_of(&prepared.conf)?;
+        let to = link_dir_of(&NodeConf::parse(edited, prepared.dialect.grammar).ok()?)?;
 
-        let is_only_edit = from != to
-            && str::from_utf8(&conf.text)
-                .ok()?
-                .replace(&from, &to)
-                .as_bytes()
-                == edited;
-        let is_prepared = self.record.memory().pending.is_none()
+        let repointed_text = str::from_utf8(&conf.text).ok()?.replace(&from, &to);
+        let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
+        let is_prefix_up_to_date = self.state_file.memory().pending.is_none()
             && conf.modified.max(self.installed_at()) <= prepared.modified
             && conf.conf.plugins().ok()? == prepared.plugins().ok()?
             && conf.conf.nginx().is_subset(&prepared.conf.nginx())
             && prepared.has_same_files(self.prefix());
-        if !is_only_edit || !is_prepared || prepared.has_references() || self.restarts() {
+        if !changes_only_link_dir
+            || !is_prefix_up_to_date
+            || prepared.has_references()
+            || self.must_restart()
+        {
             return None;
         }
 
         let cli = self.cli(Some(tree)).ok()?;
         cli.nginx_accepts(tree, self.prefix(), self.limits.command)
             .await
-            .then_some(Repointing { from, to })
+            .then_some(PathReplacement { from, to })
     }
 
     /// Points the prepared files at another link directory, and returns whether that worked.
-    pub(super) fn repoint(&self, repointing: &Repointing) -> bool {
-        self.edit_prepared(repointing)
+    pub(super) fn fast_prepare(&self, replacement: &PathReplacement) -> bool {
+        self.edit_prepared(replacement)
             && kong_env::rendered_lua_path(self.prefix())
-                .is_some_and(|path| path.contains(&repointing.to))
+                .is_some_and(|path| path.contains(&replacement.to))
             && self
-                .prepared()
-                .is_ok_and(|prepared| prepared.lua_path().contains(&repointing.to))
+                .read_prepared()
+                .is_ok_and(|prepared| prepared.lua_path().contains(&replacement.to))
     }
 
     /// Replaces a directory in the prepared files, and returns whether they could be written.
-    pub(super) fn edit_prepared(&self, repointing: &Repointing) -> bool {
-        let is_rendered = |path: &&PathBuf| {
-            path.file_name()
-                .is_some_and(|n| rendered::is_kongs(&n.to_string_lossy()))
-        };
-        let edit_all = || {
-            sorted_entries(self.prefix())
-                .iter()
-                .filter(is_rendered)
-                .try_for_each(|path| repointing.edit(path))?;
-            pass(STEP, "rendered")?;
-            // This file is last, because it tells what the prefix is prepared for.
-            repointing.edit(&self.prepared_path())?;
-            pass(STEP, "done")
-        };
-
-        edit_all()
+    pub(super) fn edit_prepared(&self, replacement: &PathReplacement) -> bool {
+        self.rewrite_prepared_files(replacement)
             .inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files"))
             .is_ok()
     }
+
+    fn rewrite_prepared_files(&self, replacement: &PathReplacement) -> io::Result<()> {
+        for path in sorted_entries(self.prefix()) {
+            if path
+                .file_name()
+                .is_some_and(|name| rendered::is_kongs(&name.to_string_lossy()))
+            {
+                replacement.apply_to(&path)?;
+            }
+        }
+        pass(STEP, "rendered")?;
+
+        // This file is last, because it tells what the prefix is prepared for.
+        replacement.apply_to(&self.prepared_path())?;
+        pass(STEP, "done")
+    }
 }
 
-impl Repointing {
+impl PathReplacement {
     pub(super) fn between(from: &Path, to: &Path) -> Self {
         Self {
             from: format!("{}/", from.display()),
@@ -103,7 +105,7 @@ impl Repointing {
     }
 
     /// Replaces the file, with its owner and mode. The prefix belongs to Kong's user, so links are not followed.
-    fn edit(&self, path: &Path) -> io::Result<()> {
+    fn apply_to(&self, path: &Path) -> io::Result<()> {
         let place = Place::to_change(path)?;
         let file = place.open()?;
         let metadata = file.metadata()?;

@@ -24,14 +24,15 @@ use crate::gateway::kong::Kong;
 /// Kong finds the list of migrations under either name.
 const MODULES: [&str; 2] = ["migrations", "migrations.init"];
 /// Time until a `finish` that failed is tried again.
-const RETRY: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What earlier attempts found out about the database.
 #[derive(Debug, Default)]
 pub(crate) struct MigrationFacts {
     /// The fully migrated release that each plugin had before its last change. A rollback to it does not ask the database.
-    former: BTreeMap<PluginName, Digest>,
-    hindrance: Option<(Instant, Failure)>,
+    former_releases: BTreeMap<PluginName, Digest>,
+    /// When and why the last `kong migrations finish` failed.
+    finish_failure: Option<(Instant, Failure)>,
 }
 
 impl Kong {
@@ -44,22 +45,22 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let is_finished = !self.record.memory().migrating;
+        let is_finished = !self.state_file.memory().migrating;
         let mut planned = Vec::new();
         for (plugin, release) in &wanted.listed {
             let running = before.listed.get(plugin).map(|release| release.digest);
             if running == Some(release.digest) {
                 continue;
             }
-            let former = &mut self.migrating.lock().former;
-            if former.remove(plugin) != Some(release.digest) {
+
+            let former_releases = &mut self.migration_facts.lock().former_releases;
+            let is_rollback = former_releases.remove(plugin) == Some(release.digest);
+            if !is_rollback {
                 planned.push(plugin);
             }
-            former.extend(
-                running
-                    .filter(|_| is_finished)
-                    .map(|digest| (plugin.clone(), digest)),
-            );
+            if is_finished && let Some(digest) = running {
+                former_releases.insert(plugin.clone(), digest);
+            }
         }
         self.migrate_up(&planned, conf, cli, environment).await
     }
@@ -71,51 +72,55 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let Some(migrations) = self.migrations(plugins, conf, cli, environment)? else {
+        let Some(migrations) = self.plan_migrations(plugins, conf, cli, environment)? else {
             return Ok(());
         };
-        self.migrating.lock().hindrance = None;
-        migrations.up(|| self.record.migrating(true)).await
+        self.migration_facts.lock().finish_failure = None;
+        migrations.up(|| self.state_file.migrating(true)).await
     }
 
     /// Finishes the migrations of the proven releases: deletes what only earlier releases needed.
-    pub(super) async fn finish_now(&self) -> Result<(), Failure> {
-        let memory = self.record.memory();
-        let rests = self
-            .migrating
+    pub(super) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
+        let state = self.state_file.memory();
+        let failed_recently = self
+            .migration_facts
             .lock()
-            .hindrance
+            .finish_failure
             .as_ref()
-            .is_some_and(|(at, _)| at.elapsed() < RETRY);
-        let is_due = memory.migrating && memory.pending.is_none() && !rests;
-        let Some(proof) = memory.proof.filter(|_| is_due) else {
+            .is_some_and(|(at, _)| at.elapsed() < RETRY_INTERVAL);
+        if !state.migrating || state.pending.is_some() || failed_recently {
+            return Ok(());
+        }
+        let Some(proof) = state.proof else {
             return Ok(());
         };
 
-        let finished = self.finish(&proof.wanted).await;
-        self.migrating.lock().hindrance = finished.clone().err().map(|why| (Instant::now(), why));
-        if finished? {
-            self.record.migrating(false)
+        let result = self.finish(&proof.wanted).await;
+        self.migration_facts.lock().finish_failure =
+            result.clone().err().map(|reason| (Instant::now(), reason));
+        if result? {
+            self.state_file.migrating(false)
         } else {
             Ok(())
         }
     }
 
+    /// Runs `kong migrations finish` if necessary. Returns whether nothing is left to finish.
     async fn finish(&self, proven: &WantedPlugins) -> Result<bool, Failure> {
-        let conf = self.conf()?;
-        let prepared = self.prepared()?;
-        let tree = self.running()?;
-        if conf.conf.link_dir(&self.ours) != proven.link_dir {
+        let conf = self.read_conf()?;
+        let prepared = self.read_prepared()?;
+        let tree = self.running_processes()?;
+        if conf.conf.link_dir(&self.managed_path) != proven.link_dir {
             // Others have edited the file, and Kong's command would find other releases.
             return Ok(false);
         }
 
         let cli = self.cli(Some(&tree))?;
         let environment = self
-            .environment(&cli, &conf.text, &prepared, proven, Some(tree.master))
+            .infer_environment(&cli, &conf.text, &prepared, proven, Some(tree.master))
             .await?;
         let plugins: Vec<_> = proven.listed.keys().collect();
-        match self.migrations(&plugins, &conf.text, &cli, &environment)? {
+        match self.plan_migrations(&plugins, &conf.text, &cli, &environment)? {
             Some(migrations) => migrations.finish().await,
             None => Ok(true),
         }
@@ -123,33 +128,33 @@ impl Kong {
 
     /// Whether the second part of migrations is still to be tried.
     pub fn has_migrations_to_finish(&self) -> bool {
-        self.record.memory().migrating && self.migrating.lock().hindrance.is_none()
+        self.state_file.memory().migrating && self.migration_facts.lock().finish_failure.is_none()
     }
 
     /// Whether a change of Kong or of its database is in progress.
     pub fn is_changing(&self) -> bool {
-        self.changing.try_lock().is_err()
+        self.change_lock.try_lock().is_err()
     }
 
-    /// The condition of a node whose migrations are not done.
+    /// The warning to report while this node's migrations are not finished.
+    // RENAME: unfinished_migrations
     pub fn unfinished(&self) -> Option<Failure> {
-        let hindrance = self.migrating.lock().hindrance.clone().map(|(_, why)| why);
-        let why = hindrance.map_or_else(
-            || {
+        if !self.state_file.memory().migrating {
+            return None;
+        }
+        let reason = match &self.migration_facts.lock().finish_failure {
+            Some((_, failure)) => failure.message.clone(),
+            None => {
                 "kctl finishes them once every node of the group is proven to run the new release"
                     .to_owned()
-            },
-            |why| why.message,
-        );
-        let message = format!("migrations of plugins are not finished; {why}");
-        self.record
-            .memory()
-            .migrating
-            .then(|| Failure::new(Code::MIGRATIONS_UNFINISHED, message))
+            }
+        };
+        let message = format!("migrations of plugins are not finished; {reason}");
+        Some(Failure::new(Code::MIGRATIONS_UNFINISHED, message))
     }
 
     /// `None` if the node has no database, or none of `plugins` has tables.
-    fn migrations<'a>(
+    fn plan_migrations<'a>(
         &'a self,
         plugins: &[&PluginName],
         conf: &'a [u8],
@@ -157,7 +162,7 @@ impl Kong {
         environment: &Environment,
     ) -> Result<Option<Migrations<'a>>, Failure> {
         let dialect = self.dialect();
-        let directory = self.running_in();
+        let directory = self.working_dir();
         let parsed = NodeConf::parse(conf, dialect.grammar)?;
         let home = ConfigHome::of(|key| {
             environment

@@ -16,54 +16,62 @@ impl Kong {
     ///
     /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So if the present list
     /// fails too, it is enough that the plugin loads beside Kong's own.
-    pub(super) async fn tried_for_start(
+    pub(super) async fn preflight_for_next_start(
         &self,
         wanted: &WantedPlugins,
         plugin: &PluginName,
-        how: Preflight,
+        mode: Preflight,
     ) -> Result<(Environment, Option<Failure>), Failure> {
-        let dialect = self.ask_version().await?;
-        let started = start_environment::of_next_start(self.prefix());
-        start_environment::check(&started, wanted)?;
-        let (conf, edited) = self.edited(&self.change_for(wanted))?;
+        let dialect = self.detect_version().await?;
+        let start_variables = start_environment::of_next_start(self.prefix());
+        start_environment::check(&start_variables, wanted)?;
+        let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok((Environment::new(), None));
         }
 
-        self.try_servers(wanted, &edited).await?;
-        let prepared = self.prepared().ok();
+        self.test_servers(wanted, &edited).await?;
+        let prepared = self.read_prepared().ok();
         let cli = self.cli(None)?;
-        let mut environment = self.start_settings(&cli, &conf, wanted, &started).await?;
+        let mut environment = self
+            .next_start_environment(&cli, &conf, wanted, &start_variables)
+            .await?;
         let declared = prepared
             .as_ref()
-            .and_then(|prepared| self.declared_file(prepared));
-        let directory = self.running_in();
-        let trial = self.trial(&cli, &environment, &directory, how);
-        let refitted = self.refit_file(wanted)?.map(|(_, text)| text);
-        let trial = Trial {
+            .and_then(|prepared| self.declarative_file_path(prepared));
+        let directory = self.working_dir();
+        let whole_list = self.preflight_check(&cli, &environment, &directory, mode);
+        let refitted = self.fit_declarative_file(wanted)?.map(|(_, text)| text);
+        let whole_list = Trial {
             declared: declared.as_deref(),
             refitted: refitted.as_deref(),
             must_start: true,
-            ..trial
+            ..whole_list
         };
-        let Err(failure) = self.noted(trial.load(&edited).await) else {
-            return Ok((environment, None));
+        let failure = match whole_list.load(&edited).await {
+            Ok(checked) => {
+                self.record_skipped_checks(checked);
+                return Ok((environment, None));
+            }
+            Err(failure) => failure,
         };
+
+        // The failure is final, unless another plugin may be its cause.
         let rejects_file = failure.code == Code::DECLARATIVE_CONFIG_INVALID
             && !failure.message.contains("not enabled");
         if rejects_file
             || is_inconclusive(&failure.code)
-            || trial.rejection(&conf.text).await.is_none()
+            || whole_list.find_existing_failure(&conf.text).await.is_none()
         {
             return Err(failure);
         }
 
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
-        let alone = Trial {
+        let plugin_alone = Trial {
             must_start: true,
-            ..self.trial(&cli, &environment, &directory, how)
+            ..self.preflight_check(&cli, &environment, &directory, mode)
         };
-        self.noted(alone.load(&edited).await)?;
+        self.record_skipped_checks(plugin_alone.load(&edited).await?);
         let message = format!(
             "another plugin still keeps Kong from starting: {}",
             failure.message

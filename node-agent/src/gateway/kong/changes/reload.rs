@@ -1,4 +1,7 @@
 //! Makes the running Kong load its prepared configuration: by a signal, by `kong reload`, or by a restart.
+//!
+//! The agent first replaces the plugin servers and records a baseline. It then sends SIGHUP itself
+//! where that is safe, because `kong reload` renders everything again. `prove.rs` judges the result.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -7,7 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{ConfigHome, Failure, Purpose, StepWord};
 
-use super::enact::passed;
+use super::conf_files::fault_point;
 use super::prove::ReloadBaseline;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::kong_env::KongEnv;
@@ -25,6 +28,14 @@ pub(super) enum ReloadFailure {
     NotSent(Failure),
     /// A HUP was sent, or may have been.
     Sent(Failure),
+}
+
+impl ReloadFailure {
+    pub(super) fn into_failure(self) -> Failure {
+        match self {
+            Self::NotSent(failure) | Self::Sent(failure) => failure,
+        }
+    }
 }
 
 impl Kong {
@@ -61,12 +72,12 @@ impl Kong {
         environment: &Environment,
         progress: Progress<'_>,
     ) -> Result<(), ReloadFailure> {
-        let prepared = self.prepared().map_err(ReloadFailure::NotSent)?;
-        let tree = self.running().map_err(ReloadFailure::NotSent)?;
+        let prepared = self.read_prepared().map_err(ReloadFailure::NotSent)?;
+        let tree = self.running_processes().map_err(ReloadFailure::NotSent)?;
 
         // Before Kong 3, `kong reload` does not check the database. A restart would leave Kong down.
         if let Some(outage) = self.confirm_outage().await
-            && (self.restarts() || prepared.dialect.version.line() < (3, 0))
+            && (self.must_restart() || prepared.dialect.version.line() < (3, 0))
         {
             return Err(ReloadFailure::NotSent(outage));
         }
@@ -74,8 +85,8 @@ impl Kong {
         // Mark the log and record the reload before the signal.
         // The proof, even after a crash, reads only newer log lines.
         let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
-        let earlier: Option<PathBuf> = self
-            .record
+        let proven_link_dir: Option<PathBuf> = self
+            .state_file
             .memory()
             .proof
             .and_then(|proof| proof.wanted.link_dir);
@@ -84,24 +95,25 @@ impl Kong {
             .await
             .flatten();
         *self.ready_at.lock() = None;
-        let ends_distress = self.is_in_distress();
-        let may_end_harm = ends_distress || self.record.memory().ends_a_release(wanted);
-        self.record
+
+        let has_broken_workers = self.has_broken_workers();
+        let may_end_harm = has_broken_workers || self.state_file.memory().ends_a_release(wanted);
+        self.state_file
             .sending(
                 &tree,
-                earlier,
+                proven_link_dir,
                 wanted.link_dir.clone(),
                 log.marks(),
                 cli.template_path(),
             )
             .map_err(ReloadFailure::NotSent)?;
-        let mut before = ReloadBaseline {
+        let mut baseline = ReloadBaseline {
             at: process::ticks_now(),
             readiness,
-            log: self.record.memory().log_of(&tree),
+            log: self.state_file.memory().log_of(&tree),
             tree,
             restarts: false,
-            ends_distress,
+            has_broken_workers,
             new_servers: new_servers
                 .iter()
                 .map(|server| (server.clone(), server.exits().count))
@@ -109,35 +121,37 @@ impl Kong {
         };
 
         progress(StepWord::Reloading);
-        if self.restarts() {
-            before.restarts = true;
+        if self.must_restart() {
+            baseline.restarts = true;
             // If this agent ends before Kong is up again, the next agent starts Kong.
-            self.record.restarting().map_err(ReloadFailure::NotSent)?;
+            self.state_file
+                .restarting()
+                .map_err(ReloadFailure::NotSent)?;
             self.restart(cli, &prepared, environment)
                 .await
                 .map_err(ReloadFailure::Sent)?;
             progress(StepWord::Proving);
             return self
-                .prove(wanted, &mut before)
+                .prove_reload(wanted, &mut baseline)
                 .await
                 .map_err(ReloadFailure::Sent);
         }
 
-        passed("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
-        if !(self
-            .signal_suffices(&prepared, &before.tree, may_end_harm)
+        fault_point("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
+        let is_signalled = self
+            .is_signal_enough(&prepared, &baseline.tree, may_end_harm)
             .await
-            && before.tree.hang_up())
-        {
-            self.run_reload(cli, &prepared, environment, &before.tree)
+            && baseline.tree.hang_up();
+        if !is_signalled {
+            self.run_reload(cli, &prepared, environment, &baseline.tree)
                 .await
                 .map_err(ReloadFailure::NotSent)?;
         }
 
         // Kong may reject the configuration after either, so only the proof decides.
-        passed("kong.reload", "done").map_err(ReloadFailure::Sent)?;
+        fault_point("kong.reload", "done").map_err(ReloadFailure::Sent)?;
         progress(StepWord::Proving);
-        self.prove(wanted, &mut before)
+        self.prove_reload(wanted, &mut baseline)
             .await
             .map_err(ReloadFailure::Sent)
     }
@@ -157,16 +171,10 @@ impl Kong {
             environment.insert("KONG_DECLARATIVE_CONFIG".into(), file.to_owned());
         }
 
-        match cli
-            .run(
-                &["reload", "-p", &prefix],
-                &environment,
-                self.limits.command,
-            )
-            .await
-        {
-            Ok(ended) if ended.succeeded() => Ok(()),
-            Ok(ended) => Err(self.not_reloaded(&ended, tree)),
+        let args = ["reload", "-p", &prefix];
+        match cli.run(&args, &environment, self.limits.command).await {
+            Ok(output) if output.succeeded() => Ok(()),
+            Ok(output) => Err(self.explain_reload_failure(&output, tree)),
             // The command may have been stopped before or after it sent the signal. Only the processes show which.
             Err(failure) if failure.code == Code::KONG_HANGS => {
                 tracing::warn!(%failure, "checking whether `kong reload` sent the signal");
@@ -177,8 +185,8 @@ impl Kong {
     }
 
     /// Why `kong reload` sent no signal to the master of `tree`.
-    fn not_reloaded(&self, ended: &CommandOutput, tree: &ProcessTree) -> Failure {
-        let words = ended.words();
+    fn explain_reload_failure(&self, output: &CommandOutput, tree: &ProcessTree) -> Failure {
+        let words = output.words();
         if !words.contains("nginx not running") {
             let is_database = kong_messages::is_about_database(&words);
             let code = if is_database {
@@ -186,12 +194,12 @@ impl Kong {
             } else {
                 Code::RELOAD_FAILED
             };
-            return Failure::new(code, ended.quoted());
+            return Failure::new(code, output.quoted());
         }
         if ProcessTree::of(self.prefix())
             .is_none_or(|now| now.master != tree.master || now.is_quitting())
         {
-            return Failure::new(Code::KONG_DOWN, ended.quoted());
+            return Failure::new(Code::KONG_DOWN, output.quoted());
         }
 
         // Kong says the same of a master that it cannot find or may not signal.
@@ -199,15 +207,16 @@ impl Kong {
             "Kong runs, but `kong reload` cannot signal its master; {} must hold {}: {}",
             self.prefix().join("pids/nginx.pid").display(),
             tree.master.pid,
-            ended.quoted()
+            output.quoted()
         );
         Failure::new(Code::RELOAD_FAILED, message)
     }
 
-    /// Whether a HUP after `kong prepare` does all that `kong reload` does. Before Kong 3, that command carries a declarative
-    /// configuration over. It also checks the pid file, and the database, which the agent can do only through an API. A reload
-    /// that may end harm waits for neither check, unless the database is known to be away.
-    async fn signal_suffices(
+    /// Whether a HUP after `kong prepare` does all that `kong reload` does.
+    ///
+    /// That command also checks the pid file and the database. A reload that `may_end_harm` to
+    /// clients waits for neither check, unless the database is known to be down.
+    async fn is_signal_enough(
         &self,
         prepared: &KongEnv,
         tree: &ProcessTree,
@@ -219,9 +228,14 @@ impl Kong {
             return false;
         }
         if prepared.home() != ConfigHome::Database {
+            // Before Kong 3, only the command carries a declarative configuration over.
             return prepared.dialect.version.line() >= (3, 0);
         }
-        match self.admin(prepared).or_else(|| self.status_api(prepared)) {
+        // The agent can check the database only through one of Kong's APIs.
+        match self
+            .admin_api(prepared)
+            .or_else(|| self.status_api(prepared))
+        {
             Some(_) if self.database_outage.ongoing().is_some() => false,
             Some(api) => may_end_harm || api.check_database().await.is_ok(),
             None => false,

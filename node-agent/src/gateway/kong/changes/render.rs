@@ -22,36 +22,40 @@ use crate::gateway::scratch::Scratch;
 use crate::guarded;
 
 impl Kong {
-    pub(crate) fn template(&self, tree: Option<&ProcessTree>) -> Option<Template> {
-        let found = || {
-            start_command::template(self.prefix(), tree)
-                .or_else(|| self.record.memory().template(tree))
-        };
+    /// Finds the custom nginx template: in the agent's configuration, in Kong's start command, or
+    /// in the record of the last reload.
+    pub(crate) fn find_template(&self, tree: Option<&ProcessTree>) -> Option<Template> {
+        let path = self
+            .config
+            .nginx_conf
+            .clone()
+            .or_else(|| start_command::template(self.prefix(), tree))
+            .or_else(|| self.state_file.memory().template(tree))?;
         Some(Template {
-            path: self.config.nginx_conf.clone().or_else(found)?,
+            path,
             prefix: self.prefix().to_owned(),
         })
     }
 
-    /// Checks that a reload keeps nginx's configuration. Uses what [`Self::environment`] has rendered, and runs no command.
+    /// Checks that a reload keeps nginx's configuration. Uses what [`Self::infer_environment`] has rendered, and runs no command.
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
-    pub(super) fn keeps_nginx_conf(&self, cli: &Cli, tree: &ProcessTree) -> Result<(), Failure> {
-        // The check passed before that edit. An interrupted `prepare` may have left incomplete files since.
-        if self
-            .record
-            .memory()
-            .pending
-            .is_some_and(|edit| edit.master == Some(tree.master))
-        {
+    pub(super) fn check_keeps_nginx_conf(
+        &self,
+        cli: &Cli,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        // The check passed before the pending edit. An interrupted `prepare` may have left incomplete files since.
+        let pending_edit = self.state_file.memory().pending;
+        if pending_edit.is_some_and(|edit| edit.master == Some(tree.master)) {
             return Ok(());
         }
-        let option =
+        let advice =
             "name that file as kong.nginx_conf in the agent's configuration and restart the agent";
-        self.inferred
+        self.environment_cache
             .rendered()
-            .check(self.prefix(), cli.template_path(), option)
+            .check(self.prefix(), cli.template_path(), advice)
     }
 
     /// Checks that a repair of kong.conf keeps the template. Renders the prepared settings, because those in the file
@@ -59,14 +63,18 @@ impl Kong {
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
+    // RENAME: check_keeps_template
     pub async fn keeps_template(&self) -> Result<(), Failure> {
-        let renders = self.ask_version().await?.takes == ReloadMethod::Reload;
-        let (true, Some(tree), Ok(prepared), Ok(settings)) = (
-            renders,
-            ProcessTree::of(self.prefix()),
-            self.prepared(),
-            guarded::read(self.prepared_path()),
-        ) else {
+        if self.detect_version().await?.takes != ReloadMethod::Reload {
+            return Ok(());
+        }
+        let Some(tree) = ProcessTree::of(self.prefix()) else {
+            return Ok(());
+        };
+        let Ok(prepared) = self.read_prepared() else {
+            return Ok(());
+        };
+        let Ok(settings) = guarded::read(self.prepared_path()) else {
             return Ok(());
         };
 
@@ -94,13 +102,13 @@ impl Kong {
         )
     }
 
-    /// Fills the cache of [`Self::environment`].
+    /// Fills the cache of [`Self::infer_environment`].
     pub(crate) async fn render_ahead(&self) -> Option<Environment> {
-        let conf = self.conf().ok()?;
-        let prepared = self.prepared().ok()?;
+        let conf = self.read_conf().ok()?;
+        let prepared = self.read_prepared().ok()?;
         let tree = ProcessTree::of(self.prefix())?;
         let cli = self.cli(Some(&tree)).ok()?;
-        self.environment(
+        self.infer_environment(
             &cli,
             &conf.text,
             &prepared,
@@ -112,7 +120,7 @@ impl Kong {
     }
 
     /// The environment in which rendering `text` changes only settings that kctl manages.
-    pub(super) async fn environment(
+    pub(super) async fn infer_environment(
         &self,
         cli: &Cli,
         text: &[u8],
@@ -132,7 +140,7 @@ impl Kong {
             ours: &ours,
         };
         let inferred = self
-            .inferred
+            .environment_cache
             .settle(&renderer, text, prepared, master)
             .await;
         let inferred = inferred.map_err(|failure| self.upgrade.lock().explain(failure))?;
@@ -143,9 +151,7 @@ impl Kong {
             .collect())
     }
 
-    /// Keys whose values may differ from the running Kong. These are the keys of kctl's nginx lines, in the current
-    /// file, in `text` and in the last proof. They are also the keys of the user's lines that plugins need and that
-    /// Kong has not loaded yet, and those that change with kctl's plugin servers.
+    /// The keys whose values may differ from the running Kong once `text` is its kong.conf.
     pub(super) fn changing_keys(
         &self,
         text: &[u8],
@@ -153,15 +159,19 @@ impl Kong {
         prepared: &KongEnv,
     ) -> Result<BTreeSet<String>, Failure> {
         let conf = NodeConf::parse(text, self.dialect().grammar)?;
-        let present = self.conf()?.conf;
-        let mut keys = &present.own_nginx_keys() | &conf.own_nginx_keys();
+        let current = self.read_conf()?.conf;
+
+        // kctl's nginx lines before and after the edit, and the keys that change with its plugin servers.
+        let mut keys = &current.own_nginx_keys() | &conf.own_nginx_keys();
         keys.extend(super::servers::shared_keys([
-            &present,
+            &current,
             &conf,
             &prepared.conf,
         ]));
+
+        // The nginx settings of the proven and of the wanted releases.
         let proven = self
-            .record
+            .state_file
             .memory()
             .proof
             .map(|proof| proof.wanted.nginx())
@@ -172,15 +182,19 @@ impl Kong {
                 .chain(wanted.nginx())
                 .map(|setting| setting.key),
         );
-        let users = conf.users_nginx();
-        let running = prepared.conf.nginx();
-        let explained = |key: &str| running.iter().all(|s| s.key != key || users.contains(s));
-        let needed = wanted.listed.values().flat_map(|release| &release.nginx);
-        keys.extend(
-            needed
-                .filter(|s| users.contains(s) && explained(&s.key))
-                .map(|s| s.key.clone()),
-        );
+
+        // The user's lines that plugins need, which Kong may not have loaded yet.
+        let user_settings = conf.users_nginx();
+        let running_settings = prepared.conf.nginx();
+        for needed in wanted.listed.values().flat_map(|release| &release.nginx) {
+            let keeps_running_values = running_settings
+                .iter()
+                .filter(|setting| setting.key == needed.key)
+                .all(|setting| user_settings.contains(setting));
+            if user_settings.contains(needed) && keeps_running_values {
+                keys.insert(needed.key.clone());
+            }
+        }
         Ok(keys)
     }
 }

@@ -18,12 +18,12 @@ impl Kong {
     ///
     /// # Errors
     /// `RESTART_IN_FOREGROUND`, `RESTART_LOSES_ENVIRONMENT`.
-    pub(super) fn can_be_restarted(
+    pub(super) fn check_can_restart(
         &self,
         prepared: &KongEnv,
         tree: Option<&ProcessTree>,
     ) -> Result<(), Failure> {
-        if !self.restarts() {
+        if !self.must_restart() {
             return Ok(());
         }
         start_environment::can_restart(
@@ -58,13 +58,18 @@ impl Kong {
         let main_env = prepared.get("nginx_main_env").unwrap_or_default();
         environment.extend(start_environment::to_restart_with(main_env, &cli.identity));
         // Relative entries of Kong's Lua path start in the directory in which it is started.
-        let ended = cli
-            .run_in(&self.running_in(), &args, &environment, self.limits.command)
+        let output = cli
+            .run_in(
+                &self.working_dir(),
+                &args,
+                &environment,
+                self.limits.command,
+            )
             .await?;
-        if ended.succeeded() {
+        if output.succeeded() {
             return Ok(());
         }
-        let words = ended.words();
+        let words = output.words();
         let code = if kong_messages::is_about_database(&words) {
             Code::DATABASE_UNREACHABLE
         } else {
@@ -72,7 +77,7 @@ impl Kong {
         };
         Err(Failure::new(
             kong_messages::load_failure_code(&words, code),
-            ended.quoted(),
+            output.quoted(),
         ))
     }
 }

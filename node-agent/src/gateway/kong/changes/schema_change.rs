@@ -1,6 +1,9 @@
-//! Changes configurations together with the release, where its schema has fewer fields or more.
+//! Adapts configurations to a release whose schema has other fields than the running one.
 //!
-//! A database needs no write: Kong skips unknown fields when it reads an entity. A declarative file has to fit before the reload.
+//! To *fit* a configuration means to take out the values for which the release has no field. A
+//! database needs no write, because Kong skips unknown fields when it reads an entity. A declarative
+//! file has to fit before the reload. kctl fits only its own entries there, and keeps the values
+//! behind the marker [`KEPT`] until a release has their fields again.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -30,16 +33,16 @@ impl Kong {
 
     /// What the workers are proven to run.
     pub(crate) fn running_plugins(&self) -> WantedPlugins {
-        let memory = self.record.memory();
-        let proof = ProcessTree::of(self.prefix()).and_then(|tree| memory.proof_of(&tree));
+        let state = self.state_file.memory();
+        let proof = ProcessTree::of(self.prefix()).and_then(|tree| state.proof_of(&tree));
         proof.map(|proof| proof.wanted.clone()).unwrap_or_default()
     }
 
     pub(super) async fn learn_running_schemas(&self) {
-        let Ok(prepared) = self.prepared() else {
+        let Ok(prepared) = self.read_prepared() else {
             return;
         };
-        let Some(api) = self.admin(&prepared) else {
+        let Some(api) = self.admin_api(&prepared) else {
             return;
         };
         self.unless_unresponsive(
@@ -49,53 +52,52 @@ impl Kong {
         .await;
     }
 
-    /// Removes the values from the `stored` entities that the wanted release may drop, so that the preflight does not reject them.
+    /// Removes the values from the `configs` entities that the wanted release may drop, so that the preflight does not reject them.
     pub(super) fn fit_entities(
         &self,
         plugin: &PluginName,
         wanted: &WantedPlugins,
         check: &ConfigCheck,
-        stored: &mut ExistingConfigs,
+        configs: &mut ExistingConfigs,
     ) {
         let schema_in =
             |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
-        let Some(next) = schema_in(wanted) else {
+        let Some(new_schema) = schema_in(wanted) else {
             return;
         };
-        let present = self
-            .record
+        let running_schema = self
+            .state_file
             .memory()
             .proof
             .and_then(|proof| schema_in(&proof.wanted));
 
-        if let Some(present) = &present {
-            stored.hidden = self.hidden_fields(plugin);
-            stored
-                .hidden
-                .values_mut()
-                .for_each(|paths| paths.retain(|path| !present.has(path)));
+        if let Some(running_schema) = &running_schema {
+            configs.hidden = self.hidden_fields(plugin);
+            for paths in configs.hidden.values_mut() {
+                paths.retain(|path| !running_schema.has(path));
+            }
         }
 
-        for entity in &mut stored.entities {
+        for entity in &mut configs.entities {
             let mut body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
             let Some(Value::Object(config)) = body.get_mut("config") else {
                 continue;
             };
             let loses_only_defaults = || {
-                present.as_ref().is_some_and(|present| {
-                    losses(present, &next, config)
+                running_schema.as_ref().is_some_and(|running_schema| {
+                    losses(running_schema, &new_schema, config)
                         .iter()
                         .all(|loss| loss.is_default)
                 })
             };
             let may_drop = check.goes_back || loses_only_defaults();
-            if fit(&next, config).is_empty() {
+            if fit(&new_schema, config).is_empty() {
                 continue;
             }
             if may_drop {
                 entity.body = body.to_string();
             } else {
-                stored.has_unknown_fields = true;
+                configs.has_unknown_fields = true;
             }
         }
     }
@@ -114,9 +116,13 @@ impl Kong {
         written: impl Iterator<Item = String>,
         deleted: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let known = self.own_entries();
-        let ids: BTreeSet<String> = known.difference(deleted).cloned().chain(written).collect();
-        if ids == known {
+        let recorded_ids = self.own_entries();
+        let ids: BTreeSet<String> = recorded_ids
+            .difference(deleted)
+            .cloned()
+            .chain(written)
+            .collect();
+        if ids == recorded_ids {
             return Ok(());
         }
         let path = self.own_entries_path();
@@ -138,19 +144,19 @@ impl Kong {
         if self.own_entries().is_empty() {
             return None;
         }
-        let path = self.declared_file(&self.prepared().ok()?)?;
+        let path = self.declarative_file_path(&self.read_prepared().ok()?)?;
         let text = read_text(&path, &self.identity().rights).ok()?;
         Some((path, text))
     }
 
     /// Whether the declarative file has values that wait for a release with their fields.
-    pub(super) fn keeps_values(&self) -> bool {
+    pub(super) fn has_kept_values(&self) -> bool {
         self.read_own_file()
             .is_some_and(|(_, text)| text.contains(KEPT))
     }
 
     /// The declarative file with the text that it needs for `wanted`; `None` if it fits.
-    pub(super) fn refit_file(
+    pub(super) fn fit_declarative_file(
         &self,
         wanted: &WantedPlugins,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
@@ -175,23 +181,23 @@ impl Kong {
     }
 
     /// Writes kong.conf, and fits the declarative file to `wanted`.
-    pub(super) fn write_and_refit(
+    pub(super) fn write_conf_and_declarative_file(
         &self,
         change: &ConfChange,
         wanted: &WantedPlugins,
     ) -> Result<(), Failure> {
-        let Some((file, text)) = self.refit_file(wanted)? else {
-            return self.write(change);
+        let Some((file, text)) = self.fit_declarative_file(wanted)? else {
+            return self.write_conf(change);
         };
         let staged = file.stage(&text)?;
         // Kong must be able to start between the two writes, so the file lacks a value until kong.conf has its release.
         let restores_values = text.matches(KEPT).count() < file.text.matches(KEPT).count();
         if restores_values {
-            self.write(change)?;
+            self.write_conf(change)?;
             staged.commit()
         } else {
             staged.commit()?;
-            self.write(change)
+            self.write_conf(change)
         }
     }
 }

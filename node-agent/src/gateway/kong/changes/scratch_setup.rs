@@ -1,4 +1,11 @@
-//! Sets up the scratch Kongs that test a list of plugins with this node's settings.
+//! Gathers what a preflight needs from this node, and runs it. `scratch/preflight.rs` has the checks.
+//!
+//! The work has three layers, each of which calls the next:
+//!
+//! 1. [`Kong::run_preflight`] repeats the test if it lacked a schema that may change the result.
+//! 2. [`Kong::test_with_existing_configs`] reads the configurations of the plugins that change.
+//! 3. [`Kong::test_in_scratch`] checks that a reload would keep the node's other settings, and then
+//!    tests the edited kong.conf in a scratch prefix.
 
 use std::path::Path;
 
@@ -9,221 +16,271 @@ use kctl_shared::spec::Failure;
 
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
+use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::config_cache;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessTree, start_environment};
-use crate::gateway::scratch::preflight::{Checked, ExistingConfigs, Trial};
+use crate::gateway::scratch::preflight::{
+    Checked, ExistingConfigs, HiddenFields, Trial, is_about_configs,
+};
 use crate::gateway::{ConfigChecks, Preflight, WantedPlugins};
 
 impl Kong {
-    /// As [`Self::tried_with_configs`]. That fits the configurations only to known schemas, so it is repeated if a schema that
-    /// may matter becomes known.
+    /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
+    ///
+    /// Before the test, configurations lose the values that the new release may drop. That takes the
+    /// releases' schemas, which only a started Kong can tell. So the test may have to run twice.
     pub(super) async fn run_preflight(
         &self,
         wanted: &WantedPlugins,
-        how: Preflight,
-        plugins: &ConfigChecks,
+        mode: Preflight,
+        checks: &ConfigChecks,
     ) -> Result<(), Failure> {
-        self.ask_version().await?;
+        self.detect_version().await?;
         self.learn_running_schemas().await;
-        let schemas = self.schemas();
-        let running = self.running_plugins();
-        let mut needed = vec![wanted];
-        // Only the running release knows which values are defaults.
-        if plugins.values().any(|check| !check.goes_back) {
-            needed.push(&running);
-        }
-        let count_unknown = || {
-            needed
-                .iter()
-                .map(|plugins| schemas.count_unknown(plugins))
-                .sum::<usize>()
-        };
-        let unknown = count_unknown();
 
-        let verdict = self.tried_with_configs(wanted, how, plugins).await;
-        let may_change = match &verdict {
-            Ok(()) => self.keeps_values(),
-            Err(failure) => matches!(
-                failure.code,
-                Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID
-            ),
-        };
-        if !may_change {
-            return verdict;
+        let running = self.running_plugins();
+        let mut plugin_lists = vec![wanted];
+        // Only the schema of the running release tells which values are defaults.
+        if checks.values().any(|check| !check.goes_back) {
+            plugin_lists.push(&running);
         }
-        for plugins in &needed {
-            if schemas.count_unknown(plugins) > 0 {
-                let _judged_below = self.tried(plugins, Preflight::Boot, &[]).await;
+        let unknown_before = self.count_unknown_schemas(&plugin_lists);
+
+        let result = self.test_with_existing_configs(wanted, mode, checks).await;
+        let depends_on_schemas = match &result {
+            Ok(()) => self.has_kept_values(),
+            Err(failure) => is_about_configs(&failure.code),
+        };
+        if depends_on_schemas {
+            self.boot_to_learn_schemas(&plugin_lists).await;
+            if self.count_unknown_schemas(&plugin_lists) < unknown_before {
+                return self.test_with_existing_configs(wanted, mode, checks).await;
             }
         }
-        if count_unknown() < unknown {
-            self.tried_with_configs(wanted, how, plugins).await
-        } else {
-            verdict
+        result
+    }
+
+    fn count_unknown_schemas(&self, plugin_lists: &[&WantedPlugins]) -> usize {
+        let schemas = self.schemas();
+        plugin_lists
+            .iter()
+            .map(|plugins| schemas.count_unknown(plugins))
+            .sum()
+    }
+
+    async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
+        for plugins in plugin_lists {
+            if self.schemas().count_unknown(plugins) > 0 {
+                // The boot check saves the schemas. Its verdict does not matter here.
+                let _verdict = self.test_in_scratch(plugins, Preflight::Boot, &[]).await;
+            }
         }
     }
 
-    /// As [`Self::tried`], with the configurations that `plugins` have in Kong.
-    async fn tried_with_configs(
+    /// Tests `wanted` with the configurations that the plugins in `checks` have in Kong.
+    async fn test_with_existing_configs(
         &self,
         wanted: &WantedPlugins,
-        how: Preflight,
-        plugins: &ConfigChecks,
+        mode: Preflight,
+        checks: &ConfigChecks,
     ) -> Result<(), Failure> {
-        let Some(prepared) = self.prepared().ok().filter(|_| !plugins.is_empty()) else {
-            return self.tried(wanted, how, &[]).await;
-        };
-        let owner = self.admin(&prepared);
-        let names = Vec::from_iter(plugins.keys());
-        let reading = async {
-            let entities = match &owner {
-                Some(api) => api.entities_of(&names).await?,
-                None => names
-                    .iter()
-                    .map(|n| config_cache::entities(self.prefix(), &prepared, n.as_str()))
-                    .collect(),
-            };
-            let stored = entities
-                .into_iter()
-                .zip(plugins.values().map(|check| check.secrets.clone()));
-            let stored = stored.map(|(entities, secrets)| ExistingConfigs {
-                entities,
-                secrets,
-                owner: owner.clone(),
-                hidden: Default::default(),
-                has_unknown_fields: false,
-            });
-            Ok::<Vec<_>, Failure>(stored.collect())
+        let prepared = match self.read_prepared() {
+            Ok(prepared) if !checks.is_empty() => prepared,
+            _ => return self.test_in_scratch(wanted, mode, &[]).await,
         };
 
-        let goes_back = plugins.values().all(|check| check.goes_back);
-        // The new release may be the fix for an Admin API that does not work.
-        let why = match self.unless_unresponsive(&prepared, reading).await {
-            Some(Ok(mut stored)) => {
-                for (stored, (plugin, check)) in stored.iter_mut().zip(plugins) {
-                    self.fit_entities(plugin, wanted, check, stored);
-                }
-                return self.tried(wanted, how, &stored).await;
-            }
-            Some(Err(failure)) if failure.code == Code::DATABASE_UNREACHABLE => {
-                return Err(failure);
-            }
-            Some(Err(failure))
-                if how.max(self.config.preflight) == Preflight::Boot && !goes_back =>
-            {
+        let reading = self.read_existing_configs(&prepared, wanted, checks);
+        let reason = match self.unless_unresponsive(&prepared, reading).await {
+            Some(Ok(configs)) => return self.test_in_scratch(wanted, mode, &configs).await,
+            Some(Err(failure)) if !self.can_skip_configs(&failure, mode, checks) => {
                 return Err(failure);
             }
             Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),
             None => "Kong's workers did not answer".to_owned(),
         };
-        self.tried(wanted, how, &[]).await?;
-        let names: Vec<&str> = plugins.keys().map(PluginName::as_str).collect();
+
+        // Go on without the configurations: the new release may be the fix for the Admin API.
+        self.test_in_scratch(wanted, mode, &[]).await?;
+        let names: Vec<&str> = checks.keys().map(PluginName::as_str).collect();
         let message = format!(
-            "{why}, so the configurations of {} were not checked",
+            "{reason}, so the configurations of {} were not checked",
             names.join(", ")
         );
-        *self.unchecked.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
+        *self.skipped_checks.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
         Ok(())
     }
 
-    /// Loads the list of `wanted` in a scratch Kong, which also validates the `stored` entities if it is started.
-    pub(super) async fn tried(
+    /// Whether the preflight may pass although reading the configurations ended with `failure`.
+    fn can_skip_configs(&self, failure: &Failure, mode: Preflight, checks: &ConfigChecks) -> bool {
+        if failure.code == Code::DATABASE_UNREACHABLE {
+            return false;
+        }
+        let is_rollback = checks.values().all(|check| check.goes_back);
+        is_rollback || mode.max(self.config.preflight) == Preflight::Parse
+    }
+
+    /// Reads the configurations of each plugin in `checks`, as its release in `wanted` would get them.
+    async fn read_existing_configs(
+        &self,
+        prepared: &KongEnv,
+        wanted: &WantedPlugins,
+        checks: &ConfigChecks,
+    ) -> Result<Vec<ExistingConfigs>, Failure> {
+        let node_api = self.admin_api(prepared);
+        let names: Vec<_> = checks.keys().collect();
+        let entities_by_plugin = match &node_api {
+            Some(api) => api.entities_of(&names).await?,
+            None => names
+                .iter()
+                .map(|name| config_cache::entities(self.prefix(), prepared, name.as_str()))
+                .collect(),
+        };
+
+        let mut all_configs = Vec::new();
+        for ((plugin, check), entities) in checks.iter().zip(entities_by_plugin) {
+            let mut configs = ExistingConfigs {
+                entities,
+                secrets: check.secrets.clone(),
+                node_api: node_api.clone(),
+                hidden: HiddenFields::new(),
+                has_unknown_fields: false,
+            };
+            self.fit_entities(plugin, wanted, check, &mut configs);
+            all_configs.push(configs);
+        }
+        Ok(all_configs)
+    }
+
+    /// Tests the plugins of `wanted` and their `existing_configs` in a scratch prefix.
+    async fn test_in_scratch(
         &self,
         wanted: &WantedPlugins,
-        how: Preflight,
-        stored: &[ExistingConfigs],
+        mode: Preflight,
+        existing_configs: &[ExistingConfigs],
     ) -> Result<(), Failure> {
-        let dialect = self.ask_version().await?;
-        let (conf, edited) = self.edited(&self.change_for(wanted))?;
+        let dialect = self.detect_version().await?;
+        let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok(());
         }
-        self.try_servers(wanted, &edited).await?;
+        self.test_servers(wanted, &edited).await?;
 
         let tree = ProcessTree::of(self.prefix());
-        let prepared = self.prepared().ok();
+        let prepared = self.read_prepared().ok();
         let cli = self.cli(tree.as_ref())?;
-        let started = start_environment::of(tree.as_ref());
         let environment = match &prepared {
             Some(prepared) => {
-                // Kong would reject the reload.
-                self.declared(prepared)?;
-                self.unless_unresponsive(
-                    prepared,
-                    self.reload_keeps_entities(prepared, &wanted.unlisted),
-                )
-                .await
-                .transpose()?;
-                self.can_be_restarted(prepared, tree.as_ref())?;
-                effective::check_directives(&conf, prepared, &self.ours, &self.explained(wanted))?;
-                effective::check_nginx(&conf, prepared, &self.own_nginx(&conf, wanted))?;
-                effective::check_servers(&conf, prepared, wanted)?;
-                start_environment::check(&started, wanted)?;
-                let master = tree.as_ref().map(|t| t.master);
-                let environment = self
-                    .environment(&cli, &edited, prepared, wanted, master)
+                self.check_reload_is_safe(wanted, &conf, prepared, tree.as_ref())
                     .await?;
-                tree.iter()
-                    .try_for_each(|tree| self.keeps_nginx_conf(&cli, tree))?;
-                self.inferred.compare(&started);
-                environment
+                self.infer_checked_environment(&cli, &edited, prepared, wanted, tree.as_ref())
+                    .await?
             }
             // Kong was never started here, so there are no running settings to preserve.
             None => Environment::new(),
         };
 
-        let directory = self.running_in();
-        let declared = prepared
+        let directory = self.working_dir();
+        let declarative_file = prepared
             .as_ref()
-            .and_then(|prepared| self.declared_file(prepared));
+            .and_then(|prepared| self.declarative_file_path(prepared));
         // A fitted file would hide that the release rejects a value which it may not drop.
-        let may_refit = stored.iter().all(|stored| !stored.has_unknown_fields);
-        let refitted = if may_refit {
-            self.refit_file(wanted)?.map(|(_, text)| text)
-        } else {
+        let new_declarative_text = if existing_configs
+            .iter()
+            .any(|configs| configs.has_unknown_fields)
+        {
             None
+        } else {
+            self.fit_declarative_file(wanted)?.map(|(_, text)| text)
         };
         let schemas = self.schemas();
-        let trial = Trial {
-            declared: declared.as_deref(),
-            refitted: refitted.as_deref(),
+        let check = Trial {
+            declared: declarative_file.as_deref(),
+            refitted: new_declarative_text.as_deref(),
             learns: Some((&schemas, wanted)),
-            stored,
-            ..self.trial(&cli, &environment, &directory, how)
+            stored: existing_configs,
+            ..self.preflight_check(&cli, &environment, &directory, mode)
         };
-        match trial.judge(&edited, &conf.text).await {
-            // A plugin may fail with such words about a database of its own.
+
+        match check.judge(&edited, &conf.text).await {
+            Ok(checked) => {
+                self.record_skipped_checks(checked);
+                Ok(())
+            }
+            // Unless Kong confirms an outage, the message is about a database of the plugin's own.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
                 Err(self.find_outage().await.unwrap_or(Failure {
                     code: Code::PREFLIGHT_FAILED,
                     ..failure
                 }))
             }
-            verdict => self.noted(verdict),
+            Err(failure) => Err(failure),
         }
     }
 
-    /// Keeps what a passed trial could not check, for the node's status.
-    pub(super) fn noted(&self, verdict: Result<Checked, Failure>) -> Result<(), Failure> {
-        *self.unchecked.lock() = verdict?.gap();
-        Ok(())
+    /// Checks that Kong can load `wanted` without losing entities or taking other edits of kong.conf.
+    async fn check_reload_is_safe(
+        &self,
+        wanted: &WantedPlugins,
+        conf: &ConfFile,
+        prepared: &KongEnv,
+        tree: Option<&ProcessTree>,
+    ) -> Result<(), Failure> {
+        // Kong would reject the reload if its declarative configuration cannot be read.
+        self.read_declared_plugins(prepared)?;
+
+        let entities_check = self.check_reload_keeps_entities(prepared, &wanted.unlisted);
+        if let Some(result) = self.unless_unresponsive(prepared, entities_check).await {
+            result?;
+        }
+        self.check_can_restart(prepared, tree)?;
+        self.check_conf_is_in_effect(conf, prepared, wanted)
     }
 
-    /// The settings of Kong's next start that are not in kong.conf: prepared ones, and the visible variables `own`.
-    pub(crate) async fn start_settings(
+    /// Infers the variables that Kong's commands need. Fails if Kong's own variables would override
+    /// the edit, or if the commands would render another configuration for nginx.
+    async fn infer_checked_environment(
+        &self,
+        cli: &Cli,
+        edited: &[u8],
+        prepared: &KongEnv,
+        wanted: &WantedPlugins,
+        tree: Option<&ProcessTree>,
+    ) -> Result<Environment, Failure> {
+        let start_variables = start_environment::of(tree);
+        start_environment::check(&start_variables, wanted)?;
+
+        let master = tree.map(|tree| tree.master);
+        let environment = self
+            .infer_environment(cli, edited, prepared, wanted, master)
+            .await?;
+        if let Some(tree) = tree {
+            self.check_keeps_nginx_conf(cli, tree)?;
+        }
+        self.environment_cache.compare(&start_variables);
+        Ok(environment)
+    }
+
+    /// Records what a passed preflight could not check, for the node's status.
+    pub(super) fn record_skipped_checks(&self, checked: Checked) {
+        *self.skipped_checks.lock() = checked.gap();
+    }
+
+    /// The settings of Kong's next start that are not in kong.conf: those that only the prepared
+    /// configuration has, overridden by `start_variables`.
+    pub(crate) async fn next_start_environment(
         &self,
         cli: &Cli,
         conf: &ConfFile,
         wanted: &WantedPlugins,
-        own: &Environment,
+        start_variables: &Environment,
     ) -> Result<Environment, Failure> {
-        let own = &cli.identity.without_roots(own);
-        let Ok(prepared) = self.prepared() else {
-            return Ok(own.clone());
+        let start_variables = &cli.identity.without_roots(start_variables);
+        let Ok(prepared) = self.read_prepared() else {
+            return Ok(start_variables.clone());
         };
-        let edited = self.edit(conf, &self.change_for(wanted))?;
+        let edited = self.apply_change(conf, &self.change_for(wanted))?;
         let ours = self.changing_keys(&edited, wanted, &prepared)?;
         let renderer = effective::Renderer {
             cli,
@@ -231,29 +288,28 @@ impl Kong {
             limit: self.limits.command,
             ours: &ours,
         };
-        let (mut keys, _) = renderer.render(&edited, own, &prepared).await?;
+        let (mut differing_keys, _) = renderer.render(&edited, start_variables, &prepared).await?;
 
         // An older Kong may have prepared the prefix. Settings that it did not know keep their defaults.
-        keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
-        Ok(prepared
-            .as_environment(&keys)
-            .into_iter()
-            .chain(own.clone())
-            .collect())
+        differing_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
+        let mut environment = prepared.as_environment(&differing_keys);
+        environment.extend(start_variables.clone());
+        Ok(environment)
     }
 
-    pub(crate) fn trial<'a>(
+    /// A preflight of the plugins alone, with this node's limits. Callers add the configurations.
+    pub(crate) fn preflight_check<'a>(
         &'a self,
         cli: &'a Cli,
         environment: &'a Environment,
         directory: &'a Path,
-        how: Preflight,
+        mode: Preflight,
     ) -> Trial<'a> {
         Trial {
             cli,
             prefix: self.prefix(),
             environment,
-            how: how.max(self.config.preflight),
+            how: mode.max(self.config.preflight),
             must_start: false,
             limit: self.limits.command,
             memory: self.limits.scratch_memory,

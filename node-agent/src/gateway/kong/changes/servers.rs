@@ -1,4 +1,8 @@
 //! Provides the servers of releases in Go as this node's Kong needs them, and proves that its workers can use them.
+//!
+//! Each server has a *home*: a directory with its socket and its records. A release may have several
+//! servers at once, because each reload gets a new one (`renew.rs`). The *clients* of a server are
+//! the workers that may use it. A server is first *set up*, which creates its home, and then started.
 
 mod groups;
 mod identity;
@@ -29,49 +33,32 @@ pub(crate) use groups::ServerGroups;
 use identity::workers_user;
 
 /// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin for good.
-const WORKERS_PATIENCE: Duration = Duration::from_secs(15);
+const WORKER_CONNECT_WINDOW: Duration = Duration::from_secs(15);
 
 impl Kong {
     /// Chooses a server for each release in Go. It prefers the serving workers' server, then a configured server, then any
     /// existing server.
     /// [`Self::renew_servers`] replaces the chosen server before a reload.
-    pub(crate) fn servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
+    pub(crate) fn choose_servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
         if wanted.in_go().next().is_none() {
             return Vec::new();
         }
         let tree = ProcessTree::of(self.prefix());
-        let homes = [self.named_homes(), Server::homes(&self.config.lua_dir)].concat();
-        let serves = |server: &&Server| {
-            server.is_set_up()
-                && tree
-                    .as_ref()
-                    .is_some_and(|tree| server.clients().serve_in(tree))
-        };
-        let choose = |first: Server| {
-            let known: Vec<Server> = homes
-                .iter()
-                .filter_map(|home| first.sibling_at(home))
-                .collect();
-            known
-                .iter()
-                .find(serves)
-                .or(known.first())
-                .cloned()
-                .unwrap_or(first)
-        };
+        let homes = [self.configured_homes(), Server::homes(&self.config.lua_dir)].concat();
         wanted
             .in_go()
             .map(|(plugin, release)| {
-                choose(Server::new(&self.config.lua_dir, plugin, release.digest))
+                let default = Server::new(&self.config.lua_dir, plugin, release.digest);
+                choose_server(default, &homes, tree.as_ref())
             })
             .collect()
     }
 
     /// The homes that the prepared configuration names, followed by those in kong.conf.
-    fn named_homes(&self) -> Vec<PathBuf> {
+    fn configured_homes(&self) -> Vec<PathBuf> {
         let files = [
-            self.prepared().map(|prepared| prepared.conf),
-            self.conf().map(|file| file.conf),
+            self.read_prepared().map(|prepared| prepared.conf),
+            self.read_conf().map(|file| file.conf),
         ];
         files.iter().flatten().flat_map(homes_in).collect()
     }
@@ -90,37 +77,32 @@ impl Kong {
     }
 
     /// Whether `conf` names exactly the servers of `wanted`.
-    pub(super) fn names_servers(&self, conf: &NodeConf, wanted: &WantedPlugins) -> bool {
-        let servers = self.servers(wanted);
+    pub(super) fn has_wanted_servers(&self, conf: &NodeConf, wanted: &WantedPlugins) -> bool {
+        let servers = self.choose_servers(wanted);
         let named = homes_in(conf);
         self.servers_in(conf) == servers.iter().map(|server| server.digest).collect()
             && servers.iter().all(|server| named.contains(&server.home()))
     }
 
-    /// What endangers the servers of the running Kong, although they listen.
+    /// Warnings about servers of the running Kong that listen, but are shared or in the wrong control group.
     pub(crate) fn server_risks(&self, prepared: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
-        let risks = |server: Server| {
-            [
-                renew::sharing(&server, tree),
-                self.server_groups.lock().failure(&server),
-            ]
-        };
-        own_servers(prepared)
-            .into_iter()
-            .flat_map(risks)
-            .flatten()
-            .collect()
+        let mut risks = Vec::new();
+        for server in own_servers(prepared) {
+            risks.extend(renew::shared_server_warning(&server, tree));
+            risks.extend(self.server_groups.lock().failure(&server));
+        }
+        risks
     }
 
     /// Checks that each server of `wanted` that does not run yet would start, and that Kong would use it with the kong.conf
     /// `edited`. Leaves none of them running.
-    pub(super) async fn try_servers(
+    pub(super) async fn test_servers(
         &self,
         wanted: &WantedPlugins,
         edited: &[u8],
     ) -> Result<(), Failure> {
         for server in self
-            .servers(wanted)
+            .choose_servers(wanted)
             .into_iter()
             .filter(|server| !server.is_running())
         {
@@ -129,7 +111,7 @@ impl Kong {
                 &self.setting("lua_package_path").unwrap_or_default(),
             )?;
             self.check_only_server(&server, edited).await?;
-            self.set_up(&server).await?;
+            self.set_up_server(&server).await?;
             blocking(move || server.try_out()).await?;
         }
         Ok(())
@@ -140,8 +122,8 @@ impl Kong {
     /// # Errors
     /// Those of [`Server::set_up`].
     pub async fn set_up_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        for server in self.servers(wanted) {
-            self.set_up(&server).await?;
+        for server in self.choose_servers(wanted) {
+            self.set_up_server(&server).await?;
         }
         Ok(())
     }
@@ -151,7 +133,7 @@ impl Kong {
     /// # Errors
     /// Those of [`Server::set_up`] and [`Server::start`].
     pub async fn restart_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        for server in self.servers(wanted) {
+        for server in self.choose_servers(wanted) {
             server.stop();
             server.renew_keeper();
         }
@@ -161,7 +143,7 @@ impl Kong {
     /// Makes the servers of `wanted` listen.
     pub(super) async fn start_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         self.set_up_servers(wanted).await?;
-        for server in self.servers(wanted) {
+        for server in self.choose_servers(wanted) {
             let start = move || {
                 if server
                     .prove()
@@ -176,17 +158,20 @@ impl Kong {
         Ok(())
     }
 
-    async fn set_up(&self, server: &Server) -> Result<(), Failure> {
+    async fn set_up_server(&self, server: &Server) -> Result<(), Failure> {
         let tree = ProcessTree::of(self.prefix());
-        let serves = self
+        let serves_requests = self
             .setting("role")
             .is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
-        let user = serves.then(|| self.server_user(server, tree.as_ref()));
-        let (server, variables) = (server.clone(), self.server_variables(server));
+        let user = serves_requests.then(|| self.server_user(server, tree.as_ref()));
+        let variables = self.server_variables(server);
+        let server = server.clone();
         let clients = match &tree {
             None => Clients::Any,
             // Workers may still use the socket of a home that others have deleted.
-            Some(_) if server.home().exists() || self.named_homes().contains(&server.home()) => {
+            Some(_)
+                if server.home().exists() || self.configured_homes().contains(&server.home()) =>
+            {
                 server.clients()
             }
             Some(tree) => Clients::after(tree),
@@ -199,7 +184,8 @@ impl Kong {
         .await
     }
 
-    /// Kong would take the plugin from only one of two servers. `edited` is the kong.conf that Kong is about to load.
+    /// Checks that no server of the user has the same plugin, because Kong would use only one of them.
+    /// `edited` is the kong.conf that Kong is about to load.
     async fn check_only_server(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
         let dialect = self.dialect();
         let plugin = server.plugin.as_str();
@@ -211,24 +197,21 @@ impl Kong {
         };
 
         for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
-            let Some(query) = other.query.filter(|_| !settings::is_own(&other.name)) else {
+            if settings::is_own(&other.name) {
+                continue;
+            }
+            let Some(query) = other.query else {
                 continue;
             };
             let dump = shell
                 .run_in(
-                    &self.running_in(),
+                    &self.working_dir(),
                     &["-c", &query],
                     &Environment::new(),
                     self.limits.command,
                 )
                 .await?;
-            let dump: Value = serde_json::from_str(&dump.stdout).unwrap_or_default();
-            if dump
-                .get("Plugins")
-                .unwrap_or(&dump)
-                .as_array()
-                .is_some_and(|all| all.iter().any(|one| one["Name"] == plugin))
-            {
+            if dump_has_plugin(&dump.stdout, plugin) {
                 let message = format!(
                     "the plugin server `{}` has {plugin} too, and kctl replaces only a server of go-pdk; give one of them another name",
                     other.name
@@ -239,14 +222,18 @@ impl Kong {
         Ok(())
     }
 
-    /// Kong prefers a Lua module to a plugin server.
+    /// Checks that no Lua module has the plugin's name. Kong would prefer it to the plugin server.
     fn check_not_shadowed(&self, server: &Server, lua_path: &str) -> Result<(), Failure> {
         let plugin = &server.plugin;
-        let path = format!("{};{}", self.ours.without(lua_path), resolve::BUILTIN);
+        let path = format!(
+            "{};{}",
+            self.managed_path.without(lua_path),
+            resolve::BUILTIN
+        );
         let find = |part| {
             resolve::resolve(
                 &path,
-                &self.running_in(),
+                &self.working_dir(),
                 &format!("kong.plugins.{plugin}.{part}"),
             )
         };
@@ -268,7 +255,7 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        self.check_not_shadowed(server, &self.searched(prepared))?;
+        self.check_not_shadowed(server, &self.running_lua_path(prepared))?;
         self.check_usable(server, prepared, tree)?;
         if prepared.role() == KongRole::ControlPlane {
             return Ok(());
@@ -287,15 +274,16 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        let unusable = |why: &str| {
+        let unusable = |reason: &str| {
             Err(Failure::new(
                 Code::PLUGIN_SERVER_DOWN,
-                format!("the server of {} {why}", server.plugin),
+                format!("the server of {} {reason}", server.plugin),
             ))
         };
-        let Some(workers) =
-            workers_user(tree).filter(|_| prepared.role() != KongRole::ControlPlane)
-        else {
+        if prepared.role() == KongRole::ControlPlane {
+            return Ok(());
+        }
+        let Some(workers) = workers_user(tree) else {
             return Ok(());
         };
         if !server.user().is_some_and(|own| workers.can_reach(&own)) {
@@ -303,18 +291,19 @@ impl Kong {
         }
 
         // A worker that a proof covers has reached the socket once, which is enough.
-        let proven = self
-            .record
+        let proven_workers = self
+            .state_file
             .memory()
             .proof
             .map(|proof| proof.workers)
             .unwrap_or_default();
-        let late = server
+        let cutoff = server
             .listens_since()
-            .and_then(|since| since.checked_sub(WORKERS_PATIENCE))
+            .and_then(|since| since.checked_sub(WORKER_CONNECT_WINDOW))
             .map(process::ticks_of);
         let has_given_up = |worker: ProcessId| {
-            !proven.contains(&worker) && late.is_some_and(|late| worker.started < late)
+            !proven_workers.contains(&worker)
+                && cutoff.is_some_and(|cutoff| worker.started < cutoff)
         };
         if servers::needs_start_command(prepared.dialect.version)
             && tree.serving().any(has_given_up)
@@ -329,7 +318,7 @@ impl Kong {
     /// The homes of servers that kong.conf does not name. They end after the last old worker.
     pub fn old_servers(&self) -> Vec<PathBuf> {
         let named = self
-            .conf()
+            .read_conf()
             .map(|file| homes_in(&file.conf))
             .unwrap_or_default();
         let mut homes = Server::homes(&self.config.lua_dir);
@@ -339,19 +328,38 @@ impl Kong {
 
     /// The releases whose servers are set up, and named in `conf` as this Kong needs it.
     pub(crate) fn servers_in(&self, conf: &NodeConf) -> BTreeSet<Digest> {
-        let fitting = |found: ServerSettings| {
-            Server::of_query(&found.query)
-                .filter(|server| server.is_set_up() && server.fits(&found, self.dialect().version))
-        };
-        let own = conf
-            .as_conf()
+        conf.as_conf()
             .into_iter()
-            .flat_map(|conf| conf.own_servers().into_values());
-        own.filter_map(fitting)
+            .flat_map(|conf| conf.own_servers().into_values())
+            .filter_map(|settings| {
+                let server = Server::of_query(&settings.query)?;
+                let is_usable =
+                    server.is_set_up() && server.fits(&settings, self.dialect().version);
+                is_usable.then_some(server)
+            })
             .filter(|server| server.home().starts_with(&self.config.lua_dir))
             .map(|server| server.digest)
             .collect()
     }
+}
+
+/// Chooses among the servers in `homes` that have the same release as `default`.
+fn choose_server(default: Server, homes: &[PathBuf], tree: Option<&ProcessTree>) -> Server {
+    let candidates: Vec<Server> = homes
+        .iter()
+        .filter_map(|home| default.sibling_at(home))
+        .collect();
+    let in_use = candidates.iter().find(|server| {
+        server.is_set_up() && tree.is_some_and(|tree| server.clients().serve_in(tree))
+    });
+    in_use.or(candidates.first()).cloned().unwrap_or(default)
+}
+
+/// Whether the output of a server's query command lists `plugin`.
+fn dump_has_plugin(dump: &str, plugin: &str) -> bool {
+    let dump: Value = serde_json::from_str(dump).unwrap_or_default();
+    let plugins = dump.get("Plugins").unwrap_or(&dump).as_array();
+    plugins.is_some_and(|plugins| plugins.iter().any(|entry| entry["Name"] == plugin))
 }
 
 /// The homes of kctl's servers that `conf` names, whether they exist or not.
@@ -376,12 +384,9 @@ fn own_servers(prepared: &KongEnv) -> Vec<Server> {
 pub(super) fn shared_keys(files: [&NodeConf; 3]) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     for conf in files.into_iter().filter_map(NodeConf::as_conf) {
-        keys.extend(
-            conf.servers()
-                .iter()
-                .any(|server| settings::is_own(server))
-                .then(|| NAMES.to_owned()),
-        );
+        if conf.servers().iter().any(|server| settings::is_own(server)) {
+            keys.insert(NAMES.to_owned());
+        }
         for server in conf.replaced_servers().values() {
             keys.extend(settings::SETTINGS.map(|setting| settings::key(server, setting)));
         }

@@ -18,36 +18,36 @@ impl Kong {
     ///
     /// # Errors
     /// As [`crate::gateway::Changes::enact`]. After an error, the prefix stays prepared from the file, whatever runs.
+    // RENAME: reload_current_conf
     pub async fn load(&self, environment: &Environment) -> Result<(), Failure> {
-        let _one = self.changing.lock().await;
-        self.ask_version().await?;
-        let tree = self.running()?;
-        let conf = self.conf()?;
-        let prepared = self.prepared()?;
+        let _change_guard = self.change_lock.lock().await;
+        self.detect_version().await?;
+        let tree = self.running_processes()?;
+        let conf = self.read_conf()?;
+        let prepared = self.read_prepared()?;
         let names = conf.conf.plugins()?;
         self.check_owns_servers()?;
-        self.reload_keeps_entities(&prepared, &Default::default())
+        self.check_reload_keeps_entities(&prepared, &Default::default())
             .await?;
-        self.posted_allows(&prepared, &names, IfBroken::Reload)
+        self.check_posted_config_allows(&prepared, &names, IfBroken::Reload)
             .await?;
-        match self.nothing_in_the_way(&prepared, &tree, &names).await {
+        match self
+            .check_reload_preconditions(&prepared, &tree, &names)
+            .await
+        {
             // The reload may be what repairs an Admin API that does not answer.
             Err(failure) if !admin_api::FAILURES.contains(&failure.code) => return Err(failure),
             Err(_) | Ok(()) => {}
         }
         let cli = self.cli(Some(&tree))?;
         let wanted = WantedPlugins {
-            link_dir: conf.conf.link_dir(&self.ours),
+            link_dir: conf.conf.link_dir(&self.managed_path),
             ..WantedPlugins::default()
         };
         self.prepare(&cli, environment).await?;
-        match self
-            .reload(&wanted, &[], Purpose::Change, &cli, environment, &|_| {})
+        self.reload(&wanted, &[], Purpose::Change, &cli, environment, &|_| {})
             .await
-        {
-            Ok(()) => Ok(()),
-            Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
-        }
+            .map_err(ReloadFailure::into_failure)
     }
 
     /// Renders kong.conf into the prefix without a signal to Kong.
@@ -55,8 +55,8 @@ impl Kong {
     /// # Errors
     /// `PREPARE_FAILED`, `KONG_NOT_FOUND`, `KONG_HANGS`.
     pub async fn prepare_prefix(&self, environment: &Environment) -> Result<(), Failure> {
-        let _one = self.changing.lock().await;
-        self.ask_version().await?;
+        let _change_guard = self.change_lock.lock().await;
+        self.detect_version().await?;
         let tree = ProcessTree::of(self.prefix());
         let cli = self.cli(tree.as_ref())?;
         self.prepare(&cli, environment).await
@@ -66,9 +66,10 @@ impl Kong {
     ///
     /// # Errors
     /// The codes for a configuration file that cannot be read.
+    // RENAME: read_configured_plugins
     pub fn written(&self) -> Result<(Vec<String>, Option<PathBuf>), Failure> {
-        let conf = self.conf()?.conf;
-        Ok((conf.plugins()?, conf.link_dir(&self.ours)))
+        let conf = self.read_conf()?.conf;
+        Ok((conf.plugins()?, conf.link_dir(&self.managed_path)))
     }
 
     /// Makes kong.conf match `wanted` before Kong's next start. Returns whether the file had to change. Does not run
@@ -76,8 +77,9 @@ impl Kong {
     ///
     /// # Errors
     /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.
+    // RENAME: configure_next_start
     pub async fn arrange(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
-        let _one = self.changing.lock().await;
+        let _change_guard = self.change_lock.lock().await;
         if let Some(tree) = ProcessTree::of(self.prefix()) {
             let message = format!(
                 "Kong already runs (process {}); its agent makes and proves this change",
@@ -93,8 +95,8 @@ impl Kong {
             0,
         )?;
         let change = self.change_for(wanted);
-        let (conf, edited) = self.edited(&change)?;
-        self.write_and_refit(&change, wanted)?;
+        let (conf, edited) = self.read_and_edit_conf(&change)?;
+        self.write_conf_and_declarative_file(&change, wanted)?;
         Ok(edited != conf.text)
     }
 }

@@ -12,51 +12,65 @@ use crate::gateway::kong::Kong;
 
 /// See [`LostPlane::recent`].
 const RECENT: Duration = Duration::from_secs(15 * 60);
-/// Data planes that a report names. Kong lists machines for two weeks after they are gone.
-const REPORTED: usize = 500;
+/// A report names at most this many data planes. Kong lists machines for two weeks after they are gone.
+const MAX_REPORTED: usize = 500;
 
 impl Kong {
     pub(super) async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
-        if self.prepared()?.role() != KongRole::ControlPlane {
+        if self.read_prepared()?.role() != KongRole::ControlPlane {
             return Ok(Vec::new());
         }
         self.entities_api()?.data_planes().await
     }
 
-    pub(super) fn followers_file(&self) -> PathBuf {
+    pub(super) fn plane_baselines_path(&self) -> PathBuf {
         self.config.state_dir.join("data-planes.json")
     }
 
-    pub(super) fn followers(&self) -> PlaneBaselines {
-        let bytes = std::fs::read(self.followers_file()).unwrap_or_default();
+    pub(super) fn read_plane_baselines(&self) -> PlaneBaselines {
+        let bytes = std::fs::read(self.plane_baselines_path()).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
     /// Adds the data planes that get no configuration from this Kong. For a data plane, adds the plugins that it uses.
-    pub(crate) async fn observe_planes(&self, seen: &mut KongObservation) {
-        if seen.facts.role == KongRole::DataPlane
-            && let (Ok(prepared), Some(listed)) = (self.prepared(), &seen.prepared_plugins)
+    pub(crate) async fn observe_planes(&self, observation: &mut KongObservation) {
+        if observation.facts.role == KongRole::DataPlane
+            && let (Ok(prepared), Some(listed)) =
+                (self.read_prepared(), &observation.prepared_plugins)
         {
-            seen.facts.in_use = self.cached.names(self.prefix(), &prepared);
-            seen.facts.in_use.retain(|name| listed.contains(name));
+            observation.facts.in_use = self.config_cache.names(self.prefix(), &prepared);
+            observation
+                .facts
+                .in_use
+                .retain(|name| listed.contains(name));
         }
 
         // A failure of the Admin API is already reported.
-        if seen.facts.role != KongRole::ControlPlane || seen.enabled_in_cluster.is_none() {
+        if observation.facts.role != KongRole::ControlPlane
+            || observation.enabled_in_cluster.is_none()
+        {
             return;
         }
         let mut planes = self.data_planes().await.unwrap_or_default();
         planes.retain(|plane| !plane.is_connected() || plane.incompatible.is_some());
+        // Keep those that were heard from most recently.
         planes.sort_by_key(|plane| plane.silent_for);
-        planes.truncate(REPORTED);
+        planes.truncate(MAX_REPORTED);
         planes.sort_by(|a, b| a.id.cmp(&b.id));
 
-        let lost = |plane: DataPlane| LostPlane {
-            recent: plane.silent_for < RECENT,
-            incompatible: plane.incompatible.clone().filter(|_| plane.is_connected()),
-            id: plane.id,
-            name: plane.name,
-        };
-        seen.facts.lost_planes = planes.into_iter().map(lost).collect();
+        observation.facts.lost_planes = planes.into_iter().map(to_lost_plane).collect();
+    }
+}
+
+fn to_lost_plane(plane: DataPlane) -> LostPlane {
+    LostPlane {
+        recent: plane.silent_for < RECENT,
+        incompatible: if plane.is_connected() {
+            plane.incompatible
+        } else {
+            None
+        },
+        id: plane.id,
+        name: plane.name,
     }
 }

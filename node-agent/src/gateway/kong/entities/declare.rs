@@ -1,8 +1,8 @@
 //! Reads plugin configurations for a comparison, and writes kctl's into the declarative file of a node without a database.
 //!
-//! Applies, undos, healing and removals all pass [`Kong::checked_edit`].
-//!
-//! Unless Kong's hash is that of the file, the edit also compares the file with `GET /config`.
+//! Loading the file replaces Kong's whole configuration. So every write (an apply, an undo, healing or
+//! a removal) first passes [`Kong::plan_declarative_edit`]: unless Kong's hash is that of the file, it compares
+//! the file with `GET /config`. The new text is then posted to Kong, and only then saved.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,68 +29,84 @@ use crate::gateway::kong::Kong;
 /// The names of the plugins in the declarative file, or why it could not be read.
 type Names = Result<BTreeSet<String>, Failure>;
 
-/// [`Names`], with the file's age and size when it was read.
-pub(crate) type KnownNames = Option<((SystemTime, u64), Names)>;
+/// The result of the last reading of the declarative file.
+#[derive(Debug)]
+pub(crate) struct CachedNames {
+    /// The file's modification time and size.
+    stamp: (SystemTime, u64),
+    names: Names,
+}
 
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
-    pub(crate) fn declared_file(&self, prepared: &KongEnv) -> Option<PathBuf> {
+    pub(crate) fn declarative_file_path(&self, prepared: &KongEnv) -> Option<PathBuf> {
         if !prepared.home().is_declarative() {
             return None;
         }
-        let written = self
-            .conf()
+        let in_conf = self
+            .read_conf()
             .ok()
             .and_then(|file| file.conf.get("declarative_config"));
-        let file = written.or_else(|| prepared.get("declarative_config").map(str::to_owned))?;
-        Some(self.running_in().join(file))
+        let file = in_conf.or_else(|| prepared.get("declarative_config").map(str::to_owned))?;
+        Some(self.working_dir().join(file))
     }
 
     /// The plugins in the declarative file; `None` without one. Reads it only if it has changed.
-    pub(crate) fn declared_plugins(&self, prepared: &KongEnv) -> Option<Names> {
-        let found = fs::metadata(self.declared_file(prepared)?).ok();
-        let stamp = found.and_then(|found| Some((found.modified().ok()?, found.len())));
-        let mut known = self.readable.lock();
-        if let Some((_, names)) = known.as_ref().filter(|(read, _)| Some(*read) == stamp) {
-            return Some(names.clone());
+    pub(crate) fn cached_declared_names(&self, prepared: &KongEnv) -> Option<Names> {
+        let metadata = fs::metadata(self.declarative_file_path(prepared)?).ok();
+        let stamp = metadata.and_then(|metadata| Some((metadata.modified().ok()?, metadata.len())));
+        let mut cache = self.declared_names_cache.lock();
+        if let Some(cached) = &*cache
+            && Some(cached.stamp) == stamp
+        {
+            return Some(cached.names.clone());
         }
         let names = self
-            .declared(prepared)
+            .read_declared_plugins(prepared)
             .map(|declared| declared.map(|d| d.names()).unwrap_or_default());
-        *known = stamp.map(|stamp| (stamp, names.clone()));
+        *cache = stamp.map(|stamp| CachedNames {
+            stamp,
+            names: names.clone(),
+        });
         Some(names)
     }
 
     /// The file that Kong loads at its next start.
-    fn declarative_file(&self) -> Result<PathBuf, Failure> {
-        self.declared_file(&self.prepared()?).ok_or_else(|| {
+    fn require_declarative_file(&self) -> Result<PathBuf, Failure> {
+        self.declarative_file_path(&self.read_prepared()?).ok_or_else(|| {
             let message = "this node has no declarative_config file, so Kong would lose the configurations at its next start";
             Failure::new(Code::CONFIG_UNSUPPORTED, message)
         })
     }
 
-    /// The file and its new text, once it is proven that only what `edit` names changes, in the file and in Kong. `None`:
-    /// the text stays the same, and Kong does not differ from it.
-    async fn checked_edit(
+    /// Returns the file and its new text, after checking that only what `edit` names changes, in the file and in
+    /// Kong. Returns `None` if the text stays the same, unless `kong_differs`.
+    async fn plan_declarative_edit(
         &self,
         edit: &Edit,
-        differs: bool,
+        kong_differs: bool,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
         let file = DeclarativeFile::open(
-            self.declarative_file()?,
+            self.require_declarative_file()?,
             &self.identity().rights,
             &self.targets,
         )?;
         let edited = edit.apply(&file.text);
-        if edited.as_ref() == Ok(&file.text) && !differs {
+        if edited.as_ref() == Ok(&file.text) && !kong_differs {
             return Ok(None);
         }
 
-        // This error comes first, because an edit also fails for a route that was only posted.
+        // Report a difference before a failed edit, because an edit also fails for a route that was only posted.
         let text = edited.as_ref().unwrap_or(&file.text);
-        file_drift::load_changes_only(edit, &self.entities_api()?, &file.place(), &file.text, text)
-            .await?;
-        let text = edited.map_err(|why| invalid(file.place(), why))?;
+        file_drift::check_only_edit_takes_effect(
+            edit,
+            &self.entities_api()?,
+            &file.place(),
+            &file.text,
+            text,
+        )
+        .await?;
+        let text = edited.map_err(|reason| invalid(file.place(), reason))?;
         Ok(Some((file, text)))
     }
 }
@@ -98,8 +114,8 @@ impl Kong {
 #[async_trait]
 impl Configurations for Kong {
     async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
-        self.ask_version().await?;
-        let declarative = self.prepared()?.home() != ConfigHome::Database;
+        self.detect_version().await?;
+        let declarative = self.read_prepared()?.home() != ConfigHome::Database;
         Ok(KongSnapshot {
             declarative,
             ..self.entities_api()?.configuration(needs).await?
@@ -112,13 +128,13 @@ impl Configurations for Kong {
 
     async fn configuration_digest(&self) -> Result<u64, Failure> {
         let entities = self.entities_api()?.configuration_digest().await?;
-        if self.prepared()?.home() == ConfigHome::Database {
+        if self.read_prepared()?.home() == ConfigHome::Database {
             return Ok(entities);
         }
         let mut hasher = DefaultHasher::new();
         self.identity()
             .rights
-            .read(&self.declarative_file()?)
+            .read(&self.require_declarative_file()?)
             .unwrap_or_default()
             .hash(&mut hasher);
         Ok(entities.wrapping_add(hasher.finish()))
@@ -132,15 +148,18 @@ impl Configurations for Kong {
     }
 
     async fn can_declare(&self, edit: &Edit) -> Result<(), Failure> {
-        self.checked_edit(edit, true).await.map(drop)
+        let kong_differs = true;
+        self.plan_declarative_edit(edit, kong_differs)
+            .await
+            .map(drop)
     }
 
     async fn declare(
         &self,
         edit: &Edit,
-        differs: bool,
+        kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
-        let _one = self.changing.lock().await;
+        let _change_guard = self.change_lock.lock().await;
         // A release may have changed since the comparison.
         let mut edit = edit.clone();
         edit.schemas
@@ -150,28 +169,30 @@ impl Configurations for Kong {
             &edit.delete,
         )?;
 
-        let Some((file, text)) = self.checked_edit(&edit, differs).await? else {
+        let Some((file, text)) = self.plan_declarative_edit(&edit, kong_differs).await? else {
             return Ok(BTreeMap::new());
         };
         let staged = (text != file.text).then(|| file.stage(&text)).transpose()?;
 
         // Kong comes first, so that the file never has a text that Kong cannot start with.
-        let loaded = self.entities_api()?.load_declarative(&text).await;
-        let refused = loaded.map_err(|why| match why.code {
-            Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), why.message),
-            _ => why,
+        let load_result = self.entities_api()?.load_declarative(&text).await;
+        let rejections = load_result.map_err(|failure| match failure.code {
+            Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
+            _ => failure,
         })?;
         let is_ours = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
-        if let Some(id) = refused.keys().find(|id| !is_ours(id)) {
-            let why = format!(
+        if let Some(id) = rejections.keys().find(|id| !is_ours(id)) {
+            let reason = format!(
                 "Kong rejects another plugin configuration in it {id}; run `kong config parse` on it"
             );
-            return Err(invalid(file.place(), why));
+            return Err(invalid(file.place(), reason));
         }
 
-        if let Some(staged) = staged.filter(|_| refused.is_empty()) {
+        if rejections.is_empty()
+            && let Some(staged) = staged
+        {
             staged.commit()?;
         }
-        Ok(refused)
+        Ok(rejections)
     }
 }

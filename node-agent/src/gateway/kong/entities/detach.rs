@@ -20,10 +20,11 @@ use crate::gateway::{Entities as _, POSTED};
 use crate::guarded::Place;
 
 /// Scans further apart than this belong to different removals.
-const CONTINUOUS: Duration = Duration::from_secs(30);
+const MAX_SCAN_GAP: Duration = Duration::from_secs(30);
 
 const DECLARED_STRING: &str = "declarative_config_string";
 
+/// The progress of each removal that waits for data planes.
 #[derive(Debug, Default)]
 pub(crate) struct DetachWatches {
     watches: Mutex<BTreeMap<PluginName, Watch>>,
@@ -34,22 +35,22 @@ pub(crate) struct DetachWatches {
 #[derive(Clone, Debug)]
 struct Watch {
     /// Since when the plugin is no longer used.
-    clear_since: Option<Instant>,
-    looked: Instant,
+    unused_since: Option<Instant>,
+    scanned_at: Instant,
 }
 
 impl DetachWatches {
     /// Changes the record of a plugin. Starts with an empty record if the last scan was too long ago.
-    fn with<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
+    fn update<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
         let now = Instant::now();
-        let mut all = self.watches.lock();
-        all.retain(|_, watch| now - watch.looked < CONTINUOUS);
+        let mut watches = self.watches.lock();
+        watches.retain(|_, watch| now - watch.scanned_at < MAX_SCAN_GAP);
         let new = Watch {
-            clear_since: None,
-            looked: now,
+            unused_since: None,
+            scanned_at: now,
         };
-        let watch = all.entry(plugin.clone()).or_insert(new);
-        watch.looked = now;
+        let watch = watches.entry(plugin.clone()).or_insert(new);
+        watch.scanned_at = now;
         change(watch)
     }
 }
@@ -57,11 +58,11 @@ impl DetachWatches {
 impl Kong {
     /// The declarative configuration that the agent's next reload loads; `None` when it is in neither a file nor a
     /// setting.
-    pub(crate) fn declared(
+    pub(crate) fn read_declared_plugins(
         &self,
         prepared: &KongEnv,
     ) -> Result<Option<DeclarativePlugins>, Failure> {
-        if let Some(file) = self.declared_file(prepared) {
+        if let Some(file) = self.declarative_file_path(prepared) {
             if let Ok(place) = Place::of(&file) {
                 // Reading needs only Kong's rights. A later edit repeats this check.
                 let _recorded = self.targets.accept(&file, &place);
@@ -78,37 +79,32 @@ impl Kong {
     }
 
     pub(super) fn declared_string(&self, prepared: &KongEnv) -> Result<Option<String>, Failure> {
-        let text = self.conf()?.conf.get(DECLARED_STRING);
+        let text = self.read_conf()?.conf.get(DECLARED_STRING);
         Ok(text.or_else(|| prepared.get(DECLARED_STRING).map(str::to_owned)))
     }
 
-    pub(super) fn is_declared(
+    /// The error that tells the user where `plugin` is still declared, and what to do about it.
+    pub(super) fn still_declared_failure(
         &self,
         prepared: &KongEnv,
         plugin: &PluginName,
-        found: &[Entity],
+        entities: &[Entity],
     ) -> Failure {
-        if let Some(advice) = ingress::Objects::of(found)
-            .advice()
-            .filter(|_| self.is_posted(prepared))
+        if let Some(advice) = ingress::Objects::of(entities).advice()
+            && self.is_posted(prepared)
         {
-            return Failure::new(
-                Code::DECLARED_IN_FILE,
-                format!("{POSTED} still configures {plugin}: {advice}"),
-            );
+            let message = format!("{POSTED} still configures {plugin}: {advice}");
+            return Failure::new(Code::DECLARED_IN_FILE, message);
         }
 
-        let uses: Vec<&str> = found
+        let uses: Vec<&str> = entities
             .iter()
-            .map(|e| {
-                if e.target.is_empty() {
-                    "global"
-                } else {
-                    &e.target
-                }
+            .map(|entity| match entity.target.as_str() {
+                "" => "global",
+                target => target,
             })
             .collect();
-        let (place, then) = match self.declared(prepared) {
+        let (place, advice) = match self.read_declared_plugins(prepared) {
             Ok(Some(declared)) => (
                 declared.place,
                 "remove it there; kctl then reloads Kong and continues",
@@ -119,53 +115,57 @@ impl Kong {
             ),
         };
         let message = format!(
-            "{place} still configures {plugin} ({}): {then}",
+            "{place} still configures {plugin} ({}): {advice}",
             uses.join("; ")
         );
         Failure::new(Code::DECLARED_IN_FILE, message)
     }
 
-    /// The data planes that may still run a configuration with the plugin. None of them may drop it before that.
-    pub(super) async fn have_followed(
+    /// The data planes that may still run a configuration with the plugin, and so must not drop it yet.
+    /// `entities` are those of the latest scan. `push_time` is how long a write takes to reach a data plane.
+    pub(super) async fn find_planes_with_plugin(
         &self,
         plugin: &PluginName,
-        found: &[Entity],
-        push: Duration,
+        entities: &[Entity],
+        push_time: Duration,
     ) -> Result<Vec<LatePlane>, Failure> {
         let planes = self.data_planes().await?;
         if planes.is_empty() {
             return Ok(Vec::new());
         }
-        let wait = |what: &str| {
+        let waiting_error = |what: &str| {
             let message = format!(
                 "waiting up to {} s until the data planes have the configuration {what}",
-                push.as_secs()
+                push_time.as_secs()
             );
             Err(Failure::new(Code::DATA_PLANE_BEHIND, message))
         };
 
         // While entities exist, record what the data planes run. That identifies the late ones after the deletion.
-        if !found.is_empty() {
-            // Without this, the hashes could be from before the plugin was configured. The deletion would bring the same
-            // hashes back, and every data plane would seem to be late.
-            if found
+        if !entities.is_empty() {
+            // Wait for a recent write to arrive, or the recorded hashes could be from before the plugin was configured.
+            // The deletion would bring the same hashes back, and every data plane would seem to be late.
+            if entities
                 .iter()
-                .any(|entity| age(entity).is_some_and(|age| age < push))
+                .any(|entity| age(entity).is_some_and(|age| age < push_time))
             {
-                return wait(&format!("of {plugin} that was just written"));
+                return waiting_error(&format!("of {plugin} that was just written"));
             }
             self.remember_planes().await?;
-            self.following
-                .with(plugin, |watch| watch.clear_since = None);
+            self.detach_watches
+                .update(plugin, |watch| watch.unused_since = None);
             return Ok(Vec::new());
         }
 
         // The entities are gone. Give connected data planes time for the push before any of them counts as late.
-        let clear = self.following.with(plugin, |watch| {
-            watch.clear_since.get_or_insert_with(Instant::now).elapsed()
+        let unused_for = self.detach_watches.update(plugin, |watch| {
+            watch
+                .unused_since
+                .get_or_insert_with(Instant::now)
+                .elapsed()
         });
-        if clear < push && planes.iter().any(DataPlane::is_connected) {
-            return wait(&format!("without {plugin}"));
+        if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
+            return waiting_error(&format!("without {plugin}"));
         }
         self.late_planes().await
     }

@@ -17,7 +17,7 @@ use crate::gateway::entities::declarative_plugins::invalid;
 use crate::gateway::kong::Kong;
 
 /// Differences that a message names.
-const NAMED: usize = 5;
+const MAX_NAMED: usize = 5;
 
 impl Kong {
     /// Checks that a reload neither drops nor changes an entity, except those of `removed` plugins. The file may have
@@ -25,22 +25,26 @@ impl Kong {
     ///
     /// # Errors
     /// `DECLARATIVE_CONFIG_DIFFERS`.
-    pub(crate) async fn reload_keeps_entities(
+    pub(crate) async fn check_reload_keeps_entities(
         &self,
         prepared: &KongEnv,
         removed: &BTreeSet<PluginName>,
     ) -> Result<(), Failure> {
-        let (Ok(Some(declared)), Some(api)) = (self.declared(prepared), self.admin(prepared))
-        else {
+        let Ok(Some(declared)) = self.read_declared_plugins(prepared) else {
+            return Ok(());
+        };
+        let Some(api) = self.admin_api(prepared) else {
             return Ok(());
         };
         // Nothing can be posted to an Admin API that is down or broken, and this reload may be what repairs it.
-        if self.running().is_err() || runs(&api, &declared.text).await.unwrap_or(true) {
+        if self.running_processes().is_err()
+            || has_loaded(&api, &declared.text).await.unwrap_or(true)
+        {
             return Ok(());
         }
 
-        let mut found = differences(&api, &declared.place, &declared.text).await?;
-        found.retain(|difference| {
+        let mut losses = find_differences(&api, &declared.place, &declared.text).await?;
+        losses.retain(|difference| {
             let is_removed = removed
                 .iter()
                 .any(|name| Some(name.as_str()) == difference.plugin.as_deref());
@@ -49,7 +53,7 @@ impl Kong {
                 DifferenceKind::OnlyRunning | DifferenceKind::Changed(_)
             ) && !is_removed
         });
-        refuse_any(&declared.place, &found)
+        ensure_no_differences(&declared.place, &losses)
     }
 }
 
@@ -57,29 +61,33 @@ impl Kong {
 ///
 /// # Errors
 /// `DECLARATIVE_CONFIG_DIFFERS`.
-pub(super) async fn load_changes_only(
+pub(super) async fn check_only_edit_takes_effect(
     edit: &Edit,
     api: &AdminApi,
     place: &str,
     former: &str,
     edited: &str,
 ) -> Result<(), Failure> {
-    if runs(api, former).await? {
+    if has_loaded(api, former).await? {
         return Ok(());
     }
-    refuse_any(
+    ensure_no_differences(
         place,
-        &edit.unplanned(differences(api, place, edited).await?),
+        &edit.unplanned(find_differences(api, place, edited).await?),
     )
 }
 
 /// Whether Kong has loaded exactly this text.
-async fn runs(api: &AdminApi, text: &str) -> Result<bool, Failure> {
+async fn has_loaded(api: &AdminApi, text: &str) -> Result<bool, Failure> {
     Ok(api.configuration_hash().await? == Some(hex::encode(Md5::digest(text))))
 }
 
-async fn differences(api: &AdminApi, place: &str, text: &str) -> Result<Vec<Difference>, Failure> {
-    let file = declarative::read(text).map_err(|why| invalid(place, why))?;
+async fn find_differences(
+    api: &AdminApi,
+    place: &str,
+    text: &str,
+) -> Result<Vec<Difference>, Failure> {
+    let file = declarative::read(text).map_err(|reason| invalid(place, reason))?;
     let running = api.exported().await?;
     let file = Entities::new(&file);
     let running = Entities::new(&running);
@@ -90,23 +98,23 @@ async fn differences(api: &AdminApi, place: &str, text: &str) -> Result<Vec<Diff
     ))
 }
 
-fn refuse_any(place: &str, differences: &[Difference]) -> Result<(), Failure> {
+fn ensure_no_differences(place: &str, differences: &[Difference]) -> Result<(), Failure> {
     if differences.is_empty() {
         return Ok(());
     }
 
-    let mut named: Vec<String> = differences
+    let mut descriptions: Vec<String> = differences
         .iter()
-        .take(NAMED)
+        .take(MAX_NAMED)
         .map(ToString::to_string)
         .collect();
-    if differences.len() > NAMED {
-        named.push(format!("and {} more", differences.len() - NAMED));
+    if differences.len() > MAX_NAMED {
+        descriptions.push(format!("and {} more", differences.len() - MAX_NAMED));
     }
     let message = format!(
         "Kong runs another configuration than {place} ({}), so kctl does not load it; \
          add to it what was posted to /config, or load it yourself with `kong reload`",
-        named.join("; ")
+        descriptions.join("; ")
     );
     Err(Failure::new(Code::DECLARATIVE_CONFIG_DIFFERS, message))
 }

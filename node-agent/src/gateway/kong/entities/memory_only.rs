@@ -13,15 +13,15 @@ use kctl_shared::spec::{ConfigHome, Failure, PostedConfig};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::gateway::admin_api::Readiness;
 use crate::gateway::admin_api::listen::{Listener, Server};
+use crate::gateway::admin_api::{AdminApi, Readiness};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
-use crate::gateway::kong::changes::enact::in_use;
+use crate::gateway::kong::changes::preconditions::in_use_failure;
 use crate::gateway::{POSTED, WantedPlugins};
 
 /// Shortest time between two scans for the same plugins. A controller may post every few seconds.
-const RESCAN: Duration = Duration::from_secs(5);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What to do if the Admin API answers with 5xx.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,7 @@ pub(crate) struct PostedCache {
     scan: Mutex<Option<Scan>>,
 }
 
+/// The last search for the Kubernetes objects that configure `plugins`.
 #[derive(Debug)]
 struct Scan {
     at: Instant,
@@ -46,19 +47,20 @@ struct Scan {
 }
 
 impl Kong {
+    /// Whether this Kong gets its configuration only through `POST /config`.
     pub(crate) fn is_posted(&self, prepared: &KongEnv) -> bool {
         prepared.home() == ConfigHome::Posted
             && prepared.listener(Server::Admin) != Listener::Off
-            && self.declared_file(prepared).is_none()
+            && self.declarative_file_path(prepared).is_none()
             && matches!(self.declared_string(prepared), Ok(None))
     }
 
     /// The plugins that Kong may run now, and that the list `names` lacks.
-    fn dropped(&self, prepared: &KongEnv, names: &[String]) -> BTreeSet<String> {
+    fn plugins_dropped_by(&self, prepared: &KongEnv, names: &[String]) -> BTreeSet<String> {
         let mut running = prepared
             .dialect
             .expanded(&prepared.plugins().unwrap_or_default());
-        running.extend(self.record.memory().unproven());
+        running.extend(self.state_file.memory().unproven());
         &running - &prepared.dialect.expanded(names)
     }
 
@@ -66,19 +68,19 @@ impl Kong {
     ///
     /// # Errors
     /// `IN_USE_NOT_ENABLED`, or why the configuration cannot be read.
-    pub(crate) async fn posted_allows(
+    pub(crate) async fn check_posted_config_allows(
         &self,
         prepared: &KongEnv,
         names: &[String],
         if_broken: IfBroken,
     ) -> Result<(), Failure> {
-        let dropped = self.dropped(prepared, names);
-        let cached = &self.cached.names(self.prefix(), prepared) & &dropped;
+        let dropped = self.plugins_dropped_by(prepared, names);
+        let cached = &self.config_cache.names(self.prefix(), prepared) & &dropped;
         if !cached.is_empty() {
             let advice =
                 "delete it on the control plane, and see that this node is connected to it"
                     .to_owned();
-            return Err(in_use(
+            return Err(in_use_failure(
                 &cached,
                 "this data plane's cached configuration",
                 Some(advice),
@@ -89,22 +91,28 @@ impl Kong {
             return Ok(());
         }
 
-        match async { self.entities_api()?.uses(&dropped).await }.await {
+        let uses = match self.entities_api() {
+            Ok(api) => api.uses(&dropped).await,
+            Err(failure) => Err(failure),
+        };
+        match uses {
             Ok(uses) if uses.is_empty() => Ok(()),
             Ok(uses) => {
                 let advice = uses.values().find_map(|objects| objects.advice());
-                Err(in_use(&uses.into_keys().collect(), POSTED, advice))
+                Err(in_use_failure(&uses.into_keys().collect(), POSTED, advice))
             }
-            Err(why) if why.code == Code::ADMIN_API_BROKEN && if_broken == IfBroken::Reload => {
+            Err(failure)
+                if failure.code == Code::ADMIN_API_BROKEN && if_broken == IfBroken::Reload =>
+            {
                 Ok(())
             }
-            Err(why) => {
+            Err(failure) => {
                 let message = format!(
                     "kctl cannot read {POSTED}, so it does not reload Kong without {}: {}",
                     Vec::from_iter(dropped).join(", "),
-                    why.message
+                    failure.message
                 );
-                Err(Failure::new(why.code, message))
+                Err(Failure::new(failure.code, message))
             }
         }
     }
@@ -113,13 +121,15 @@ impl Kong {
     ///
     /// # Errors
     /// `IN_USE_NOT_ENABLED`, and those of the Admin API.
-    pub(crate) async fn posted_loads(
+    pub(crate) async fn check_posted_config_loads(
         &self,
         prepared: &KongEnv,
         wanted: &WantedPlugins,
     ) -> Result<(), Failure> {
-        let applies = !wanted.unlisted.is_empty() && self.is_posted(prepared);
-        let Some(api) = self.admin(prepared).filter(|_| applies) else {
+        if wanted.unlisted.is_empty() || !self.is_posted(prepared) {
+            return Ok(());
+        }
+        let Some(api) = self.admin_api(prepared) else {
             return Ok(());
         };
 
@@ -128,14 +138,14 @@ impl Kong {
         if used.is_empty() {
             Ok(())
         } else {
-            Err(in_use(&used, POSTED, None))
+            Err(in_use_failure(&used, POSTED, None))
         }
     }
 
     /// Whether such a Kong is unready only because it has never had a configuration.
     pub(crate) fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
         let was_ready = self
-            .posted
+            .posted_cache
             .was_ready
             .fetch_or(readiness == Some(&Readiness::Ready), Ordering::Relaxed);
         !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
@@ -147,43 +157,55 @@ impl Kong {
         readiness: Option<&Readiness>,
         in_use: &BTreeSet<String>,
     ) -> PostedConfig {
-        let advice = self.advice(prepared, in_use).await.unwrap_or_default();
+        let advice = self
+            .find_removal_advice(prepared, in_use)
+            .await
+            .unwrap_or_default();
         PostedConfig {
             awaited: self.awaits_config(readiness),
             advice,
         }
     }
 
-    /// See [`PostedConfig::advice`]. Scans only after the configuration has changed.
-    async fn advice(
+    /// Advice on which Kubernetes objects to delete, by plugin. Scans only after the configuration has changed.
+    async fn find_removal_advice(
         &self,
         prepared: &KongEnv,
         plugins: &BTreeSet<String>,
     ) -> Option<BTreeMap<String, String>> {
-        let api = self.admin(prepared).filter(|_| !plugins.is_empty())?;
-        let mut last = self.posted.scan.lock().await;
-        let known = last.take().filter(|scan| scan.plugins == *plugins);
-
-        let scan = match known {
-            Some(scan) if scan.at.elapsed() < RESCAN => scan,
-            known => {
-                let hash = api.configuration_hash().await.ok()?;
-                let advice = match known.filter(|scan| hash.is_some() && scan.hash == hash) {
-                    Some(scan) => scan.advice,
-                    None => {
-                        let uses = api.uses(plugins).await.ok()?.into_iter();
-                        uses.filter_map(|(plugin, objects)| Some((plugin, objects.advice()?)))
-                            .collect()
-                    }
-                };
-                Scan {
-                    at: Instant::now(),
-                    hash,
-                    plugins: plugins.clone(),
-                    advice,
-                }
-            }
+        if plugins.is_empty() {
+            return None;
+        }
+        let api = self.admin_api(prepared)?;
+        let mut cache = self.posted_cache.scan.lock().await;
+        let scan = match cache.take().filter(|scan| scan.plugins == *plugins) {
+            Some(scan) if scan.at.elapsed() < RESCAN_INTERVAL => scan,
+            previous => refresh_scan(previous, &api, plugins).await?,
         };
-        Some(last.insert(scan).advice.clone())
+        Some(cache.insert(scan).advice.clone())
     }
+}
+
+/// Scans for `plugins`, unless Kong's configuration still has the hash of the `previous` scan.
+async fn refresh_scan(
+    previous: Option<Scan>,
+    api: &AdminApi,
+    plugins: &BTreeSet<String>,
+) -> Option<Scan> {
+    let hash = api.configuration_hash().await.ok()?;
+    let advice = match previous {
+        Some(scan) if hash.is_some() && scan.hash == hash => scan.advice,
+        _ => {
+            let uses = api.uses(plugins).await.ok()?;
+            uses.into_iter()
+                .filter_map(|(plugin, objects)| Some((plugin, objects.advice()?)))
+                .collect()
+        }
+    };
+    Some(Scan {
+        at: Instant::now(),
+        hash,
+        plugins: plugins.clone(),
+        advice,
+    })
 }

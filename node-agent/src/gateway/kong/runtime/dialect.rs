@@ -1,4 +1,8 @@
-//! Finds out which Kong the node has, and again after its files or the master changed.
+//! Detects which Kong the node has, and caches the result until its files or its master change.
+//!
+//! There are three levels, each cached with a *stamp*, a hash of the metadata of the files behind it:
+//! the version (`kong version`), the distribution (bundled plugins and Lua search path, from a second
+//! command), and the rocks and modules that Kong ships (read from its tree).
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -14,25 +18,34 @@ use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessId, ProcessTree};
 
 /// Identifies the files and the master that an answer is about.
-type Stamp = (u64, Option<ProcessId>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stamp {
+    files: u64,
+    master: Option<ProcessId>,
+}
+
+/// A cached value, with the stamp of the files that it came from.
+#[derive(Clone, Debug)]
+struct Stamped<T> {
+    stamp: u64,
+    value: T,
+}
 
 /// The answer of `kong version`, with the stamp for which it is valid.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct VersionAnswer {
     installation: Installation,
     /// `None` after a later `kong version` failed.
     stamp: Option<Stamp>,
     dialect: Dialect,
-    /// With the stamp of the files that gave it.
-    distribution: Option<(u64, Distribution)>,
-    /// With the stamp of the manifests that it was read from.
-    shipped: Option<(u64, Arc<Shipped>)>,
+    distribution: Option<Stamped<Distribution>>,
+    shipped: Option<Stamped<Arc<Shipped>>>,
 }
 
 impl Kong {
     /// The last dialect that was found; the newest one before the first answer.
     pub(crate) fn dialect(&self) -> Dialect {
-        self.known
+        self.version_answer
             .lock()
             .as_ref()
             .map_or_else(Dialect::default, |answer| answer.dialect.clone())
@@ -42,52 +55,48 @@ impl Kong {
     ///
     /// # Errors
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
-    pub(crate) async fn ask_version(&self) -> Result<Dialect, Failure> {
-        if let Some(answer) = &*self.known.lock()
+    pub(crate) async fn detect_version(&self) -> Result<Dialect, Failure> {
+        if let Some(answer) = &*self.version_answer.lock()
             && answer.stamp == Some(self.stamp(&answer.installation))
         {
             return Ok(answer.dialect.clone());
         }
-        self.ask_version_again().await
+        self.redetect_version().await
     }
 
-    /// As [`Self::ask_version`], but always runs the command.
-    pub(super) async fn ask_version_again(&self) -> Result<Dialect, Failure> {
+    /// As [`Self::detect_version`], but always runs the command.
+    pub(super) async fn redetect_version(&self) -> Result<Dialect, Failure> {
         let installation = Installation::of(&self.config.bin);
         let stamp = self.stamp(&installation);
-        let outdate = |_: &Failure| {
-            self.known
-                .lock()
-                .iter_mut()
-                .for_each(|answer| answer.stamp = None)
-        };
-        let mut dialect = self.run_version().await.inspect_err(outdate)?;
-
-        // The second question costs more, and its answer changes only with Kong's files.
-        let (mut distribution, mut shipped) = match &*self.known.lock() {
-            Some(before) if before.dialect.version == dialect.version => {
-                (before.distribution.clone(), before.shipped.clone())
-            }
-            _ => (None, None),
-        };
-        if distribution
-            .as_ref()
-            .is_none_or(|(files, _)| *files != stamp.0)
-            && let Some(new) = Distribution::ask(
-                &self.plain_cli(),
-                self.prefix(),
-                &dialect,
-                self.limits.command,
-            )
+        let mut dialect = self
+            .run_version()
             .await
+            .inspect_err(|_| self.invalidate_version())?;
+
+        // Asking for the distribution costs more, and it changes only with Kong's files.
+        let mut distribution = None;
+        let mut shipped = None;
+        if let Some(previous) = &*self.version_answer.lock()
+            && previous.dialect.version == dialect.version
         {
-            (distribution, shipped) = (Some((stamp.0, new)), None);
+            distribution = previous.distribution.clone();
+            shipped = previous.shipped.clone();
         }
-        if let Some((_, distribution)) = &distribution {
-            dialect.bundled = distribution.bundled.clone();
+        let is_outdated = distribution
+            .as_ref()
+            .is_none_or(|cached| cached.stamp != stamp.files);
+        if is_outdated && let Some(value) = self.query_distribution(&dialect).await {
+            distribution = Some(Stamped {
+                stamp: stamp.files,
+                value,
+            });
+            shipped = None;
+        }
+        if let Some(distribution) = &distribution {
+            dialect.bundled = distribution.value.bundled.clone();
         }
 
-        *self.known.lock() = Some(Answer {
+        *self.version_answer.lock() = Some(VersionAnswer {
             installation,
             stamp: Some(stamp),
             dialect: dialect.clone(),
@@ -97,54 +106,75 @@ impl Kong {
         Ok(dialect)
     }
 
-    /// Asks Kong all its first questions at once, for an agent that a person waits for. With `for_change`, it also begins to
-    /// render the settings, as the first change would. Errors show when the agent asks again.
+    fn invalidate_version(&self) {
+        if let Some(answer) = &mut *self.version_answer.lock() {
+            answer.stamp = None;
+        }
+    }
+
+    async fn query_distribution(&self, dialect: &Dialect) -> Option<Distribution> {
+        Distribution::ask(
+            &self.plain_cli(),
+            self.prefix(),
+            dialect,
+            self.limits.command,
+        )
+        .await
+    }
+
+    /// Fills the cache by running both commands concurrently, for an agent that a person waits for. With `for_change`, it also
+    /// begins to render the settings, as the first change would. Errors are ignored; they show when the agent asks again.
     pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
         let installation = Installation::of(&self.config.bin);
         let newest = Dialect::default();
         let stamp = self.stamp(&installation);
         let version = async {
-            let dialect = self.run_version().await.ok()?;
-            *self.known.lock() = Some(Answer {
+            let Ok(dialect) = self.run_version().await else {
+                return;
+            };
+            *self.version_answer.lock() = Some(VersionAnswer {
                 installation,
                 stamp: None,
                 dialect,
                 distribution: None,
                 shipped: None,
             });
-            let kong = self.clone();
-            for_change.then(|| tokio::spawn(async move { kong.render_ahead().await }))
+            if for_change {
+                let kong = self.clone();
+                tokio::spawn(async move { kong.render_ahead().await });
+            }
         };
-        let cli = self.plain_cli();
-        let (_, distribution) = tokio::join!(
-            version,
-            Distribution::ask(&cli, self.prefix(), &newest, self.limits.command)
-        );
+        let ((), distribution) = tokio::join!(version, self.query_distribution(&newest));
 
-        if let (Some(answer), Some(distribution)) = (&mut *self.known.lock(), distribution) {
+        if let (Some(answer), Some(distribution)) = (&mut *self.version_answer.lock(), distribution)
+        {
             answer.dialect.bundled = distribution.bundled.clone();
-            (answer.stamp, answer.distribution) = (Some(stamp), Some((stamp.0, distribution)));
+            answer.stamp = Some(stamp);
+            answer.distribution = Some(Stamped {
+                stamp: stamp.files,
+                value: distribution,
+            });
         }
     }
 
     async fn run_version(&self) -> Result<Dialect, Failure> {
         let cli = self.plain_cli();
-        let ended = cli
+        let output = cli
             .run(&["version"], &Environment::new(), self.limits.command)
             .await?;
-        if !ended.succeeded() {
+        if !output.succeeded() {
             let message = format!(
                 "`kong version` failed, so Kong's version is unknown: {}",
-                ended.quoted()
+                output.quoted()
             );
             return Err(Failure::new(Code::KONG_NOT_RUNNABLE, message));
         }
-        Dialect::of(&ended.stdout)
+        Dialect::of(&output.stdout)
     }
 
-    /// When the files of the Kong of the last answer came onto the disk.
+    /// When Kong's files were installed or last replaced.
     pub(crate) fn installed_at(&self) -> SystemTime {
-        self.known
+        self.version_answer
             .lock()
             .as_ref()
             .map_or(SystemTime::UNIX_EPOCH, |answer| {
@@ -152,41 +182,42 @@ impl Kong {
             })
     }
 
-    /// A number that changes with these files, and with the rocks in their tree.
+    /// A number that changes with Kong's files, and with the rocks in its tree.
     pub(super) fn installation_stamp(&self) -> u64 {
-        let known = self.known.lock();
-        known.as_ref().map_or(0, |answer| {
+        let cache = self.version_answer.lock();
+        cache.as_ref().map_or(0, |answer| {
             answer.installation.stamp() ^ answer.installation.rocks_stamp()
         })
     }
 
-    /// What the Kong of the last answer ships. Reads it again only after its tree changed.
+    /// The rocks and modules that Kong ships. Reads them again only after its tree changed.
     pub(super) fn shipped(&self) -> Arc<Shipped> {
-        let Some(Answer {
-            installation,
-            dialect,
-            distribution,
-            shipped,
-            ..
-        }) = &mut *self.known.lock()
-        else {
+        let Some(answer) = &mut *self.version_answer.lock() else {
             return Arc::default();
         };
-        let stamp = installation.rocks_stamp();
-        let search_path = distribution
-            .as_ref()
-            .map_or(&[][..], |(_, known)| &known.search_path);
-        shipped.take_if(|(read, _)| *read != stamp);
+        let stamp = answer.installation.rocks_stamp();
+        if let Some(cached) = &answer.shipped
+            && cached.stamp == stamp
+        {
+            return cached.value.clone();
+        }
+
+        let search_path = match &answer.distribution {
+            Some(distribution) => distribution.value.search_path.as_slice(),
+            None => &[],
+        };
+        let shipped = Arc::new(answer.installation.shipped(&answer.dialect, search_path));
+        answer.shipped = Some(Stamped {
+            stamp,
+            value: shipped.clone(),
+        });
         shipped
-            .get_or_insert_with(|| (stamp, installation.shipped(dialect, search_path).into()))
-            .1
-            .clone()
     }
 
     fn stamp(&self, installation: &Installation) -> Stamp {
-        (
-            installation.stamp(),
-            ProcessTree::of(self.prefix()).map(|tree| tree.master),
-        )
+        Stamp {
+            files: installation.stamp(),
+            master: ProcessTree::of(self.prefix()).map(|tree| tree.master),
+        }
     }
 }

@@ -22,10 +22,10 @@ const TICK: Duration = Duration::from_secs(1);
 /// The pause between two tests of the same files doubles from the first to the last. The agent does not watch all that
 /// matters: an upgrade may be half done, or a missing rock may arrive.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
-const LAST_PAUSE: Duration = Duration::from_secs(160);
+const MAX_PAUSE: Duration = Duration::from_secs(160);
 /// How often to run `kong version` although no known file changed; more often if Kong's tree is unknown.
 const VERSION_PAUSE: Duration = Duration::from_secs(300);
-const BLIND_VERSION_PAUSE: Duration = Duration::from_secs(30);
+const VERSION_PAUSE_WITHOUT_TREE: Duration = Duration::from_secs(30);
 
 /// A Kong on the disk that may not be the running one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,10 +47,10 @@ pub(crate) struct UpgradeWatch {
 impl UpgradeWatch {
     /// Names the cause if settings differ because another Kong renders them. The usual advice, a reload, would be wrong.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
-        let Some(upgrade) = self
-            .upgrade
-            .filter(|_| failure.code == Code::EFFECTIVE_CONFIG_DIFFERS)
-        else {
+        if failure.code != Code::EFFECTIVE_CONFIG_DIFFERS {
+            return failure;
+        }
+        let Some(upgrade) = self.upgrade else {
             return failure;
         };
         let message = format!(
@@ -62,9 +62,18 @@ impl UpgradeWatch {
 
 /// The last test, and when to repeat it.
 struct LastTest {
+    /// See [`Kong::hash_start_inputs`].
     inputs: u64,
-    ended: Instant,
+    ended_at: Instant,
     pause: Duration,
+}
+
+impl LastTest {
+    /// Whether to test the same files again. After a success, the tests end at the longest pause.
+    fn is_repeat_due(&self, verdict: &Result<(), Failure>) -> bool {
+        let is_settled = verdict.is_ok() && self.pause == MAX_PAUSE;
+        !is_settled && self.ended_at.elapsed() >= self.pause
+    }
 }
 
 /// The beginning of every warning. `kctl status` takes the version from its second word.
@@ -86,25 +95,25 @@ impl Upgrade {
     fn warning(self, verdict: Option<&Result<(), Failure>>) -> Option<Failure> {
         let (code, rest) = match verdict {
             Some(Ok(())) => return None,
+            // Both versions may still be the same.
+            None if self.running.is_none() => return None,
             None => (
                 Code::VERSION_SKEW,
-                self.running
-                    .map(|_| "the agent is testing whether it starts")?
-                    .into(),
+                "the agent is testing whether it starts".to_owned(),
             ),
             Some(Err(Failure { code, message })) if is_inconclusive(code) => (
                 Code::VERSION_SKEW,
                 format!("the agent cannot test whether it starts: {message}"),
             ),
             Some(Err(Failure { code, message })) => {
-                let with = if *code == Code::CONF_REFUSED {
+                let cause = if *code == Code::CONF_REFUSED {
                     "settings"
                 } else {
                     "plugins"
                 };
                 (
                     Code::RESTART_WOULD_FAIL,
-                    format!("would not start with this node's {with}: {message}"),
+                    format!("would not start with this node's {cause}: {message}"),
                 )
             }
         };
@@ -114,37 +123,42 @@ impl Upgrade {
 
 /// Drops the node's own directory from the paths in Kong's message, so that the status lists all such nodes together.
 fn without_lua_roots(failure: Failure) -> Failure {
-    let below_root = |word: &str| -> String {
-        let in_link_dir = || Some(word.rsplit_once("/gen/")?.1.split_once('/')?.1);
-        let path = word
-            .find("/kong/plugins/")
-            .map(|at| &word[at + 1..])
-            .or_else(in_link_dir);
-        let quote = if word.starts_with('\'') { "'" } else { "" };
-        path.map_or_else(|| word.to_owned(), |path| format!("{quote}{path}"))
+    let words: Vec<_> = failure.message.split(' ').map(strip_lua_root).collect();
+    Failure {
+        message: words.join(" "),
+        ..failure
+    }
+}
+
+/// Shortens a word that is the path of a plugin's file, or of a file in a link directory (`gen/N/`).
+fn strip_lua_root(word: &str) -> String {
+    let path = if let Some(at) = word.find("/kong/plugins/") {
+        &word[at + 1..]
+    } else if let Some((_, rest)) = word.rsplit_once("/gen/")
+        && let Some((_, path)) = rest.split_once('/')
+    {
+        path
+    } else {
+        return word.to_owned();
     };
-    let message = failure
-        .message
-        .split(' ')
-        .map(below_root)
-        .collect::<Vec<_>>()
-        .join(" ");
-    Failure { message, ..failure }
+    let quote = if word.starts_with('\'') { "'" } else { "" };
+    format!("{quote}{path}")
 }
 
 impl Kong {
-    /// Compares the running Kong with the one on the disk, and adds the warning of the last test to `seen`.
-    /// `hides_version`: Kong runs, but has no API that tells its version.
+    /// Compares the running Kong with the one on the disk, and adds the warning of the last test to `observation`.
+    /// `must_infer_version`: Kong runs, but has no API that tells its version.
     pub(super) fn observe_upgrade(
         &self,
         tree: Option<&ProcessTree>,
         on_disk: Option<KongVersion>,
-        hides_version: bool,
-        seen: &mut KongObservation,
+        must_infer_version: bool,
+        observation: &mut KongObservation,
     ) {
         let mut state = self.upgrade.lock();
         let (Some(tree), Some(on_disk)) = (tree, on_disk) else {
-            (state.upgrade, state.verdict) = (None, None);
+            state.upgrade = None;
+            state.verdict = None;
             return;
         };
 
@@ -152,14 +166,17 @@ impl Kong {
             .serving()
             .min_by_key(|worker| worker.started)
             .unwrap_or(tree.master);
-        let answered = KongVersion::parse(&seen.facts.version).ok();
-        let running = answered.or_else(|| match state.worker {
+        let reported_version = KongVersion::parse(&observation.facts.version).ok();
+        let running = reported_version.or_else(|| match state.worker {
+            // The same processes still run the same version.
             Some((known, version)) if known == worker || known == tree.master => version,
-            _ => (process::ticks_of(self.installed_at()) <= tree.master.started).then_some(on_disk),
+            // A master that started after the installation runs the installed version.
+            _ if process::ticks_of(self.installed_at()) <= tree.master.started => Some(on_disk),
+            _ => None,
         });
         state.worker = Some((worker, running));
-        if answered.is_none() && hides_version {
-            seen.facts.version = running.unwrap_or(on_disk).to_string();
+        if reported_version.is_none() && must_infer_version {
+            observation.facts.version = running.unwrap_or(on_disk).to_string();
         }
 
         let upgrade = (running != Some(on_disk)).then_some(Upgrade { running, on_disk });
@@ -167,76 +184,89 @@ impl Kong {
             state.verdict = None;
         }
         state.upgrade = upgrade;
-        seen.limits
+        observation
+            .limits
             .extend(upgrade.and_then(|upgrade| upgrade.warning(state.verdict.as_ref())));
     }
 
     /// Tests the Kong on the disk while it is not the running one. Never returns.
     pub(crate) async fn watch_upgrades(&self) {
-        let mut asked = Instant::now();
-        let mut last: Option<LastTest> = None;
+        let mut version_asked_at = Instant::now();
+        let mut last_test: Option<LastTest> = None;
 
         loop {
             tokio::time::sleep(TICK).await;
-            if self.changing.try_lock().is_err() {
+            if self.is_changing() {
                 continue;
             }
-            if asked.elapsed()
-                > if self.shipped().rocks.is_empty() {
-                    BLIND_VERSION_PAUSE
-                } else {
-                    VERSION_PAUSE
-                }
-            {
+            let version_pause = if self.shipped().rocks.is_empty() {
+                VERSION_PAUSE_WITHOUT_TREE
+            } else {
+                VERSION_PAUSE
+            };
+            if version_asked_at.elapsed() > version_pause {
                 // The next observation reports a failure.
-                let _failed = self.ask_version_again().await;
-                asked = Instant::now();
+                let _failed = self.redetect_version().await;
+                version_asked_at = Instant::now();
             }
 
-            let (upgrade, verdict) = {
-                let state = self.upgrade.lock();
-                (state.upgrade, state.verdict.clone())
-            };
-            let Some(Upgrade { on_disk, .. }) = upgrade else {
-                continue;
-            };
-            let inputs = self.start_inputs();
-            let pause = match (last.as_ref().filter(|last| last.inputs == inputs), verdict) {
-                (None, _) | (_, None) => FIRST_PAUSE,
-                (Some(last), Some(Ok(()))) if last.pause == LAST_PAUSE => continue,
-                (Some(last), _) if last.ended.elapsed() < last.pause => continue,
-                (Some(last), _) => (last.pause * 2).min(LAST_PAUSE),
-            };
-
-            let verdict = Box::pin(self.test_start()).await.map_err(without_lua_roots);
-            // A verdict about files that changed during the test is worthless.
-            if self.start_inputs() == inputs {
-                let mut state = self.upgrade.lock();
-                if state.upgrade.is_some_and(|now| now.on_disk == on_disk) {
-                    state.verdict = Some(verdict);
-                }
-                last = Some(LastTest {
-                    inputs,
-                    ended: Instant::now(),
-                    pause,
-                });
+            if let Some(test) = self.test_upgrade_if_due(last_test.as_ref()).await {
+                last_test = Some(test);
             }
         }
     }
 
+    /// Runs a test and records its verdict. Returns `None` if none was due, or if it does not count.
+    async fn test_upgrade_if_due(&self, last_test: Option<&LastTest>) -> Option<LastTest> {
+        let (on_disk, last_verdict) = {
+            let state = self.upgrade.lock();
+            (state.upgrade?.on_disk, state.verdict.clone())
+        };
+        let inputs = self.hash_start_inputs();
+        let mut pause = FIRST_PAUSE;
+        if let Some(last_test) = last_test
+            && let Some(verdict) = &last_verdict
+            && last_test.inputs == inputs
+        {
+            if !last_test.is_repeat_due(verdict) {
+                return None;
+            }
+            pause = (last_test.pause * 2).min(MAX_PAUSE);
+        }
+
+        let verdict = Box::pin(self.test_start()).await.map_err(without_lua_roots);
+        if self.hash_start_inputs() != inputs {
+            // A verdict about files that changed during the test is worthless.
+            return None;
+        }
+
+        let mut state = self.upgrade.lock();
+        if state
+            .upgrade
+            .is_some_and(|upgrade| upgrade.on_disk == on_disk)
+        {
+            state.verdict = Some(verdict);
+        }
+        Some(LastTest {
+            inputs,
+            ended_at: Instant::now(),
+            pause,
+        })
+    }
+
     /// A number that changes with Kong, its rocks, its configuration and the files of its plugins.
-    fn start_inputs(&self) -> u64 {
-        let prepared = self.prepared().ok();
+    fn hash_start_inputs(&self) -> u64 {
+        let prepared = self.read_prepared().ok();
         let declared = prepared
             .as_ref()
-            .and_then(|prepared| self.declared_file(prepared));
+            .and_then(|prepared| self.declarative_file_path(prepared));
         let mut stamp = installation::stamp(declared.into_iter().chain([self.config.conf.clone()]));
         stamp ^= self.installation_stamp();
 
         let Some(prepared) = prepared else {
             return stamp;
         };
-        let directory = self.running_in();
+        let directory = self.working_dir();
         for plugin in prepared
             .plugins()
             .iter()
@@ -261,29 +291,30 @@ impl Kong {
         }
 
         let tree = ProcessTree::of(self.prefix());
-        let conf = self.conf()?;
-        let prepared = self.prepared().ok();
+        let conf = self.read_conf()?;
+        let prepared = self.read_prepared().ok();
         let cli = self.cli(tree.as_ref())?;
-        let started = start_environment::of(tree.as_ref());
+        let start_variables = start_environment::of(tree.as_ref());
         let proven = self
-            .record
+            .state_file
             .memory()
             .proof
             .map_or_else(WantedPlugins::default, |proof| proof.wanted);
-        let environment = self.start_settings(&cli, &conf, &proven, &started).await?;
+        let environment = self
+            .next_start_environment(&cli, &conf, &proven, &start_variables)
+            .await?;
 
         let declared = prepared
             .as_ref()
-            .and_then(|prepared| self.declared_file(prepared));
-        let directory = self.running_in();
-        let trial = self.trial(&cli, &environment, &directory, Preflight::Parse);
-        let checked = Trial {
+            .and_then(|prepared| self.declarative_file_path(prepared));
+        let directory = self.working_dir();
+        let check = Trial {
             declared: declared.as_deref(),
             must_start: true,
-            ..trial
-        }
-        .load(&conf.text)
-        .await?;
+            ..self.preflight_check(&cli, &environment, &directory, Preflight::Parse)
+        };
+        let checked = check.load(&conf.text).await?;
+        // Without a started Kong, the test says nothing about the next start.
         checked.gap().map_or(Ok(()), Err)
     }
 }

@@ -1,4 +1,10 @@
-//! Asks Kong's APIs for what its logs lack: the requests in flight and, without an access log, the requests that it has answered.
+//! Asks Kong's APIs for what its logs lack: the requests in flight and, without an access log, the
+//! number and status of its responses.
+//!
+//! A *reading* is one request for `/status`. nginx's figures include requests that are not from
+//! clients: the agent's, and one that each worker keeps open to Kong's event broker. So the lowest
+//! number in flight so far is taken as the *idle level*, and subtracted. The time that a reading
+//! takes is reported too, because it shows workers that hang.
 
 use std::time::Duration;
 
@@ -18,59 +24,81 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
 /// The same during a change.
 const METRICS_INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
-/// Kong spends at most one part in so many of its time on `/metrics`.
-const METRICS_SHARE: u32 = 10;
+/// The pause after `/metrics` is at least this multiple of the time that Kong spent on it.
+const METRICS_PAUSE_FACTOR: u32 = 10;
 /// Requests by which two readings of `/status` may be off, because the agent's own are in flight.
 const NOISE: u64 = 1;
-/// New workers take so long to connect to each other, with requests that stay in flight.
-const SETTLING: Duration = Duration::from_secs(2);
+/// Each new worker connects to Kong's event broker with a request, often twice.
+const BROKER_REQUESTS_PER_WORKER: u64 = 2;
+/// New workers take this long to connect to the broker. Until then, the idle level would be too low.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// A request that fails sooner says nothing about the workers.
 const NOTABLE_WAIT: Duration = Duration::from_millis(250);
 /// Workers that take longer for `/status` may hang.
-const STALL: Duration = Duration::from_millis(750);
+const STALL_THRESHOLD: Duration = Duration::from_millis(750);
 
 #[derive(Debug, Default)]
 pub(crate) struct Readings {
     /// The access log has the requests and their status.
-    pub are_logged: bool,
+    pub has_access_log: bool,
     /// The latest moment at which Kong had kept a reading waiting for long.
     pub stalled_at: Option<Instant>,
     /// When the present workers last left the simplest request unanswered.
     pub hung_at: Option<Instant>,
-    /// What the next sample gets.
+    /// What has accumulated for the next sample.
     counts: Counts,
     least_in_flight: Option<u64>,
-    /// When the latest reading began, and up to when its wait is counted while it lasts.
+    /// When the latest reading began.
     asked_at: Option<Instant>,
+    /// While a reading is in progress: the start of the wait that no sample has counted yet.
     waiting_since: Option<Instant>,
-    /// The master and its number of workers.
-    of: Option<(ProcessId, Option<usize>)>,
+    /// The master and its configured number of workers. Other ones invalidate the figures below.
+    master_and_size: Option<(ProcessId, Option<usize>)>,
     workers_changed_at: Option<Instant>,
-    /// The lowest number in flight so far: Kong's own connections, and the agent's.
-    at_rest: Option<u64>,
-    /// Old workers now, and the fewest that `at_rest` may include. Each keeps its request to Kong's event broker in flight.
+    idle_level: Option<u64>,
+    /// The number of draining workers. Each keeps its request to the broker in flight.
     old_workers: u64,
-    old_workers_at_rest: u64,
-    /// The requests that are not the agent's and were passed on.
-    total: Option<u64>,
-    /// When `/metrics` was last asked, how long it took, and its counters.
-    metrics: Option<(Instant, Duration, Option<Counts>)>,
+    /// The fewest draining workers that the idle level may include.
+    old_workers_in_idle_level: u64,
+    /// nginx's count of requests, without the agent's, as far as samples have reported it.
+    reported_total: Option<u64>,
+    last_scrape: Option<Scrape>,
+}
+
+/// One request for `/metrics`.
+#[derive(Clone, Copy, Debug)]
+struct Scrape {
+    started_at: Instant,
+    duration: Duration,
+    counters: Option<Counts>,
 }
 
 impl Readings {
-    /// Other workers serve now, `new` of them for the first time. `configured`: how many there should be.
-    pub fn workers_changed(&mut self, master: ProcessId, configured: Option<usize>, new: usize) {
-        if self.of.replace((master, configured)) != self.of {
-            (self.total, self.at_rest) = (None, None);
+    /// Records that the serving workers have changed, and that `new_workers` of them are new.
+    pub fn on_workers_changed(
+        &mut self,
+        master: ProcessId,
+        configured_workers: Option<usize>,
+        new_workers: usize,
+    ) {
+        let master_and_size = Some((master, configured_workers));
+        if self.master_and_size != master_and_size {
+            self.master_and_size = master_and_size;
+            self.reported_total = None;
+            self.idle_level = None;
         }
-        (self.workers_changed_at, self.hung_at) = (Some(Instant::now()), None);
-        // Each new worker connects to Kong's event broker with a request, often twice.
-        self.total = self.total.map(|total| total.wrapping_add(2 * new as u64));
+        self.workers_changed_at = Some(Instant::now());
+        self.hung_at = None;
+
+        // These requests are not from clients, so treat them as already reported.
+        if let Some(total) = &mut self.reported_total {
+            *total = total.wrapping_add(BROKER_REQUESTS_PER_WORKER * new_workers as u64);
+        }
     }
 
-    /// nginx counts the requests of a worker that died as in flight for ever.
-    pub fn worker_died(&mut self) {
-        self.at_rest = None;
+    /// Forgets the idle level: nginx counts the requests of a worker that died as in flight for ever.
+    pub fn on_worker_died(&mut self) {
+        self.idle_level = None;
     }
 
     /// Adds what was read since the last call.
@@ -79,84 +107,128 @@ impl Readings {
         self.old_workers = sample.draining.len() as u64;
         sample.counts += std::mem::take(&mut self.counts);
         sample.least_in_flight = self.least_in_flight.take();
-        sample.is_counted |= self.total.is_some();
+        sample.is_counted |= self.reported_total.is_some();
     }
 
-    fn count_wait(&mut self, least: Duration) {
-        let (Some(asked), Some(since)) = (self.asked_at, &mut self.waiting_since) else {
+    fn is_reading_due(&self, pace: Pace) -> bool {
+        pace != Pace::Idle
+            || !self.has_access_log
+            || self.asked_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
+    }
+
+    fn begin_reading(&mut self) {
+        self.asked_at = Some(Instant::now());
+        self.waiting_since = self.asked_at;
+    }
+
+    /// Records the result of the reading in progress; `None` if Kong did not answer.
+    fn finish_reading(&mut self, gauges: Option<ServerGauges>) {
+        let threshold = if gauges.is_some() {
+            Duration::ZERO
+        } else {
+            NOTABLE_WAIT
+        };
+        self.count_wait(threshold);
+        self.waiting_since = None;
+
+        if let Some(gauges) = gauges {
+            self.update_idle_level(gauges.connections_writing);
+            self.count_in_flight(gauges.connections_writing);
+            self.count_requests(gauges.total_requests);
+        }
+    }
+
+    /// Counts the wait for the reading in progress, once it has lasted for `threshold`.
+    fn count_wait(&mut self, threshold: Duration) {
+        let (Some(asked_at), Some(waiting_since)) = (self.asked_at, self.waiting_since) else {
             return;
         };
-        if asked.elapsed() >= least {
-            self.counts.waited_ms += u64::try_from(
-                std::mem::replace(since, Instant::now())
-                    .elapsed()
-                    .as_millis(),
-            )
-            .unwrap_or(0);
+        if asked_at.elapsed() >= threshold {
+            self.waiting_since = Some(Instant::now());
+            self.counts.waited_ms +=
+                u64::try_from(waiting_since.elapsed().as_millis()).unwrap_or(0);
         }
-        if asked.elapsed() >= STALL {
+        if asked_at.elapsed() >= STALL_THRESHOLD {
             self.stalled_at = Some(Instant::now());
         }
     }
 
-    fn take(&mut self, read: Option<ServerGauges>) {
-        self.count_wait(if read.is_some() {
-            Duration::ZERO
-        } else {
-            NOTABLE_WAIT
-        });
-        self.waiting_since = None;
-        let Some(ServerGauges {
-            connections_writing,
-            total_requests,
-        }) = read
-        else {
-            return;
-        };
-
-        if self.at_rest.is_none() || self.old_workers < self.old_workers_at_rest {
-            self.old_workers_at_rest = self.old_workers;
+    fn update_idle_level(&mut self, connections: u64) {
+        if self.idle_level.is_none() || self.old_workers < self.old_workers_in_idle_level {
+            self.old_workers_in_idle_level = self.old_workers;
         }
         if self
             .workers_changed_at
-            .is_none_or(|at| at.elapsed() >= SETTLING)
+            .is_none_or(|at| at.elapsed() >= SETTLING_TIME)
         {
-            self.at_rest = self.at_rest.into_iter().chain([connections_writing]).min();
+            keep_minimum(&mut self.idle_level, connections);
         }
-        let left_by_reloads = self.old_workers - self.old_workers_at_rest;
-        let in_flight = self.at_rest.map_or(0, |at_rest| {
-            connections_writing.saturating_sub(at_rest + left_by_reloads)
-        });
+    }
+
+    fn count_in_flight(&mut self, connections: u64) {
+        let extra_old_workers = self.old_workers - self.old_workers_in_idle_level;
+        let in_flight = match self.idle_level {
+            Some(idle_level) => connections.saturating_sub(idle_level + extra_old_workers),
+            None => 0,
+        };
         self.counts += Counts {
             readings: 1,
             in_flight,
             ..Counts::default()
         };
-        self.least_in_flight = self.least_in_flight.into_iter().chain([in_flight]).min();
+        keep_minimum(&mut self.least_in_flight, in_flight);
+    }
 
-        // nginx counts requests to Kong's own APIs too. What may be noise adds up with the next reading.
-        let total = total_requests.wrapping_sub(admin_api::requests_sent());
-        let more = u64::try_from(
-            total
-                .wrapping_sub(*self.total.get_or_insert(total))
-                .cast_signed(),
-        )
-        .unwrap_or(0);
-        if more > NOISE {
-            self.total = Some(total);
-            self.counts.requests += if self.are_logged { 0 } else { more };
+    fn count_requests(&mut self, nginx_total: u64) {
+        // nginx counts the agent's requests too. The two counters started at different times, so
+        // their difference may wrap, and only its change has a meaning.
+        let total = nginx_total.wrapping_sub(admin_api::requests_sent());
+        let reported_total = *self.reported_total.get_or_insert(total);
+        let increase = u64::try_from(total.wrapping_sub(reported_total).cast_signed()).unwrap_or(0);
+
+        // An increase that may be noise is left to add up with the next reading.
+        if increase > NOISE {
+            self.reported_total = Some(total);
+            if !self.has_access_log {
+                self.counts.requests += increase;
+            }
+        }
+    }
+
+    fn is_scrape_due(&self, pace: Pace) -> bool {
+        if self.has_access_log {
+            return false;
+        }
+        let Some(last) = self.last_scrape else {
+            return true;
+        };
+        let interval = if pace >= Pace::Compared && last.counters.is_some() {
+            METRICS_INTERVAL_IN_CHANGE
+        } else {
+            METRICS_INTERVAL
+        };
+        last.started_at.elapsed() >= interval.max(last.duration * METRICS_PAUSE_FACTOR)
+    }
+
+    /// Counts the responses since the previous scrape.
+    fn record_scrape(&mut self, scrape: Scrape) {
+        let previous = self
+            .last_scrape
+            .replace(scrape)
+            .and_then(|last| last.counters);
+        if let (Some(previous), Some(current)) = (previous, scrape.counters) {
+            self.counts += current.zip(previous, u64::saturating_sub);
         }
     }
 }
 
+fn keep_minimum(minimum: &mut Option<u64>, value: u64) {
+    *minimum = Some(minimum.unwrap_or(value).min(value));
+}
+
 impl Kong {
-    pub(super) async fn read_gauges_now(&self, pace: Pace) {
-        let is_due = |last: &Readings| {
-            pace != Pace::Idle
-                || !last.are_logged
-                || last.asked_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
-        };
-        if !is_due(&self.gauges.lock()) {
+    pub(super) async fn read_gauges_if_due(&self, pace: Pace) {
+        if !self.gauges.lock().is_reading_due(pace) {
             return;
         }
         let Some(prepared) = self
@@ -165,57 +237,43 @@ impl Kong {
         else {
             return;
         };
-        let Some(api) = self.status_api(&prepared).or_else(|| self.admin(&prepared)) else {
+        let Some(api) = self
+            .status_api(&prepared)
+            .or_else(|| self.admin_api(&prepared))
+        else {
             return;
         };
 
-        {
-            let mut readings = self.gauges.lock();
-            (readings.asked_at, readings.waiting_since) =
-                (Some(Instant::now()), Some(Instant::now()));
-        }
-        let read = api.gauges().await;
-        self.gauges.lock().take(read);
-        if read.is_some() {
+        self.gauges.lock().begin_reading();
+        let gauges = api.gauges().await;
+        self.gauges.lock().finish_reading(gauges);
+        if gauges.is_some() {
             self.read_metrics(&prepared, &api, pace).await;
         }
     }
 
     /// Without an access log, the counters of the `prometheus` plugin have the status of answers.
     async fn read_metrics(&self, prepared: &KongEnv, api: &AdminApi, pace: Pace) {
-        let is_due = |last: &Readings| {
-            !last.are_logged
-                && last.metrics.is_none_or(|(at, took, counters)| {
-                    let is_wanted = pace >= Pace::Compared && counters.is_some();
-                    let interval = if is_wanted {
-                        METRICS_INTERVAL_IN_CHANGE
-                    } else {
-                        METRICS_INTERVAL
-                    };
-                    at.elapsed() >= interval.max(took * METRICS_SHARE)
-                })
-        };
-        let has_path = || {
-            prepared.plugins().is_ok_and(|all| {
-                all.iter()
-                    .any(|name| name == "prometheus" || name == "bundled")
-            })
-        };
-        if !is_due(&self.gauges.lock()) || !has_path() {
+        let is_due = self.gauges.lock().is_scrape_due(pace);
+        if !is_due || !has_prometheus_plugin(prepared) {
             return;
         }
 
-        let asked = Instant::now();
+        let started_at = Instant::now();
         let counters = api.answers().await.ok().flatten();
-        let mut readings = self.gauges.lock();
-        let before = readings
-            .metrics
-            .replace((asked, asked.elapsed(), counters))
-            .and_then(|(.., counters)| counters);
-        if let (Some(before), Some(now)) = (before, counters) {
-            readings.counts += now.zip(before, u64::saturating_sub);
-        }
+        self.gauges.lock().record_scrape(Scrape {
+            started_at,
+            duration: started_at.elapsed(),
+            counters,
+        });
     }
+}
+
+fn has_prometheus_plugin(prepared: &KongEnv) -> bool {
+    let names = prepared.plugins().unwrap_or_default();
+    names
+        .iter()
+        .any(|name| name == "prometheus" || name == "bundled")
 }
 
 #[cfg(test)]
@@ -228,7 +286,7 @@ mod tests {
             ..TrafficSample::default()
         };
         readings.add_to(&mut sample);
-        readings.take(Some(ServerGauges {
+        readings.finish_reading(Some(ServerGauges {
             connections_writing,
             total_requests: 0,
         }));

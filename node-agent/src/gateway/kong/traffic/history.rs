@@ -1,66 +1,54 @@
-//! Reads what Kong's logs tell of the time before the agent started.
+//! Reads the responses and errors from before the agent's start out of Kong's logs, so that a change
+//! right after that start has a baseline to be compared with.
 
 use std::fs;
 
-use jiff::civil::DateTime;
+use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
-use super::{AccessLog, Sampler, has_proxy, lines, read_chunks};
+use super::log_files::{lines, read_chunks};
+use super::responses::AccessLog;
+use super::{Sampler, has_proxy};
 use crate::gateway::Past;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
+use crate::gateway::logs::entry;
 use crate::gateway::logs::log_file::LogFile;
-use crate::gateway::logs::{entry, uncaught};
+use crate::gateway::logs::uncaught::{self, Module, UncaughtError};
 use crate::gateway::process::{self, ProcessTree};
 
 /// Older requests say nothing about the present.
-const RECALLED_MS: u64 = 600_000;
+const HISTORY_MS: u64 = 600_000;
 
 impl Kong {
     /// Whether the agent can tell from Kong's logs if it had traffic a moment ago.
+    // RENAME: has_traffic_history
     pub fn knows_past(&self) -> bool {
         let sampler = self.sampler.lock();
-        sampler.knows_past || sampler.tree.is_none()
+        sampler.has_history || sampler.worker_set.is_none()
     }
 
     /// Reads the logs up to their ends.
-    pub(super) fn read_past(
+    pub(super) fn read_history(
         &self,
         sampler: &mut Sampler,
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Past {
-        let answers = sampler.access_log.as_mut().and_then(answers);
-        sampler.knows_past = answers.is_some() || !has_proxy(prepared);
+        let answers = sampler.access_log.as_mut().and_then(read_responses);
+        sampler.has_history = answers.is_some() || !has_proxy(prepared);
 
         let mut errors = Vec::new();
         for log in &mut sampler.error_logs {
-            let mut found = Vec::new();
-            let mut last = None;
-            read_chunks(log, |text| {
-                for entry in &entry::entries(&entry::decode(text)) {
-                    last = entry.time().or(last);
-                    found.extend(last.zip(uncaught::parse(
-                        entry,
-                        prepared.dialect.version,
-                        &sampler.modules,
-                    )));
-                }
-            });
-
-            // Entries have no time zone, but the last one is as old as the file.
-            let end = written_at(log);
-            let before_end =
-                |time: DateTime| last?.duration_since(time).as_millis().try_into().ok();
-            errors.extend(
-                found
-                    .into_iter()
-                    .map(|(time, error)| (end.minus_ms(before_end(time).unwrap_or(0)), error)),
-            );
+            errors.extend(read_errors(log, prepared.dialect.version, &sampler.modules));
         }
 
-        let reloaded_at = self.record.memory().reloaded(tree).map(process::time_of);
+        let reloaded_at = self
+            .state_file
+            .memory()
+            .reloaded(tree)
+            .map(process::time_of);
         Past {
             answers: answers.unwrap_or_default(),
             errors,
@@ -69,30 +57,73 @@ impl Kong {
     }
 }
 
-/// `None` if the log has recent lines without a time.
-fn answers(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Timestamp, Counts)>> {
-    let begin = Timestamp::now().minus_ms(RECALLED_MS);
+fn read_errors(
+    log: &mut LogFile,
+    version: KongVersion,
+    modules: &[Module],
+) -> Vec<(Timestamp, UncaughtError)> {
+    let mut errors = Vec::new();
+    let mut last_time = None;
+    read_chunks(log, |text| {
+        for entry in &entry::entries(&entry::decode(text)) {
+            last_time = entry.time().or(last_time);
+            if let Some(time) = last_time
+                && let Some(error) = uncaught::parse(entry, version, modules)
+            {
+                errors.push((time, error));
+            }
+        }
+    });
+    let Some(last_time) = last_time else {
+        return Vec::new();
+    };
+
+    // Entries have no time zone, but the last one is as old as the file. So count back from it.
+    let end = written_at(log);
+    errors
+        .into_iter()
+        .map(|(time, error)| {
+            let before_end_ms = last_time
+                .duration_since(time)
+                .as_millis()
+                .try_into()
+                .unwrap_or(0);
+            (end.minus_ms(before_end_ms), error)
+        })
+        .collect()
+}
+
+/// Counts the responses of each second. Returns `None` if the log has recent lines without a time.
+fn read_responses(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Timestamp, Counts)>> {
+    let window_start = Timestamp::now().minus_ms(HISTORY_MS);
     let mut seconds: Vec<(Timestamp, Counts)> = Vec::new();
     let mut has_lines = false;
     let mut has_times = false;
     read_chunks(file, |text| {
         for line in lines(text) {
             let time = reader.formats.time_of(line);
-            (has_lines, has_times) = (true, has_times || time.is_some());
-            let Some(time) = time.filter(|time| *time >= begin) else {
+            has_lines = true;
+            has_times |= time.is_some();
+            let Some(time) = time.filter(|time| *time >= window_start) else {
                 continue;
             };
 
-            // The failures of upstreams are not matched with these lines, so each of their statuses counts as one.
+            // These lines are not matched with the error log, so every gateway error is an upstream's.
             let mut counts = Counts::default();
-            counts.upstream_errors += reader.count(line, &mut counts);
+            let gateway_errors = reader.count_line(line, &mut counts);
+            counts.upstream_errors += gateway_errors;
             match seconds.last_mut() {
-                Some((second, all)) if *second >= time => *all += counts,
-                _ => seconds.extend((counts.requests > 0).then_some((time, counts))),
+                Some((second, total)) if *second >= time => *total += counts,
+                _ if counts.requests > 0 => seconds.push((time, counts)),
+                _ => {}
             }
         }
     });
-    (has_times || !has_lines || written_at(file) < begin).then_some(seconds)
+
+    if has_lines && !has_times && written_at(file) >= window_start {
+        return None;
+    }
+    Some(seconds)
 }
 
 fn written_at(log: &LogFile) -> Timestamp {

@@ -1,4 +1,4 @@
-//! Sends a probe through the node's own proxy.
+//! Sends a probe, a request whose status the user has specified, through the node's own proxy.
 
 use kctl_net::http;
 use kctl_shared::probe::Probe;
@@ -9,29 +9,28 @@ use crate::gateway::kong::Kong;
 
 impl Kong {
     /// `None` if the node has no HTTP proxy, or no routes yet.
-    pub(super) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
-        let prepared = self.prepared().ok()?;
+    pub(super) async fn send_probe(&self, probe: &Probe) -> Option<Result<(), String>> {
+        let prepared = self.read_prepared().ok()?;
         if self.is_posted(&prepared) && self.awaits_config(self.readiness(&prepared).await.as_ref())
         {
             return None;
         }
 
-        let answered = match prepared.listener(Server::Proxy) {
+        let response = match prepared.listener(Server::Proxy) {
             Listener::Off => return None,
             Listener::Unusable => Err(
                 "proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1"
                     .into(),
             ),
-            Listener::Open(proxy) => self.status_of(probe, proxy).await,
+            Listener::Open(proxy) => self.request_status(probe, proxy).await,
         };
-        Some(
-            answered
-                .map_err(|why| format!("the probe {probe} got no answer: {why}"))
-                .and_then(|s| probe.check(s)),
-        )
+        Some(match response {
+            Ok(status) => probe.check(status),
+            Err(why) => Err(format!("the probe {probe} got no answer: {why}")),
+        })
     }
 
-    async fn status_of(&self, probe: &Probe, proxy: Endpoint) -> Result<u16, String> {
+    async fn request_status(&self, probe: &Probe, proxy: Endpoint) -> Result<u16, String> {
         let host = probe.headers.iter().find(|(name, _)| name == "host");
         let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
 
@@ -42,18 +41,15 @@ impl Kong {
             .method
             .parse::<Method>()
             .map_err(|error| error.to_string())?;
-        let request = client.request(method, format!("{}{}", proxy.url(), probe.path));
-        let request = probe
-            .headers
-            .iter()
-            .fold(request, |request, (name, value)| {
-                request.header(name, value)
-            });
+        let mut request = client.request(method, format!("{}{}", proxy.url(), probe.path));
+        for (name, value) in &probe.headers {
+            request = request.header(name, value);
+        }
 
         match request.send().await {
             Ok(response) => Ok(response.status().as_u16()),
             Err(error) => Err(proxy
-                .distrust(&error)
+                .explain_certificate_error(&error)
                 .unwrap_or_else(|| http::reason(&error.without_url()))),
         }
     }

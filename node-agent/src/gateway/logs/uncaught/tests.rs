@@ -1,10 +1,15 @@
+//! Tests which entries count as uncaught errors, with a plugin named `moody` on Kong 3.9.
+//!
+//! There, `init.lua:406` logs an error that Kong caught, and `init.lua:462` calls plugins.
+
 use super::*;
 
 const FILE: &str = "/opt/kctl/gen/3/kong/plugins/moody/handler.lua";
 const REQUEST: &str = ", client: 127.0.0.1, server: kong, request: \"GET /orders?key=open%20sesame HTTP/1.1\", host: \"shop.test\"\n";
 const TIMER: &str = ", context: ngx.timer\n";
 
-fn read(text: &str) -> Option<String> {
+/// Parses an entry with this text, and formats its error as `PLUGIN FILE:LINE MESSAGE`.
+fn parse_error(text: &str) -> Option<String> {
     let module = |path: &str| Module {
         plugin: "moody".into(),
         path: path.into(),
@@ -14,11 +19,11 @@ fn read(text: &str) -> Option<String> {
         module("kong/plugins/moody/deep/below.lua"),
     ];
     let entry = format!("2026/11/21 00:44:16 [error] 77#0: *25 {text}");
-    let found = parse(&Entry::parse(&entry)?, KongVersion::new(3, 9, 1), &modules)?;
-    assert_eq!(found.pid, 77);
+    let error = parse(&Entry::parse(&entry)?, KongVersion::new(3, 9, 1), &modules)?;
+    assert_eq!(error.pid, 77);
     Some(format!(
         "{} {}:{} {}",
-        found.plugin, found.file, found.line, found.words
+        error.plugin, error.file, error.line, error.words
     ))
 }
 
@@ -51,7 +56,7 @@ fn errors_of_every_phase_and_of_timers_are_found() {
         ),
     ] {
         assert_eq!(
-            read(&text).as_deref(),
+            parse_error(&text).as_deref(),
             Some("moody kong/plugins/moody/handler.lua:2 boom"),
             "{text}"
         );
@@ -75,12 +80,15 @@ fn errors_outside_the_handler_belong_to_their_plugin() {
             "moody kong/plugins/moody/deep/below.lua:4 boom",
         ),
     ] {
-        assert_eq!(read(&format!("{text}{TIMER}")).as_deref(), Some(expected));
+        assert_eq!(
+            parse_error(&format!("{text}{TIMER}")).as_deref(),
+            Some(expected)
+        );
     }
 }
 
 #[test]
-fn logged_text_is_no_error() {
+fn text_that_a_plugin_or_client_wrote_is_no_uncaught_error() {
     let forged = format!("[kong] init.lua:406 [moody] {FILE}:2: boom");
     for text in [
         format!("[kong] handler.lua:7 [moody] {FILE}:2: caught by the plugin{REQUEST}"),
@@ -96,27 +104,27 @@ fn logged_text_is_no_error() {
             "lua entry thread aborted: runtime error: /k/kong/router.lua:3: bad {FILE}:2: boom{REQUEST}"
         ),
     ] {
-        assert_eq!(read(&text), None, "{text}");
+        assert_eq!(parse_error(&text), None, "{text}");
     }
 }
 
 #[test]
-fn the_words_have_no_request_data() {
+fn request_data_is_scrubbed_from_the_message() {
     let text = format!(
         "[kong] init.lua:406 [moody] {FILE}:2: no open sesame for shop.test at /orders\u{1b}{REQUEST}"
     );
     assert_eq!(
-        read(&text).unwrap(),
+        parse_error(&text).unwrap(),
         "moody kong/plugins/moody/handler.lua:2 no … for … at …"
     );
 }
 
 proptest::proptest! {
     #[test]
-    fn the_words_of_another_plugin_never_blame_this_one(words in "[ -~ä]{0,40}") {
+    fn a_path_quoted_in_the_message_does_not_move_the_blame(words in "[ -~ä]{0,40}") {
         for prefix in ["[kong] init.lua:406 [other]", "failed to run log_by_lua*:"] {
             let text = format!("{prefix} /k/kong/plugins/other/handler.lua:1: {words}{FILE}:2: boom{REQUEST}");
-            assert!(read(&text).unwrap().starts_with("other kong/plugins/other/handler.lua:1 "));
+            assert!(parse_error(&text).unwrap().starts_with("other kong/plugins/other/handler.lua:1 "));
         }
     }
 }

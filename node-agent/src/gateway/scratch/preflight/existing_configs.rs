@@ -1,4 +1,7 @@
 //! Checks the configurations that a plugin has in Kong against the schema of its new release.
+//!
+//! Kong itself checks them only when they are written again. The boot check sends each one to the
+//! scratch Kong's validator. The parse check gets them all as one declarative file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +16,12 @@ use serde_json::{Value, json};
 
 use crate::gateway::admin_api::AdminApi;
 
-/// Configurations that an error names.
-const BROKEN_NAMED: usize = 20;
-const CHECKED_AT_ONCE: usize = 8;
+/// An error names at most this many rejected configurations.
+const MAX_NAMED: usize = 20;
+const CONCURRENT_VALIDATIONS: usize = 8;
 
-/// By entity: the paths of fields that have a value, which Kong does not show while the release lacks them.
+/// The paths of hidden fields, by entity id. A field is hidden if the database has a value for it,
+/// but Kong does not show that value because the running release lacks the field.
 pub type HiddenFields = BTreeMap<String, BTreeSet<String>>;
 
 /// The configurations of a plugin in Kong.
@@ -27,11 +31,18 @@ pub struct ExistingConfigs {
     /// Their secret fields, besides those that the schema marks.
     pub secrets: BTreeSet<String>,
     /// The Kong that has them, to find the names of their routes, services and consumers; `None` on a data plane.
-    pub owner: Option<AdminApi>,
-    /// These are not missing, even if the new release requires them.
+    pub node_api: Option<AdminApi>,
+    /// These fields have a value, so they are not missing if the new release requires them.
     pub hidden: HiddenFields,
     /// An entity is known to have a value that the new release has no field for.
     pub has_unknown_fields: bool,
+}
+
+/// A configuration that the new release rejects.
+struct Rejection {
+    body: Value,
+    /// The entity's id and Kong's messages, with secrets masked.
+    details: String,
 }
 
 impl ExistingConfigs {
@@ -41,6 +52,7 @@ impl ExistingConfigs {
             .filter_map(|entity| serde_json::from_str(&entity.body).ok())
     }
 
+    /// Whether `field` of the entity `id` is a hidden field, or is inside one.
     fn is_hidden(&self, id: &str, field: &str) -> bool {
         let mut paths = self.hidden.get(id).into_iter().flatten();
         paths.any(|path| {
@@ -50,65 +62,78 @@ impl ExistingConfigs {
         })
     }
 
-    /// Checks that the new release accepts the plugin's configurations, whoever created them. Kong itself checks them only when
-    /// somebody writes them again.
-    pub(super) async fn check(&self, api: &AdminApi) -> Result<(), Failure> {
+    /// Checks that the scratch Kong at `api` accepts every configuration, managed by kctl or not.
+    pub(super) async fn validate(&self, api: &AdminApi) -> Result<(), Failure> {
         if self.entities.is_empty() {
             return Ok(());
         }
 
-        let secrets = self.secrets(api).await?;
-        let secrets = &secrets;
-        let checks = self.entities.iter().cloned().map(|entity| async move {
-            let body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
-            let mut found = api.validate(&body).await?;
-            found.retain(|field, _| !self.is_hidden(&entity.id, field));
-            let fields: Vec<_> = found
-                .iter()
-                .map(|(field, message)| format!("{field}: {}", secrets.scrub(&body, message)))
-                .collect();
-            Ok((!found.is_empty())
-                .then(|| (body, format!("({}): {}", entity.id, fields.join(", ")))))
-        });
-        let checks: Vec<Result<Option<(Value, String)>, Failure>> = stream::iter(checks)
-            .buffered(CHECKED_AT_ONCE)
+        let secrets = &self.fetch_secret_fields(api).await?;
+        let results: Vec<_> = stream::iter(self.entities.iter().cloned())
+            .map(|entity| async move { self.validate_entity(&entity, api, secrets).await })
+            .buffered(CONCURRENT_VALIDATIONS)
             .collect()
             .await;
-        let broken: Vec<(Value, String)> = checks
-            .into_iter()
-            .collect::<Result<Vec<_>, _>>()?
-            .into_iter()
-            .flatten()
-            .collect();
-        if broken.is_empty() {
+
+        let mut rejections = Vec::new();
+        for result in results {
+            rejections.extend(result?);
+        }
+        if rejections.is_empty() {
             return Ok(());
         }
-
-        let more = broken.len().saturating_sub(BROKEN_NAMED);
-        let more = if more > 0 {
-            format!("; and {more} more")
-        } else {
-            String::new()
-        };
-        let mut named = Vec::new();
-        for (body, what) in broken.iter().take(BROKEN_NAMED) {
-            let scope = match &self.owner {
-                Some(owner) => owner.scope_of(body).await,
-                None => body.as_object().map(live_scope).unwrap_or_default(),
-            };
-            named.push(format!("{} {what}", scope.describe()));
-        }
-        let message = format!(
-            "the new release rejects {} of {} of the plugin: {}{more}",
-            broken.len(),
-            plural::count(self.entities.len(), "configuration"),
-            named.join("; ")
-        );
-        Err(Failure::new(Code::CONFIG_BREAKS, message))
+        Err(Failure::new(
+            Code::CONFIG_BREAKS,
+            self.describe(&rejections).await,
+        ))
     }
 
-    /// The secret fields of the plugin, by the schema of its new release. Kong's messages quote values.
-    async fn secrets(&self, api: &AdminApi) -> Result<Secrets, Failure> {
+    async fn validate_entity(
+        &self,
+        entity: &Entity,
+        api: &AdminApi,
+        secrets: &Secrets,
+    ) -> Result<Option<Rejection>, Failure> {
+        let body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
+        let mut errors = api.validate(&body).await?;
+        errors.retain(|field, _| !self.is_hidden(&entity.id, field));
+        if errors.is_empty() {
+            return Ok(None);
+        }
+
+        // Kong's messages quote values, which may be secret.
+        let messages: Vec<_> = errors
+            .iter()
+            .map(|(field, message)| format!("{field}: {}", secrets.scrub(&body, message)))
+            .collect();
+        let details = format!("({}): {}", entity.id, messages.join(", "));
+        Ok(Some(Rejection { body, details }))
+    }
+
+    async fn describe(&self, rejections: &[Rejection]) -> String {
+        let mut descriptions = Vec::new();
+        for Rejection { body, details } in rejections.iter().take(MAX_NAMED) {
+            let scope = match &self.node_api {
+                Some(api) => api.scope_of(body).await,
+                None => body.as_object().map(live_scope).unwrap_or_default(),
+            };
+            descriptions.push(format!("{} {details}", scope.describe()));
+        }
+
+        let more = match rejections.len().saturating_sub(MAX_NAMED) {
+            0 => String::new(),
+            count => format!("; and {count} more"),
+        };
+        format!(
+            "the new release rejects {} of {} of the plugin: {}{more}",
+            rejections.len(),
+            plural::count(self.entities.len(), "configuration"),
+            descriptions.join("; ")
+        )
+    }
+
+    /// The secret fields of the plugin, by the schema of its new release.
+    async fn fetch_secret_fields(&self, api: &AdminApi) -> Result<Secrets, Failure> {
         let name = self
             .bodies()
             .next()
@@ -122,10 +147,10 @@ impl ExistingConfigs {
 }
 
 /// The configurations as a declarative file, with a placeholder for each entity that they are attached to.
-pub(super) fn declarative(all: &[ExistingConfigs]) -> Value {
+pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
     let mut plugins = Vec::new();
     let mut targets = BTreeSet::new();
-    for body in all.iter().flat_map(ExistingConfigs::bodies) {
+    for body in configs.iter().flat_map(ExistingConfigs::bodies) {
         let fields = ["id", "name", "config", "protocols"].into_iter();
         let mut plugin: Value = fields
             .filter_map(|field| Some((field, body.get(field)?.clone())))
@@ -142,8 +167,11 @@ pub(super) fn declarative(all: &[ExistingConfigs]) -> Value {
 
     let mut file = json!({ "plugins": plugins });
     for kind in ScopeKind::ALL {
-        let of_kind = targets.iter().filter(|(of, _)| *of == kind);
-        let placeholders: Vec<Value> = of_kind.map(|(_, id)| placeholder(kind, id)).collect();
+        let placeholders: Vec<Value> = targets
+            .iter()
+            .filter(|(target_kind, _)| *target_kind == kind)
+            .map(|(_, id)| placeholder(kind, id))
+            .collect();
         if !placeholders.is_empty() {
             file[format!("{}s", kind.as_str())] = placeholders.into();
         }
@@ -151,20 +179,21 @@ pub(super) fn declarative(all: &[ExistingConfigs]) -> Value {
     file
 }
 
-/// Judges why Kong rejects [`declarative`]. Only an error in a plugin's `config` is certainly not a placeholder's.
-pub(super) fn check_rejection(all: &[ExistingConfigs], words: &str) -> Result<(), Failure> {
-    if !words.contains("in 'config'") {
+/// Fails if Kong's `reason` for rejecting the file of [`to_declarative`] is in a plugin's `config`.
+/// Any other error may come from a placeholder.
+pub(super) fn check_parse_error(configs: &[ExistingConfigs], reason: &str) -> Result<(), Failure> {
+    if !reason.contains("in 'config'") {
         return Ok(());
     }
-    let words = all
+    let reason = configs
         .iter()
         .flat_map(ExistingConfigs::bodies)
-        .fold(words.to_owned(), |words, body| {
-            Secrets::all().scrub(&body, &words)
+        .fold(reason.to_owned(), |reason, body| {
+            Secrets::all().scrub(&body, &reason)
         });
     Err(Failure::new(
         Code::CONFIG_BREAKS,
-        format!("the new release rejects configurations of the plugin: {words}"),
+        format!("the new release rejects configurations of the plugin: {reason}"),
     ))
 }
 

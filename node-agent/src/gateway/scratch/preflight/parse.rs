@@ -1,119 +1,152 @@
-//! Tests a list of plugins and their configurations with `kong config parse`, which starts no Kong.
+//! The parse check: tests a list of plugins and their configurations with `kong config parse`,
+//! which starts no Kong.
+//!
+//! The command loads all plugins, and then validates a declarative file. It first gets a file with
+//! the node's configurations. If it rejects that file, a second run with an empty file shows
+//! whether the plugins or their configurations are at fault.
+
+use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde_json::json;
 
 use super::settings::Settings;
-use super::{Checked, ExistingConfigs, Trial, existing_configs};
+use super::{Checked, Trial, existing_configs};
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::Scratch;
-use crate::gateway::scratch::inheritance::Inherited;
+use crate::gateway::scratch::inheritance::ScratchConfig;
 
 /// The result of the command, with its message if it failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Parsed {
+pub(super) enum ParseOutcome {
     Passed,
-    /// The plugins load, but not with the node's declarative file or the stored configurations.
-    ConfigsFail(String),
-    ListFails(String),
+    /// The plugins load, but not with the declarative file or the existing configurations.
+    ConfigsRejected(String),
+    /// The plugins do not load.
+    PluginsRejected(String),
 }
 
 impl Trial<'_> {
-    /// An error means that the test could not run.
-    pub(super) async fn parse(&self, settings: &Inherited) -> Result<Parsed, Failure> {
+    /// Runs the parse check. An error means that it could not run.
+    pub(super) async fn parse(&self, config: &ScratchConfig) -> Result<ParseOutcome, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli)?;
-        let conf = scratch.write("kong.conf", &settings.conf)?;
-        let prefix = scratch.prefix();
-        // All nodes of a group run this at the same moment, so their clients come first.
-        let cli = Cli {
-            gives_way: true,
-            ..self.bare_cli()
-        };
-        let rejects = async |file: &std::path::Path| {
-            let paths = [file, &conf, &prefix].map(|path| path.to_string_lossy());
-            let args = [
-                "config", "parse", &paths[0], "-c", &paths[1], "-p", &paths[2],
-            ];
-            let ended = cli.run(&args, &settings.environment, self.limit).await?;
-            // A plugin that calls `os.exit(0)` ends the command before it prints its result.
-            let loaded = ended.succeeded() && ended.stdout.contains("parse successful");
-            Ok::<_, Failure>((!loaded).then(|| ended.quoted()))
-        };
+        let conf_path = scratch.write("kong.conf", &config.conf)?;
 
-        let version = self.dialect.format_version;
-        let configs = match self.parsed_configs() {
-            Some(stored) => {
-                let mut file = existing_configs::declarative(stored);
-                file["_format_version"] = json!(version);
-                Some(scratch.write("stored.json", file.to_string().as_bytes())?)
+        let mut configs_error = None;
+        if let Some(file) = self.provide_configs_file(&scratch)? {
+            configs_error = self
+                .find_parse_error(&file, &conf_path, &scratch, config)
+                .await?;
+            if configs_error.is_none() {
+                return Ok(ParseOutcome::Passed);
             }
-            None => match self.declared.zip(self.refitted) {
-                // Older Kongs choose the format by the file's ending.
-                Some((file, text)) => {
-                    let name = format!(
-                        "refitted.{}",
-                        file.extension().unwrap_or_default().display()
-                    );
-                    Some(scratch.write(&name, text.as_bytes())?)
-                }
-                None => self.declared.map(ToOwned::to_owned),
-            },
-        };
-        let rejection = match configs {
-            Some(file) => match rejects(&file).await? {
-                None => return Ok(Parsed::Passed),
-                words => words,
-            },
-            None => None,
-        };
+        }
 
-        let empty = scratch.write(
-            "empty.yml",
-            format!("_format_version: \"{version}\"\n").as_bytes(),
-        )?;
-        Ok(match rejects(&empty).await? {
-            Some(words) => Parsed::ListFails(words),
-            None => rejection.map_or(Parsed::Passed, Parsed::ConfigsFail),
+        let empty_text = format!("_format_version: \"{}\"\n", self.dialect.format_version);
+        let empty_file = scratch.write("empty.yml", empty_text.as_bytes())?;
+        let plugins_error = self
+            .find_parse_error(&empty_file, &conf_path, &scratch, config)
+            .await?;
+        Ok(match (plugins_error, configs_error) {
+            (Some(reason), _) => ParseOutcome::PluginsRejected(reason),
+            (None, Some(reason)) => ParseOutcome::ConfigsRejected(reason),
+            (None, None) => ParseOutcome::Passed,
         })
     }
 
-    /// The stored configurations, unless there are none or the node's declarative file has them.
-    fn parsed_configs(&self) -> Option<&[ExistingConfigs]> {
-        let exist = self.stored.iter().any(|stored| !stored.entities.is_empty());
-        (exist && self.declared.is_none()).then_some(self.stored)
+    /// Runs `kong config parse FILE`, and returns its message if it rejects the file.
+    async fn find_parse_error(
+        &self,
+        file: &Path,
+        conf: &Path,
+        scratch: &Scratch,
+        config: &ScratchConfig,
+    ) -> Result<Option<String>, Failure> {
+        // All nodes of a group run this at the same moment, so their clients come first.
+        let cli = Cli {
+            gives_way: true,
+            ..self.cli_without_variables()
+        };
+        let file = file.to_string_lossy();
+        let conf = conf.to_string_lossy();
+        let prefix = scratch.prefix().to_string_lossy().into_owned();
+        let args = ["config", "parse", &file, "-c", &conf, "-p", &prefix];
+        let output = cli.run(&args, &config.environment, self.limit).await?;
+
+        // A plugin that calls `os.exit(0)` ends the command before it prints its result.
+        if output.succeeded() && output.stdout.contains("parse successful") {
+            return Ok(None);
+        }
+        Ok(Some(output.quoted()))
     }
 
-    /// The verdict where `obstacle` keeps a scratch Kong from running.
-    pub(super) async fn without_boot(
+    /// Finds or writes a declarative file with the node's configurations; `None` if it has none.
+    fn provide_configs_file(&self, scratch: &Scratch) -> Result<Option<PathBuf>, Failure> {
+        if self.has_configs_outside_file() {
+            let mut document = existing_configs::to_declarative(self.stored);
+            document["_format_version"] = json!(self.dialect.format_version);
+            return scratch
+                .write("stored.json", document.to_string().as_bytes())
+                .map(Some);
+        }
+
+        let Some(file) = self.declared else {
+            return Ok(None);
+        };
+        let Some(new_text) = self.refitted else {
+            return Ok(Some(file.to_owned()));
+        };
+        // Older Kongs choose the format by the file's extension.
+        let name = format!(
+            "refitted.{}",
+            file.extension().unwrap_or_default().display()
+        );
+        scratch.write(&name, new_text.as_bytes()).map(Some)
+    }
+
+    /// Whether there are configurations to check, and no declarative file that has them.
+    fn has_configs_outside_file(&self) -> bool {
+        self.declared.is_none()
+            && self
+                .stored
+                .iter()
+                .any(|configs| !configs.entities.is_empty())
+    }
+
+    /// Decides by the parse check alone, because `obstacle` prevents the boot check.
+    pub(super) async fn decide_without_boot(
         &self,
         settings: &Settings,
-        mut parsed: Parsed,
+        mut parsed: ParseOutcome,
         obstacle: Failure,
     ) -> Result<Checked, Failure> {
         // The command of Kong 3.9 fails at the first external plugin.
-        if let (Parsed::ListFails(_), Some(lua_only)) =
-            (&parsed, settings.without_external_plugins())
+        if matches!(parsed, ParseOutcome::PluginsRejected(_))
+            && let Some(lua_only) = settings.without_external_plugins()
         {
             parsed = self.parse(&lua_only).await?;
         }
 
-        let only = "checked the plugins only with `kong config parse`, which runs no `init_worker`";
-        let checked = match parsed {
-            Parsed::Passed => only.to_owned(),
-            Parsed::ConfigsFail(words) => {
-                self.parsed_configs().map_or(Ok(()), |stored| {
-                    existing_configs::check_rejection(stored, &words)
-                })?;
-                format!("{only}, and did not check their configurations")
+        let parse_only =
+            "checked the plugins only with `kong config parse`, which runs no `init_worker`";
+        let coverage = match parsed {
+            ParseOutcome::Passed => parse_only.to_owned(),
+            ParseOutcome::ConfigsRejected(reason) => {
+                if self.has_configs_outside_file() {
+                    existing_configs::check_parse_error(self.stored, &reason)?;
+                }
+                format!("{parse_only}, and did not check their configurations")
             }
-            Parsed::ListFails(words) if kong_messages::is_about_licence(&words) => {
+            ParseOutcome::PluginsRejected(reason) if kong_messages::is_about_licence(&reason) => {
                 "checked neither the plugins nor their configurations before the reload".to_owned()
             }
-            Parsed::ListFails(words) => return Err(rejected(&obstacle, words)),
+            ParseOutcome::PluginsRejected(reason) => {
+                return Err(unconfirmed_rejection(&obstacle, reason));
+            }
         };
-        let message = format!("{}, so kctl {checked}", obstacle.message);
+        let message = format!("{}, so kctl {coverage}", obstacle.message);
         Ok(Checked::ByParsing(Failure {
             message,
             ..obstacle
@@ -121,16 +154,17 @@ impl Trial<'_> {
     }
 }
 
-/// The error for a list that only the command has rejected.
-fn rejected(obstacle: &Failure, words: String) -> Failure {
-    match kong_messages::load_failure_code(&words, Code::NO_PREFLIGHT) {
+/// The error for a list that the parse check rejected, and that no boot check could confirm. It is
+/// inconclusive unless Kong's message names a known cause.
+fn unconfirmed_rejection(obstacle: &Failure, reason: String) -> Failure {
+    match kong_messages::load_failure_code(&reason, Code::NO_PREFLIGHT) {
         Code::NO_PREFLIGHT => {
             let message = format!(
-                "{}, and `kong config parse` rejects the plugins, perhaps wrongly: {words}",
+                "{}, and `kong config parse` rejects the plugins, perhaps wrongly: {reason}",
                 obstacle.message
             );
             Failure::new(Code::NO_PREFLIGHT, message)
         }
-        code => Failure::new(code, words),
+        code => Failure::new(code, reason),
     }
 }

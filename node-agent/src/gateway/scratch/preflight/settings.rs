@@ -1,4 +1,7 @@
-//! The settings of a scratch Kong: what it inherits from the node, and its own.
+//! Builds the settings of a scratch Kong: those that it inherits from the node, and its own.
+//!
+//! The node's settings are its kong.conf, overridden by `KONG_*` variables. `inheritance.rs` selects
+//! the safe ones. The parse check and the boot check then each add their own listeners.
 
 use std::path::Path;
 
@@ -13,11 +16,13 @@ use crate::gateway::identity::{Identity, Source};
 use crate::gateway::installation::resolve;
 use crate::gateway::process::plugin_servers::PluginServer;
 use crate::gateway::process::{plugin_servers, supervised};
-use crate::gateway::scratch::inheritance::{self, Datastore, Inherited};
+use crate::gateway::scratch::inheritance::{self, Datastore, ScratchConfig};
 use crate::gateway::scratch::isolation;
+use crate::gateway::scratch::listeners::Listeners;
 
-/// Replace defaults that would open a port, write outside the prefix or contact a peer. The last four are Kong Enterprise's.
-const OFF: [&str; 12] = [
+/// Settings whose defaults would open a port, write outside the prefix or contact a peer. The last
+/// four are Kong Enterprise's.
+const SWITCHED_OFF: [&str; 12] = [
     "anonymous_reports",
     "proxy_listen",
     "stream_listen",
@@ -32,8 +37,8 @@ const OFF: [&str; 12] = [
     "vitals",
 ];
 
-/// Keep a started scratch Kong small, and its errors in one file.
-const PROCESSES: [(&str, &str); 9] = [
+/// Settings that keep a started scratch Kong small, and its errors in one file.
+const PROCESS_SETTINGS: [(&str, &str); 9] = [
     ("nginx_worker_processes", "1"),
     ("nginx_main_worker_processes", "1"),
     ("nginx_daemon", "on"),
@@ -47,91 +52,85 @@ const PROCESSES: [(&str, &str); 9] = [
 
 #[derive(Debug)]
 pub(super) struct Settings {
-    inherited: Inherited,
+    inherited: ScratchConfig,
     datastore: Datastore,
-    /// The node has the stream subsystem.
-    pub streams: bool,
+    pub has_stream_listener: bool,
     /// The value of nginx's directive `user`, if a setting has one.
     pub workers_user: Option<String>,
     /// Some `nginx_…` settings must be isolated, as a template is.
-    pub nginx_reaches_out: bool,
+    pub nginx_needs_isolation: bool,
     /// The variables of the node's Kong could not be read.
-    guesses_variables: bool,
+    lacks_kongs_variables: bool,
     /// The plugins that have Lua files, if the node has plugin servers for others.
     lua_plugins: Option<Vec<String>>,
 }
 
 impl Settings {
-    /// The settings for a trial of `conf`, the text of a kong.conf.
-    pub fn of(trial: &Trial<'_>, conf: &[u8]) -> Result<Self, Failure> {
-        let Trial {
-            ref dialect,
-            directory,
-            ..
-        } = *trial;
-        let identity = &trial.cli.identity;
-        let guesses_variables = identity.source != Source::Master
-            && !identity.rights.drops_root()
-            && !supervised::is_supervised();
-        let mut variables = trial.cli.variables.clone();
-        variables.extend(plugins_variables(identity));
-        variables.extend(trial.environment.clone());
-        let variables = resolve::spelled_out(&variables, conf, dialect.grammar, directory);
+    /// The settings for a preflight of `conf`, the text of a kong.conf.
+    pub fn new(check: &Trial<'_>, conf: &[u8]) -> Result<Self, Failure> {
+        let dialect = &check.dialect;
+        let directory = check.directory;
+        let variables = collect_variables(check, conf);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
             return Err(Failure::new(
                 Code::NO_PREFLIGHT,
                 "a scratch Kong needs a kong.conf",
             ));
         };
-        let mut nodes = conf.to_map();
-        nodes.extend(
-            variables
-                .iter()
-                .filter_map(|(name, value)| Some((inheritance::key_of(name)?, value.clone()))),
-        );
-        let setting = |key: &str| nodes.get(key).map_or("", String::as_str);
+
+        let mut node_settings = conf.to_map();
+        for (name, value) in &variables {
+            if let Some(key) = inheritance::key_of(name) {
+                node_settings.insert(key, value.clone());
+            }
+        }
+        let setting = |key: &str| node_settings.get(key).map_or("", String::as_str);
 
         let needs_database = dialect.trials == PreflightSupport::BootOnDatabase;
         let datastore = if needs_database {
-            Datastore::Nodes
+            Datastore::NodeDatabase
         } else {
-            Datastore::Own
+            Datastore::DbLess
         };
-        let servers = plugin_servers::configured(|key| nodes.get(key).cloned(), dialect.version);
+        let servers =
+            plugin_servers::configured(|key| node_settings.get(key).cloned(), dialect.version);
         let servers = Vec::from_iter(servers.into_iter().map(PluginServer::passive));
-        let mut inherited = Inherited::from(&conf, &variables, datastore);
-        inherited.query(&servers, directory);
-        if datastore == Datastore::Own {
+
+        let mut inherited = ScratchConfig::from_node(&conf, &variables, datastore);
+        inherited.add_query_only_servers(&servers, directory);
+        if datastore == Datastore::DbLess {
             inherited.set("database", "off");
         }
 
-        let lua = || {
-            lua_plugins(
+        let lua_plugins = if servers.is_empty() {
+            None
+        } else {
+            Some(find_lua_plugins(
                 setting("plugins"),
                 setting("lua_package_path"),
                 directory,
                 dialect,
-            )
+            ))
         };
         Ok(Self {
             inherited,
             datastore,
-            streams: !matches!(setting("stream_listen"), "" | "off"),
-            nginx_reaches_out: nodes
+            has_stream_listener: !matches!(setting("stream_listen"), "" | "off"),
+            nginx_needs_isolation: node_settings
                 .iter()
-                .any(|(key, value)| isolation::concerns(key, value)),
-            workers_user: nodes
+                .any(|(key, value)| isolation::is_needed_for_setting(key, value)),
+            workers_user: node_settings
                 .get("nginx_main_user")
-                .or(nodes.get("nginx_user"))
+                .or(node_settings.get("nginx_user"))
                 .cloned(),
-            guesses_variables,
-            lua_plugins: (!servers.is_empty()).then(lua),
+            lacks_kongs_variables: lacks_kongs_variables(&check.cli.identity),
+            lua_plugins,
         })
     }
 
-    /// Tells that a plugin's own error may come from a variable that only the node's Kong has.
-    pub fn explain(&self, failure: Failure) -> Failure {
-        if !self.guesses_variables
+    /// Adds the hint that a plugin's own error may come from a variable that only the node's Kong has.
+    pub fn add_environment_hint(&self, failure: Failure) -> Failure {
+        if !self.lacks_kongs_variables
             || !matches!(
                 failure.code,
                 Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED
@@ -147,8 +146,9 @@ impl Settings {
         Failure { message, ..failure }
     }
 
-    /// For a command that starts no nginx. Kong's default listeners have TLS, for which it would generate certificates.
-    pub fn to_parse(&self) -> Inherited {
+    /// The configuration for the parse check, which opens no port. It still replaces Kong's default
+    /// listeners: those have TLS, for which Kong would generate certificates.
+    pub fn for_parse(&self) -> ScratchConfig {
         let mut settings = self.inherited.clone();
         settings.set("anonymous_reports", "off");
         settings.set("proxy_listen", "127.0.0.1:8000");
@@ -157,29 +157,31 @@ impl Settings {
         settings
     }
 
-    /// As [`Self::to_parse`], with a list of only the Lua plugins; `None` on a node without plugin servers.
-    pub fn without_external_plugins(&self) -> Option<Inherited> {
-        let mut settings = self.to_parse();
+    /// As [`Self::for_parse`], with a list of only the Lua plugins; `None` on a node without plugin servers.
+    pub fn without_external_plugins(&self) -> Option<ScratchConfig> {
+        let mut settings = self.for_parse();
         settings.set("plugins", self.lua_plugins.as_ref()?.join(","));
         Some(settings)
     }
 
-    /// For a Kong that listens only on these addresses.
-    pub fn to_start(&self, [admin, status, proxy, stream]: &[String; 4]) -> Inherited {
+    /// The configuration for the boot check, whose Kong listens only on `listeners`.
+    pub fn for_boot(&self, listeners: &Listeners) -> ScratchConfig {
         let mut settings = self.inherited.clone();
-        OFF.iter().for_each(|key| settings.set(key, "off"));
-        PROCESSES
-            .iter()
-            .for_each(|(key, value)| settings.set(key, *value));
-
-        settings.set("admin_listen", admin);
-        settings.set("status_listen", status);
-        if self.streams {
-            settings.set("stream_listen", stream);
+        for key in SWITCHED_OFF {
+            settings.set(key, "off");
         }
-        // Those versions also need a port for requests, and have switches for TLS.
-        if self.datastore == Datastore::Nodes {
-            settings.set("proxy_listen", proxy);
+        for (key, value) in PROCESS_SETTINGS {
+            settings.set(key, value);
+        }
+
+        settings.set("admin_listen", &listeners.admin);
+        settings.set("status_listen", &listeners.status);
+        if self.has_stream_listener {
+            settings.set("stream_listen", &listeners.stream);
+        }
+        // The old versions that need a database also need a proxy port, and have switches for TLS.
+        if self.datastore == Datastore::NodeDatabase {
+            settings.set("proxy_listen", &listeners.proxy);
             settings.set("ssl", "off");
             settings.set("admin_ssl", "off");
         }
@@ -187,7 +189,23 @@ impl Settings {
     }
 }
 
-/// The variables that plugins have in the node's Kong. Under `run`, every command has them.
+/// All variables of the node's Kong, with absolute Lua paths.
+fn collect_variables(check: &Trial<'_>, conf: &[u8]) -> Environment {
+    let mut variables = check.cli.variables.clone();
+    variables.extend(plugins_variables(&check.cli.identity));
+    variables.extend(check.environment.clone());
+    resolve::spelled_out(&variables, conf, check.dialect.grammar, check.directory)
+}
+
+/// Whether the agent's variables stand in for those of Kong, which it cannot read.
+fn lacks_kongs_variables(identity: &Identity) -> bool {
+    identity.source != Source::Master
+        && !identity.rights.drops_root()
+        && !supervised::is_supervised()
+}
+
+/// The variables that plugins have in the node's Kong. If the agent has started Kong itself, every
+/// command has them already.
 fn plugins_variables(identity: &Identity) -> Environment {
     if supervised::is_supervised() {
         return Environment::new();
@@ -198,7 +216,12 @@ fn plugins_variables(identity: &Identity) -> Environment {
 }
 
 /// The names in the list `plugins` that come with Kong or have a handler on the Lua path.
-fn lua_plugins(plugins: &str, lua_path: &str, directory: &Path, dialect: &Dialect) -> Vec<String> {
+fn find_lua_plugins(
+    plugins: &str,
+    lua_path: &str,
+    directory: &Path,
+    dialect: &Dialect,
+) -> Vec<String> {
     let lua_path = format!("{lua_path};{}", resolve::BUILTIN);
     let has_handler = |name: &str| {
         resolve::resolve(

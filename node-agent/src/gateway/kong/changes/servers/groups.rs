@@ -12,15 +12,22 @@ use crate::servers::Server;
 
 #[derive(Debug, Default)]
 pub(crate) struct ServerGroups {
-    /// By home: the master that the server was last moved to, and the result. A move has to search all processes.
-    moves: BTreeMap<PathBuf, (ProcessId, Result<(), Failure>)>,
+    /// The last move of each server, by its home. A move searches all processes, so it is not repeated.
+    moves: BTreeMap<PathBuf, Move>,
     /// The servers that Kong's master was to start in the last reload.
     left_to_master: Vec<Server>,
 }
 
+/// An attempt to move a server into the control groups of `master`.
+#[derive(Debug)]
+struct Move {
+    master: ProcessId,
+    outcome: Result<(), Failure>,
+}
+
 impl ServerGroups {
     pub(super) fn failure(&self, server: &Server) -> Option<Failure> {
-        self.moves.get(&server.home())?.1.clone().err()
+        self.moves.get(&server.home())?.outcome.clone().err()
     }
 
     pub(super) fn forget(&mut self, home: &Path) {
@@ -33,41 +40,44 @@ impl Kong {
     /// Moves a running server to the groups of `master`, once.
     pub(super) async fn move_server(&self, server: &Server, master: ProcessId) {
         let home = server.home();
-        if self
+        let last_master = self
             .server_groups
             .lock()
             .moves
             .get(&home)
-            .is_none_or(|(known, _)| *known != master)
-        {
-            let server = server.clone();
-            let outcome = blocking(move || server.join(master.pid)).await;
-            self.server_groups
-                .lock()
-                .moves
-                .insert(home, (master, outcome));
+            .map(|last| last.master);
+        if last_master == Some(master) {
+            return;
         }
+
+        let server = server.clone();
+        let outcome = blocking(move || server.join(master.pid)).await;
+        self.server_groups
+            .lock()
+            .moves
+            .insert(home, Move { master, outcome });
     }
 
     /// Gets servers that no worker uses yet into the groups of `master`, right before a reload.
     ///
-    /// Only root may move a process to another unit. Other users stop the server, and the master's query starts it again. If that
-    /// has failed, the next reload does without it, because it is the rollback.
-    pub(super) async fn hand_over(
+    /// Only root may move a process to another unit. Other users stop the server, and the master starts
+    /// it again when it runs the query command. If the master failed to do so in the last reload, this
+    /// reload is the rollback, and leaves the servers where they are.
+    pub(super) async fn move_servers_before_reload(
         &self,
         unused: Vec<Server>,
         master: ProcessId,
     ) -> Result<(), Failure> {
-        let earlier = std::mem::take(&mut self.server_groups.lock().left_to_master);
-        let can_master_start = earlier
+        let left_last_time = std::mem::take(&mut self.server_groups.lock().left_to_master);
+        let can_master_start = left_last_time
             .iter()
             .all(|server| server.listens_since().is_some());
 
         let move_or_stop = move || {
-            let mut strays = unused;
-            strays.retain(|server| server.join(master.pid).is_err() && can_master_start);
-            strays.iter().for_each(Server::stop);
-            Ok(strays)
+            let mut to_stop = unused;
+            to_stop.retain(|server| server.join(master.pid).is_err() && can_master_start);
+            to_stop.iter().for_each(Server::stop);
+            Ok(to_stop)
         };
         let stopped = blocking(move_or_stop).await?;
         self.server_groups.lock().left_to_master = stopped;

@@ -11,18 +11,19 @@ use crate::servers::{Server, User, Variables};
 impl Kong {
     /// A setting of the running Kong, or of its next start.
     pub(super) fn setting(&self, key: &str) -> Option<String> {
-        let given = ProcessTree::of(self.prefix())
-            .is_none()
-            .then(|| self.given(key))
-            .flatten();
-        given.or_else(|| self.prepared().ok()?.get(key).map(str::to_owned))
+        if ProcessTree::of(self.prefix()).is_none()
+            && let Some(value) = self.next_start_setting(key)
+        {
+            return Some(value);
+        }
+        self.read_prepared().ok()?.get(key).map(str::to_owned)
     }
 
     /// What a visible variable or kong.conf sets for Kong's next start.
-    fn given(&self, key: &str) -> Option<String> {
+    fn next_start_setting(&self, key: &str) -> Option<String> {
         let variable = start_environment::of_next_start(self.prefix()).remove(&variable(key));
         variable
-            .or_else(|| self.conf().ok()?.conf.get(key))
+            .or_else(|| self.read_conf().ok()?.conf.get(key))
             .filter(|value| !value.is_empty())
     }
 
@@ -31,32 +32,35 @@ impl Kong {
         match (tree.and_then(workers_user), server.user()) {
             (Some(workers), Some(own)) if workers.can_reach(&own) && server.is_running() => own,
             (Some(workers), _) => workers,
-            (None, former) => self.next_user(former),
+            (None, former) => self.next_workers_user(former),
         }
     }
 
     /// The user that nginx will give the workers. `former` is their previous user.
-    fn next_user(&self, former: Option<User>) -> User {
+    fn next_workers_user(&self, former: Option<User>) -> User {
         let identity = self.identity();
         let directive = self
-            .given("nginx_main_user")
-            .or_else(|| self.given("nginx_user"));
+            .next_start_setting("nginx_main_user")
+            .or_else(|| self.next_start_setting("nginx_user"));
         // A custom template may name the user.
         let is_unknown =
             identity.source == Source::Guess || (identity.rights.user == 0 && directive.is_none());
-        former
-            .filter(|_| is_unknown)
-            .unwrap_or_else(|| identity.workers(directive.as_deref()).into())
+        match former {
+            Some(user) if is_unknown => user,
+            _ => identity.workers(directive.as_deref()).into(),
+        }
     }
 
     /// The variables of Kong's master. Where they cannot be read, the server keeps its previous variables.
     fn visible_variables(&self, server: &Server) -> Variables {
         let identity = self.identity();
-        let previous = server
-            .variables()
-            .into_iter()
-            .filter(|_| identity.source != Source::Master);
-        previous.chain(identity.likely_variables()).collect()
+        let mut variables = if identity.source == Source::Master {
+            Variables::new()
+        } else {
+            server.variables()
+        };
+        variables.extend(identity.likely_variables());
+        variables
     }
 
     /// The variables that nginx's `env` directives name, and those of the agent's configuration.
@@ -72,6 +76,7 @@ impl Kong {
             directives.filter(|directive| directive.name == "env" && directive.context.is_empty());
 
         let visible = self.visible_variables(server);
+        // `env NAME=VALUE;` sets a variable, and `env NAME;` passes on the master's.
         let with_value = |entry: &str| match entry.split_once('=') {
             Some((name, value)) => Some((name.to_owned(), value.to_owned())),
             None => Some((entry.to_owned(), visible.get(entry)?.clone())),

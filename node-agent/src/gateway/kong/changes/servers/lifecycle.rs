@@ -1,4 +1,8 @@
-//! Keeps each server running while a worker may use it, and removes it after the last one (I23).
+//! Keeps each plugin server running while a worker may use it, and removes it after the last one (I23).
+//!
+//! The agent calls this before every observation. For each server's directory (its *home*), it
+//! updates the record of the workers that may use the server (its *clients*). A server without
+//! clients is removed, unless kong.conf or the prepared configuration still names it.
 
 use std::path::PathBuf;
 
@@ -7,22 +11,22 @@ use kctl_shared::spec::Failure;
 
 use super::own_servers;
 use crate::gateway::kong::Kong;
-use crate::gateway::kong::changes::prove::took;
+use crate::gateway::kong::changes::prove::check_workers_loaded;
 use crate::gateway::process::ProcessTree;
 use crate::packages::blocking;
 use crate::servers::{self, Clients, Server};
 
 impl Kong {
-    pub(crate) async fn tend_servers_now(&self) {
+    pub(crate) async fn keep_or_remove_servers(&self) {
         self.stop_former_servers().await;
         // The doctor may be adding a server. It holds its lock until kong.conf names that one, so read in this order.
         let homes = Server::homes(&self.config.lua_dir);
-        let mut set_up = homes.iter().filter_map(|home| Server::at(home));
-        if homes.is_empty() || set_up.any(|server| server.is_being_renewed()) {
+        let mut existing_servers = homes.iter().filter_map(|home| Server::at(home));
+        if homes.is_empty() || existing_servers.any(|server| server.is_being_renewed()) {
             return;
         }
-        let is_conf_known = self.ask_version().await.is_ok() && self.conf().is_ok();
-        let named = self.named_homes();
+        let is_conf_known = self.detect_version().await.is_ok() && self.read_conf().is_ok();
+        let configured_homes = self.configured_homes();
         let tree = ProcessTree::of(self.prefix());
         let serving = tree.as_ref().and_then(|tree| self.serving_servers(tree));
 
@@ -33,7 +37,7 @@ impl Kong {
             {
                 self.keep_server(&server, tree).await;
             } else if is_conf_known
-                && !named.contains(&home)
+                && !configured_homes.contains(&home)
                 && let Err(failure) = self.remove_server(home).await
             {
                 tracing::warn!(%failure, "could not remove an old plugin server");
@@ -54,18 +58,21 @@ impl Kong {
             .filter_map(|home| Server::at(home))
             .filter(|server| server.listens_since().is_some())
         {
-            let has_moved_on = |tree: ProcessTree| {
-                tree.is_settled()
-                    && tree.draining().next().is_none()
-                    && self.record.memory().pending.is_none()
-                    && self.record.memory().proof_of(&tree).is_some()
-            };
-            if !self.named_homes().contains(&server.home())
-                && ProcessTree::of(self.prefix()).is_none_or(has_moved_on)
+            if !self.configured_homes().contains(&server.home())
+                && ProcessTree::of(self.prefix())
+                    .is_none_or(|tree| self.has_only_proven_workers(&tree))
             {
                 let _panicked = spawn_blocking(move || server.stop()).await;
             }
         }
+    }
+
+    fn has_only_proven_workers(&self, tree: &ProcessTree) -> bool {
+        let state = self.state_file.memory();
+        tree.is_settled()
+            && tree.draining().next().is_none()
+            && state.pending.is_none()
+            && state.proof_of(tree).is_some()
     }
 
     /// The servers of the workers that take new connections; `None` if they are unknown, as during a reload.
@@ -73,13 +80,12 @@ impl Kong {
         if !tree.is_settled() {
             return None;
         }
-        if let Some(proof) = self.record.memory().proof_of(tree) {
-            return Some(self.servers(&proof.wanted));
+        if let Some(proof) = self.state_file.memory().proof_of(tree) {
+            return Some(self.choose_servers(&proof.wanted));
         }
-        let prepared = self.prepared().ok()?;
-        took(&prepared, tree, false)
-            .ok()
-            .map(|()| own_servers(&prepared))
+        let prepared = self.read_prepared().ok()?;
+        check_workers_loaded(&prepared, tree).ok()?;
+        Some(own_servers(&prepared))
     }
 
     /// Starts the server's keeper if it is missing. If the server stays down, the next observation reports that.
@@ -105,16 +111,21 @@ impl Kong {
 
 /// Records whether Kong still forks workers with `server`. Returns its clients.
 fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]>) -> Clients {
-    let clients = match (
-        server.clients(),
-        serving.map(|serving| serving.contains(server)),
-    ) {
-        // Others have loaded a former kong.conf.
-        (Clients::Only(_), Some(true)) => Clients::Any,
-        (known @ Clients::Only(_), _) | (known, Some(true) | None) => return known,
-        // The doctor may be about to reload Kong with it.
-        (known, Some(false)) if !known.may_run_in(tree) => return known,
-        (known, Some(false)) => known.retire(tree),
+    let recorded = server.clients();
+    let Some(serving) = serving else {
+        return recorded;
+    };
+    let is_serving = serving.contains(server);
+    let is_retired = matches!(recorded, Clients::Only(_));
+
+    let clients = if is_retired && is_serving {
+        // Another program has reloaded Kong with a former kong.conf.
+        Clients::Any
+    } else if !is_retired && !is_serving && recorded.may_run_in(tree) {
+        recorded.retire(tree)
+    } else {
+        // This includes a server without workers yet: the doctor may be about to reload Kong with it.
+        return recorded;
     };
     if let Err(failure) = server.record_clients(&clients) {
         tracing::debug!(%failure, "cannot record the workers of a plugin server");

@@ -16,18 +16,18 @@ use super::own_servers;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
-use crate::gateway::kong::changes::fast_prepare::Repointing;
+use crate::gateway::kong::changes::fast_prepare::PathReplacement;
 use crate::gateway::process::ProcessTree;
 use crate::guarded;
 use crate::packages::blocking;
 use crate::servers::{self, Clients, Server};
 
 /// How long a rollback waits for a new server.
-const ROLLBACK_PATIENCE: Duration = Duration::from_secs(3);
+const ROLLBACK_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Kong {
     /// Replaces each prepared server that a worker may use, also in kong.conf. Returns the servers for the next workers.
-    /// If a new server does not start, only the way back goes on, with the present one.
+    /// If a new server does not start, a rollback goes on with the current one, and any other change fails.
     ///
     /// # Errors
     /// Those of [`Server::set_up`] and [`Server::start`], and of editing and preparing kong.conf.
@@ -37,16 +37,16 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<Vec<Server>, Failure> {
-        let prepared = self.prepared()?;
-        let present = own_servers(&prepared);
-        if present.is_empty() {
-            return Ok(present);
+        let prepared = self.read_prepared()?;
+        let current = own_servers(&prepared);
+        if current.is_empty() {
+            return Ok(current);
         }
-        self.check_in_lua_dir(&present)?;
-        let tree = self.running()?;
-        let _locks: Vec<_> = present.iter().map(Server::lock_for_renewal).collect();
+        self.check_in_lua_dir(&current)?;
+        let tree = self.running_processes()?;
+        let _locks: Vec<_> = current.iter().map(Server::lock_for_renewal).collect();
 
-        let renewals = present.iter().cloned().map(|server| {
+        let renewals = current.iter().cloned().map(|server| {
             let tree = tree.clone();
             let prefix = self.prefix().to_owned();
             blocking(move || renew(server, &tree, &prefix, purpose))
@@ -56,17 +56,17 @@ impl Kong {
             .into_iter()
             .collect::<Result<Vec<_>, _>>()?;
 
-        if next != present {
-            let link_dir = self.conf()?.conf.link_dir(&self.ours);
-            self.write(&ConfChange {
+        if next != current {
+            let link_dir = self.read_conf()?.conf.link_dir(&self.managed_path);
+            self.write_conf(&ConfChange {
                 link_dir,
                 servers: Some(self.settings_of(&next)),
                 ..ConfChange::default()
             })?;
             let repoint = |(from, to): (&Server, &Server)| {
-                self.edit_prepared(&Repointing::between(&from.home(), &to.home()))
+                self.edit_prepared(&PathReplacement::between(&from.home(), &to.home()))
             };
-            let is_repointed = !prepared.has_references() && present.iter().zip(&next).all(repoint);
+            let is_repointed = !prepared.has_references() && current.iter().zip(&next).all(repoint);
             if !is_repointed {
                 self.prepare(cli, environment).await?;
             }
@@ -75,7 +75,7 @@ impl Kong {
         let unused = next
             .iter()
             .filter(|server| server.clients() == Clients::after(&tree));
-        self.hand_over(unused.cloned().collect(), tree.master)
+        self.move_servers_before_reload(unused.cloned().collect(), tree.master)
             .await?;
         Ok(next)
     }
@@ -117,28 +117,28 @@ impl Kong {
     }
 }
 
-/// The server that the next workers get in place of `present`. Blocks.
+/// The server that the next workers get in place of `current`. Blocks.
 fn renew(
-    present: Server,
+    current: Server,
     tree: &ProcessTree,
     prefix: &Path,
     purpose: Purpose,
 ) -> Result<Server, Failure> {
     // A control plane runs no server.
-    let Some(user) = present.user() else {
-        return Ok(present);
+    let Some(user) = current.user() else {
+        return Ok(current);
     };
-    if !present.clients().may_run_in(tree) {
-        present.record_clients(&Clients::after(tree))?;
-        return Ok(present);
+    if !current.clients().may_run_in(tree) {
+        current.record_clients(&Clients::after(tree))?;
+        return Ok(current);
     }
 
-    let next = present.successor();
+    let next = current.successor();
     let start = || {
-        next.set_up(Some(&user), &present.variables(), prefix)?;
+        next.set_up(Some(&user), &current.variables(), prefix)?;
         next.record_clients(&Clients::after(tree))?;
         next.start_once(if purpose == Purpose::Rescue {
-            ROLLBACK_PATIENCE
+            ROLLBACK_START_TIMEOUT
         } else {
             servers::START
         })
@@ -147,7 +147,7 @@ fn renew(
         return Ok(next);
     };
 
-    let _or_later = servers::remove(&next.home());
+    let _retried_later = servers::remove(&next.home());
     if !purpose.goes_back() {
         let message = format!(
             "each reload needs a new server beside the running one, but {}",
@@ -156,20 +156,24 @@ fn renew(
         return Err(Failure { message, ..failure });
     }
     tracing::warn!(%failure, "old and new workers share a plugin server");
-    present.record_clients(&Clients::Shared {
+    current.record_clients(&Clients::Shared {
         master: tree.master,
         why: failure.message,
     })?;
-    Ok(present)
+    Ok(current)
 }
 
 /// The warning about a server that a rollback has shared. A wrong configuration may stay after the old workers have ended.
-pub(super) fn sharing(server: &Server, tree: &ProcessTree) -> Option<Failure> {
-    let Clients::Shared { master, why } = server.clients() else {
+pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Option<Failure> {
+    let Clients::Shared {
+        master,
+        why: reason,
+    } = server.clients()
+    else {
         return None;
     };
     let message = format!(
-        "a route may get another route's configuration of {}, so restart Kong; a rollback had to go on without a new server: {why}",
+        "a route may get another route's configuration of {}, so restart Kong; a rollback had to go on without a new server: {reason}",
         server.plugin
     );
     (master == tree.master).then(|| Failure::new(Code::PLUGIN_SERVER_SHARED, message))

@@ -1,0 +1,147 @@
+//! Checks that run before a reload, because Kong would reject it or would ignore the edit.
+
+use std::collections::BTreeSet;
+
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::gateway::WantedPlugins;
+use crate::gateway::conf::file::ConfFile;
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::conf::overrides;
+use crate::gateway::kong::Kong;
+use crate::gateway::process::ProcessTree;
+
+impl Kong {
+    /// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.
+    pub(super) fn check_conf_is_in_effect(
+        &self,
+        conf: &ConfFile,
+        prepared: &KongEnv,
+        wanted: &WantedPlugins,
+    ) -> Result<(), Failure> {
+        overrides::check_directives(
+            conf,
+            prepared,
+            &self.managed_path,
+            &self.names_that_may_differ(wanted),
+        )?;
+        overrides::check_nginx(conf, prepared, &self.managed_nginx_settings(conf, wanted))?;
+        overrides::check_servers(conf, prepared, wanted)
+    }
+
+    /// Names that may differ between the running Kong and kong.conf: those in `wanted`, and those of an interrupted
+    /// edit by the agent.
+    fn names_that_may_differ(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
+        let ConfChange { add, remove, .. } = self.change_for(wanted);
+        [add, remove, self.state_file.memory().unproven()]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    /// Checks the conditions outside the files for a reload with the plugins `names`: the certificates
+    /// of the APIs, the database, and the entities.
+    pub(super) async fn check_reload_preconditions(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        self.check_certificates(prepared).await?;
+
+        let database_check = async {
+            match self
+                .admin_api(prepared)
+                .or_else(|| self.status_api(prepared))
+            {
+                Some(api) => api.check_database().await,
+                None => Ok(()),
+            }
+        };
+        let (database, in_use) = tokio::join!(
+            database_check,
+            self.check_used_plugins_are_listed(prepared, tree, names)
+        );
+        database?;
+        in_use
+    }
+
+    /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and is in a worse state
+    /// after such a reload.
+    pub(super) async fn check_used_plugins_are_listed(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        if let Some(declared) = self.read_declared_plugins(prepared)? {
+            let missing = &declared.names() - &prepared.dialect.expanded(names);
+            return if missing.is_empty() {
+                Ok(())
+            } else {
+                Err(in_use_failure(&missing, &declared.place, None))
+            };
+        }
+
+        let Some(api) = self.admin_api(prepared) else {
+            return Ok(());
+        };
+        let root = match api.root().await {
+            Ok(root) => root,
+            // A broken Admin API cannot answer, and this rollback may be what repairs it.
+            Err(failure)
+                if matches!(
+                    failure.code,
+                    Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED
+                ) =>
+            {
+                return Ok(());
+            }
+            // `kong reload` finds out whether only the workers lack the database.
+            Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => return Ok(()),
+            Err(failure) => return Err(failure),
+        };
+
+        let bundled = names.iter().any(|name| name == "bundled");
+        let dropped = self.state_file.memory().pending.unwrap_or_default().removed;
+        let comes_with_kong = |name: &str| {
+            (bundled && prepared.dialect.has(name))
+                || (root.has_untold(name, bundled) && !dropped.contains(name))
+        };
+        let missing = root
+            .enabled
+            .iter()
+            .filter(|name| !names.contains(name) && !comes_with_kong(name));
+        let missing: BTreeSet<String> = missing.cloned().collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
+        let uses = api.uses(&missing).await.unwrap_or_default();
+        Err(in_use_failure(
+            &missing,
+            "an entity in Kong",
+            uses.values().find_map(|objects| objects.advice()),
+        ))
+    }
+}
+
+/// The error for plugins that `place` uses, but that the new list lacks.
+/// `advice` names the Kubernetes objects to delete.
+pub(crate) fn in_use_failure(
+    missing: &BTreeSet<String>,
+    place: &str,
+    advice: Option<String>,
+) -> Failure {
+    let advice = advice.as_deref().unwrap_or("remove it there first");
+    let names = missing
+        .iter()
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
+    let message =
+        format!("{names} would be in use but not enabled: {place} still uses it; {advice}");
+    Failure::new(Code::IN_USE_NOT_ENABLED, message)
+}

@@ -1,0 +1,265 @@
+//! Follows Kong's logs and kctl's plugin servers from one traffic sample to the next.
+//!
+//! A reload may change the logs, their format and the plugins' files, so the sampler sets up its
+//! sources again whenever the serving workers change.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::time::Timestamp;
+use tokio::time::Instant;
+
+use super::has_proxy;
+use super::log_files::{CHUNK_BYTES, LogPaths, is_written, read_chunks};
+use super::responses::{AccessLog, LineReader};
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::installation::resolve;
+use crate::gateway::logs::log_file::{FileId, LogFile};
+use crate::gateway::logs::uncaught::{self, Module};
+use crate::gateway::logs::{entry, error_log};
+use crate::gateway::process::{self, ProcessId, plugin_servers};
+use crate::gateway::{ServerExit, TrafficSample};
+use crate::servers::Server;
+
+/// One sample keeps at most this many of the lines that plugins logged themselves.
+const MAX_PLUGIN_LINES: usize = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct Sampler {
+    /// When a serving worker last crashed.
+    pub crashed_at: Option<Instant>,
+    /// Kong's settings, with the stamp of the file that they were read from.
+    pub(super) prepared: Option<(u64, Arc<KongEnv>)>,
+    /// The processes for which the sources below were set up; `None` before the first sample.
+    pub(super) worker_set: Option<WorkerSet>,
+    pub(super) error_logs: Vec<LogFile>,
+    pub(super) access_log: Option<AccessLog>,
+    /// The Lua files of kctl's plugins, to attribute errors to them.
+    pub(super) modules: Vec<Module>,
+    /// The access log showed whether Kong had traffic before the first sample.
+    pub(super) has_history: bool,
+    /// The files of the first error log when the master was last seen to have one of them open.
+    verified_log_files: Option<Vec<FileId>>,
+    servers: Vec<WatchedServer>,
+    /// Failures of upstreams in the last sample whose responses may still appear in the access log.
+    unmatched_upstream_failures: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct WorkerSet {
+    pub master: ProcessId,
+    pub workers: Vec<ProcessId>,
+}
+
+/// A plugin server of kctl that Kong's settings name.
+#[derive(Debug)]
+struct WatchedServer {
+    server: Server,
+    /// Its number of exits at the last sample.
+    exit_count: Option<u64>,
+}
+
+#[derive(Default)]
+struct ErrorLogTotals {
+    upstream_failures: u64,
+    skipped_bytes: u64,
+}
+
+impl Sampler {
+    /// Opens the logs that `prepared` names. Logs that are already open keep their position.
+    pub(super) fn open_logs(&mut self, prefix: &Path, prepared: &KongEnv, master: i32) {
+        let paths = LogPaths::new(prefix, prepared, master);
+        let mut open_logs = std::mem::take(&mut self.error_logs);
+        open_logs.extend(self.access_log.take().map(|log| log.file));
+
+        self.error_logs = paths
+            .proxy_errors
+            .iter()
+            .map(|path| reuse_or_open(&mut open_logs, path, CHUNK_BYTES))
+            .collect();
+        self.verified_log_files = None;
+
+        // Only the first sample reads earlier requests.
+        let history_bytes = if self.worker_set.is_none() {
+            CHUNK_BYTES
+        } else {
+            0
+        };
+        let file = reuse_or_open(&mut open_logs, &paths.proxy_access, history_bytes);
+
+        // The setting is `PATH [FORMAT [OPTION…]]`. An option could delay or leave out lines.
+        let mut setting = prepared
+            .get("proxy_access_log")
+            .unwrap_or_default()
+            .split_whitespace();
+        let format_name = setting.nth(1);
+        let has_options = setting.next().is_some();
+        if has_proxy(prepared) && !has_options && is_written(&file, master) {
+            let reader = LineReader::new(prefix, format_name, paths.is_shared(&file));
+            self.access_log = Some(AccessLog { file, reader });
+        }
+    }
+
+    /// Watches the servers that `prepared` names. Those already watched keep their count of exits.
+    pub(super) fn watch_servers(&mut self, prepared: &KongEnv) {
+        self.servers = plugin_servers::of(prepared)
+            .into_iter()
+            .filter_map(|server| server.own())
+            .map(|server| {
+                let previous = self.servers.iter().find(|watched| watched.server == server);
+                let exit_count = previous.and_then(|watched| watched.exit_count);
+                WatchedServer { server, exit_count }
+            })
+            .collect();
+    }
+
+    /// Adds everything that is new in the logs, and new exits of servers, to `sample`.
+    pub(super) fn read_into(
+        &mut self,
+        sample: &mut TrafficSample,
+        prepared: &KongEnv,
+        master: i32,
+    ) {
+        // nginx logs an upstream's failure before the response. So if the error log is read second,
+        // it has the failure behind every response that was read.
+        let gateway_errors = match &mut self.access_log {
+            Some(log) => log.count_new_lines(&mut sample.counts),
+            None => 0,
+        };
+        let totals = self.read_error_logs(prepared, master, sample);
+        sample.exits = self.read_exits(prepared);
+
+        sample.unreadable = self.find_error_log_problem(prepared, master);
+        if sample.unreadable.is_none() && totals.skipped_bytes > 0 {
+            sample.unreadable = Some("it grows too fast to read all of it".to_owned());
+        }
+        self.attribute_to_upstreams(gateway_errors, totals.upstream_failures, sample);
+    }
+
+    /// Counts one gateway error (502 to 504) as an upstream's for each failure that nginx logged.
+    fn attribute_to_upstreams(
+        &mut self,
+        gateway_errors: u64,
+        new_failures: u64,
+        sample: &mut TrafficSample,
+    ) {
+        let failures = if sample.unreadable.is_some() {
+            // Without a complete error log, any gateway error may be an upstream's.
+            u64::MAX
+        } else {
+            self.unmatched_upstream_failures + new_failures
+        };
+        sample.counts.upstream_errors += gateway_errors.min(failures);
+        // A failure waits for its response for one sample only.
+        self.unmatched_upstream_failures =
+            new_failures.min(failures.saturating_sub(gateway_errors));
+    }
+
+    fn read_error_logs(
+        &mut self,
+        prepared: &KongEnv,
+        master: i32,
+        sample: &mut TrafficSample,
+    ) -> ErrorLogTotals {
+        let version = prepared.dialect.version;
+        let mut totals = ErrorLogTotals::default();
+        for log in &mut self.error_logs {
+            totals.skipped_bytes += read_chunks(log, |text| {
+                for entry in &entry::entries(&entry::decode(text)) {
+                    if error_log::blames_upstream(entry) {
+                        totals.upstream_failures += 1;
+                    } else if let Some(error) = uncaught::parse(entry, version, &self.modules) {
+                        sample.errors.push(error);
+                    } else {
+                        sample.crashes.extend(error_log::crash(entry, master));
+                        if sample.logged.len() < MAX_PLUGIN_LINES {
+                            sample.logged.extend(uncaught::logged(entry));
+                        }
+                    }
+                }
+            });
+        }
+        totals
+    }
+
+    /// The latest exit of each server that has had one since the last sample. A server restarts at most once a second.
+    fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
+        let in_use_since = process::time_of(process::ticks_of(prepared.modified));
+        let since = in_use_since.max(Timestamp::now().minus_ms(plugin_servers::RECENT_MS));
+
+        let mut new_exits = Vec::new();
+        for WatchedServer { server, exit_count } in &mut self.servers {
+            let exits = server.exits();
+            let is_new = match exit_count.replace(exits.count) {
+                Some(previous_count) => exits.count > previous_count,
+                // The first sample of a server has only the time to go by.
+                None => exits.at >= since,
+            };
+            if is_new {
+                new_exits.push(ServerExit {
+                    plugin: server.plugin.clone(),
+                    release: server.digest,
+                    words: format!("its server {}", exits.last),
+                });
+            }
+        }
+        new_exits
+    }
+
+    /// Why errors of plugins do not reach the agent.
+    fn find_error_log_problem(&mut self, prepared: &KongEnv, master: i32) -> Option<String> {
+        if let Some(level @ ("crit" | "alert" | "emerg")) = prepared.get("log_level") {
+            return Some(format!("log_level = {level} hides errors"));
+        }
+
+        let log = self.error_logs.first()?;
+        let files = Some(Vec::from_iter(log.ids()));
+        if self.verified_log_files == files || is_written(log, master) {
+            self.verified_log_files = files;
+            return None;
+        }
+        let setting = prepared.get("proxy_error_log").unwrap_or("logs/error.log");
+        Some(format!(
+            "proxy_error_log = {setting} is not a readable file that Kong writes to"
+        ))
+    }
+}
+
+/// Takes the log at `path` out of `open_logs`, or opens it `history_bytes` before its end.
+fn reuse_or_open(open_logs: &mut Vec<LogFile>, path: &Path, history_bytes: u64) -> LogFile {
+    match open_logs.iter().position(|log| log.path() == path) {
+        Some(index) => open_logs.remove(index),
+        None => LogFile::near_end(path, history_bytes),
+    }
+}
+
+/// The Lua files of all plugins in a link directory.
+pub(super) fn list_modules(link_dir: &Path) -> Vec<Module> {
+    let list = |dir: &str| {
+        fs::read_dir(link_dir.join(dir))
+            .into_iter()
+            .flatten()
+            .flatten()
+    };
+    let mut modules = Vec::new();
+    for plugin in
+        list("kong/plugins").filter_map(|entry| PluginName::parse(entry.file_name().to_str()?).ok())
+    {
+        let mut files = resolve::extras_of(link_dir, &plugin);
+        let mut dirs = vec![format!("kong/plugins/{plugin}")];
+        while let Some(dir) = dirs.pop() {
+            for entry in list(&dir) {
+                let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+                let paths = if is_dir { &mut dirs } else { &mut files };
+                paths.push(format!("{dir}/{}", entry.file_name().display()));
+            }
+        }
+        modules.extend(files.into_iter().map(|path| Module {
+            plugin: plugin.to_string(),
+            path,
+        }));
+    }
+    modules
+}

@@ -11,7 +11,7 @@ enum Pattern {
     After(&'static str, &'static [char]),
 }
 
-/// The first match wins. Paths come last, because they may be those of another plugin's module.
+/// The first match wins.
 const PATTERNS: [Pattern; 11] = [
     Pattern::Before(" plugin is in use but not enabled"),
     Pattern::After("error loading module 'kong.plugins.", &['.', '\'']),

@@ -159,7 +159,7 @@ pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failur
         }
     }
 
-    // Unlike KONG_PLUGINS, these have no value that would stay right.
+    // These variables are rejected whatever their value is.
     let mut forbidden = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
     forbidden.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
     if wanted.in_go().next().is_some() {

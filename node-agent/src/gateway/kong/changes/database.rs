@@ -91,10 +91,12 @@ impl Kong {
                     }
                     tracing::info!(%failure, "the reload waits for the database");
                 }
+                // Kong is unchanged, so the caller can wait without a rollback.
                 Err(not_sent) if signals_sent == 0 => return Err(not_sent),
+                // The outage goes on.
                 Err(ReloadFailure::NotSent(failure))
                     if failure.code == Code::DATABASE_UNREACHABLE => {}
-                // An earlier try sent a signal.
+                // An earlier try sent a signal, so the caller must roll back.
                 Err(ReloadFailure::NotSent(failure)) => return Err(ReloadFailure::Sent(failure)),
             }
 
@@ -121,6 +123,7 @@ impl Kong {
     }
 }
 
+/// Turns a repeated outage into a failure of the release.
 fn blame_release(failure: Failure) -> Failure {
     if failure.code != Code::DATABASE_UNREACHABLE {
         return failure;

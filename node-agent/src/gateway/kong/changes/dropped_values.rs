@@ -21,12 +21,20 @@ use crate::gateway::kong::Kong;
 use crate::gateway::scratch::preflight::HiddenFields;
 use crate::gateway::{Intent, WantedPlugins};
 
-/// Values that a report names.
+/// A report names at most this many values.
 const MAX_NAMED: usize = 10;
 /// A value may be a whole certificate or script.
 const SHOWN_CHARS: usize = 80;
-/// How long a rescue waits for a list that only informs.
+/// A rescue ends harm to clients, so it waits only this long for information that it does not need.
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The values that one plugin loses.
+#[derive(Default)]
+struct Summary {
+    /// Descriptions of the first few. Defaults come last.
+    first: Vec<String>,
+    count: u64,
+}
 
 impl Kong {
     /// How long a change waits for an answer of Kong that it can do without.
@@ -68,11 +76,11 @@ impl Kong {
                 self.optional_request_timeout(intent.purpose),
                 self.list_dropped(plugin, &old_schema, &new_schema),
             );
-            let (first, count) = match listing.await {
-                Ok(Ok((_, 0))) => continue,
-                Ok(Ok(listed)) => listed,
+            let Summary { first, count } = match listing.await {
+                Ok(Ok(summary)) if summary.count == 0 => continue,
+                Ok(Ok(summary)) => summary,
                 // Kong did not answer, so values may be dropped that cannot be named.
-                _ => (Vec::new(), 0),
+                _ => Summary::default(),
             };
             reports.push(DroppedValues {
                 plugin: plugin.to_string(),
@@ -106,14 +114,20 @@ impl Kong {
         read_json(&self.hidden_path(plugin)).unwrap_or_default()
     }
 
-    /// Returns descriptions of the first dropped values, and the total count. Defaults come last.
-    /// Also records the [`Self::hidden_fields`].
+    fn save_hidden_fields(&self, plugin: &PluginName, hidden: &HiddenFields) {
+        let json = serde_json::to_vec(hidden).unwrap_or_default();
+        if let Err(error) = write_private(&self.hidden_path(plugin), &json) {
+            tracing::warn!(%plugin, %error, "cannot record which fields are dropped");
+        }
+    }
+
+    /// Finds the dropped values in the plugin's entities, and adds them to its hidden fields.
     async fn list_dropped(
         &self,
         plugin: &PluginName,
         old_schema: &Schema,
         new_schema: &Schema,
-    ) -> Result<(Vec<String>, u64), Failure> {
+    ) -> Result<Summary, Failure> {
         let prepared = self.read_prepared()?;
         let api = self.admin_api(&prepared);
         let entities = match &api {
@@ -139,16 +153,11 @@ impl Kong {
             hidden.insert(id.to_owned(), paths);
             all_losses.extend(entity_losses.into_iter().map(|loss| (body, loss)));
         }
-        if let Err(error) = write_private(
-            &self.hidden_path(plugin),
-            &serde_json::to_vec(&hidden).unwrap_or_default(),
-        ) {
-            tracing::warn!(%plugin, %error, "cannot record which fields are dropped");
-        }
+        self.save_hidden_fields(plugin, &hidden);
 
         // The control plane reports for its data planes, because it knows the names of routes.
         let Some(api) = api else {
-            return Ok((Vec::new(), 0));
+            return Ok(Summary::default());
         };
         all_losses.sort_by_key(|(_, loss)| loss.is_default);
 
@@ -160,7 +169,10 @@ impl Kong {
                 describe(loss)
             ));
         }
-        Ok((lines, all_losses.len() as u64))
+        Ok(Summary {
+            first: lines,
+            count: all_losses.len() as u64,
+        })
     }
 }
 

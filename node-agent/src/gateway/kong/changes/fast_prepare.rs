@@ -17,6 +17,7 @@ use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;
 use crate::guarded::Place;
 
+/// The name under which tests can inject a fault here.
 const STEP: &str = "kong.repoint";
 
 /// A directory to replace in the prepared files, and its replacement. Both end with a slash.
@@ -48,6 +49,7 @@ impl Kong {
             && conf.conf.plugins().ok()? == prepared.plugins().ok()?
             && conf.conf.nginx().is_subset(&prepared.conf.nginx())
             && prepared.has_same_files(self.prefix());
+        // Kong encrypts the values from vaults with the hash of `.kong_env`, which an edit would change.
         if !changes_only_link_dir
             || !is_prefix_up_to_date
             || prepared.has_references()

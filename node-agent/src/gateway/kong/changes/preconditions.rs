@@ -7,6 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use crate::gateway::WantedPlugins;
+use crate::gateway::admin_api::Root;
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::conf::overrides;
@@ -104,17 +105,7 @@ impl Kong {
             Err(failure) => return Err(failure),
         };
 
-        let bundled = names.iter().any(|name| name == "bundled");
-        let dropped = self.state_file.memory().pending.unwrap_or_default().removed;
-        let comes_with_kong = |name: &str| {
-            (bundled && prepared.dialect.has(name))
-                || (root.has_untold(name, bundled) && !dropped.contains(name))
-        };
-        let missing = root
-            .enabled
-            .iter()
-            .filter(|name| !names.contains(name) && !comes_with_kong(name));
-        let missing: BTreeSet<String> = missing.cloned().collect();
+        let missing = self.find_unlisted_in_use(&root, prepared, names);
         if missing.is_empty() {
             return Ok(());
         }
@@ -125,6 +116,27 @@ impl Kong {
             "an entity in Kong",
             uses.values().find_map(|objects| objects.advice()),
         ))
+    }
+
+    /// The plugins that have entities, and that Kong would not load with the list `names`.
+    fn find_unlisted_in_use(
+        &self,
+        root: &Root,
+        prepared: &KongEnv,
+        names: &[String],
+    ) -> BTreeSet<String> {
+        let lists_bundled = names.iter().any(|name| name == "bundled");
+        let pending_edit = self.state_file.memory().pending.unwrap_or_default();
+
+        let mut missing = root.enabled.clone();
+        missing.retain(|name| {
+            let is_bundled = lists_bundled && prepared.dialect.has(name);
+            // A plugin that the pending edit has removed only seems to load without being listed.
+            let loads_implicitly =
+                root.has_untold(name, lists_bundled) && !pending_edit.removed.contains(name);
+            !(names.contains(name) || is_bundled || loads_implicitly)
+        });
+        missing
     }
 }
 

@@ -3,13 +3,13 @@
 //! The agent first replaces the plugin servers and records a baseline. It then sends SIGHUP itself
 //! where that is safe, because `kong reload` renders everything again. `prove.rs` judges the result.
 
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{ConfigHome, Failure, Purpose, StepWord};
 
+use self::ReloadFailure::{NotSent, Sent};
 use super::conf_files::fault_point;
 use super::prove::ReloadBaseline;
 use crate::gateway::conf::effective::Environment;
@@ -52,13 +52,13 @@ impl Kong {
         let mut new_servers = self
             .renew_servers(purpose, cli, environment)
             .await
-            .map_err(ReloadFailure::NotSent)?;
+            .map_err(NotSent)?;
         new_servers.retain(|server| new_releases.contains(&server.digest));
 
         let outcome = self
             .signal_and_prove(wanted, &new_servers, cli, environment, progress)
             .await;
-        if !matches!(outcome, Err(ReloadFailure::NotSent(_))) {
+        if !matches!(outcome, Err(NotSent(_))) {
             self.reloads.fetch_add(1, Ordering::Relaxed);
         }
         outcome
@@ -72,42 +72,78 @@ impl Kong {
         environment: &Environment,
         progress: Progress<'_>,
     ) -> Result<(), ReloadFailure> {
-        let prepared = self.read_prepared().map_err(ReloadFailure::NotSent)?;
-        let tree = self.running_processes().map_err(ReloadFailure::NotSent)?;
+        let prepared = self.read_prepared().map_err(NotSent)?;
+        let tree = self.running_processes().map_err(NotSent)?;
 
         // Before Kong 3, `kong reload` does not check the database. A restart would leave Kong down.
         if let Some(outage) = self.confirm_outage().await
             && (self.must_restart() || prepared.dialect.version.line() < (3, 0))
         {
-            return Err(ReloadFailure::NotSent(outage));
+            return Err(NotSent(outage));
         }
 
-        // Mark the log and record the reload before the signal.
-        // The proof, even after a crash, reads only newer log lines.
+        // Ask this first, because recording the reload forgets the last proof.
+        let ends_a_release = self.state_file.memory().ends_a_release(wanted);
+        let mut baseline = self
+            .record_baseline(wanted, new_servers, cli, &prepared, tree)
+            .await
+            .map_err(NotSent)?;
+
+        progress(StepWord::Reloading);
+        if self.must_restart() {
+            baseline.restarts = true;
+            // If this agent ends before Kong is up again, the next agent starts Kong.
+            self.state_file.restarting().map_err(NotSent)?;
+            self.restart(cli, &prepared, environment)
+                .await
+                .map_err(Sent)?;
+        } else {
+            let tree = &baseline.tree;
+            let may_end_harm = baseline.has_broken_workers || ends_a_release;
+            fault_point("kong.reload", "before").map_err(NotSent)?;
+            let is_signalled =
+                self.is_signal_enough(&prepared, tree, may_end_harm).await && tree.hang_up();
+            if !is_signalled {
+                self.run_reload(cli, &prepared, environment, tree)
+                    .await
+                    .map_err(NotSent)?;
+            }
+            fault_point("kong.reload", "done").map_err(Sent)?;
+        }
+
+        // Kong may still reject the configuration, so only the proof decides.
+        progress(StepWord::Proving);
+        self.prove_reload(wanted, &mut baseline).await.map_err(Sent)
+    }
+
+    /// Captures Kong's state before the signal, and records the reload on disk with the ends of the
+    /// logs. The proof then reads only newer lines, even after a crash of the agent.
+    async fn record_baseline(
+        &self,
+        wanted: &WantedPlugins,
+        new_servers: &[Server],
+        cli: &Cli,
+        prepared: &KongEnv,
+        tree: ProcessTree,
+    ) -> Result<ReloadBaseline, Failure> {
         let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
-        let proven_link_dir: Option<PathBuf> = self
-            .state_file
-            .memory()
-            .proof
-            .and_then(|proof| proof.wanted.link_dir);
+        let last_proof = self.state_file.memory().proof;
+        let proven_link_dir = last_proof.and_then(|proof| proof.wanted.link_dir);
         let readiness = self
-            .unless_unresponsive(&prepared, self.recent_readiness(&prepared))
+            .unless_unresponsive(prepared, self.recent_readiness(prepared))
             .await
             .flatten();
         *self.ready_at.lock() = None;
-
         let has_broken_workers = self.has_broken_workers();
-        let may_end_harm = has_broken_workers || self.state_file.memory().ends_a_release(wanted);
-        self.state_file
-            .sending(
-                &tree,
-                proven_link_dir,
-                wanted.link_dir.clone(),
-                log.marks(),
-                cli.template_path(),
-            )
-            .map_err(ReloadFailure::NotSent)?;
-        let mut baseline = ReloadBaseline {
+
+        self.state_file.sending(
+            &tree,
+            proven_link_dir,
+            wanted.link_dir.clone(),
+            log.marks(),
+            cli.template_path(),
+        )?;
+        Ok(ReloadBaseline {
             at: process::ticks_now(),
             readiness,
             log: self.state_file.memory().log_of(&tree),
@@ -118,42 +154,7 @@ impl Kong {
                 .iter()
                 .map(|server| (server.clone(), server.exits().count))
                 .collect(),
-        };
-
-        progress(StepWord::Reloading);
-        if self.must_restart() {
-            baseline.restarts = true;
-            // If this agent ends before Kong is up again, the next agent starts Kong.
-            self.state_file
-                .restarting()
-                .map_err(ReloadFailure::NotSent)?;
-            self.restart(cli, &prepared, environment)
-                .await
-                .map_err(ReloadFailure::Sent)?;
-            progress(StepWord::Proving);
-            return self
-                .prove_reload(wanted, &mut baseline)
-                .await
-                .map_err(ReloadFailure::Sent);
-        }
-
-        fault_point("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
-        let is_signalled = self
-            .is_signal_enough(&prepared, &baseline.tree, may_end_harm)
-            .await
-            && baseline.tree.hang_up();
-        if !is_signalled {
-            self.run_reload(cli, &prepared, environment, &baseline.tree)
-                .await
-                .map_err(ReloadFailure::NotSent)?;
-        }
-
-        // Kong may reject the configuration after either, so only the proof decides.
-        fault_point("kong.reload", "done").map_err(ReloadFailure::Sent)?;
-        progress(StepWord::Proving);
-        self.prove_reload(wanted, &mut baseline)
-            .await
-            .map_err(ReloadFailure::Sent)
+        })
     }
 
     /// Runs `kong reload`, which renders everything a second time before it sends the HUP. An error means that it sent none.
@@ -186,9 +187,9 @@ impl Kong {
 
     /// Why `kong reload` sent no signal to the master of `tree`.
     fn explain_reload_failure(&self, output: &CommandOutput, tree: &ProcessTree) -> Failure {
-        let words = output.words();
-        if !words.contains("nginx not running") {
-            let is_database = kong_messages::is_about_database(&words);
+        let kong_message = output.words();
+        if !kong_message.contains("nginx not running") {
+            let is_database = kong_messages::is_about_database(&kong_message);
             let code = if is_database {
                 Code::DATABASE_UNREACHABLE
             } else {

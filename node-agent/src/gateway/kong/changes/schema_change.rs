@@ -52,7 +52,10 @@ impl Kong {
         .await;
     }
 
-    /// Removes the values from the `configs` entities that the wanted release may drop, so that the preflight does not reject them.
+    /// Fits the copies in `configs` to the wanted release, so that the preflight does not reject them.
+    ///
+    /// A rollback may drop any value, and other changes only defaults. An entity that would lose more
+    /// stays as it is, so that the preflight does reject it.
     pub(super) fn fit_entities(
         &self,
         plugin: &PluginName,
@@ -71,6 +74,7 @@ impl Kong {
             .proof
             .and_then(|proof| schema_in(&proof.wanted));
 
+        // A field is no longer hidden once the running release has it again.
         if let Some(running_schema) = &running_schema {
             configs.hidden = self.hidden_fields(plugin);
             for paths in configs.hidden.values_mut() {
@@ -83,15 +87,14 @@ impl Kong {
             let Some(Value::Object(config)) = body.get_mut("config") else {
                 continue;
             };
-            let loses_only_defaults = || {
-                running_schema.as_ref().is_some_and(|running_schema| {
-                    losses(running_schema, &new_schema, config)
+            let may_drop = check.goes_back
+                || running_schema.as_ref().is_some_and(|old_schema| {
+                    losses(old_schema, &new_schema, config)
                         .iter()
                         .all(|loss| loss.is_default)
-                })
-            };
-            let may_drop = check.goes_back || loses_only_defaults();
-            if fit(&new_schema, config).is_empty() {
+                });
+            let removed_values = fit(&new_schema, config);
+            if removed_values.is_empty() {
                 continue;
             }
             if may_drop {

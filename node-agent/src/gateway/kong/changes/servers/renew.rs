@@ -2,6 +2,9 @@
 //!
 //! go-pdk stores each configuration under a number from Kong, and Kong counts anew after a reload. In a shared server, an old worker
 //! would overwrite one route's configuration with that of another.
+//!
+//! So right before each reload, the agent starts a successor of every server that is in use, and
+//! writes its socket into kong.conf and the prepared files.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -63,6 +66,7 @@ impl Kong {
                 servers: Some(self.settings_of(&next)),
                 ..ConfChange::default()
             })?;
+            // Edit the prepared files directly if possible, as `fast_prepare.rs` does.
             let repoint = |(from, to): (&Server, &Server)| {
                 self.edit_prepared(&PathReplacement::between(&from.home(), &to.home()))
             };
@@ -72,6 +76,7 @@ impl Kong {
             }
         }
 
+        // A server that only future workers use can still be moved or restarted without harm.
         let unused = next
             .iter()
             .filter(|server| server.clients() == Clients::after(&tree));
@@ -129,6 +134,7 @@ fn renew(
         return Ok(current);
     };
     if !current.clients().may_run_in(tree) {
+        // No worker uses it yet, so the next workers can have it.
         current.record_clients(&Clients::after(tree))?;
         return Ok(current);
     }

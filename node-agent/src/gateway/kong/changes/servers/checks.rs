@@ -1,0 +1,188 @@
+//! Checks that Kong gets a plugin in Go from kctl's server: in the preflight, in the proof of a
+//! reload, and in every observation.
+
+use std::time::Duration;
+
+use kctl_conf_editor::kong_conf::servers as settings;
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongRole};
+use serde_json::Value;
+
+use super::identity::workers_user;
+use crate::gateway::WantedPlugins;
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::installation::cli::Cli;
+use crate::gateway::installation::resolve;
+use crate::gateway::kong::Kong;
+use crate::gateway::process::{self, ProcessId, ProcessTree, plugin_servers};
+use crate::packages::blocking;
+use crate::servers::{self, Server};
+
+/// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin for good.
+const WORKER_CONNECT_WINDOW: Duration = Duration::from_secs(15);
+
+impl Kong {
+    /// Checks that each server of `wanted` that does not run yet would start, and that Kong would use it with the kong.conf
+    /// `edited`. Leaves none of them running.
+    pub(crate) async fn test_servers(
+        &self,
+        wanted: &WantedPlugins,
+        edited: &[u8],
+    ) -> Result<(), Failure> {
+        for server in self
+            .choose_servers(wanted)
+            .into_iter()
+            .filter(|server| !server.is_running())
+        {
+            self.check_not_shadowed(
+                &server,
+                &self.setting("lua_package_path").unwrap_or_default(),
+            )?;
+            self.check_only_server(&server, edited).await?;
+            self.set_up_server(&server).await?;
+            blocking(move || server.try_out()).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no server of the user has the same plugin, because Kong would use only one of them.
+    /// `edited` is the kong.conf that Kong is about to load.
+    async fn check_only_server(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
+        let dialect = self.dialect();
+        let plugin = server.plugin.as_str();
+        let conf = NodeConf::parse(edited, dialect.grammar)?;
+        let tree = ProcessTree::of(self.prefix());
+        let shell = Cli {
+            bin: "/bin/sh".into(),
+            ..self.cli(tree.as_ref())?
+        };
+
+        for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
+            if settings::is_own(&other.name) {
+                continue;
+            }
+            let Some(query) = other.query else {
+                continue;
+            };
+            let dump = shell
+                .run_in(
+                    &self.working_dir(),
+                    &["-c", &query],
+                    &Environment::new(),
+                    self.limits.command,
+                )
+                .await?;
+            if dump_has_plugin(&dump.stdout, plugin) {
+                let message = format!(
+                    "the plugin server `{}` has {plugin} too, and kctl replaces only a server of go-pdk; give one of them another name",
+                    other.name
+                );
+                return Err(Failure::new(Code::PLUGIN_NOT_OURS, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no Lua module has the plugin's name. Kong would prefer it to the plugin server.
+    fn check_not_shadowed(&self, server: &Server, lua_path: &str) -> Result<(), Failure> {
+        let plugin = &server.plugin;
+        let path = format!(
+            "{};{}",
+            self.managed_path.without(lua_path),
+            resolve::BUILTIN
+        );
+        let find = |part| {
+            resolve::resolve(
+                &path,
+                &self.working_dir(),
+                &format!("kong.plugins.{plugin}.{part}"),
+            )
+        };
+        let Some(found) = ["handler", "schema"].into_iter().find_map(find) else {
+            return Ok(());
+        };
+
+        let message = format!(
+            "Kong would load {} instead of the plugin server of {plugin}; remove that copy",
+            found.display()
+        );
+        Err(Failure::new(Code::FILES_SHADOWED, message))
+    }
+
+    /// Proves that the workers of `tree` get the release from `server`.
+    pub(crate) fn prove_server(
+        &self,
+        server: &Server,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        self.check_not_shadowed(server, &self.running_lua_path(prepared))?;
+        self.check_usable(server, prepared, tree)?;
+        if prepared.role() == KongRole::ControlPlane {
+            return Ok(());
+        }
+        if !server.clients().serve_in(tree) {
+            let message = format!("Kong's workers use a former server of {}", server.plugin);
+            return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
+        }
+        server.prove()
+    }
+
+    /// Checks that the workers of `tree` can use the server whenever it listens. Cheap enough for every observation.
+    pub(crate) fn check_usable(
+        &self,
+        server: &Server,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        let unusable = |reason: &str| {
+            Err(Failure::new(
+                Code::PLUGIN_SERVER_DOWN,
+                format!("the server of {} {reason}", server.plugin),
+            ))
+        };
+        if prepared.role() == KongRole::ControlPlane {
+            return Ok(());
+        }
+        let Some(workers) = workers_user(tree) else {
+            return Ok(());
+        };
+        if !server.user().is_some_and(|own| workers.can_reach(&own)) {
+            return unusable("does not run as the user of Kong's workers");
+        }
+
+        // A worker that a proof covers has reached the socket once, which is enough.
+        let proven_workers = self
+            .state_file
+            .memory()
+            .proof
+            .map(|proof| proof.workers)
+            .unwrap_or_default();
+        // Any other worker that started before this moment may have given up on the socket.
+        let cutoff = server
+            .listens_since()
+            .and_then(|since| since.checked_sub(WORKER_CONNECT_WINDOW))
+            .map(process::ticks_of);
+        let has_given_up = |worker: ProcessId| {
+            !proven_workers.contains(&worker)
+                && cutoff.is_some_and(|cutoff| worker.started < cutoff)
+        };
+        if servers::needs_start_command(prepared.dialect.version)
+            && tree.serving().any(has_given_up)
+        {
+            return unusable(
+                "began to listen so late that a worker may skip the plugin until the next reload",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Whether the output of a server's query command lists `plugin`.
+fn dump_has_plugin(dump: &str, plugin: &str) -> bool {
+    let dump: Value = serde_json::from_str(dump).unwrap_or_default();
+    let plugins = dump.get("Plugins").unwrap_or(&dump).as_array();
+    plugins.is_some_and(|plugins| plugins.iter().any(|entry| entry["Name"] == plugin))
+}

@@ -20,8 +20,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use crate::advice;
 use crate::context::Context;
-use crate::local;
 
 /// How long to look for a leader before giving up; an election takes a few seconds.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -155,7 +155,7 @@ impl Client {
     /// `text` with commands that reach this control plane. Only for kctl's own sentences, not for values of the user.
     pub fn advice(&self, text: impl Into<String>) -> String {
         if self.is_local {
-            local::advice(&text.into())
+            advice::advice(&text.into())
         } else {
             text.into()
         }

@@ -1,103 +1,84 @@
-//! Dispatches each command to its module: one file per command.
+//! Parses the command line and dispatches to the command's module.
+//!
+//! The modules follow the command line: `kctl node list` is in `commands/node/list.rs`. The
+//! arguments and help texts are in [`crate::cli`].
 
-mod adopt;
-mod approve;
 mod audit;
 mod auth;
-mod batch;
-mod catalogue;
-mod change;
 mod cluster;
 mod completion;
 mod conf;
 mod config;
-mod consent;
-mod contexts;
+mod context;
 mod dashboard;
 mod dev;
-mod diff;
 mod doctor;
-mod enable;
 mod explain;
-mod export;
 mod group;
-mod install;
-mod lint;
-mod maintenance;
 mod manual;
-mod new;
+mod node;
 mod operation;
-mod pack;
-mod pull;
-mod read;
-mod release;
-mod remove;
-mod rocks;
-mod setup;
-mod sign;
-mod source;
+mod plugin;
 mod status;
-mod undo;
 mod version;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _};
-use kctl_shared::certificate::JoinRole;
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 use kctl_shared::codes::Code;
-use kctl_shared::node_state::HoldChange;
 
-use crate::cli::{Cli, Command, Format, JoinTokenCommand, NodeCommand, PluginCommand, RemoveStep};
+use crate::cli::{Cli, Command, Format, PluginCommand};
 use crate::client::Client;
+use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
+use crate::local;
 use crate::output::Printer;
-use crate::{context, local};
 
-pub use setup::AGENT_CONFIG;
-
-/// What every command gets.
-pub struct CommandContext {
-    pub client: Client,
-    pub printer: Printer,
-}
+/// The exit status for an invalid command line, as in `sysexits.h`.
+const EX_USAGE: u8 = 64;
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
-    if let Some(completed) = completion::answer(&args) {
-        return completed;
+    if let Some(exit_code) = completion::answer(&args) {
+        return exit_code;
     }
 
-    let parsed = Cli::command().try_get_matches_from(args);
-    let (cli, matches) =
-        match parsed.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
-            Ok(parsed) => parsed,
-            Err(e) => {
-                let _closed = e.print();
-                return ExitCode::from(if e.use_stderr() { 64 } else { 0 });
-            }
-        };
+    let (cli, matches) = match parse(args) {
+        Ok(parsed) => parsed,
+        Err(error) => {
+            let _closed = error.print();
+            // clap returns `--help` and `--version` as errors too, but prints them to stdout.
+            return ExitCode::from(if error.use_stderr() { EX_USAGE } else { 0 });
+        }
+    };
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
     {
         Ok(runtime) => runtime,
-        Err(e) => return CliError::from(e).report(),
+        Err(error) => return CliError::from(error).report(),
     };
+
     let outcome = match local::Request::of(&cli, &matches) {
         Ok(Some(request)) => runtime.block_on(local::run(request, cli, async |cli, client| {
             dispatch(cli, Some(client)).await
         })),
         Ok(None) => runtime.block_on(dispatch(cli, None)),
-        Err(fail) => Err(fail),
+        Err(error) => Err(error),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(fail) => fail.report(),
+        Err(error) => error.report(),
     }
 }
 
-/// `local`: the client of the embedded member, with `--local`.
-async fn dispatch(cli: Cli, local: Option<Client>) -> Outcome {
+fn parse(args: Vec<OsString>) -> Result<(Cli, ArgMatches), clap::Error> {
+    let matches = Cli::command().try_get_matches_from(args)?;
+    Ok((Cli::from_arg_matches(&matches)?, matches))
+}
+
+/// `local_client` is the client of the embedded member, with `--local`.
+async fn dispatch(cli: Cli, local_client: Option<Client>) -> Outcome {
     let printer = Printer::new(&cli.global);
     if printer.format == Format::Sarif
         && !matches!(cli.command, Command::Plugin(PluginCommand::Lint(_)))
@@ -109,23 +90,19 @@ async fn dispatch(cli: Cli, local: Option<Client>) -> Outcome {
         ));
     }
 
+    // This fails without a configured control plane, so only the commands that need one call it.
     let ctx = || -> Outcome<CommandContext> {
-        let client = local
-            .clone()
-            .map_or_else(|| Client::new(context::resolve(&cli.global)?), Ok)?;
+        let client = match &local_client {
+            Some(client) => client.clone(),
+            None => Client::new(crate::context::resolve(&cli.global)?)?,
+        };
         Ok(CommandContext { client, printer })
     };
 
     match cli.command {
         Command::Completion { shell } => completion::run(shell),
-        Command::Manual {
-            dir,
-            markdown: false,
-        } => manual::run(&dir),
-        Command::Manual {
-            dir,
-            markdown: true,
-        } => manual::markdown(&dir),
+        Command::Manual { dir, markdown } if markdown => manual::markdown(&dir),
+        Command::Manual { dir, .. } => manual::run(&dir),
         Command::Conf(command) => conf::run(&printer, &command),
         Command::Config(command) => config::run(&ctx()?, command).await,
         Command::Diff(args) => config::diff(&ctx()?, args).await,
@@ -139,102 +116,11 @@ async fn dispatch(cli: Cli, local: Option<Client>) -> Outcome {
         Command::Status { watch } => status::run(&ctx()?, watch).await,
         Command::Operation(command) => operation::run(&ctx()?, command).await,
         Command::Auth(command) => auth::run(&cli.global, ctx, command).await,
-        Command::Context(command) => contexts::run(&printer, command),
-        Command::Node(NodeCommand::Init(args)) => setup::node::run(&printer, ctx, args).await,
-        Command::Node(NodeCommand::Token(JoinTokenCommand::Create(args))) => {
-            auth::join_token(&ctx()?, JoinRole::Node, args).await
-        }
-        Command::Node(NodeCommand::Adopt(args)) => adopt::run(&ctx()?, args).await,
-        Command::Node(NodeCommand::Approve(args)) => approve::run(&ctx()?, args).await,
-        Command::Node(NodeCommand::Hold(args)) => {
-            maintenance::hold(
-                &ctx()?,
-                args,
-                HoldChange::Hold,
-                "held: kctl changes nothing on it",
-            )
-            .await
-        }
-        Command::Node(NodeCommand::Drain(args)) => maintenance::drain(&ctx()?, args).await,
-        Command::Node(NodeCommand::Unhold(args)) => {
-            maintenance::hold(
-                &ctx()?,
-                args,
-                HoldChange::Unhold,
-                "released: kctl may change it again",
-            )
-            .await
-        }
-        Command::Node(NodeCommand::Reconcile(args)) => maintenance::reconcile(&ctx()?, args).await,
-        Command::Node(NodeCommand::Decommission(args)) => {
-            maintenance::decommission(&ctx()?, args).await
-        }
+        Command::Context(command) => context::run(&printer, command),
         Command::Group(command) => group::run(&ctx()?, command).await,
-        Command::Node(NodeCommand::List) => read::nodes(&ctx()?).await,
-        Command::Node(NodeCommand::Get { id }) => read::node(&ctx()?, id).await,
         Command::Audit(args) => audit::run(&printer, ctx, args).await,
         Command::Cluster(command) => cluster::run(&cli.global, &printer, ctx, command).await,
-        Command::Plugin(command) => match command {
-            PluginCommand::New(args) => new::run(&printer, &args),
-            PluginCommand::Lint(args) if args.cluster.installed => {
-                lint::installed::run(&ctx()?, &args).await
-            }
-            PluginCommand::Lint(args) => {
-                let lint = async |source: &_| {
-                    let client = if args.against_cluster {
-                        Some(ctx()?.client)
-                    } else {
-                        None
-                    };
-                    lint::run(&printer, client.as_ref(), &args, source).await
-                };
-                source::locally(
-                    &args.source,
-                    Some(args.judge.kong.unwrap_or_default()),
-                    lint,
-                )
-                .await
-            }
-            PluginCommand::Pack(args) => {
-                let kong = Some(args.judge.kong.unwrap_or_default());
-                source::locally(&args.source, kong, async |source| {
-                    pack::run(&printer, &args, source)
-                })
-                .await
-            }
-            PluginCommand::Export(args) if args.installed => {
-                export::installed(&ctx()?, &args).await
-            }
-            PluginCommand::Export(args) => export::sources(&printer, &args).await,
-            PluginCommand::Keygen(args) => sign::keygen(&printer, &args),
-            PluginCommand::Sign(args) => {
-                source::locally(&args.source, args.kong, async |source| {
-                    sign::sign(&printer, &args, source)
-                })
-                .await
-            }
-            PluginCommand::Search(args) => rocks::search(&printer, &args).await,
-            PluginCommand::Versions(args) => rocks::versions(&printer, &args).await,
-            PluginCommand::Bundle(args) => rocks::bundle(&printer, args).await,
-            PluginCommand::Push(args) => rocks::push(&printer, &args),
-            PluginCommand::Install(args) => {
-                let request = args.source.request()?;
-                config::install_and_apply(&ctx()?, *args, request).await
-            }
-            PluginCommand::Outdated(args) => rocks::outdated(&ctx()?, &args).await,
-            PluginCommand::Upgrade(args) => rocks::upgrade(&ctx()?, *args).await,
-            PluginCommand::Promote(args) => install::promote(&ctx()?, *args).await,
-            PluginCommand::Pull(args) => pull::run(&ctx()?, args).await,
-            PluginCommand::Diff(args) => diff::run(&ctx()?, *args).await,
-            PluginCommand::Remove(args) => remove::run(&ctx()?, args.removal, args.step).await,
-            PluginCommand::Disable(args) => remove::run(&ctx()?, args, RemoveStep::Disable).await,
-            PluginCommand::Enable(args) => enable::run(&ctx()?, args).await,
-            PluginCommand::History(args) => undo::history(&ctx()?, args).await,
-            PluginCommand::Undo(args) => undo::undo(&ctx()?, *args).await,
-            PluginCommand::Pin { pin, version } => undo::pin(&ctx()?, pin, version, false).await,
-            PluginCommand::Unpin(args) => undo::pin(&ctx()?, args, None, true).await,
-            PluginCommand::List => read::plugins(&ctx()?).await,
-            PluginCommand::Get(args) => read::plugin(&ctx()?, args.name, args.group).await,
-        },
+        Command::Node(command) => node::run(&printer, ctx, command).await,
+        Command::Plugin(command) => plugin::run(&printer, ctx, command).await,
     }
 }

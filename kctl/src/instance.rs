@@ -19,7 +19,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use crate::lint::{Inspection, inspect};
+use crate::lint::Inspection;
 
 /// Modules that Kong loads for what exists only once in a gateway.
 const SINGLETONS: [(&str, &str); 6] = [

@@ -17,13 +17,14 @@ use std::time::Duration;
 
 use kctl_shared::spec::{KongFacts, KongRole};
 
+use crate::advice::advice;
 use crate::cli::Cli;
 use crate::client::Client;
+use crate::command_effect::Effect;
 use crate::fail::{CliError, Outcome};
 use daemons::Daemons;
 use directory::Directory;
-use request::Effect;
-pub use request::{Request, advice};
+pub use request::Request;
 
 /// How long the agent measures before a change, if Kong's logs do not tell it the past.
 const BASELINE: Duration = Duration::from_secs(3);

@@ -1,10 +1,14 @@
 //! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
 
+mod advice;
 mod allocator;
 mod cli;
 mod client;
+mod command_context;
+mod command_effect;
 mod commands;
 mod complete;
+mod confirmation;
 mod context;
 mod fail;
 mod file;
@@ -12,7 +16,10 @@ mod instance;
 mod lint;
 mod local;
 mod output;
+mod paths;
 mod progress;
+mod query;
+mod setup;
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::auth::JoinTokenCommand;
-use super::change::{FlowArgs, ImmediateArgs, ReasonArgs};
+use super::change::{self, FlowArgs, ImmediateArgs, ReasonArgs};
 use super::init::NodeInitArgs;
 use crate::complete;
 
@@ -84,7 +84,7 @@ pub struct DecommissionArgs {
     #[arg(long)]
     pub detach: bool,
     /// Stop waiting after this time; the change continues.
-    #[arg(long, value_name = "DURATION", value_parser = super::change::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = change::duration)]
     pub timeout: Option<std::time::Duration>,
     /// Do not ask for confirmation.
     #[arg(short, long)]

@@ -10,9 +10,9 @@ use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
 use kctl_shared::time::millis;
 use serde::Serialize;
 
-use super::CommandContext;
 use crate::cli::{AuditArgs, AuditCommand};
 use crate::client::ClusterApi;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Printer, Table, time, widened};
 

@@ -10,21 +10,22 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
     CallerView, CreateTokenRequest, EncryptRequest, ListTokensRequest, LoginRequest, LogoutRequest,
-    NewToken, RevokeTokenRequest, RotateAuthorityRequest, TokenView, WhoAmIRequest,
+    NewToken, RevokeTokenRequest, RotateAuthorityRequest, TokenView,
 };
 use kctl_shared::time::millis;
 use serde_json::json;
 
-use super::read::get_cluster;
-use super::setup::join_command;
-use super::{CommandContext, consent};
 use crate::cli::{
     AuthCommand, CaCommand, Global, JoinTokenArgs, LoginArgs, RotateArgs, TokenCommand,
 };
 use crate::client::{AuthApi, Client};
+use crate::command_context::CommandContext;
+use crate::confirmation;
 use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
 use crate::output::{Table, time, titled};
+use crate::query::{get_cluster, who_am_i};
+use crate::setup::join_command;
 
 pub async fn run(
     global: &Global,
@@ -63,16 +64,12 @@ fn describe(caller: &CallerView) -> String {
     format!("{name}: {role}{limit}{until}")
 }
 
-pub async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
-    client.unary(AuthApi::who_am_i, WhoAmIRequest {}).await
-}
-
 fn given(token: Option<String>) -> Outcome<String> {
     if let Some(token) = token.or(context::from_environment()?) {
         return Ok(token.trim().to_owned());
     }
     if std::io::stdin().is_terminal() {
-        return Ok(consent::ask("Token: ")?);
+        return Ok(confirmation::ask("Token: ")?);
     }
     Ok(std::io::read_to_string(std::io::stdin())?.trim().to_owned())
 }

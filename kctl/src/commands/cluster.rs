@@ -1,15 +1,17 @@
 //! `kctl cluster`: members, leadership and backups.
 
 mod backup;
+pub mod init;
 mod members;
+pub mod status;
 
 use kctl_shared::certificate::JoinRole;
 
+use super::auth;
 use crate::cli::{ClusterCommand, Global, JoinTokenCommand};
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::Printer;
-
-use super::{CommandContext, auth, read, setup};
 
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
 pub async fn run(
@@ -19,10 +21,10 @@ pub async fn run(
     command: ClusterCommand,
 ) -> Outcome {
     match command {
-        ClusterCommand::Init(args) => setup::member::run(global, printer, args).await,
+        ClusterCommand::Init(args) => init::run(global, printer, args).await,
         ClusterCommand::Inspect { file } => backup::inspect(printer, &file),
         ClusterCommand::Restore(args) => backup::restore(printer, &args),
-        ClusterCommand::Status => read::cluster(&ctx()?).await,
+        ClusterCommand::Status => status::run(&ctx()?).await,
         ClusterCommand::Members => members::list(&ctx()?).await,
         ClusterCommand::Join { address, change } => members::join(&ctx()?, address, change).await,
         ClusterCommand::Remove { id, change, yes } => {

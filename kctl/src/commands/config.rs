@@ -15,12 +15,14 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 use kctl_source::Request;
 
-use super::change::request_id;
-use super::{CommandContext, consent, install};
+use super::plugin::change::request_id;
+use super::plugin::install;
 use crate::cli::{
     ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs, WatchArgs,
 };
 use crate::client::ConfigApi;
+use crate::command_context::CommandContext;
+use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 use files::Files;
 use inline_json::inline_json;
@@ -237,9 +239,9 @@ fn agree(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     if flow.yes {
         return Ok(());
     }
-    consent::can_ask("changing plugin configurations")?;
+    confirmation::can_ask("changing plugin configurations")?;
     eprint!("{}", report.text());
-    consent::typed("yes", "yes")
+    confirmation::typed("yes", "yes")
 }
 
 async fn compare(

@@ -14,8 +14,8 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::CommandContext;
 use crate::cli::DashboardArgs;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use members::Members;
 use session::Session;

@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _};
 use kctl_doctor::{Finding, Severity};
 use kctl_shared::codes::Code;
 
-use super::{CommandContext, consent};
+use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 
 /// Fails with the worst severity that was found.
@@ -59,7 +59,7 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
             "{}: {}\n  {}\n  apply this fix? [y/N] ",
             finding.code, finding.message, finding.fix
         );
-        if !finding.asks || matches!(consent::ask(&prompt)?.as_str(), "y" | "Y" | "yes") {
+        if !finding.asks || matches!(confirmation::ask(&prompt)?.as_str(), "y" | "Y" | "yes") {
             kept.push(finding);
         }
     }

@@ -3,9 +3,9 @@
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
-use super::CommandContext;
 use crate::cli::{GroupArgs, GroupCommand, word};
 use crate::client::GroupApi;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Table, time, titled};
 

@@ -8,9 +8,9 @@ mod lookup;
 
 use kctl_shared::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
 
-use super::CommandContext;
 use crate::cli::{OperationCommand, ProgressStyle};
 use crate::client::OperationApi;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Table, time, widened};
 use crate::progress;

@@ -5,8 +5,8 @@ mod text;
 use kctl_shared::attention;
 use kctl_shared::proto::v1::{StatusRequest, StatusView};
 
-use super::CommandContext;
 use crate::client::ClusterApi;
+use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
 pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {

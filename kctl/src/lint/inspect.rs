@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::job::{ChildMessage, Job};
 use super::target::KongTarget;
-use super::{child, report};
+use super::{child, described, report};
 
 /// Versions of Kong to try in turn: a plugin may need modules that later ones dropped.
 const KONGS: [(u32, u32); 5] = [(3, 9), (3, 4), (2, 8), (1, 5), (0, 14)];
@@ -66,7 +66,7 @@ impl Inspection {
 /// # Errors
 /// Those of starting a process.
 pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
-    if let Some(lua) = super::described::as_lua(loaded) {
+    if let Some(lua) = described::as_lua(loaded) {
         return inspect(&lua);
     }
     let [newest, older @ ..] = KONGS.map(|(major, minor)| KongTarget { major, minor });

@@ -6,10 +6,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::{plural, word_enum};
 use serde::Serialize;
 
-use super::child;
 use super::job::{ChildMessage, FileHeader, Job, PluginJob, RawFinding};
 use super::rules::{self, Policy, Severity};
 use super::target::KongTarget;
+use super::{child, described};
 
 /// Limit for the findings of one rule in a report.
 const MOST_PER_RULE: usize = 20;
@@ -241,7 +241,7 @@ pub fn judge(
     kong: &KnownKong,
     policies: &[Policy],
 ) -> std::io::Result<LintReport> {
-    if let Some(lua) = super::described::as_lua(loaded) {
+    if let Some(lua) = described::as_lua(loaded) {
         return Ok(LintReport {
             digest: loaded.package.digest().to_string(),
             ..judge(&lua, kong, policies)?

@@ -27,9 +27,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::Response;
 
 use super::directory::Directory;
-use super::request::{Effect, Request};
+use super::request::Request;
 use super::settle;
 use crate::client::{Api as _, Client, ClusterApi, Connection, NodeApi};
+use crate::command_effect::Effect;
 
 const POLL: Duration = Duration::from_millis(5);
 /// Time limit for the start. It includes Kong's first commands, which have limits of their own.

@@ -14,8 +14,8 @@ use toml_edit::{DocumentMut, value};
 
 use super::Request;
 use super::directory::{self, Directory};
-use crate::commands::AGENT_CONFIG;
 use crate::fail::Outcome;
+use crate::paths::AGENT_CONFIG;
 
 const NEW_CONFIG: &str = "\
 # Written by `kctl --local`, which keeps your changes. It takes the keys of an agent's configuration.

@@ -11,8 +11,9 @@ use kctl_shared::spec::{KongState, StepWord};
 use kctl_shared::word::{Tone, mark};
 use tokio::time::Instant;
 
-use super::request::{Effect, Request};
+use super::request::Request;
 use crate::client::{Client, OperationApi};
+use crate::command_effect::Effect;
 use crate::output::warn;
 use crate::progress;
 

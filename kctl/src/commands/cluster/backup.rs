@@ -3,9 +3,8 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use kctl_control_plane::backup::{
-    Manifest, read, restore::RestoreOptions, restore::restore as make,
-};
+use kctl_control_plane::backup::restore::{RestoreOptions, restore as make};
+use kctl_control_plane::backup::{Manifest, read};
 use kctl_control_plane::config::Config;
 use kctl_net::file;
 use kctl_shared::codes::Code;
@@ -16,7 +15,7 @@ use serde::Serialize;
 
 use crate::cli::RestoreArgs;
 use crate::client::ClusterApi;
-use crate::commands::CommandContext;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::Printer;
 

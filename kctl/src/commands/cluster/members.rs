@@ -10,9 +10,11 @@ use kctl_shared::proto::v1::{
 };
 use tokio::time::Instant;
 
+use super::status;
 use crate::cli::MemberArgs;
 use crate::client::ClusterApi;
-use crate::commands::{CommandContext, consent, read};
+use crate::command_context::CommandContext;
+use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 use crate::progress::Waits;
 
@@ -23,7 +25,7 @@ pub async fn list(ctx: &CommandContext) -> Outcome {
     ctx.printer.many(
         &view.members,
         |m| format!("member/{}", m.id),
-        |_| read::member_table(&view),
+        |_| status::member_table(&view),
     )
 }
 
@@ -50,11 +52,11 @@ pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Ou
 
 pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
     if !yes && !args.dry_run {
-        consent::can_ask("removing a member")?;
+        confirmation::can_ask("removing a member")?;
         eprintln!(
             "Member {id} will be removed from the control plane. Its id cannot be used again."
         );
-        consent::typed("the member's id", &id.to_string())?;
+        confirmation::typed("the member's id", &id.to_string())?;
     }
     let request = RemoveMemberRequest {
         id,

@@ -9,7 +9,7 @@ use super::change;
 use super::report::DiffOutput;
 use super::show::{configs, is_meant, not_found, scope_of};
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs};
-use crate::commands::CommandContext;
+use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
 pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {

@@ -13,7 +13,7 @@ use kctl_shared::proto::v1::ConfigsRequest;
 use super::environment::EnvValues;
 use super::report::{DiffOutput, ProblemOutput, UNCHANGED};
 use crate::cli::FilesArgs;
-use crate::commands::CommandContext;
+use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
 #[derive(Clone, Default)]

@@ -14,12 +14,12 @@ use serde::Serialize;
 
 use super::files::Files;
 use crate::cli::{ApplyArgs, FlowArgs, ServerArgs};
-use crate::commands::CommandContext;
-use crate::commands::change::group_name;
-use crate::commands::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
-use crate::commands::read::group_plugins;
-use crate::commands::source::{Destination, Terminal};
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::group_name;
+use crate::commands::plugin::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
+use crate::commands::plugin::source::{Destination, Terminal};
 use crate::fail::Outcome;
+use crate::query::group_plugins;
 
 /// A plugin to install before its configurations.
 #[derive(Clone, Debug, Serialize)]

@@ -14,7 +14,7 @@ use super::environment::EnvValues;
 use super::files::Files;
 use super::inline_json::inline_json;
 use super::plugins::Install;
-use crate::commands::CommandContext;
+use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::place;
 

@@ -1,5 +1,6 @@
 //! `kctl config list | get | export`.
 
+use kctl_control_plane::plugin_config::entry;
 use kctl_kong_config::deck;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -9,10 +10,9 @@ use serde_json::Value;
 use super::inline_json::inline_json;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client::ConfigApi;
-use crate::commands::CommandContext;
+use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::{Table, marked, titled};
-use kctl_control_plane::plugin_config::entry;
 
 pub async fn configs(
     ctx: &CommandContext,

@@ -18,7 +18,7 @@ use tokio_stream::StreamExt as _;
 
 use super::session::secret;
 use crate::client::Client;
-use crate::commands::read;
+use crate::query;
 
 /// How long a member may be silent, before its answer or within it. Idle event streams carry heartbeats more often.
 const SILENCE: Duration = Duration::from_secs(45);
@@ -67,7 +67,7 @@ impl Members {
     }
 
     async fn refresh(&self) -> Result<(), Fault> {
-        let cluster = read::get_cluster(&self.client).await?;
+        let cluster = query::get_cluster(&self.client).await?;
         *self.urls() = urls(&self.client.context.endpoints, &cluster.members);
         Ok(())
     }

@@ -10,11 +10,12 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeView, StatusView};
 use serde::Serialize;
 
-use super::{CommandContext, show, status, verdict};
+use super::{show, status, verdict};
 use crate::cli::DoctorArgs;
-use crate::commands::read;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::lines;
+use crate::query;
 
 #[derive(Serialize)]
 struct Report {
@@ -86,7 +87,7 @@ async fn leaderless(ctx: &CommandContext, fault: &Fault) -> Vec<Finding> {
     let first = Finding::error(fault.code.clone(), &fault.message)
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
-    let asked = read::get_cluster(&ctx.client).await;
+    let asked = query::get_cluster(&ctx.client).await;
     std::iter::once(first)
         .chain(asked.iter().flat_map(attention::members).map(finding))
         .collect()

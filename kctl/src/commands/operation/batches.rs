@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{describe, get, listed};
 use crate::cli::ProgressStyle;
-use crate::commands::CommandContext;
+use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::progress;
 

@@ -7,8 +7,8 @@ use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInR
 use super::{batches, describe};
 use crate::cli::{FollowArgs, InterventionArgs};
 use crate::client::OperationApi;
-use crate::commands::CommandContext;
-use crate::commands::change::request_id;
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::request_id;
 use crate::fail::Outcome;
 use crate::progress;
 

@@ -3,7 +3,7 @@
 use kctl_shared::operation_log::{self, Line};
 
 use super::batches;
-use crate::commands::CommandContext;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Table, or_dash, time, titled};
 

@@ -7,7 +7,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
 
 use super::listed;
-use crate::commands::CommandContext;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
 /// A shorter prefix is more likely a slip, or an empty variable, than a choice.

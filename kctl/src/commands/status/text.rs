@@ -9,21 +9,24 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, NodeView, StatusView};
 use kctl_shared::word::{Tone, mark};
 
-use crate::commands::{operation, read};
+use crate::commands::cluster::status;
+use crate::commands::node::list;
+use crate::commands::operation;
+use crate::commands::plugin::list;
 use crate::output::{Printer, counts, lines, natural};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let members = view
         .cluster
         .as_ref()
-        .map(|c| printer.table(&read::member_table(c)) + "\n")
+        .map(|c| printer.table(&status::member_table(c)) + "\n")
         .unwrap_or_default();
     let mut out = problems(&view.attention, printer.limit());
     out.push_str(&format!("{members}{}", nodes(printer, view)));
     if !view.plugins.is_empty() {
         out.push_str(&format!(
             "\n{}",
-            printer.table(&read::plugin_table(&view.plugins, &view.nodes, false))
+            printer.table(&list::plugin_table(&view.plugins, &view.nodes, false))
         ));
     }
     out.push_str(&fallbacks(&view.nodes));
@@ -101,14 +104,14 @@ fn nodes(printer: &Printer, view: &StatusView) -> String {
     let all = natural(&view.nodes, |node| &node.id);
     let limit = printer.limit();
     if all.len() <= limit {
-        return printer.table(&read::node_table(all));
+        return printer.table(&list::node_table(all));
     }
 
     let states = counts(all.iter().map(|node| node.state.as_str()));
     let mut out = format!("{}: {states}\n", plural::count(all.len(), "node"));
     let exceptions = exceptions(all, &view.attention);
     if !exceptions.is_empty() {
-        out.push_str(&printer.table(&read::node_table(exceptions.iter().copied().take(limit))));
+        out.push_str(&printer.table(&list::node_table(exceptions.iter().copied().take(limit))));
     }
     if exceptions.len() > limit {
         out.push_str(&format!(

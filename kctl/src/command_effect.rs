@@ -1,0 +1,33 @@
+//! Lists the commands that take `--local`, and what each does to Kong.
+
+/// What a command does to Kong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Nothing, except that an interrupted change is finished.
+    Reads,
+    /// The command changes Kong, and repairs edits of kctl's files and settings.
+    Changes,
+    /// It is about an operation, so it must not wait for that to end.
+    Steers,
+}
+
+impl Effect {
+    /// `None` for a command that needs a cluster, or neither a cluster nor a Kong.
+    pub fn of(noun: &str, verb: &str) -> Option<Self> {
+        match (noun, verb) {
+            ("plugin", "install" | "upgrade" | "remove" | "disable" | "enable" | "undo")
+            | ("config", "set" | "delete" | "adopt" | "apply" | "undo")
+            | ("node", "adopt" | "reconcile" | "unhold")
+            | ("apply", _) => Some(Self::Changes),
+            (
+                "plugin",
+                "list" | "get" | "history" | "outdated" | "pull" | "diff" | "pin" | "unpin"
+                | "lint" | "export",
+            )
+            | ("node", "list" | "get" | "hold")
+            | ("config" | "group" | "status" | "diff" | "audit", _) => Some(Self::Reads),
+            ("operation", _) => Some(Self::Steers),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,353 @@
+//! `kctl cluster init`: makes this machine the first member of a new cluster, or a further member of a running one.
+
+pub mod login;
+
+use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use kctl_control_plane::access::{CertificateNames, identity};
+use kctl_control_plane::config::Config;
+use kctl_net::endpoint::host_of;
+use kctl_net::network::Tcp;
+use kctl_net::tls::{self, Keys, Material};
+use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::member_state::MemberRole;
+use kctl_shared::proto::v1::{ClusterView, IdentifyRequest, MemberView};
+use serde::Serialize;
+
+use crate::cli::{Global, MemberInitArgs};
+use crate::client::{Client, ClusterApi};
+use crate::context;
+use crate::fail::Outcome;
+use crate::output::Printer;
+use crate::paths::MEMBER_CONFIG;
+use crate::setup::address::{Host, port_of};
+use crate::setup::execute::{self, Role, create_directory};
+use crate::setup::files::{self, Service};
+use crate::setup::join::JoinToken;
+use crate::setup::machine::{self, not_written};
+use crate::setup::plan::{self, Account, MemberFacts};
+use crate::setup::service::POLL;
+use crate::setup::{self};
+use login::Invitations;
+
+const PORT: u16 = 7101;
+/// A joining member draws its id from this range. Its certificate names the id, so it needs one before it can ask the
+/// cluster. The leader rejects an id that was used before; the odds of that are one in 900 million for each former member.
+const IDS: std::ops::Range<u64> = 100_000_000..1_000_000_000;
+
+#[derive(Serialize)]
+struct MemberReport {
+    id: u64,
+    address: String,
+    dashboard: String,
+    config: &'static str,
+    #[serde(flatten)]
+    invitations: Option<Invitations>,
+}
+
+struct Member<'a> {
+    global: &'a Global,
+    config: Config,
+    /// Its gRPC URL.
+    url: String,
+    token: Option<JoinToken>,
+}
+
+pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Outcome {
+    let host = args.address.as_deref().map(Host::parse).transpose()?;
+    let token = args
+        .join_token
+        .as_deref()
+        .map(|text| JoinToken::parse(text, "kctl cluster token create"));
+    let token = token.transpose()?;
+    let _lock = machine::claim(args.run.dry_run)?;
+
+    let (config, new_config) = if machine::exists(Path::new(MEMBER_CONFIG)) {
+        (
+            existing_config(host.as_ref(), args.port, token.is_some())?,
+            None,
+        )
+    } else {
+        let (config, text) = new_config(host, args.port.unwrap_or(PORT), token.as_ref()).await?;
+        (config, Some(text))
+    };
+    let address = config.address()?.encrypted();
+    let member = Member {
+        global,
+        config,
+        url: address.grpc.clone(),
+        token,
+    };
+    let facts = member.facts(new_config).await?;
+    let plan = plan::member(&machine::survey(None)?, &facts);
+
+    let id = member.config.id;
+    let name = format!("member/{}", member.config.id);
+    let mut report = MemberReport {
+        id,
+        address: address.grpc,
+        dashboard: address.http,
+        config: MEMBER_CONFIG,
+        invitations: None,
+    };
+    if args.run.dry_run {
+        return setup::report(printer, &plan, report, &name, None);
+    }
+
+    execute::run(&plan, &member, args.run.timeout).await?;
+    let mut done = format!(
+        "✔ member {id} votes at {}; dashboard: {}\n",
+        report.address, report.dashboard
+    );
+    if facts.is_first {
+        let client = login::administrator(&member.url, &member.certificates()?).await?;
+        let invitations =
+            Invitations::create(&client.ok_or_else(|| login::not_logged_in(&member.url))?).await?;
+        done += &invitations.text();
+        report.invitations = Some(invitations);
+    }
+    setup::report(printer, &plan, report, &name, Some(done))
+}
+
+fn conflict(message: String, hint: &str) -> Fault {
+    Fault::new(
+        Code::ALREADY_SET_UP,
+        format!("{message}; nothing was changed"),
+    )
+    .hint(hint)
+}
+
+fn start_over(config: &Config) -> String {
+    let id = config.id;
+    let data = config.data_dir.display();
+    format!(
+        "to start over: kctl cluster remove {id}, stop the member, delete {MEMBER_CONFIG} and {data}"
+    )
+}
+
+/// The configuration that the machine has, if it agrees with the command line.
+fn existing_config(host: Option<&Host>, port: Option<u16>, joins: bool) -> Result<Config, Fault> {
+    let config = Config::load(Path::new(MEMBER_CONFIG))?;
+    let id = config.id;
+    let url = config.address()?.grpc;
+    let own = Host::parse(host_of(&url)?)?;
+
+    let differs = if host.is_some_and(|host| *host != own)
+        || port.is_some_and(|port| Some(port) != port_of(&url))
+    {
+        format!("this machine is member {id} with another address, {url}")
+    } else if !joins && config.join.is_some() {
+        format!("this machine has joined a cluster as member {id}, so it cannot start a new one")
+    } else if joins && config.join.is_none() && !identity::has_store(&config) {
+        format!("{MEMBER_CONFIG} starts a new cluster, so this machine cannot join one")
+    } else if !config.is_encrypted() && identity::stored(&config)?.chain.is_empty() {
+        let message = format!("this machine is member {id} of a cluster without encryption");
+        return Err(conflict(message, "encrypt it first: kctl cluster encrypt"));
+    } else {
+        return Ok(config);
+    };
+    Err(conflict(differs, &start_over(&config)))
+}
+
+/// The configuration of a new member, and its text.
+async fn new_config(
+    host: Option<Host>,
+    port: u16,
+    token: Option<&JoinToken>,
+) -> Result<(Config, String), Fault> {
+    let join = token.map(|token| token.token.members.as_slice());
+    let host = match host {
+        Some(host) => host,
+        None => Host::towards(join.unwrap_or_default()).await?,
+    };
+    let listen = host.listen_address()?;
+    let with_id = |id| {
+        let text = files::member_config(id, &host, listen, port, join);
+        let config =
+            toml::from_str::<Config>(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()));
+        config.map(|config| (config, text))
+    };
+
+    let (config, text) = with_id(1)?;
+    // A run that failed half-way has left the certificate, and the id in it.
+    let certified = Keys::new(identity::stored(&config)?)?
+        .holder()
+        .map(|holder| holder.subject);
+    if identity::has_store(&config) || certified.is_some() && join.is_none() {
+        let data = config.data_dir.display();
+        let hint = format!("restore that file; or, to start over, delete {data}");
+        return Err(conflict(
+            format!("{data} has the data of a member, but there is no {MEMBER_CONFIG}"),
+            &hint,
+        ));
+    }
+
+    match (join, certified) {
+        (None, _) => Ok((config, text)),
+        (Some(_), Some(Subject::Member(id))) => with_id(id),
+        (Some(_), _) => {
+            with_id(IDS.start + uuid::Uuid::new_v4().as_u64_pair().1 % (IDS.end - IDS.start))
+        }
+    }
+}
+
+impl Member<'_> {
+    fn certificates(&self) -> Result<Material, Fault> {
+        identity::stored(&self.config)
+    }
+
+    /// Calls this member with its own certificate, which needs no login.
+    fn client(&self) -> Result<Client, Fault> {
+        Client::of_machine(vec![self.url.clone()], self.certificates()?)
+    }
+
+    async fn facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
+        let config = &self.config;
+        let own = self.certificates()?;
+        let has_store = identity::has_store(config);
+        let is_certified =
+            !own.chain.is_empty() && (has_store || CertificateNames::of(config)?.fit(&own));
+
+        match &self.token {
+            Some(token) if !is_certified => token.check().await?,
+            Some(token) if !token.is_from_cluster_of(&own).await? => {
+                let message = format!(
+                    "this machine is member {} of another cluster than the token's",
+                    config.id
+                );
+                return Err(conflict(message, &start_over(config)).into());
+            }
+            Some(_) => {}
+            // A context file that cannot be read would fail the login, at the very end.
+            None => drop(context::file()?),
+        }
+
+        let user = machine::own_user();
+        let owner = config
+            .data_dir
+            .metadata()
+            .ok()
+            .map(|data| (data.uid(), data.gid()));
+        let account = match owner {
+            Some((uid, gid)) if has_store && user.is_none_or(|(own, _)| own != uid) => {
+                Account::Owner { uid, gid }
+            }
+            _ => Account::Own,
+        };
+
+        Ok(MemberFacts {
+            is_running: self.is_running(new_config.is_none()).await?,
+            new_config,
+            data_dir: config.data_dir.clone(),
+            has_store,
+            account,
+            user_exists: user.is_some(),
+            needs_certificate: self.token.is_some() && !is_certified,
+            is_first: self.token.is_none(),
+            is_on_loopback: Host::parse(host_of(&self.url)?)?.is_loopback(),
+        })
+    }
+
+    /// Whether this member has its ports. Fails if another process has one of them.
+    async fn is_running(&self, is_configured: bool) -> Result<bool, Fault> {
+        let listen = &self.config.listen;
+        let taken = |address| {
+            TcpListener::bind(address)
+                .err()
+                .map(|error| (address, error))
+        };
+        let Some((address, error)) = [listen.grpc, listen.http, listen.raft]
+            .into_iter()
+            .find_map(taken)
+        else {
+            return Ok(false);
+        };
+
+        let in_use = Fault::new(
+            Code::ADDRESS_IN_USE,
+            format!("cannot listen on {address}: {error}"),
+        );
+        if !is_configured {
+            return Err(in_use
+                .hint("stop the process that has the port, or choose three others with --port"));
+        }
+        // A member that starts has its ports before it answers.
+        let unit = Service::Member.unit();
+        if machine::has_systemd() && machine::property(unit, "SubState")? == "running" {
+            return Ok(true);
+        }
+        let identified = self
+            .client()?
+            .unary(ClusterApi::identify, IdentifyRequest {})
+            .await;
+        match identified.map(|answer| answer.member) {
+            Ok(Some(member)) if member.id == self.config.id => Ok(true),
+            _ => {
+                Err(in_use.hint("stop the process that has the port, then run this command again"))
+            }
+        }
+    }
+
+    /// The cluster as its leader sees it.
+    async fn cluster(&self) -> Result<ClusterView, Fault> {
+        self.client()?.cluster().await
+    }
+}
+
+impl Role for Member<'_> {
+    async fn join(&self) -> Result<(), Fault> {
+        let Some(token) = &self.token else {
+            return Ok(());
+        };
+        let names = CertificateNames::of(&self.config)?;
+        let subject = Subject::Member(self.config.id);
+
+        let issued = tls::certify(
+            Arc::new(Tcp),
+            &token.token,
+            &subject,
+            names.all(),
+            String::new(),
+        )
+        .await;
+        let issued = issued.map_err(|fault| token.explain(fault))?;
+        names.check(&issued)?;
+
+        let data = &self.config.data_dir;
+        create_directory(data, 0o700).map_err(|e| not_written(data, &e))?;
+        identity::store(&self.config, &issued)
+    }
+
+    async fn ready(&self) -> Result<(), Fault> {
+        let votes = |m: &MemberView| m.id == self.config.id && m.role == MemberRole::Voter;
+        loop {
+            match self.cluster().await {
+                Ok(view) if view.members.iter().any(votes) => return Ok(()),
+                Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => {
+                    return Err(fault.hint(start_over(&self.config)));
+                }
+                _ => tokio::time::sleep(POLL).await,
+            }
+        }
+    }
+
+    async fn log_in(&self) -> Outcome {
+        if login::administrator(&self.url, &self.certificates()?)
+            .await?
+            .is_some()
+        {
+            eprintln!("✔ you are logged in already");
+            return Ok(());
+        }
+        // Only the leader creates a token for a login.
+        if self.cluster().await?.leader != Some(self.config.id) {
+            return Err(login::not_logged_in(&self.url).into());
+        }
+        login::log_in(self.global, &self.url, &self.config.data_dir).await
+    }
+}

@@ -1,0 +1,48 @@
+//! `kctl cluster status`: shows the members of the control plane.
+
+use kctl_shared::proto::v1::ClusterView;
+
+use crate::command_context::CommandContext;
+use crate::fail::Outcome;
+use crate::output::{Table, marked, titled};
+use crate::query::get_cluster;
+
+pub async fn run(ctx: &CommandContext) -> Outcome {
+    let view = get_cluster(&ctx.client).await?;
+    ctx.printer
+        .one(&view, "cluster", || ctx.printer.table(&member_table(&view)))
+}
+
+pub fn member_table(view: &ClusterView) -> Table {
+    let row = |m: &kctl_shared::proto::v1::MemberView| {
+        let artifacts = match m.artifacts_missing {
+            None => "-".into(),
+            Some(0) => "all".into(),
+            Some(n) => format!("{n} missing"),
+        };
+        vec![
+            m.id.to_string(),
+            m.address.clone(),
+            m.role.clone(),
+            marked(&m.state),
+            m.applied_index.to_string(),
+            artifacts,
+            match m.feature_level {
+                0 => "-".into(),
+                level => format!("{} (level {level})", m.version),
+            },
+        ]
+    };
+    titled(
+        &[
+            "MEMBER",
+            "ADDRESS",
+            "ROLE",
+            "STATE",
+            "APPLIED",
+            "ARTIFACTS",
+            "VERSION",
+        ],
+        view.members.iter().map(row),
+    )
+}

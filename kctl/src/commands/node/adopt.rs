@@ -1,0 +1,109 @@
+//! `kctl node adopt`: takes over plugins that were installed by hand, without changing them.
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::plural;
+use kctl_shared::proto::v1::{
+    CollectRequest, CollectResponse, InstallRequest, OperationAccepted, Target,
+};
+
+use crate::cli::{AdoptArgs, FlowArgs};
+use crate::client::{Client, NodeApi, PluginApi};
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::{finish, install_request, took};
+use crate::fail::Outcome;
+use crate::query::get_node;
+
+pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
+    let id = args.node.clone();
+    let node = get_node(ctx, &id).await?;
+    let mut plugins = args.plugins.clone();
+    if plugins.is_empty() {
+        plugins.extend(
+            node.found
+                .iter()
+                .filter(|f| !f.digest.is_empty())
+                .map(|f| f.name.clone()),
+        );
+    }
+    if plugins.is_empty() {
+        return Err(Fault::new(
+            Code::NOTHING_TO_ADOPT,
+            format!("{id} has no plugin that was installed by hand"),
+        )
+        .hint(format!("kctl node get {id}"))
+        .into());
+    }
+    for plugin in plugins {
+        adopt(ctx, &args, plugin).await?;
+    }
+    Ok(())
+}
+
+async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
+    let (collected, accepted) = start(&ctx.client, &args.node, &plugin, &args.flow).await?;
+
+    let count = plural::count(collected.nodes.len(), "node");
+    let version = collected.version;
+    finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view| match view {
+        Some(view) => format!(
+            "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
+            view.id,
+            took(view)
+        ),
+        None => format!("✔ kctl already manages {plugin} {version}\n"),
+    })
+    .await
+}
+
+/// Uploads the node's copy of the plugin, and starts the operation that adopts it.
+pub async fn start(
+    client: &Client,
+    node: &str,
+    plugin: &str,
+    flow: &FlowArgs,
+) -> Outcome<(CollectResponse, OperationAccepted)> {
+    let request = CollectRequest {
+        node: node.to_owned(),
+        plugin: plugin.to_owned(),
+    };
+    let collected = client.unary(NodeApi::collect, request).await?;
+
+    let count = plural::count(collected.nodes.len(), "node");
+    let version = &collected.version;
+    eprintln!(
+        "✔ found      {plugin} {version} on {count}   {}",
+        collected.digest
+    );
+
+    // A plugin that kctl placed keeps its placement and its settings.
+    let CollectResponse {
+        digest,
+        version,
+        group,
+        nodes,
+        everywhere,
+        method,
+        place,
+        make,
+        set_nginx,
+    } = collected.clone();
+    let placed = !method.is_empty();
+    let request = InstallRequest {
+        plugin: plugin.to_owned(),
+        digest,
+        version,
+        target: Some(Target {
+            all_nodes: everywhere,
+            nodes: if everywhere { Vec::new() } else { nodes },
+        }),
+        method: if placed { method } else { "path".into() },
+        place,
+        make,
+        set_nginx: set_nginx.then_some(true),
+        allow_shadow: placed,
+        adopt: true,
+        ..install_request(&group, flow)?
+    };
+    Ok((collected, client.unary(PluginApi::install, request).await?))
+}

@@ -1,0 +1,38 @@
+//! `kctl node approve`: accepts rejected nodes, such as those that followed a cluster of another epoch.
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::ApproveRequest;
+
+use crate::cli::ApproveArgs;
+use crate::client::NodeApi;
+use crate::command_context::CommandContext;
+use crate::fail::{CliError, Outcome};
+
+pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
+    if args.nodes.is_empty() != args.all_nodes {
+        let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")
+            .hint("kctl node approve NODE, or --all-nodes");
+        return Err(CliError::Usage(fault));
+    }
+    let request = ApproveRequest {
+        nodes: args.nodes,
+        all_nodes: args.all_nodes,
+        reason: args.reason.text,
+        dry_run: args.dry_run,
+    };
+    let done = ctx.client.unary(NodeApi::approve, request).await?;
+    let says = if args.dry_run {
+        "would be accepted by this cluster"
+    } else {
+        "is accepted by this cluster"
+    };
+    ctx.printer
+        .one(&done, "nodes", || match done.nodes.as_slice() {
+            [] => "✔ no node waits for approval\n".into(),
+            nodes => nodes
+                .iter()
+                .map(|n| format!("✔ {n} {says}; nothing on the node changes\n"))
+                .collect(),
+        })
+}

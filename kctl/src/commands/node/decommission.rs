@@ -1,0 +1,133 @@
+//! `kctl node decommission`: takes a node out of the cluster.
+
+use std::time::Instant;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::node_state::NodeState;
+use kctl_shared::proto::v1::DecommissionRequest;
+
+use super::{LOOK, told};
+use crate::cli::DecommissionArgs;
+use crate::client::NodeApi;
+use crate::command_context::CommandContext;
+use crate::confirmation;
+use crate::fail::{CliError, Outcome};
+use crate::progress::Waits;
+use crate::query::get_node;
+
+const KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but keep its lua_dir, from which Kong loads them\n  \
+                    if it shares a database with other nodes, it needs every plugin that they configure from now on";
+
+pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
+    let dry_run = args.why.dry_run;
+    if !args.yes && !dry_run && !args.cancel {
+        confirmation::can_ask("decommissioning a node")?;
+        let what = match (args.attest, args.keep_plugins) {
+            (true, _) => "will be forgotten at once",
+            (_, true) => "will keep its plugins, but kctl will no longer manage them",
+            _ => "will lose every plugin that kctl installed",
+        };
+        eprintln!(
+            "{} {what}. Its agent will be rejected until you approve it.",
+            args.node
+        );
+        confirmation::typed("the node's name", &args.node)?;
+    }
+    if args.keep_plugins || args.cancel {
+        ctx.client
+            .require_level(
+                Level::THREE,
+                if args.cancel {
+                    "--cancel"
+                } else {
+                    "--keep-plugins"
+                },
+            )
+            .await?;
+    }
+
+    let request = DecommissionRequest {
+        node: args.node.clone(),
+        attested: args.attest,
+        reason: args.why.reason.text.clone(),
+        dry_run,
+        keep_plugins: args.keep_plugins,
+        cancel: args.cancel,
+    };
+    let done = ctx.client.unary(NodeApi::decommission, request).await?;
+
+    let says = match args {
+        DecommissionArgs { attest: true, .. } => {
+            "decommissioned; its agent is rejected from now on"
+        }
+        DecommissionArgs { cancel: true, .. } => {
+            "kept in the cluster; it gets its group's plugins again"
+        }
+        DecommissionArgs {
+            keep_plugins: true, ..
+        } if dry_run => "decommissioned, and keep its plugins",
+        _ if dry_run => "decommissioned once it runs no plugin of kctl",
+        DecommissionArgs { detach: true, .. } => {
+            "is being decommissioned; kctl node get shows what it waits for"
+        }
+        _ => {
+            gone(ctx, &args).await?;
+            if args.keep_plugins {
+                KEPT
+            } else {
+                "is decommissioned and runs no plugin of kctl; stop its agent"
+            }
+        }
+    };
+    told(ctx, &done, dry_run, says)
+}
+
+/// Waits until the node is decommissioned, and prints what it waits for.
+async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
+    let begun = Instant::now();
+    let mut said = Waits::without_bars(args.timeout);
+    loop {
+        let view = match get_node(ctx, &args.node).await {
+            Ok(view) => view,
+            Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ok(()),
+            Err(fault) => return Err(fault.into()),
+        };
+
+        // Its agent registered again and was rejected.
+        if view.leaving.is_none()
+            && view
+                .conditions
+                .iter()
+                .any(|c| c.code == Code::NODE_DECOMMISSIONED)
+        {
+            return Ok(());
+        }
+        if view.leaving.is_none() && view.state == NodeState::Live && !view.group.is_empty() {
+            let message = format!("the decommission of node {} was cancelled", args.node);
+            return Err(Fault::new(Code::SUPERSEDED, message)
+                .hint("kctl audit")
+                .into());
+        }
+
+        let waits = view
+            .conditions
+            .iter()
+            .find(|c| c.code == Code::LEAVING)
+            .map(|c| c.message.clone());
+        let waits = waits.filter(|w| said.is_due(w, &Code::IN_PROGRESS, ""));
+        if let Some(waits) = waits {
+            eprintln!("… {}: {waits}", args.node);
+        }
+
+        if args.timeout.is_some_and(|t| begun.elapsed() > t) {
+            eprintln!(
+                "{} is still being decommissioned; check again: kctl node get {}",
+                args.node, args.node
+            );
+            return Err(CliError::Unfinished);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}

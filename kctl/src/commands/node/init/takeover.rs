@@ -1,0 +1,152 @@
+//! Hands the plugins of `--local` over to the agent of a cluster.
+//!
+//! The agent gets the same Lua directory and the last proof, so neither kong.conf nor Kong changes. A node may not bring
+//! plugins into its group, so the cluster adopts them with the credentials of the user.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::path::Path;
+use std::time::Duration;
+
+use kctl_node_agent::config::Config;
+use kctl_node_agent::durable;
+use kctl_node_agent::gateway::adapter_state::AdapterStateFile;
+use kctl_node_agent::guarded::{Place, find_other_owner};
+use kctl_node_agent::ledger::{Ledger, LedgerState};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::NodeId;
+use kctl_shared::proto::v1::GetNodeRequest;
+
+use crate::cli::{FlowArgs, ProgressStyle};
+use crate::client::{Client, NodeApi};
+use crate::commands::node::adopt;
+use crate::fail::Outcome;
+use crate::local::directory::{self, Directory};
+use crate::progress;
+use crate::setup::machine::not_written;
+
+/// Time limit for the first answer. The user's context may be that of another cluster, which is gone.
+const ANSWER: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub struct LocalPlugins {
+    pub directory: Directory,
+    state: LedgerState,
+}
+
+impl LocalPlugins {
+    /// The directory of `--local` from which the Kong of `conf` loads plugins, whichever user made it.
+    pub fn find(conf: &Path) -> Result<Option<Self>, Fault> {
+        let lua_dirs = directory::lua_dirs_in(conf);
+        let Some(root) = lua_dirs.iter().find_map(|dir| directory::around(dir)) else {
+            return Ok(None);
+        };
+        let directory = Directory::lock(root)?;
+        let state = Ledger::peek(&directory.agent())?;
+
+        let mut plugins = state.spec.iter().flat_map(|spec| &spec.plugins);
+        if let Some((plugin, _)) =
+            plugins.find(|(_, spec)| !spec.operation.is_empty() || state.rollback_due)
+        {
+            let message =
+                format!("a change of {plugin} with --local is not finished; nothing was changed");
+            return Err(
+                Fault::new(Code::PLUGIN_BUSY, message).hint("finish it first: kctl status --local")
+            );
+        }
+        check_trees(root, &state)?;
+        Ok(Some(Self { directory, state }))
+    }
+
+    /// Gives the state to the agent. The old state is put aside: a later `--local` would restore what the cluster has changed.
+    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
+    pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
+        let mut ledger = Ledger::lock(agent)?;
+        let from = self.directory.agent();
+        let state = self.directory.state();
+        AdapterStateFile::copy(&from, &agent.state_dir)
+            .map_err(|e| not_written(&agent.state_dir, &e))?;
+        ledger.update("ledger.managed", |record| {
+            record.take_over(self.state.clone())
+        });
+
+        let aside = format!("state.{}", jiff::Timestamp::now().as_second());
+        let put_aside = |place: Place| {
+            durable::rename("takeover", &place.pinned(), &place.beside(aside).pinned())
+        };
+        Place::to_change(&state)
+            .and_then(put_aside)
+            .map_err(|e| not_written(&state, &e))
+    }
+
+    /// Lets the cluster manage those of the plugins that its group does not have.
+    pub async fn adopt(&self, client: &Client, node: &NodeId) -> Outcome {
+        let request = GetNodeRequest {
+            id: node.to_string(),
+            with_modules: false,
+        };
+        let view = tokio::time::timeout(ANSWER, client.unary(NodeApi::get, request)).await;
+        let view =
+            view.map_err(|_| Fault::new(Code::UNREACHABLE, "no member of your context answers"))??;
+
+        let is_ours = |name: &str| {
+            self.state
+                .proven
+                .listed
+                .keys()
+                .any(|plugin| plugin.as_str() == name)
+        };
+        for found in view
+            .found
+            .iter()
+            .filter(|found| !found.method.is_empty() && is_ours(&found.name))
+        {
+            let (_, accepted) =
+                adopt::start(client, node.as_str(), &found.name, &FlowArgs::default()).await?;
+            let Some(begun) = accepted.operation else {
+                continue;
+            };
+            let ended = progress::follow(
+                client,
+                &begun.id,
+                ProgressStyle::None,
+                None,
+                progress::is_done,
+            )
+            .await?;
+            progress::verdict(client, &ended)?;
+        }
+        Ok(())
+    }
+}
+
+/// Another user's ledger must not make the agent install rocks into a tree of root.
+fn check_trees(root: &Path, state: &LedgerState) -> Result<(), Fault> {
+    let Some(author) = find_other_owner(root) else {
+        return Ok(());
+    };
+    for (plugin, release) in &state.proven.listed {
+        let Some(tree) = release.method.shared_tree() else {
+            continue;
+        };
+        if find_other_owner(&tree.join("share/lua/5.1"))
+            .is_none_or(|owner| owner.user != author.user)
+        {
+            let message = format!(
+                "{plugin} is in the tree {}, which does not belong to user {}; nothing was changed",
+                tree.display(),
+                author.user
+            );
+            return Err(Fault::new(Code::TREE_NOT_WRITABLE, message)
+                .hint(format!("as that user: kctl plugin remove {plugin} --local")));
+        }
+    }
+    Ok(())
+}
+
+/// What is left to do if [`LocalPlugins::adopt`] did not run, or failed.
+pub fn not_adopted(node: &NodeId) -> String {
+    format!(
+        "the plugins from --local keep running, but the cluster does not manage them yet. Where you are logged in: kctl node adopt {node}"
+    )
+}

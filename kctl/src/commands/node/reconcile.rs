@@ -1,0 +1,24 @@
+//! `kctl node reconcile`: asks agents to retry what failed on their nodes.
+
+use kctl_shared::proto::v1::ReconcileRequest;
+
+use super::told;
+use crate::cli::NodesArgs;
+use crate::client::NodeApi;
+use crate::command_context::CommandContext;
+use crate::fail::Outcome;
+
+pub async fn run(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+    let request = ReconcileRequest {
+        nodes: args.nodes,
+        reason: args.why.reason.text,
+        dry_run: args.why.dry_run,
+    };
+    let done = ctx.client.unary(NodeApi::reconcile, request).await?;
+    told(
+        ctx,
+        &done,
+        args.why.dry_run,
+        "asked to retry what failed; kctl node get shows the result",
+    )
+}

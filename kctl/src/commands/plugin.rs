@@ -1,0 +1,107 @@
+//! `kctl plugin …`: develops, installs, inspects and removes plugins.
+
+// The verbs.
+mod bundle;
+mod diff;
+mod enable;
+mod export;
+mod get;
+mod history;
+pub mod install;
+mod keygen;
+mod lint;
+pub mod list;
+mod new;
+mod outdated;
+mod pack;
+mod pin;
+mod promote;
+mod pull;
+mod push;
+mod remove;
+mod search;
+mod sign;
+mod undo;
+mod upgrade;
+mod versions;
+
+// Steps that several verbs share.
+mod batch;
+mod catalogue;
+pub mod change;
+mod release;
+pub mod source;
+
+use super::config;
+use crate::cli::{PluginCommand, RemoveStep};
+use crate::command_context::CommandContext;
+use crate::fail::Outcome;
+use crate::output::Printer;
+
+/// `ctx` fails without a configured control plane, so only the commands that need one call it.
+pub async fn run(
+    printer: &Printer,
+    ctx: impl Fn() -> Outcome<CommandContext>,
+    command: PluginCommand,
+) -> Outcome {
+    match command {
+        PluginCommand::New(args) => new::run(printer, &args),
+        PluginCommand::Lint(args) if args.cluster.installed => {
+            lint::installed::run(&ctx()?, &args).await
+        }
+        PluginCommand::Lint(args) => {
+            let lint = async |source: &_| {
+                let client = if args.against_cluster {
+                    Some(ctx()?.client)
+                } else {
+                    None
+                };
+                lint::run(printer, client.as_ref(), &args, source).await
+            };
+            source::locally(
+                &args.source,
+                Some(args.judge.kong.unwrap_or_default()),
+                lint,
+            )
+            .await
+        }
+        PluginCommand::Pack(args) => {
+            let kong = Some(args.judge.kong.unwrap_or_default());
+            source::locally(&args.source, kong, async |source| {
+                pack::run(printer, &args, source)
+            })
+            .await
+        }
+        PluginCommand::Export(args) if args.installed => export::installed(&ctx()?, &args).await,
+        PluginCommand::Export(args) => export::sources(printer, &args).await,
+        PluginCommand::Keygen(args) => keygen::run(printer, &args),
+        PluginCommand::Sign(args) => {
+            source::locally(&args.source, args.kong, async |source| {
+                sign::run(printer, &args, source)
+            })
+            .await
+        }
+        PluginCommand::Search(args) => search::run(printer, &args).await,
+        PluginCommand::Versions(args) => versions::run(printer, &args).await,
+        PluginCommand::Bundle(args) => bundle::run(printer, args).await,
+        PluginCommand::Push(args) => push::run(printer, &args),
+        PluginCommand::Install(args) => {
+            let request = args.source.request()?;
+            config::install_and_apply(&ctx()?, *args, request).await
+        }
+        PluginCommand::Outdated(args) => outdated::run(&ctx()?, &args).await,
+        PluginCommand::Upgrade(args) => upgrade::run(&ctx()?, *args).await,
+        PluginCommand::Promote(args) => promote::run(&ctx()?, *args).await,
+        PluginCommand::Pull(args) => pull::run(&ctx()?, args).await,
+        PluginCommand::Diff(args) => diff::run(&ctx()?, *args).await,
+        PluginCommand::Remove(args) => remove::run(&ctx()?, args.removal, args.step).await,
+        PluginCommand::Disable(args) => remove::run(&ctx()?, args, RemoveStep::Disable).await,
+        PluginCommand::Enable(args) => enable::run(&ctx()?, args).await,
+        PluginCommand::History(args) => history::run(&ctx()?, args).await,
+        PluginCommand::Undo(args) => undo::run(&ctx()?, *args).await,
+        PluginCommand::Pin { pin, version } => pin::pin(&ctx()?, pin, version, false).await,
+        PluginCommand::Unpin(args) => pin::pin(&ctx()?, args, None, true).await,
+        PluginCommand::List => list::run(&ctx()?).await,
+        PluginCommand::Get(args) => get::run(&ctx()?, args.name, args.group).await,
+    }
+}

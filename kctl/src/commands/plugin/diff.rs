@@ -1,0 +1,171 @@
+//! `kctl plugin diff`: compares a source with a release of the cluster.
+
+mod fields;
+
+use kctl_package::diff::{self, FileChange};
+use kctl_package::{LoadedPackage, Package};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use serde::Serialize;
+
+use super::change::group_name;
+use super::install::{keep_priority, resolve};
+use super::source::Destination;
+use super::{catalogue, release};
+use crate::cli::{PluginDiffArgs, SourceArgs};
+use crate::command_context::CommandContext;
+use crate::fail::{CliError, Outcome};
+use crate::instance::Changes;
+use crate::lint::inspect;
+use fields::FieldChange;
+
+#[derive(Serialize)]
+struct PluginDiff {
+    plugin: String,
+    /// The release in the cluster.
+    old: Side,
+    /// The source.
+    new: Side,
+    /// The digests differ. A version alone makes no other release.
+    differs: bool,
+    files: Vec<FileChange>,
+    fields: Vec<FieldChange>,
+    /// Why `fields` may be incomplete.
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Side {
+    version: String,
+    digest: String,
+    /// `None` if the handler does not load.
+    priority: Option<f64>,
+}
+
+pub async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
+    let found = catalogue::find(ctx, &args.installed).await?;
+    let old = release::download(&ctx.client, &found.digest, &found.version).await?;
+    let group = group_name(args.installed.group.as_deref().unwrap_or_default());
+    let destination = Destination {
+        cluster: Some((ctx, group)),
+        kong: None,
+        may_ask: false,
+    };
+    let new = read(args.source, &destination, &old).await?;
+
+    let diff = compare(&old.into(), &new)?;
+    ctx.printer
+        .one(&diff, &format!("plugin/{}", diff.plugin), || diff.text())?;
+    if args.exit_code && diff.differs {
+        Err(CliError::Found { errors: false })
+    } else {
+        Ok(())
+    }
+}
+
+/// Packs the source as an upgrade of `old` would.
+async fn read(
+    mut source: SourceArgs,
+    destination: &Destination<'_>,
+    old: &Package,
+) -> Outcome<LoadedPackage> {
+    let name = old.plugin.as_str();
+    let hint = match Changes::of(old).original {
+        Some(original) => format!("{name} is an instance of {original}: add --as {name}"),
+        None => format!("give the sources of {name}"),
+    };
+    if source.instance.is_none() {
+        source.name.get_or_insert_with(|| name.to_owned());
+    }
+
+    let plugin = match resolve(source.request()?, destination, Some("diff")).await {
+        Err(CliError::Fault(fault)) if fault.code == Code::NAME_MISMATCH => {
+            return Err(fault.hint(hint).into());
+        }
+        plugins => plugins?.remove(0),
+    };
+    if plugin.loaded.package.plugin != old.plugin {
+        let message = format!(
+            "the source is the plugin {}, not {name}",
+            plugin.loaded.package.plugin
+        );
+        return Err(Fault::new(Code::NAME_MISMATCH, message).hint(hint).into());
+    }
+    Ok(keep_priority(&plugin.source, plugin.loaded, old)?)
+}
+
+fn compare(old: &LoadedPackage, new: &LoadedPackage) -> Outcome<PluginDiff> {
+    let mut warnings = Vec::new();
+    let mut describe = |loaded: &LoadedPackage, which: &str| -> Outcome<_> {
+        let inspection = inspect(loaded)?;
+        match &inspection.schema {
+            Err(why) => warnings.push(format!(
+                "cannot compare fields: the schema of {which} does not load: {why}"
+            )),
+            Ok(schema) if !schema.simulated.is_empty() => warnings.push(format!(
+                "cannot compare what {which} takes from Kong or the node: {}",
+                schema.simulated.join(", ")
+            )),
+            Ok(_) => {}
+        }
+        let side = Side {
+            version: loaded.package.version.clone(),
+            digest: loaded.package.digest().to_string(),
+            priority: inspection.handler.ok().and_then(|handler| handler.priority),
+        };
+        Ok((side, inspection.schema.ok()))
+    };
+    let (old_side, old_schema) = describe(old, "the release")?;
+    let (new_side, new_schema) = describe(new, "the source")?;
+
+    let differs = old_side.digest != new_side.digest;
+    let schemas = old_schema.zip(new_schema);
+    Ok(PluginDiff {
+        plugin: old.package.plugin.to_string(),
+        old: old_side,
+        new: new_side,
+        differs,
+        files: diff::changes(&old.package, &new.package),
+        fields: schemas
+            .map(|(old, new)| fields::changes(&old.fields, &new.fields))
+            .unwrap_or_default(),
+        warnings: if differs { warnings } else { Vec::new() },
+    })
+}
+
+impl PluginDiff {
+    fn text(&self) -> String {
+        let Self {
+            plugin, old, new, ..
+        } = self;
+        if !self.differs {
+            return format!(
+                "no differences: the source is {plugin} {}   {}\n",
+                old.version, old.digest
+            );
+        }
+
+        let mut text: String = self.files.iter().map(|file| file.diff.as_str()).collect();
+        text += &format!("\n{plugin} {} → {}\nfiles\n", old.version, new.version);
+        text.extend(self.files.iter().map(FileChange::line));
+        if let Some((old, new)) = old
+            .priority
+            .zip(new.priority)
+            .filter(|(old, new)| old != new)
+        {
+            text += &format!("priority\n  ~ {old} → {new}\n");
+        }
+        if !self.fields.is_empty() {
+            text += "schema fields\n";
+        } else if self.warnings.is_empty() {
+            text += "no schema field differs\n";
+        }
+        text.extend(self.fields.iter().map(FieldChange::line));
+        text.extend(self.warnings.iter().map(|warning| format!("▲ {warning}\n")));
+        // The files are foreign text, which must not steer the terminal.
+        text.replace("\r\n", "\n").replace(
+            |c: char| c.is_control() && !matches!(c, '\n' | '\t'),
+            "\u{fffd}",
+        )
+    }
+}

@@ -1,0 +1,246 @@
+//! `kctl plugin export`: writes plugins as a plain Lua tree, which Kong loads without kctl.
+//!
+//! It gets the releases as an install would, or from the cluster. All checks come before the first write.
+
+mod check;
+mod servers;
+mod tree;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use kctl_package::{KnownKong, LoadedPackage, Package};
+use kctl_shared::attention::names;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::plural;
+use kctl_shared::proto::v1::PluginView;
+use kctl_source::{Destination, PUBLIC};
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::change::group_name;
+use super::install::{self, ResolvedPlugin};
+use super::source::NewLock;
+use super::{catalogue, promote, release, sign};
+use crate::cli::ExportArgs;
+use crate::command_context::CommandContext;
+use crate::fail::{CliError, Outcome};
+use crate::output::{Printer, lines};
+use crate::query::{group_kongs, group_nodes, group_plugins};
+use check::LocalKong;
+use tree::{Target, Tree};
+
+struct Release {
+    loaded: LoadedPackage,
+    signatures: BTreeSet<String>,
+    /// As a fallback, it brings its nginx settings.
+    set_nginx: bool,
+}
+
+#[derive(Serialize)]
+struct ExportOutput<'a> {
+    directory: &'a PathBuf,
+    plugins: Vec<PluginOutput>,
+    /// The content of kong.env.
+    environment: &'a BTreeMap<String, String>,
+    /// The version of the Kong that loaded the plugins; `None` if none did.
+    tested_with: Option<String>,
+}
+
+#[derive(Serialize)]
+struct PluginOutput {
+    name: String,
+    version: String,
+    digest: String,
+}
+
+/// An image has only Kong and the export.
+struct Image(Vec<KnownKong>);
+
+impl Destination for Image {
+    async fn kongs(&self) -> Result<Vec<KnownKong>, Fault> {
+        Ok(self.0.clone())
+    }
+
+    async fn plugins(&self) -> Result<Vec<PluginView>, Fault> {
+        Ok(Vec::new())
+    }
+
+    async fn release(&self, _: &str, _: &str) -> Result<Option<Package>, Fault> {
+        Ok(None)
+    }
+
+    fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault> {
+        let message = format!(
+            "the export lacks the rocks that its plugins depend on: {}",
+            missing.join(", ")
+        );
+        Err(Fault::new(Code::MISSING_DEPENDENCY, message).hint(format!(
+            "name their files after the plugin, or add --rocks-server {PUBLIC}; if the image has them: --provided {}",
+            missing.join(",")
+        )))
+    }
+}
+
+pub async fn sources(printer: &Printer, args: &ExportArgs) -> Outcome {
+    let target = Target::of(args)?;
+    let kong = LocalKong::find(args.judge.kong).await;
+    let image = Image(vec![
+        check::known(kong.as_ref(), args.judge.kong)
+            .unwrap_or(KnownKong::of_line(KnownKong::NEWEST)),
+    ]);
+
+    let mut releases = Vec::new();
+    let mut new_lock = None;
+    let resolved =
+        install::resolve(args.source.request()?, &image, args.source.for_one_plugin()).await?;
+    for ResolvedPlugin {
+        source,
+        loaded,
+        lock,
+    } in resolved
+    {
+        install::print_contents("packed", &loaded.package);
+        let signature = sign::find(None, &source, &loaded.package)?;
+        let signatures = BTreeSet::from_iter(Some(signature).filter(|text| !text.is_empty()));
+        releases.push(Release {
+            set_nginx: !loaded.package.nginx()?.is_empty(),
+            loaded,
+            signatures,
+        });
+        new_lock = new_lock.or(lock);
+    }
+
+    let has_provided = !args.source.rocks.provided.is_empty()
+        || new_lock.as_ref().is_some_and(NewLock::has_provided);
+    check::releases(&releases, &args.judge, &image.0, has_provided)?;
+    write(
+        printer,
+        args,
+        &target,
+        &releases,
+        kong.as_ref(),
+        new_lock.as_ref(),
+    )
+    .await
+}
+
+pub async fn installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
+    let target = Target::of(args)?;
+    let group = group_name(&args.group);
+    let plugins = group_plugins(ctx, group).await?;
+    let nodes = group_nodes(ctx, group).await?;
+    if plugins.is_empty() && nodes.is_empty() && !args.group.is_empty() {
+        let message = format!("there is no group {group} with nodes or plugins");
+        return Err(Fault::new(Code::GROUP_NOT_FOUND, message)
+            .hint("kctl group list")
+            .into());
+    }
+
+    let mut releases = Vec::new();
+    for plugin in &plugins {
+        promote::is_settled(plugin, None)?;
+        let package = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
+        install::print_contents("pulled", &package);
+        if !plugin.target_nodes.is_empty() {
+            eprintln!(
+                "▲ {} is installed only on {}",
+                plugin.name,
+                names(&plugin.target_nodes)
+            );
+        }
+        let known = catalogue::with_version(ctx, &plugin.name, &plugin.version).await;
+        let signatures = known
+            .into_iter()
+            .flat_map(|release| release.signatures)
+            .collect();
+        releases.push(Release {
+            loaded: package.into(),
+            signatures,
+            set_nginx: plugin.set_nginx,
+        });
+    }
+    let others: BTreeSet<_> = nodes
+        .iter()
+        .flat_map(|node| &node.found)
+        .map(|found| found.name.as_str())
+        .collect();
+    if !others.is_empty() {
+        eprintln!(
+            "▲ left out   {}, which kctl does not manage; Kong needs them in KONG_PLUGINS too",
+            names(&Vec::from_iter(others))
+        );
+    }
+
+    let kong = LocalKong::find(args.judge.kong).await;
+    let kongs = match check::known(kong.as_ref(), args.judge.kong) {
+        Some(kong) => vec![kong],
+        None => group_kongs(ctx, group).await?,
+    };
+    check::releases(&releases, &args.judge, &kongs, false)?;
+    write(&ctx.printer, args, &target, &releases, kong.as_ref(), None).await
+}
+
+async fn write(
+    printer: &Printer,
+    args: &ExportArgs,
+    target: &Target,
+    releases: &[Release],
+    kong: Option<&LocalKong>,
+    lock: Option<&NewLock>,
+) -> Outcome {
+    let tree = Tree::of(releases)?;
+    lock.map_or(Ok(()), NewLock::check)?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let tested_with = match kong {
+        // Dropping the test ends its scratch Kong, which the terminal's signal does not reach.
+        Some(kong) => tokio::select! {
+            tested = kong.test(&tree, args.preflight) => tested?,
+            _ = tokio::signal::ctrl_c() => return Err(CliError::Interrupted),
+            _ = terminate.recv() => return Err(CliError::Interrupted),
+        },
+        None => None,
+    };
+    if tested_with.is_none() {
+        eprintln!(
+            "▲ no Kong has loaded these plugins; to test them, run this command in Kong's image"
+        );
+    }
+
+    for plugin in tree.in_go() {
+        eprintln!(
+            "▲ the server of {plugin} was not tried. Without kctl, Kong starts it with its workers, so the first requests get 500, \
+             or pass without the plugin before Kong 3.8"
+        );
+    }
+
+    let environment = tree.environment(&target.lua_dir)?;
+    target.write(&tree, &environment)?;
+    lock.map_or(Ok(()), NewLock::save)?;
+
+    let describe = |Release {
+                        loaded: LoadedPackage { package, .. },
+                        ..
+                    }: &Release| PluginOutput {
+        name: package.plugin.to_string(),
+        version: package.version.clone(),
+        digest: package.digest().to_string(),
+    };
+    let plugins = releases.iter().map(describe).collect();
+    let output = ExportOutput {
+        directory: &args.to,
+        plugins,
+        environment: &environment,
+        tested_with,
+    };
+    printer.one(&output, &args.to.display().to_string(), || {
+        let count = plural::count(releases.len(), "plugin");
+        let file = args.to.join(tree::ENVIRONMENT);
+        let variables = lines("  ", tree::assignments(&environment));
+        format!(
+            "✔ exported   {count}. Start Kong with the variables of {}:\n{variables}",
+            file.display()
+        )
+    })
+}

@@ -1,0 +1,133 @@
+//! What `--as` and `--priority` mean for a plugin that is installed already.
+
+use kctl_package::{LoadedPackage, Package};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{InstallRequest, PluginView};
+use kctl_source::Source;
+
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::group_name;
+use crate::commands::plugin::{catalogue, release};
+use crate::instance::{self, Changes};
+use crate::query::group_plugins;
+
+/// With `--as`: checks that an installed plugin of that name is an instance of the same plugin, and keeps its priority.
+///
+/// # Errors
+/// `INSTANCE_NAME_TAKEN`.
+pub(super) async fn as_upgrade(
+    ctx: &CommandContext,
+    source: &Source,
+    loaded: LoadedPackage,
+    request: &InstallRequest,
+) -> Result<LoadedPackage, Fault> {
+    if source.options.choice.instance.is_none() {
+        return Ok(loaded);
+    }
+    let name = loaded.package.plugin.as_str();
+    let group = group_name(&request.group);
+    let installed = group_plugins(ctx, group)
+        .await?
+        .into_iter()
+        .find(|p| p.name == name);
+    let Some(view) = installed.filter(|view| view.digest != loaded.package.digest().to_string())
+    else {
+        return Ok(loaded);
+    };
+
+    let installed = release::download(&ctx.client, &view.digest, &view.version).await?;
+    let original = Changes::of(&loaded.package).original;
+    if Changes::of(&installed).original == original {
+        return keep_priority(source, loaded, &installed);
+    }
+    if request.adopt {
+        return Ok(loaded);
+    }
+    let message = format!(
+        "{name} {} is installed in group {group}, and is no instance of {}",
+        view.version,
+        original.as_deref().unwrap_or("this source")
+    );
+    Err(Fault::new(Code::INSTANCE_NAME_TAKEN, message)
+        .hint("choose another name, or add --replace to replace it"))
+}
+
+/// With `--as` and without `--priority`, gives the plugin the priority that the installed instance was given. Otherwise an
+/// upgrade would change the order of plugins.
+pub fn keep_priority(
+    source: &Source,
+    loaded: LoadedPackage,
+    installed: &Package,
+) -> Result<LoadedPackage, Fault> {
+    if source.options.choice.instance.is_none() || Changes::of(&loaded.package).priority.is_some() {
+        return Ok(loaded);
+    }
+    instance::make(loaded, None, Changes::of(installed).priority)
+}
+
+/// Gives the release a version of its own if the catalogue has its version with another priority, but equal sources.
+pub(super) async fn avoid_version_conflict(
+    ctx: &CommandContext,
+    source: &Source,
+    package: &mut Package,
+) -> Result<(), Fault> {
+    let Some(priority) = Changes::of(package)
+        .priority
+        .filter(|_| source.options.choice.as_version.is_none())
+    else {
+        return Ok(());
+    };
+    let same_version =
+        catalogue::with_version(ctx, package.plugin.as_str(), &package.version).await;
+    let Some(other) = same_version.filter(|other| other.digest != package.digest().to_string())
+    else {
+        return Ok(());
+    };
+
+    let other = release::download(&ctx.client, &other.digest, &other.version).await?;
+    if instance::with_priority(&other, priority)
+        .is_ok_and(|other| other.digest() == package.digest())
+    {
+        let separator = if other.version.contains('+') {
+            '.'
+        } else {
+            '+'
+        };
+        package.version = format!("{}{separator}priority.{priority}", other.version);
+        eprintln!(
+            "  version    {}, because {} has another priority",
+            package.version, other.version
+        );
+    }
+    Ok(())
+}
+
+/// Warns if the installed release got its priority from `--priority`, and the new one does not.
+pub(super) async fn warn_of_lost_priority(
+    ctx: &CommandContext,
+    package: &Package,
+    installed: &[PluginView],
+) {
+    let is_replaced = |view: &&PluginView| {
+        view.name == package.plugin.as_str() && view.digest != package.digest().to_string()
+    };
+    let Some(view) = installed
+        .iter()
+        .find(is_replaced)
+        .filter(|_| Changes::of(package).priority.is_none())
+    else {
+        return;
+    };
+    if !package.runtime().is_lua() {
+        return;
+    }
+    // An old release that the members lost must not prevent its upgrade.
+    let old = release::download(&ctx.client, &view.digest, &view.version).await;
+    if let Some(priority) = old.ok().and_then(|old| Changes::of(&old).priority) {
+        eprintln!(
+            "▲ {} {} was installed with --priority {priority}; this release has the PRIORITY of its handler",
+            view.name, view.version
+        );
+    }
+}

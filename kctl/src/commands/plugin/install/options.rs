@@ -1,0 +1,134 @@
+//! What the options of an install ask for. They are checked before any source is read.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use kctl_shared::codes::Code;
+use kctl_shared::method::Method;
+use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
+
+use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs, word};
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::{install_request, policy, target};
+use crate::fail::{CliError, Outcome};
+
+#[derive(Debug)]
+pub struct InstallOptions {
+    /// What the requests of all plugins have in common.
+    pub request: InstallRequest,
+    /// By plugin: the default of `--set-nginx`, where the group's own choice does not count.
+    pub set_nginx: BTreeMap<String, bool>,
+    pub lint: LintPolicyArgs,
+    pub signature: Option<PathBuf>,
+    pub flow: FlowArgs,
+}
+
+impl InstallOptions {
+    pub(super) async fn of(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Self> {
+        let (target, group) = target(&args.target, "kctl plugin install … --all-nodes")?;
+        let (method, place) = method(&args.method)?;
+        if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
+            return Err(CliError::usage(
+                Code::METHOD_INVALID,
+                "--nginx adds a file to the release, but --method path uses the files that are on the nodes",
+                "write the setting into kctl.toml beside handler.lua on the nodes, see kctl explain DECLARATION_INVALID",
+            ));
+        }
+        if method == Some(InstallMethod::Path)
+            && (args.source.instance.is_some() || args.source.priority.is_some())
+        {
+            return Err(CliError::usage(
+                Code::METHOD_INVALID,
+                "--as and --priority change the plugin's files, but --method path uses the files that are on the nodes",
+                "leave --method path and --path out",
+            ));
+        }
+
+        let policy = policy(ctx, &args.rollout).await?;
+        let defaults = Self::for_group(&group, args.flow.clone())?;
+        let request = InstallRequest {
+            policy: Some(policy),
+            target: Some(target),
+            allow_downgrade: args.allow_downgrade,
+            force_config: args.force_config,
+            method: word(method),
+            place,
+            make: args.method.make,
+            allow_shadow: args.source.allow_shadow,
+            adopt: args.replace,
+            set_nginx: args.set_nginx,
+            ..defaults.request
+        };
+        Ok(Self {
+            request,
+            lint: args.judge.clone(),
+            signature: args.signature.clone(),
+            ..defaults
+        })
+    }
+
+    /// The defaults, for all nodes of a group.
+    pub fn for_group(group: &str, flow: FlowArgs) -> Outcome<Self> {
+        let request = InstallRequest {
+            target: Some(Target {
+                all_nodes: true,
+                nodes: Vec::new(),
+            }),
+            policy: Some(RolloutPolicy::default()),
+            ..install_request(group, &flow)?
+        };
+        Ok(Self {
+            request,
+            set_nginx: BTreeMap::new(),
+            lint: LintPolicyArgs::default(),
+            signature: None,
+            flow,
+        })
+    }
+
+    pub(super) fn sets_nginx(&self, plugin: &str) -> Option<bool> {
+        self.request
+            .set_nginx
+            .or(self.set_nginx.get(plugin).copied())
+    }
+}
+
+/// The first of the given options that fits only one plugin.
+pub fn for_one_plugin(args: &InstallArgs) -> Option<&'static str> {
+    let own = args
+        .method
+        .path
+        .as_ref()
+        .map(|_| "--path")
+        .or(args.signature.as_ref().map(|_| "--signature"));
+    args.source.for_one_plugin().or(own)
+}
+
+/// The requested method, if any, and its place.
+pub fn method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String)> {
+    // --tree, --make and --path imply their method.
+    let implied = match (&args.tree, &args.path, args.make) {
+        (Some(_), _, _) | (_, _, true) => Some(InstallMethod::Luarocks),
+        (_, Some(_), _) => Some(InstallMethod::Path),
+        _ => None,
+    };
+    let method = args.method.or(implied);
+    let name = word(method);
+    if implied.is_some() && method != implied {
+        return Err(CliError::usage(
+            Code::METHOD_INVALID,
+            format!(
+                "--tree and --make are for --method luarocks, --path is for --method path, not for {name}"
+            ),
+            "see kctl plugin install --help",
+        ));
+    }
+    let place = args
+        .tree
+        .as_ref()
+        .or(args.path.as_ref())
+        .cloned()
+        .unwrap_or_default();
+    Method::parse(&name, &place, args.make).map_err(CliError::Usage)?;
+    Ok((method, place))
+}

@@ -1,0 +1,52 @@
+//! `kctl plugin list`: shows the installed plugins of all groups.
+
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{NodeView, PluginView};
+use kctl_shared::reach::Reach;
+
+use crate::command_context::CommandContext;
+use crate::fail::Outcome;
+use crate::output::{Table, marked, widened};
+use crate::query::{all_nodes, all_plugins};
+
+pub async fn run(ctx: &CommandContext) -> Outcome {
+    let plugins = all_plugins(&ctx.client).await?;
+    let nodes = nodes_for_table(ctx).await?;
+    ctx.printer.many(
+        &plugins,
+        |p| format!("plugin/{}", p.name),
+        |wide| plugin_table(&plugins, &nodes, wide),
+    )
+}
+
+/// The nodes that [`plugin_table`] needs; none if the output is no table.
+pub async fn nodes_for_table(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
+    if ctx.printer.is_table() {
+        all_nodes(ctx).await
+    } else {
+        Ok(Vec::new())
+    }
+}
+
+pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> Table {
+    let row = |reach: Reach<'_>| {
+        let p = reach.plugin;
+        vec![
+            p.name.clone(),
+            p.version.clone(),
+            p.group.clone(),
+            marked(reach.stage()),
+            reach
+                .versions()
+                .unwrap_or_else(|| format!("{}/{}", reach.running, p.nodes_total)),
+            p.operation.clone(),
+            p.digest.clone(),
+        ]
+    };
+    widened(
+        &["NAME", "VERSION", "GROUP", "STAGE", "NODES"],
+        &["OPERATION", "DIGEST"],
+        wide,
+        Reach::all(plugins, nodes).into_iter().map(row),
+    )
+}

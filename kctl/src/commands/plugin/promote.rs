@@ -1,0 +1,224 @@
+//! `kctl plugin promote`: an install whose source is the release that another group runs.
+
+use kctl_package::{Package, shadows};
+use kctl_shared::attention::names;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::operation::Phase;
+use kctl_shared::plural;
+use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
+
+use super::change::{group_name, policy, target};
+use super::install::check::{check_for_group, print_contents};
+use super::install::options::method;
+use super::install::{InstallOptions, follow, start, upload};
+use super::{catalogue, release, sign};
+use crate::cli::{PromoteArgs, word};
+use crate::command_context::CommandContext;
+use crate::commands::operation;
+use crate::fail::{CliError, Outcome};
+use crate::output::warn;
+use crate::query::{get_plugin, group_kongs, group_nodes, group_plugins};
+
+pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
+    let wanted: Vec<_> = args
+        .releases
+        .iter()
+        .map(|release| catalogue::split(release))
+        .collect::<Result<_, _>>()?;
+    if wanted.len() > 1 && args.signature.is_some() {
+        let message = "--signature works with one plugin, but the command names several";
+        return Err(CliError::usage(
+            Code::SEVERAL_PLUGINS,
+            message,
+            "install the pulled releases, each with its .minisig beside it",
+        ));
+    }
+    let mut options = options(ctx, &args).await?;
+    let group = group_name(&options.request.group).to_owned();
+
+    let mut sources = Vec::new();
+    let mut signed = Vec::new();
+    for (name, version) in wanted {
+        let source = get_plugin(ctx, name, &args.from).await?;
+        is_settled(&source, version)?;
+        let package = release::download(&ctx.client, &source.digest, &source.version).await?;
+        print_contents("found", &package);
+        let shadowed = shadowed(ctx, &source.group, &package).await?;
+        // Such modules were allowed when the release was installed in the source group.
+        options.request.allow_shadow = !shadowed.is_empty();
+        warn(doubts(ctx, &source).await?.into_iter().chain(shadowed));
+
+        // A group has made its own choice only if its release needs settings, or if it lets the agents set them.
+        let has_chosen = |p: &PluginView| p.name == name && (p.set_nginx || !p.nginx.is_empty());
+        if !source.nginx.is_empty() && !group_plugins(ctx, &group).await?.iter().any(has_chosen) {
+            options.set_nginx.insert(name.to_owned(), source.set_nginx);
+        }
+
+        let signature = args
+            .signature
+            .as_deref()
+            .map(|file| sign::read(file, &package))
+            .transpose()?;
+        signed.push((signature.unwrap_or_default(), package.into()));
+        sources.push(source);
+    }
+
+    // The catalogue has the releases with their signatures. Only a new signature needs an upload.
+    let plugins = check_for_group(ctx, signed, &options).await?;
+    if args.signature.is_some() && !options.flow.dry_run {
+        upload(ctx, &plugins).await?;
+    }
+    let accepted = start(ctx, &plugins, &options, options.flow.dry_run)
+        .await
+        .map_err(|fault| {
+            // The error of a batch begins with the name of its plugin.
+            let named = sources
+                .iter()
+                .find(|source| fault.message.starts_with(&format!("{}: ", source.name)));
+            with_own_hint(fault, named.unwrap_or(&sources[0]))
+        })?;
+    follow(ctx, accepted, &plugins, &options.flow).await
+}
+
+async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOptions> {
+    let from = group_name(&args.from);
+    let example = format!(
+        "kctl plugin promote {} --from {from} --group GROUP",
+        args.releases.join(" ")
+    );
+    let (target, group) = target(&args.target, &example)?;
+    if group_name(&group) == from {
+        let message = format!("{from} is both the source and the target");
+        return Err(CliError::usage(
+            Code::TARGET_REQUIRED,
+            message,
+            format!("name another group: {example}"),
+        ));
+    }
+
+    let (method, place) = method(&args.method)?;
+    let defaults = InstallOptions::for_group(&group, args.flow.clone())?;
+    let reason = &args.flow.reason;
+    let request = InstallRequest {
+        policy: Some(policy(ctx, &args.rollout).await?),
+        target: Some(target),
+        reason: if reason.is_empty() {
+            format!("promoted from {from}")
+        } else {
+            reason.clone()
+        },
+        allow_downgrade: args.allow_downgrade,
+        force_config: args.force_config,
+        method: word(method),
+        place,
+        make: args.method.make,
+        adopt: args.replace,
+        set_nginx: args.set_nginx,
+        ..defaults.request
+    };
+    Ok(InstallOptions {
+        request,
+        lint: args.judge.clone(),
+        ..defaults
+    })
+}
+
+/// Checks that no operation is changing the plugin's release in its group, and that it has the wanted version.
+pub fn is_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault> {
+    let PluginView {
+        name,
+        group,
+        version,
+        operation,
+        ..
+    } = source;
+    if !operation.is_empty() {
+        let message = format!("operation {operation} is still changing {name} in group {group}");
+        return Err(Fault::new(Code::PLUGIN_BUSY, message)
+            .hint(format!("kctl operation status {operation} -w")));
+    }
+    match wanted.filter(|wanted| wanted != version) {
+        None => Ok(()),
+        Some(wanted) => {
+            let message = format!("group {group} runs {name} {version}, not {wanted}");
+            Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
+                .hint(format!("kctl plugin history {name} --group {group}")))
+        }
+    }
+}
+
+/// What a person should know about the release before it goes further.
+async fn doubts(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String>> {
+    let PluginView {
+        name,
+        group,
+        version,
+        nodes_enabled,
+        nodes_total,
+        ..
+    } = source;
+    let mut doubts = Vec::new();
+
+    let all = ListOperationsRequest {
+        limit: u32::MAX,
+        ..ListOperationsRequest::default()
+    };
+    let newest = operation::listed(ctx, all)
+        .await?
+        .into_iter()
+        .find(|o| o.group == *group && o.plugins.contains(name));
+    if let Some(failed) =
+        newest.filter(|o| o.phase != Phase::Succeeded && o.digest != source.digest)
+    {
+        doubts.push(format!(
+            "the rollout of {name} {} in {group} ended as {} (operation {}); this promotes {version}, which {group} still has",
+            failed.version, failed.phase, failed.id
+        ));
+    }
+    if nodes_enabled < nodes_total || *nodes_total == 0 {
+        doubts.push(format!(
+            "{name} {version} is loaded on only {nodes_enabled}/{} of {group}",
+            plural::count(nodes_total, "node")
+        ));
+    }
+
+    let mut throwing = group_nodes(ctx, group).await?;
+    throwing.retain(|node| node.errors.iter().any(|e| e.plugin == *name && e.ongoing));
+    if !throwing.is_empty() {
+        let nodes: Vec<_> = throwing.iter().map(|node| &node.id).collect();
+        doubts.push(format!(
+            "{name} throws errors in {group}, on {}: kctl status",
+            names(&nodes)
+        ));
+    }
+    Ok(doubts)
+}
+
+/// A warning for each module of the release that replaces one of a Kong of the group.
+async fn shadowed(ctx: &CommandContext, group: &str, package: &Package) -> Outcome<Vec<String>> {
+    let kongs = group_kongs(ctx, group).await?;
+    let paths = package.extras.iter().map(|extra| &extra.entry.path);
+    let warning = |path: &String| {
+        Some(format!(
+            "{path} replaces a module of {}, as it does in {group}",
+            shadows(path, &kongs)?
+        ))
+    };
+    Ok(paths.filter_map(warning).collect())
+}
+
+/// Replaces the leader's hints that are about sources, which a promotion does not have.
+fn with_own_hint(fault: Fault, PluginView { name, version, .. }: &PluginView) -> Fault {
+    match fault.code {
+        Code::SIGNATURE_MISSING | Code::SIGNATURE_KEY_UNKNOWN | Code::SIGNATURE_INVALID => fault.hint(format!(
+            "kctl plugin pull {name}@{version} --file {name}.rock; kctl plugin sign {name}.rock --key FILE, with the options that pull names; \
+             then promote with --signature {name}.rock.minisig"
+        )),
+        Code::MODULE_SHADOWS => fault.hint(format!(
+            "kctl plugin pull {name}@{version} --file {name}.rock; install that file: without --allow-shadow, it leaves the module out"
+        )),
+        Code::PLUGIN_NOT_OURS => fault.hint("to install this release instead of the copy, add --replace"),
+        _ => fault,
+    }
+}

@@ -1,0 +1,170 @@
+//! `kctl plugin push`: adds rocks to the directory of a static server.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use kctl_rocks::{MANIFESTS, Manifest, RockFile};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_source::{Server, describe, is_rockspec};
+use serde::Serialize;
+
+use crate::cli::PushArgs;
+use crate::fail::Outcome;
+use crate::file;
+use crate::lint::SandboxEvaluator;
+use crate::output::Printer;
+
+/// The manifests that every server gets. The others are updated only where they exist.
+const REQUIRED: [&str; 2] = ["manifest-5.1", "manifest"];
+
+#[derive(Serialize)]
+struct Pushed {
+    rock: String,
+    version: String,
+    file: String,
+    sha256: Digest,
+    server: String,
+}
+
+pub fn run(printer: &Printer, args: &PushArgs) -> Outcome {
+    let directory = directory(&args.to)?;
+    let rocks: Vec<(RockFile, Vec<u8>)> = args
+        .files
+        .iter()
+        .map(|path| read(path))
+        .collect::<Result<_, _>>()?;
+
+    let unwritable = |e: std::io::Error| {
+        Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", directory.display()))
+            .hint("choose another place with --to")
+    };
+    fs::create_dir_all(directory).map_err(unwritable)?;
+    // Two pushes at once would lose the entry of one.
+    let guard = File::open(directory).map_err(unwritable)?;
+    guard.lock().map_err(unwritable)?;
+
+    for (file, bytes) in &rocks {
+        let published = fs::read(directory.join(file.to_string())).ok();
+        let twins = rocks
+            .iter()
+            .filter(|(other, _)| other == file)
+            .map(|(_, bytes)| bytes);
+        if published.iter().chain(twins).any(|other| other != bytes) {
+            let message = format!(
+                "{file} exists already in {} with other content",
+                directory.display()
+            );
+            let hint = "a published version never changes, because locks name its digest: raise the version";
+            return Err(Fault::new(Code::VERSION_CONFLICT, message)
+                .hint(hint)
+                .into());
+        }
+    }
+    let mut manifests = manifests(directory)?;
+
+    // Files come first, so that a manifest never lists a missing one.
+    for (file, bytes) in &rocks {
+        file::write(&directory.join(file.to_string()), bytes, "--to")?;
+    }
+    for (name, manifest) in &mut manifests {
+        rocks.iter().for_each(|(file, _)| manifest.add(file));
+        file::write(&directory.join(&name), &manifest.write(name)?, "--to")?;
+    }
+    print(printer, &rocks, &Server::directory(directory).label)
+}
+
+fn directory(to: &Path) -> Result<&Path, Fault> {
+    let text = to.to_str().unwrap_or_default();
+    match text.strip_prefix("file://") {
+        Some(path) => Ok(Path::new(path)),
+        None if text.contains("://") => Err(Fault::new(
+            Code::ADDRESS_INVALID,
+            "--to takes a directory, not a URL",
+        )
+        .hint("push into the directory that the web server publishes")),
+        None => Ok(to),
+    }
+}
+
+/// Reads a rock, and takes its name on the server from its rockspec.
+fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
+    let not_a_rock = || {
+        Fault::new(
+            Code::NOT_AN_ARCHIVE,
+            format!("{} is neither a .rock nor a .rockspec", path.display()),
+        )
+        .hint("`kctl plugin pack PATH` writes a rock of a plugin in Lua")
+    };
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if path.is_dir() || !(name.ends_with(".rock") || is_rockspec(path)) {
+        return Err(not_a_rock());
+    }
+
+    let info = describe(path, &SandboxEvaluator)?;
+    let ending = match (is_rockspec(path), RockFile::parse(&name)) {
+        (true, _) => "rockspec".to_owned(),
+        (false, Some(file)) => format!("{}.rock", file.arch),
+        (false, None) if kctl_package::is_built_rock(path)? => "all.rock".to_owned(),
+        (false, None) => "src.rock".to_owned(),
+    };
+    let file = RockFile::parse(&format!("{}-{}.{ending}", info.name, info.version))
+        .ok_or_else(not_a_rock)?;
+    let bytes = fs::read(path)
+        .map_err(|e| Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display())))?;
+    Ok((file, bytes))
+}
+
+/// The manifests to update, with their present entries. A new one lists the rocks that are in the directory.
+fn manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
+    let mut present = Manifest::default();
+    let names = fs::read_dir(directory)?
+        .flatten()
+        .map(|entry| entry.file_name());
+    names
+        .filter_map(|name| RockFile::parse(name.to_str()?))
+        .for_each(|file| present.add(&file));
+
+    let mut manifests = Vec::new();
+    for name in MANIFESTS {
+        let path = directory.join(name);
+        if path.exists() {
+            let manifest = Manifest::parse(&fs::read(&path)?).map_err(|why| {
+                Fault::new(
+                    Code::NOT_WRITTEN,
+                    format!(
+                        "{} is no manifest: {why}; nothing was changed",
+                        path.display()
+                    ),
+                )
+                .hint("delete it, and kctl lists the directory's rocks again")
+            })?;
+            manifests.push((name, manifest));
+        } else if REQUIRED.contains(&name) {
+            manifests.push((name, present.clone()));
+        }
+    }
+    Ok(manifests)
+}
+
+fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> Outcome {
+    let pushed = rocks.iter().map(|(file, bytes)| Pushed {
+        rock: file.name.clone(),
+        version: file.version.to_string(),
+        file: file.to_string(),
+        sha256: Digest::of(bytes),
+        server: server.to_owned(),
+    });
+    let pushed: Vec<Pushed> = pushed.collect();
+    if !printer.is_table() {
+        return printer.many(
+            &pushed,
+            |rock| format!("{}@{}", rock.rock, rock.version),
+            |_| Vec::new(),
+        );
+    }
+    let line =
+        |rock: &Pushed| format!("✔ pushed     {} to {server}   {}\n", rock.file, rock.sha256);
+    printer.text(&pushed.iter().map(line).collect::<String>())
+}

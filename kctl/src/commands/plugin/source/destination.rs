@@ -1,0 +1,62 @@
+//! Tells the solver about the group that will run the plugins.
+
+use kctl_package::{KnownKong, Package};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::PluginView;
+use kctl_source::PUBLIC;
+
+use crate::command_context::CommandContext;
+use crate::commands::plugin::{catalogue, release};
+use crate::confirmation;
+use crate::lint::KongTarget;
+use crate::query::{group_kongs, group_plugins};
+
+pub struct Destination<'a> {
+    /// With the name of a group.
+    pub cluster: Option<(&'a CommandContext, &'a str)>,
+    /// Replaces the versions of the cluster.
+    pub kong: Option<KongTarget>,
+    /// Whether kctl may ask the user for the use of the public server.
+    pub may_ask: bool,
+}
+
+impl kctl_source::Destination for Destination<'_> {
+    async fn kongs(&self) -> Result<Vec<KnownKong>, Fault> {
+        match (self.kong, self.cluster) {
+            (None, Some((ctx, group))) => group_kongs(ctx, group).await,
+            (kong, _) => Ok(kong.map(KnownKong::from).into_iter().collect()),
+        }
+    }
+
+    async fn plugins(&self) -> Result<Vec<PluginView>, Fault> {
+        let Some((ctx, group)) = self.cluster else {
+            return Ok(Vec::new());
+        };
+        group_plugins(ctx, group).await
+    }
+
+    async fn release(&self, plugin: &str, version: &str) -> Result<Option<Package>, Fault> {
+        let Some((ctx, _)) = self.cluster else {
+            return Ok(None);
+        };
+        let Some(same) = catalogue::with_version(ctx, plugin, version).await else {
+            return Ok(None);
+        };
+        release::download(&ctx.client, &same.digest, version)
+            .await
+            .map(Some)
+    }
+
+    fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault> {
+        let missing = missing.join(", ");
+        let question = format!("The plugin depends on {missing}. Fetch from {PUBLIC}?");
+        if self.may_ask
+            && confirmation::agrees(&question).map_err(|e| Fault::new(Code::IO, e.to_string()))?
+        {
+            return Ok(true);
+        }
+        eprintln!("▲ not packed {missing}: the nodes must have it, or add --rocks-server {PUBLIC}");
+        Ok(false)
+    }
+}

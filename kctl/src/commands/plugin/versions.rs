@@ -1,0 +1,24 @@
+//! `kctl plugin versions`: lists the versions of a rock on the rocks servers.
+
+use kctl_rocks::Requirement;
+use kctl_source::Servers;
+
+use super::search::{listed, table};
+use super::source::Terminal;
+use crate::cli::VersionsArgs;
+use crate::fail::Outcome;
+use crate::output::Printer;
+
+pub async fn run(printer: &Printer, args: &VersionsArgs) -> Outcome {
+    let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
+    let wanted = Requirement::any(&args.name);
+    let found = listed(servers.find_all(&wanted).await?);
+    if found.is_empty() {
+        return Err(servers.not_found(&wanted).into());
+    }
+    printer.many(
+        &found,
+        |rock| format!("{}@{}", rock.rock, rock.version),
+        |_| table(&found),
+    )
+}

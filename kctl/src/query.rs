@@ -1,0 +1,113 @@
+//! Lists and shows plugins, nodes and members.
+
+use kctl_package::KnownKong;
+use kctl_shared::fault::Fault;
+use kctl_shared::node_state::NodeState;
+use kctl_shared::proto::v1::{
+    CallerView, ClusterRequest, ClusterView, GetNodeRequest, GetPluginRequest, ListNodesRequest,
+    ListPluginsRequest, NodeView, PluginView, WhoAmIRequest,
+};
+use kctl_shared::spec::Shipped;
+use kctl_shared::version::kong_numbers;
+
+use crate::client::{AuthApi, Client, ClusterApi, NodeApi, PluginApi};
+use crate::command_context::CommandContext;
+use crate::fail::Outcome;
+
+/// The installed plugins of all groups.
+pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
+    Ok(client
+        .unary(PluginApi::list, ListPluginsRequest::default())
+        .await?
+        .plugins)
+}
+
+pub async fn group_plugins(ctx: &CommandContext, group: &str) -> Result<Vec<PluginView>, Fault> {
+    Ok(all_plugins(&ctx.client)
+        .await?
+        .into_iter()
+        .filter(|plugin| plugin.group == group)
+        .collect())
+}
+
+/// # Errors
+/// `PLUGIN_NOT_INSTALLED`, and those of the call.
+pub async fn get_plugin(ctx: &CommandContext, name: &str, group: &str) -> Outcome<PluginView> {
+    let request = GetPluginRequest {
+        name: name.to_owned(),
+        group: group.to_owned(),
+    };
+    Ok(ctx.client.unary(PluginApi::get, request).await?)
+}
+
+pub async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
+    Ok(ctx
+        .client
+        .unary(NodeApi::list, ListNodesRequest::default())
+        .await?
+        .nodes)
+}
+
+pub async fn group_nodes(ctx: &CommandContext, group: &str) -> Result<Vec<NodeView>, Fault> {
+    Ok(all_nodes(ctx)
+        .await?
+        .into_iter()
+        .filter(|node| node.group == group)
+        .collect())
+}
+
+/// Each version of Kong in the group, with what one of its nodes reports about it.
+pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownKong>, Fault> {
+    let mut nodes = group_nodes(ctx, group).await?;
+    nodes.retain(|node| !node.kong_version.is_empty());
+    nodes.sort_by_key(|node| {
+        (
+            kong_numbers(&node.kong_version).to_owned(),
+            NodeState::parse(&node.state) != NodeState::Live,
+        )
+    });
+    nodes.dedup_by(|a, b| kong_numbers(&a.kong_version) == kong_numbers(&b.kong_version));
+
+    let mut kongs = Vec::new();
+    for NodeView {
+        id, kong_version, ..
+    } in nodes
+    {
+        // A node may have left since the list.
+        let request = GetNodeRequest {
+            id,
+            with_modules: true,
+        };
+        let node = ctx
+            .client
+            .unary(NodeApi::get, request)
+            .await
+            .unwrap_or_default();
+        let shipped = Shipped {
+            rocks: node.kong_rocks,
+            modules: node.kong_modules.into_iter().collect(),
+        };
+        kongs.extend(KnownKong::new(&kong_version, shipped.into()));
+    }
+    Ok(kongs)
+}
+
+pub async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault> {
+    ctx.client
+        .unary(
+            NodeApi::get,
+            GetNodeRequest {
+                id: id.to_owned(),
+                with_modules: false,
+            },
+        )
+        .await
+}
+
+pub async fn get_cluster(client: &Client) -> Result<ClusterView, Fault> {
+    client.unary(ClusterApi::cluster, ClusterRequest {}).await
+}
+
+pub async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
+    client.unary(AuthApi::who_am_i, WhoAmIRequest {}).await
+}

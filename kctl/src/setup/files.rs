@@ -1,0 +1,163 @@
+//! The paths and texts of the files that `init` writes.
+#![deny(clippy::disallowed_methods)]
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use kctl_doctor::discovery::Installation;
+use kctl_node_agent::config::default_state_dir;
+use kctl_node_agent::relocation;
+use kctl_shared::name::{GroupName, NodeId};
+use toml_edit::{Array, Value};
+
+use super::address::Host;
+use crate::paths::{AGENT_CONFIG, MEMBER_CONFIG};
+
+const DATA_DIR: &str = "/var/lib/kctl-control-plane";
+/// Where the archive puts the executable; the units in `deploy/systemd` name it.
+pub const LOCAL_BIN: &str = "/usr/local/bin";
+/// The members' system user.
+pub const USER: &str = "kctl";
+/// The drop-in that makes Kong's unit wait for the boot gate.
+pub const GATE_DROP_IN: &str = include_str!("../../../deploy/systemd/kong.service.d/kctl.conf");
+
+/// One of kctl's systemd units.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Service {
+    Member,
+    Agent,
+    Gate,
+}
+
+impl Service {
+    pub fn unit(self) -> &'static str {
+        match self {
+            Self::Member => "kctl-control-plane.service",
+            Self::Agent => "kctl-node-agent.service",
+            Self::Gate => "kctl-node-sync.service",
+        }
+    }
+
+    /// The name of the link to kctl that it runs.
+    pub fn program(self) -> &'static str {
+        match self {
+            Self::Member => kctl_control_plane::DAEMON.name,
+            Self::Agent | Self::Gate => kctl_node_agent::DAEMON.name,
+        }
+    }
+
+    pub fn arguments(self) -> &'static [&'static str] {
+        match self {
+            Self::Member => &["--config", MEMBER_CONFIG],
+            Self::Agent => &["--config", AGENT_CONFIG],
+            Self::Gate => &["sync", "--once", "--config", AGENT_CONFIG],
+        }
+    }
+
+    pub fn command_line(self, bin: &Path) -> String {
+        format!(
+            "{} {}",
+            bin.join(self.program()).display(),
+            self.arguments().join(" ")
+        )
+    }
+
+    /// Where it logs without systemd.
+    pub fn log_file(self) -> PathBuf {
+        format!("/var/log/{}.log", self.program()).into()
+    }
+
+    pub fn unit_text(self, bin: &Path) -> String {
+        let text = match self {
+            Self::Member => include_str!("../../../deploy/systemd/kctl-control-plane.service"),
+            Self::Agent => include_str!("../../../deploy/systemd/kctl-node-agent.service"),
+            Self::Gate => include_str!("../../../deploy/systemd/kctl-node-sync.service"),
+        };
+        text.replace(LOCAL_BIN, &bin.to_string_lossy())
+    }
+}
+
+pub fn unit_path(unit: &str) -> PathBuf {
+    Path::new("/etc/systemd/system").join(unit)
+}
+
+pub fn drop_in_path(unit: &str) -> PathBuf {
+    unit_path(&format!("{unit}.d")).join("kctl.conf")
+}
+
+/// `join`: the members to ask; none for the first member.
+pub fn member_config(
+    id: u64,
+    host: &Host,
+    listen: IpAddr,
+    port: u16,
+    join: Option<&[String]>,
+) -> String {
+    let ports = [("grpc", port), ("http", port + 1), ("raft", port + 2)];
+    let listeners = ports
+        .map(|(key, port)| format!("{key} = \"{}\"\n", SocketAddr::new(listen, port)))
+        .concat();
+    let urls = ports
+        .map(|(key, port)| format!("{key} = \"{}\"\n", host.url(port)))
+        .concat();
+    let join = join
+        .map(|urls| format!("join = {}\n", urls.iter().collect::<Array>()))
+        .unwrap_or_default();
+
+    format!(
+        "# Written by `kctl cluster init`, which keeps your changes. Restart the member after a change.\n\
+         id = {id}\ndata_dir = \"{DATA_DIR}\"\n{join}\n[listen]\n{listeners}\n[members.{id}]\n{urls}"
+    )
+}
+
+/// How a node is known to its cluster.
+#[derive(Clone, Copy, Debug)]
+pub enum NodeKind<'a> {
+    Permanent(&'a NodeId),
+    /// A clone of the machine has another host name and joins by itself, so the file keeps the token.
+    Ephemeral {
+        token: &'a str,
+    },
+}
+
+/// `lua_dir`: another than the default one.
+pub fn agent_config(
+    kind: NodeKind<'_>,
+    group: &GroupName,
+    kong: &Installation,
+    local_lua_dir: Option<&PathBuf>,
+) -> String {
+    let identity = match kind {
+        NodeKind::Permanent(node) => format!("node = \"{node}\"\n"),
+        NodeKind::Ephemeral { token } => {
+            format!("ephemeral = true\njoin_token = {}\n", Value::from(token))
+        }
+    };
+    let paths = [
+        ("bin", Some(&kong.bin)),
+        ("conf", Some(&kong.conf)),
+        ("prefix", Some(&kong.prefix)),
+    ];
+    let paths = paths
+        .into_iter()
+        .chain([("nginx_conf", kong.nginx_conf.as_ref())]);
+    let line = |(key, path): (&str, Option<&PathBuf>)| {
+        Some(format!(
+            "{key} = {}\n",
+            Value::from(&*path?.to_string_lossy())
+        ))
+    };
+
+    let safe = local_lua_dir.and_then(|local| relocation::choose(local, &default_state_dir()));
+    let directories = [
+        ("lua_dir", safe.as_ref().or(local_lua_dir)),
+        ("former_lua_dir", safe.as_ref().and(local_lua_dir)),
+    ];
+
+    format!(
+        "# Written by `kctl node init`, which keeps your changes. Restart the agent after a change.\n\
+         {identity}group = \"{group}\"\n{}\n[kong]\n{}",
+        directories.into_iter().filter_map(line).collect::<String>(),
+        paths.filter_map(line).collect::<String>()
+    )
+}

@@ -1,0 +1,387 @@
+//! Decides which steps a machine still needs. `execute` runs them, and decides nothing.
+#![deny(clippy::disallowed_methods)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use super::files::{self, GATE_DROP_IN, Service, USER};
+use crate::paths::{AGENT_CONFIG, MEMBER_CONFIG};
+
+/// What both roles need to know about the machine.
+#[derive(Clone, Debug, Default)]
+pub struct Machine {
+    /// The directory in which the daemons' executable is, or will be.
+    pub bin: PathBuf,
+    pub executable: Executable,
+    /// The names of the daemons' links that exist in `bin`.
+    pub links: BTreeSet<&'static str>,
+    /// kctl's units that are installed; `None` without a running systemd.
+    pub units: Option<BTreeMap<Service, Unit>>,
+    /// The drop-ins of `init` that exist already.
+    pub drop_ins: BTreeSet<PathBuf>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Executable {
+    #[default]
+    Installed,
+    /// `bin` has another build than the running kctl.
+    Different,
+    /// The running kctl is at this path, where a daemon may not be able to read it: `~/.cargo/bin`, for example.
+    Missing(PathBuf),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Unit {
+    pub is_enabled: bool,
+    /// Its `User=`; empty if it has none.
+    pub user: String,
+}
+
+/// The user that a member runs as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Account {
+    /// The members' system user.
+    Own,
+    /// The owner of the data of an existing member. Its other files may be readable for that user only.
+    Owner { uid: u32, gid: u32 },
+}
+
+impl fmt::Display for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Own => f.write_str(USER),
+            Self::Owner { uid: 0, .. } => f.write_str("root"),
+            Self::Owner { uid, .. } => uid.fmt(f),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct MemberFacts {
+    /// The text of member.toml, if the file does not exist yet.
+    pub new_config: Option<String>,
+    pub data_dir: PathBuf,
+    pub has_store: bool,
+    pub account: Account,
+    pub user_exists: bool,
+    /// It has a join token and no certificate yet.
+    pub needs_certificate: bool,
+    pub is_first: bool,
+    pub is_running: bool,
+    pub is_on_loopback: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct NodeFacts {
+    pub config: AgentConfig,
+    pub is_running: bool,
+    pub is_kong_running: bool,
+    /// The systemd unit that starts Kong.
+    pub kong_unit: Option<String>,
+    /// That unit requires the boot gate already.
+    pub has_gate: bool,
+    /// The directory of `--local` that has plugins of this Kong.
+    pub local: Option<PathBuf>,
+}
+
+/// The state of agent.toml.
+#[derive(Clone, Debug)]
+pub enum AgentConfig {
+    /// There is no file yet; this is its text.
+    Missing(String),
+    /// The file of an ephemeral node has another token; this is its text with the new one.
+    OtherToken(String),
+    Current,
+}
+
+/// Who may read a file besides root.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readers {
+    Everyone,
+    Member(Account),
+    RootOnly,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Gets a certificate for the join token.
+    Join,
+    CreateUser,
+    OwnDataDir(PathBuf),
+    CopyExecutable {
+        from: PathBuf,
+        to: PathBuf,
+    },
+    Link(PathBuf),
+    Write {
+        path: PathBuf,
+        text: String,
+        readers: Readers,
+    },
+    /// Gives the agent the plugins in this directory of `--local`.
+    TakeOver(PathBuf),
+    /// Runs the boot gate once.
+    PrepareKong,
+    ReloadUnits,
+    Enable(Service),
+    Start(Service),
+    /// Starts the daemon without a supervisor; as root if there is no account.
+    Spawn {
+        service: Service,
+        program: PathBuf,
+        account: Option<Account>,
+    },
+    /// Waits until the member votes, or the node is live.
+    Await(Service),
+    LogIn,
+}
+
+impl Step {
+    /// The stable word for it in JSON.
+    pub fn action(&self) -> &'static str {
+        match self {
+            Self::Join => "join",
+            Self::Await(_) => "wait",
+            Self::CreateUser => "create-user",
+            Self::OwnDataDir(_) => "create-directory",
+            Self::CopyExecutable { .. } => "copy",
+            Self::Link(_) => "link",
+            Self::Write { .. } => "write",
+            Self::TakeOver(_) => "take-over",
+            Self::PrepareKong => "prepare",
+            Self::ReloadUnits => "reload-units",
+            Self::Enable(_) => "enable",
+            Self::Start(_) | Self::Spawn { .. } => "start",
+            Self::LogIn => "log-in",
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Join => write!(f, "join the cluster"),
+            Self::Await(Service::Member) => write!(f, "wait until the member votes"),
+            Self::Await(_) => write!(f, "wait until the node is live"),
+            Self::CreateUser => write!(f, "create the system user {USER}"),
+            Self::OwnDataDir(path) => write!(f, "give {} to the user {USER}", path.display()),
+            Self::CopyExecutable { from, to } => {
+                write!(f, "copy {} to {}", from.display(), to.display())
+            }
+            Self::Link(path) => write!(f, "link {} to kctl", path.display()),
+            Self::Write { path, .. } => write!(f, "write {}", path.display()),
+            Self::TakeOver(path) => {
+                write!(
+                    f,
+                    "take over the plugins in {}; Kong still loads them from there",
+                    path.display()
+                )
+            }
+            Self::PrepareKong => write!(f, "prepare the group's plugins for Kong's start"),
+            Self::ReloadUnits => write!(f, "reload systemd's units"),
+            Self::Enable(service) => write!(f, "enable {}", service.unit()),
+            Self::Start(service) => write!(f, "start {}", service.unit()),
+            Self::Spawn { service, .. } => {
+                let log = service.log_file();
+                write!(
+                    f,
+                    "start {} in the background, with its log in {}",
+                    service.program(),
+                    log.display()
+                )
+            }
+            Self::LogIn => write!(f, "log in as administrator"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    pub steps: Vec<Step>,
+    pub warnings: Vec<String>,
+}
+
+pub fn member(machine: &Machine, facts: &MemberFacts) -> Plan {
+    let mut plan = Plan::default();
+    let account = facts.account;
+
+    if facts.needs_certificate {
+        plan.steps.push(Step::Join);
+    }
+    if account == Account::Own && !facts.user_exists {
+        plan.steps.push(Step::CreateUser);
+    }
+    if !facts.has_store {
+        plan.steps.push(Step::OwnDataDir(facts.data_dir.clone()));
+    }
+    if let Some(text) = &facts.new_config {
+        plan.write(MEMBER_CONFIG, text, Readers::Member(account));
+    }
+
+    plan.install(machine, &[Service::Member]);
+    if let Some(units) = &machine.units {
+        // The archive's unit names no user, because an archive cannot create one. A user that a unit names stays.
+        let needs_user = match units.get(&Service::Member) {
+            Some(unit) => unit.user.is_empty() && account == Account::Own,
+            None => account != Account::Own,
+        };
+        if needs_user {
+            plan.drop_in(
+                machine,
+                Service::Member.unit(),
+                &format!("[Service]\nUser={account}\n"),
+            );
+        }
+    }
+    plan.start(machine, Service::Member, facts.is_running, Some(account));
+
+    if facts.is_first {
+        plan.steps.push(Step::LogIn);
+    }
+    if facts.is_on_loopback {
+        plan.warnings
+            .push("this member has a loopback address, so other machines cannot reach it".into());
+    }
+    plan
+}
+
+pub fn node(machine: &Machine, facts: &NodeFacts) -> Plan {
+    let mut plan = Plan::default();
+
+    // This also stores the node's spec. Without one, the boot gate would keep Kong from starting while no member answers.
+    if !facts.is_running {
+        plan.steps.push(Step::Join);
+    }
+    if let AgentConfig::Missing(text) | AgentConfig::OtherToken(text) = &facts.config {
+        plan.write(AGENT_CONFIG, text, Readers::RootOnly);
+    }
+    plan.steps.extend(facts.local.clone().map(Step::TakeOver));
+    // Beside a running agent the boot gate only checks, so it would reject a Kong that starts right after this command.
+    if !facts.is_running && !facts.is_kong_running {
+        plan.steps.push(Step::PrepareKong);
+    }
+
+    plan.install(machine, &[Service::Agent, Service::Gate]);
+    let kong_unit = facts
+        .kong_unit
+        .as_deref()
+        .filter(|_| machine.units.is_some());
+    if let Some(kong) = kong_unit.filter(|_| !facts.has_gate) {
+        plan.drop_in(machine, kong, GATE_DROP_IN);
+    }
+    // The agent's unit knows only the usual name.
+    if let Some(kong) = kong_unit.filter(|kong| *kong != "kong.service") {
+        plan.drop_in(
+            machine,
+            Service::Agent.unit(),
+            &format!("[Unit]\nAfter={kong}\nPartOf={kong}\n"),
+        );
+    }
+    plan.start(machine, Service::Agent, facts.is_running, None);
+
+    if kong_unit.is_none() {
+        plan.warnings.push(format!(
+            "found no systemd unit that starts Kong, so the boot gate is not installed. Start Kong with its unit and repeat \
+             this command, or run this before each start of Kong: {}",
+            Service::Gate.command_line(&machine.bin)
+        ));
+    }
+    plan
+}
+
+impl Plan {
+    fn write(&mut self, path: impl AsRef<Path>, text: &str, readers: Readers) {
+        self.steps.push(Step::Write {
+            path: path.as_ref().to_owned(),
+            text: text.to_owned(),
+            readers,
+        });
+    }
+
+    fn drop_in(&mut self, machine: &Machine, unit: &str, text: &str) {
+        let path = files::drop_in_path(unit);
+        if !machine.drop_ins.contains(&path) {
+            self.write(path, text, Readers::Everyone);
+        }
+    }
+
+    /// Adds what a package would have installed: the executable, its link and the units.
+    fn install(&mut self, machine: &Machine, services: &[Service]) {
+        let kctl = machine.bin.join("kctl");
+        match &machine.executable {
+            Executable::Installed => {}
+            Executable::Missing(from) => {
+                self.steps.push(Step::CopyExecutable { from: from.clone(), to: kctl })
+            }
+            Executable::Different => self.warnings.push(format!(
+                "the daemon runs {}, which is another build than this kctl. To upgrade, replace that file",
+                kctl.display()
+            )),
+        }
+
+        let programs: BTreeSet<_> = services.iter().map(|service| service.program()).collect();
+        self.steps.extend(
+            programs
+                .difference(&machine.links)
+                .map(|name| Step::Link(machine.bin.join(name))),
+        );
+
+        let Some(units) = &machine.units else { return };
+        for service in services
+            .iter()
+            .filter(|service| !units.contains_key(service))
+        {
+            self.write(
+                files::unit_path(service.unit()),
+                &service.unit_text(&machine.bin),
+                Readers::Everyone,
+            );
+        }
+    }
+
+    fn start(
+        &mut self,
+        machine: &Machine,
+        service: Service,
+        is_running: bool,
+        account: Option<Account>,
+    ) {
+        if let Some(units) = &machine.units {
+            // An earlier run may have failed between writing a unit and reloading.
+            if !is_running
+                || self
+                    .steps
+                    .iter()
+                    .any(|step| matches!(step, Step::Write { .. }))
+            {
+                self.steps.push(Step::ReloadUnits);
+            }
+            if !units.get(&service).is_some_and(|unit| unit.is_enabled) {
+                self.steps.push(Step::Enable(service));
+            }
+            if !is_running {
+                self.steps.push(Step::Start(service));
+            }
+        } else {
+            if !is_running {
+                self.steps.push(Step::Spawn {
+                    service,
+                    program: machine.bin.join(service.program()),
+                    account,
+                });
+            }
+            self.warnings.push(format!(
+                "this machine runs no systemd: nothing restarts {} after a crash or a reboot. Have a supervisor run this as the user {}: {}",
+                service.program(),
+                account.map_or_else(|| "root".to_owned(), |account| account.to_string()),
+                service.command_line(&machine.bin)
+            ));
+        }
+        self.steps.push(Step::Await(service));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,164 @@
+//! Starts a daemon without systemd, and watches a daemon until it works.
+
+use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use kctl_net::tls::JOIN_TOKEN;
+use kctl_shared::codes::{self, Code};
+use kctl_shared::fault::Fault;
+
+use super::files::Service;
+use super::machine::{self, not_written};
+use crate::fail::{CliError, Outcome};
+
+/// The pause between two looks at a daemon.
+pub const POLL: Duration = Duration::from_millis(250);
+/// How many lines of its log explain a daemon that does not work.
+const LAST_LINES: usize = 5;
+
+/// Starts the daemon so that it outlives this command and its terminal. `user`: its user id and group id.
+pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outcome<Child> {
+    // The first member prints a token, so the log is private.
+    let path = service.log_file();
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(&path);
+    let log = log.map_err(|e| not_written(&path, &e))?;
+
+    let mut command = Command::new(program);
+    command
+        .args(service.arguments())
+        .current_dir("/")
+        .process_group(0);
+    command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log);
+    match user {
+        // Root's environment is not for another user to read.
+        Some((uid, gid)) => command.uid(uid).gid(gid).env_clear(),
+        // The agent keeps the rest: Kong's commands may need it.
+        None => command.env_remove(JOIN_TOKEN).env_remove("KCTL_TOKEN"),
+    };
+
+    let failed = |e| {
+        Fault::new(
+            Code::SETUP_FAILED,
+            format!("cannot start {}: {e}", program.display()),
+        )
+        .hint("make it executable for every user, then run this command again")
+    };
+    Ok(command.spawn().map_err(failed)?)
+}
+
+#[derive(Debug)]
+pub struct Daemon {
+    pub service: Service,
+    /// Its process, if this command started it without systemd.
+    pub spawned: Option<Child>,
+}
+
+impl Daemon {
+    /// Waits for `ready`. Ends early, with the daemon's own error, if the daemon exits.
+    pub async fn watch(
+        mut self,
+        ready: impl Future<Output = Result<(), Fault>>,
+        timeout: Duration,
+    ) -> Outcome {
+        let exited = async {
+            while !self.has_exited() {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        // The futures that lose only read, so they can be dropped at any point.
+        let has_exited = tokio::select! {
+            ready = ready => return Ok(ready?),
+            () = exited => true,
+            () = tokio::time::sleep(timeout) => false,
+        };
+
+        let program = self.service.program();
+        let log = self.log_command();
+        // The journal may not have the last lines yet.
+        tokio::time::sleep(POLL).await;
+        let lines = self.last_lines();
+        if has_exited && let Some(fault) = final_error(program, &lines) {
+            return Err(fault.into());
+        }
+
+        lines.iter().for_each(|line| eprintln!("  {line}"));
+        if has_exited {
+            let fault = Fault::new(Code::SETUP_FAILED, format!("{program} exited"));
+            return Err(fault
+                .hint(format!("read its log, then run this command again: {log}"))
+                .into());
+        }
+        eprintln!("{program} keeps trying; to wait again, repeat this command. Its log: {log}");
+        Err(CliError::Unfinished)
+    }
+
+    fn has_exited(&mut self) -> bool {
+        match &mut self.spawned {
+            Some(child) => !matches!(child.try_wait(), Ok(None)),
+            None if machine::has_systemd() => machine::property(self.service.unit(), "SubState")
+                .is_ok_and(|state| matches!(state.as_str(), "auto-restart" | "failed")),
+            None => false,
+        }
+    }
+
+    fn log_command(&self) -> String {
+        if machine::has_systemd() {
+            format!("journalctl -u {}", self.service.unit())
+        } else {
+            format!("less {}", self.service.log_file().display())
+        }
+    }
+
+    fn last_lines(&self) -> Vec<String> {
+        let text = if machine::has_systemd() {
+            let args = [
+                "--unit",
+                self.service.unit(),
+                "--lines=20",
+                "--output=cat",
+                "--no-pager",
+            ];
+            machine::run("journalctl", &args).unwrap_or_default()
+        } else {
+            fs::read_to_string(self.service.log_file()).unwrap_or_default()
+        };
+        // systemd's own lines about the unit would push the daemon's error out.
+        let is_shown =
+            |line: &&str| !line.contains("--token") && !line.starts_with(self.service.unit());
+        let lines: Vec<&str> = text.lines().filter(is_shown).collect();
+        lines[lines.len().saturating_sub(LAST_LINES)..]
+            .iter()
+            .map(|line| (*line).to_owned())
+            .collect()
+    }
+}
+
+/// Reads the error with which a daemon ended: `PROGRAM: CODE: message`, and a line with the hint.
+fn final_error(program: &str, lines: &[String]) -> Option<Fault> {
+    let at = lines
+        .iter()
+        .rposition(|line| line.starts_with(&format!("{program}: ")))?;
+    let (code, message) = lines[at].split_once(": ")?.1.split_once(": ")?;
+    let code = codes::find(code)?.code.clone();
+
+    let hint = lines
+        .get(at + 1)
+        .map(|line| line.trim())
+        .filter(|line| !line.is_empty());
+    let hint = format!(
+        "{}; then run this command again",
+        hint.unwrap_or("fix the cause")
+    );
+    Some(Fault::new(code, format!("{program} exited: {message}")).hint(hint))
+}

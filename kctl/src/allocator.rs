@@ -5,13 +5,14 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Number of mimalloc's option `mi_option_purge_delay`: for how many milliseconds freed memory stays with the process.
-const PURGE_DELAY: i32 = 15;
+const PURGE_DELAY_OPTION: i32 = 15;
+const PURGE_DELAY_MS: std::ffi::c_long = 10;
 
 /// An environment variable with which a new process reserves no address space in advance. By default mimalloc reserves
 /// 1 GiB, and a limit on address space that is set later does not cover what it allocates there.
 pub const NO_RESERVE: (&str, &str) = ("MIMALLOC_ARENA_RESERVE", "0");
 
-/// As [`tune_for_agent`], and takes no huge pages, most of which a burst of agents leaves empty.
+/// Like [`tune_for_agent`], and turns huge pages off: a burst of agents leaves them mostly empty.
 pub fn tune_for_member() {
     // A kernel without this switch keeps its behaviour.
     let _switched = rustix::thread::disable_transparent_huge_pages(true);
@@ -26,6 +27,6 @@ pub fn tune_for_agent() {
     #[expect(unsafe_code, reason = "there is no other way to tell the allocator")]
     // SAFETY: it sets a number. Only concurrent calls are unsound, and there is a single thread.
     unsafe {
-        libmimalloc_sys::mi_option_set_default(PURGE_DELAY, 10);
+        libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS);
     }
 }

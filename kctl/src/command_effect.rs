@@ -8,7 +8,7 @@ pub enum Effect {
     /// The command changes Kong, and repairs edits of kctl's files and settings.
     Changes,
     /// It is about an operation, so it must not wait for that to end.
-    Steers,
+    Intervenes,
 }
 
 impl Effect {
@@ -26,7 +26,7 @@ impl Effect {
             )
             | ("node", "list" | "get" | "hold")
             | ("config" | "group" | "status" | "diff" | "audit", _) => Some(Self::Reads),
-            ("operation", _) => Some(Self::Steers),
+            ("operation", _) => Some(Self::Intervenes),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use crate::fail::{CliError, Outcome};
 
 /// # Errors
 /// `CONSENT_REQUIRED` if standard input is no terminal.
-pub fn can_ask(what: &str) -> Outcome {
+pub fn ensure_terminal(what: &str) -> Outcome {
     if io::stdin().is_terminal() {
         return Ok(());
     }
@@ -24,7 +24,7 @@ pub fn can_ask(what: &str) -> Outcome {
 ///
 /// # Errors
 /// `CONSENT_REFUSED`.
-pub fn typed(name: &str, word: &str) -> Outcome {
+pub fn require_typed_word(name: &str, word: &str) -> Outcome {
     if ask(&format!("Type {name} to continue: "))? == word {
         return Ok(());
     }
@@ -36,7 +36,7 @@ pub fn typed(name: &str, word: &str) -> Outcome {
 }
 
 /// Asks a question whose default answer is no. Without a terminal the answer is no.
-pub fn agrees(question: &str) -> io::Result<bool> {
+pub fn ask_yes_or_no(question: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(false);
     }

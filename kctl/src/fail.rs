@@ -12,16 +12,16 @@ pub enum CliError {
     /// Wrong use of the command line.
     Usage(Fault),
     /// The operation ended but failed; the details are already printed.
-    Operation,
+    OperationFailed,
     /// The linter found errors; they are already printed.
-    Findings,
+    LintErrors,
     /// Still in progress after --timeout.
     Unfinished,
     Interrupted,
     /// The reader of standard output has closed it.
-    Unread,
-    /// `kctl doctor` found problems; they are already printed.
-    Found {
+    OutputClosed,
+    /// `kctl doctor` found problems, or a diff found differences; they are already printed.
+    ProblemsFound {
         errors: bool,
     },
 }
@@ -104,7 +104,8 @@ impl CliError {
     /// Rewrites the message and the hint.
     pub fn with_text(mut self, rewrite: fn(&str) -> String) -> Self {
         if let Self::Usage(fault) | Self::Fault(fault) = &mut self {
-            (fault.message, fault.hint) = (rewrite(&fault.message), rewrite(&fault.hint));
+            fault.message = rewrite(&fault.message);
+            fault.hint = rewrite(&fault.hint);
         }
         self
     }
@@ -112,13 +113,13 @@ impl CliError {
     /// The exit code; [`EXIT_CODES`] has the meaning of each.
     fn exit_code(&self) -> u8 {
         match self {
-            Self::Operation => 3,
-            Self::Findings | Self::Found { errors: true } => 1,
-            Self::Found { errors: false } => 2,
+            Self::OperationFailed => 3,
+            Self::LintErrors | Self::ProblemsFound { errors: true } => 1,
+            Self::ProblemsFound { errors: false } => 2,
             Self::Unfinished => 8,
             Self::Interrupted => 130,
             // The code with which a shell reports a program that SIGPIPE ended.
-            Self::Unread => 141,
+            Self::OutputClosed => 141,
             Self::Usage(_) => 64,
             Self::Fault(fault) => exit_code(fault),
         }
@@ -157,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_silent_control_plane_ends_with_7() {
+    fn only_an_unavailable_control_plane_exits_with_7() {
         let codes = [
             Code::UNREACHABLE,
             Code::NO_QUORUM,
@@ -172,22 +173,22 @@ mod tests {
 
     #[test]
     fn every_exit_code_is_documented() {
-        let fails = [
-            CliError::Operation,
-            CliError::Findings,
-            CliError::Found { errors: true },
-            CliError::Found { errors: false },
+        let errors = [
+            CliError::OperationFailed,
+            CliError::LintErrors,
+            CliError::ProblemsFound { errors: true },
+            CliError::ProblemsFound { errors: false },
             CliError::Unfinished,
             CliError::Interrupted,
-            CliError::Unread,
+            CliError::OutputClosed,
             CliError::usage(Code::CONSENT_REQUIRED, "", ""),
         ];
         let faults = codes::all().map(|entry| CliError::Fault(Fault::new(entry.code.clone(), "")));
-        for fail in fails.into_iter().chain(faults) {
-            let code = fail.exit_code();
+        for error in errors.into_iter().chain(faults) {
+            let code = error.exit_code();
             assert!(
                 EXIT_CODES.iter().any(|(known, _)| *known == code),
-                "{fail:?} ends with {code}"
+                "{error:?} ends with {code}"
             );
         }
     }

@@ -12,11 +12,11 @@ use crate::fail::Outcome;
 
 /// Writes the file atomically. An error suggests another path for the flag `option`.
 pub fn write(path: &Path, bytes: &[u8], option: &str) -> Outcome {
-    let mut part = beside(path, option)?;
+    let mut part = create_temporary_beside(path, option)?;
     part.write_all(bytes)
-        .map_err(|e| not_written(path, option, &e))?;
+        .map_err(|e| write_error(path, option, &e))?;
     part.persist(path)
-        .map_err(|e| not_written(path, option, &e.error))?;
+        .map_err(|e| write_error(path, option, &e.error))?;
     Ok(())
 }
 
@@ -31,11 +31,14 @@ pub fn create(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// A temporary file in the directory of `path`.
-pub fn beside(path: &Path, option: &str) -> Outcome<tempfile::NamedTempFile> {
-    Ok(kctl_net::file::beside(path, 0o644).map_err(|e| not_written(path, option, &e))?)
+pub fn create_temporary_beside(path: &Path, option: &str) -> Outcome<tempfile::NamedTempFile> {
+    Ok(
+        kctl_net::create_temporary_beside(path, 0o644)
+            .map_err(|e| write_error(path, option, &e))?,
+    )
 }
 
-fn not_written(path: &Path, option: &str, error: &io::Error) -> Fault {
+fn write_error(path: &Path, option: &str, error: &io::Error) -> Fault {
     Fault::new(Code::PACK_FAILED, format!("{}: {error}", path.display()))
         .hint(format!("choose another place with {option}"))
 }

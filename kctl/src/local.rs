@@ -45,7 +45,7 @@ pub async fn run(
 
     let work = async {
         let kong = daemons.ready().await?;
-        if request.effect != Effect::Steers {
+        if request.effect != Effect::Intervenes {
             settle::earlier_work(&client, &request).await?;
         }
         if request.changes_plugins {

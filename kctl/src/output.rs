@@ -23,22 +23,29 @@ pub struct Printer {
 pub type Table = Vec<Vec<String>>;
 
 /// A table with these titles.
-pub fn titled(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Table {
-    widened(titles, &[], false, rows)
+pub fn build_table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Table {
+    build_wide_table(titles, &[], false, rows)
 }
 
-/// A table whose last columns, titled `more`, show only in the wide format.
-pub fn widened(
+/// Builds a table whose last columns, `wide_titles`, are shown only in the wide format.
+pub fn build_wide_table(
     titles: &[&str],
-    more: &[&str],
+    wide_titles: &[&str],
     wide: bool,
     rows: impl Iterator<Item = Vec<String>>,
 ) -> Table {
-    let titles = [titles, if wide { more } else { &[] }].concat();
-    let head = titles.iter().map(|title| (*title).to_owned()).collect();
-    std::iter::once(head)
-        .chain(rows.map(|row| row.into_iter().take(titles.len()).collect()))
-        .collect()
+    let mut header: Vec<String> = titles.iter().map(ToString::to_string).collect();
+    if wide {
+        header.extend(wide_titles.iter().map(ToString::to_string));
+    }
+
+    let columns = header.len();
+    let mut table = vec![header];
+    for mut row in rows {
+        row.truncate(columns);
+        table.push(row);
+    }
+    table
 }
 
 impl Printer {
@@ -64,10 +71,11 @@ impl Printer {
 
     /// Renders a table, without its header row under `--no-headers`.
     pub fn table(&self, table: &Table) -> String {
-        render(table.get(usize::from(!self.headers)..).unwrap_or_default())
+        let first_row = if self.headers { 0 } else { 1 };
+        render_table(table.get(first_row..).unwrap_or_default())
     }
 
-    /// Prints one value: as `text` in a table format, else serialized.
+    /// Prints one value: `text` in a table format, `name` with `-o name`, else the serialized value.
     pub fn one<T: Serialize>(
         &self,
         value: &T,
@@ -76,8 +84,8 @@ impl Printer {
     ) -> Outcome {
         self.text(&match self.format {
             Format::Table | Format::Wide => text(),
-            Format::Json | Format::Sarif => pretty(value) + "\n",
-            Format::Jsonl => json(value) + "\n",
+            Format::Json | Format::Sarif => to_pretty_json(value) + "\n",
+            Format::Jsonl => to_json(value) + "\n",
             Format::Yaml => serde_norway::to_string(value).unwrap_or_default(),
             Format::Name => format!("{name}\n"),
         })
@@ -88,7 +96,7 @@ impl Printer {
         write(text.as_bytes())
     }
 
-    /// Prints several values: as a table, or serialized.
+    /// Prints several values: as a table, by name, or serialized. `table` gets `true` for `-o wide`.
     pub fn many<T: Serialize>(
         &self,
         values: &[T],
@@ -96,8 +104,8 @@ impl Printer {
         table: impl FnOnce(bool) -> Table,
     ) -> Outcome {
         match self.format {
-            Format::Jsonl => self.text(&lines("", values.iter().map(json))),
-            Format::Name => self.text(&lines("", values.iter().map(name))),
+            Format::Jsonl => self.text(&prefix_lines("", values.iter().map(to_json))),
+            Format::Name => self.text(&prefix_lines("", values.iter().map(name))),
             format => self.one(&values, "", || self.table(&table(format == Format::Wide))),
         }
     }
@@ -107,27 +115,27 @@ impl Printer {
 pub fn write(bytes: &[u8]) -> Outcome {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
-        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Err(CliError::Unread),
+        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Err(CliError::OutputClosed),
         written => Ok(written?),
     }
 }
 
 /// Prints warnings to standard error, because scripts read standard output.
 pub fn warn(warnings: impl IntoIterator<Item: Display>) {
-    eprint!("{}", lines("▲ ", warnings));
+    eprint!("{}", prefix_lines("▲ ", warnings));
 }
 
-fn json<T: Serialize>(value: &T) -> String {
+fn to_json<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 
-fn pretty<T: Serialize>(value: &T) -> String {
+fn to_pretty_json<T: Serialize>(value: &T) -> String {
     let value = serde_json::to_value(value).unwrap_or_default();
     serde_json::to_string_pretty(&value).unwrap_or_default()
 }
 
 /// A line for each item, after `prefix`.
-pub fn lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> String {
+pub fn prefix_lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> String {
     items
         .into_iter()
         .map(|item| format!("{prefix}{item}\n"))
@@ -135,7 +143,7 @@ pub fn lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> String {
 }
 
 /// `FILE:LINE: ` before a message, as far as they are known.
-pub fn place(file: &str, line: usize) -> String {
+pub fn format_location(file: &str, line: usize) -> String {
     match (file, line) {
         ("", _) => String::new(),
         (file, 0) => format!("{file}: "),
@@ -144,13 +152,13 @@ pub fn place(file: &str, line: usize) -> String {
 }
 
 /// Aligns the columns; each is as wide as its widest cell.
-pub fn render(table: &[Vec<String>]) -> String {
+pub fn render_table(table: &[Vec<String>]) -> String {
     let columns = table.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |c: usize| {
+    let width = |column: usize| {
         table
             .iter()
-            .filter_map(|r| r.get(c))
-            .map(|t| t.chars().count())
+            .filter_map(|row| row.get(column))
+            .map(|cell| cell.chars().count())
             .max()
             .unwrap_or(0)
     };
@@ -173,12 +181,12 @@ pub fn symbol(word: &str) -> &'static str {
 }
 
 /// A state after its symbol: `✔ Live`.
-pub fn marked(word: &str) -> String {
+pub fn with_symbol(word: &str) -> String {
     format!("{} {word}", symbol(word))
 }
 
 /// Counts states, the rarest first: `✖ 3 Lost, ✔ 997 Live`.
-pub fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
+pub fn count_states<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for word in words {
         *counts.entry(word).or_default() += 1;
@@ -194,7 +202,7 @@ pub fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// The items in the natural order of their names: kong-2 before kong-10.
-pub fn natural<T>(items: &[T], name: impl Fn(&T) -> &String) -> Vec<&T> {
+pub fn sort_naturally<T>(items: &[T], name: impl Fn(&T) -> &String) -> Vec<&T> {
     let mut items: Vec<_> = items.iter().collect();
     items.sort_by(|a, b| alphanumeric_sort::compare_str(name(a), name(b)));
     items
@@ -204,7 +212,8 @@ pub fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.into()
 }
 
-pub fn time(t: Option<&prost_types::Timestamp>) -> String {
-    t.and_then(|t| jiff::Timestamp::new(t.seconds, t.nanos).ok())
-        .map_or("-".into(), |t| format!("{t:.0}"))
+pub fn format_time(timestamp: Option<&prost_types::Timestamp>) -> String {
+    timestamp
+        .and_then(|timestamp| jiff::Timestamp::new(timestamp.seconds, timestamp.nanos).ok())
+        .map_or("-".into(), |timestamp| format!("{timestamp:.0}"))
 }

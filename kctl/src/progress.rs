@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use self::lines::Lines;
+pub use self::waits::{Waits, is_ordinary};
 use futures_util::future::try_join_all;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle as BarStyle};
 use kctl_shared::attention::names;
@@ -18,12 +20,10 @@ use kctl_shared::operation_log::title;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
 use kctl_shared::spec::StepWord;
 
-use self::lines::Lines;
-pub use self::waits::{Waits, is_ordinary};
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
-use crate::output::render;
+use crate::output::render_table;
 
 /// Widest bar on a terminal.
 const BAR: u64 = 18;
@@ -316,7 +316,7 @@ pub fn evidence(view: &OperationView) -> String {
         .collect();
     let table: Vec<Vec<String>> = std::iter::once(head).chain(sides).collect();
     if table.len() > 1 {
-        render(&table)
+        render_table(&table)
     } else {
         String::new()
     }
@@ -328,7 +328,7 @@ pub fn verdicts(client: &Client, views: &[OperationView]) -> Outcome {
     if each.iter().all(Result::is_ok) {
         Ok(())
     } else {
-        Err(CliError::Operation)
+        Err(CliError::OperationFailed)
     }
 }
 
@@ -444,5 +444,5 @@ pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
         client.advice("kctl operation status"),
         view.id
     );
-    Err(CliError::Operation)
+    Err(CliError::OperationFailed)
 }

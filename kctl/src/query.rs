@@ -1,4 +1,4 @@
-//! Lists and shows plugins, nodes and members.
+//! Read-only requests to the control plane that several commands share.
 
 use kctl_package::KnownKong;
 use kctl_shared::fault::Fault;
@@ -60,6 +60,7 @@ pub async fn group_nodes(ctx: &CommandContext, group: &str) -> Result<Vec<NodeVi
 pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownKong>, Fault> {
     let mut nodes = group_nodes(ctx, group).await?;
     nodes.retain(|node| !node.kong_version.is_empty());
+    // Keep one node for each version, a live one if possible.
     nodes.sort_by_key(|node| {
         (
             kong_numbers(&node.kong_version).to_owned(),

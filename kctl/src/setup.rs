@@ -19,7 +19,7 @@ use kctl_shared::certificate::JoinRole;
 use serde::Serialize;
 
 use crate::fail::Outcome;
-use crate::output::{Printer, lines};
+use crate::output::{Printer, prefix_lines};
 use plan::Plan;
 
 /// The command with which a machine joins. The token is its last word, and scripts rely on that.
@@ -76,12 +76,12 @@ pub fn report(
     };
 
     printer.one(&report, name, || {
-        let warnings = lines("▲ ", &plan.warnings);
+        let warnings = prefix_lines("▲ ", &plan.warnings);
         match done {
             Some(done) => warnings + &done,
             None => format!(
                 "Without --dry-run, kctl will:\n{}{warnings}",
-                lines("  ", &plan.steps)
+                prefix_lines("  ", &plan.steps)
             ),
         }
     })

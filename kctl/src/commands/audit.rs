@@ -14,7 +14,7 @@ use crate::cli::{AuditArgs, AuditCommand};
 use crate::client::ClusterApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Printer, Table, time, widened};
+use crate::output::{Printer, Table, build_wide_table, format_time};
 
 /// The result of `verify`: `{"records","first","last","head"}`.
 #[derive(Serialize)]
@@ -119,7 +119,7 @@ fn table(records: &[AuditRecord], wide: bool) -> Table {
             .collect();
         vec![
             r.seq.to_string(),
-            time(r.created_at.as_ref()),
+            format_time(r.created_at.as_ref()),
             r.who.clone(),
             r.verb.clone(),
             on.join(" "),
@@ -130,7 +130,7 @@ fn table(records: &[AuditRecord], wide: bool) -> Table {
             r.hash.clone(),
         ]
     };
-    widened(
+    build_wide_table(
         &["SEQ", "TIME", "WHO", "WHAT", "ON", "REASON", "DETAIL"],
         &["REQUEST", "INDEX", "HASH"],
         wide,

@@ -23,7 +23,7 @@ use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, time, titled};
+use crate::output::{Table, build_table, format_time};
 use crate::query::{get_cluster, who_am_i};
 use crate::setup::join_command;
 
@@ -59,7 +59,7 @@ fn describe(caller: &CallerView) -> String {
         format!(" of group {group}")
     };
     let until = expires_at
-        .map(|at| format!(", until {}", time(Some(&at))))
+        .map(|at| format!(", until {}", format_time(Some(&at))))
         .unwrap_or_default();
     format!("{name}: {role}{limit}{until}")
 }
@@ -219,10 +219,10 @@ fn table(tokens: &[TokenView]) -> Table {
             group,
             t.state.clone(),
             used,
-            time(t.expires_at.as_ref()),
+            format_time(t.expires_at.as_ref()),
         ]
     };
-    titled(
+    build_table(
         &["ID", "NAME", "ROLE", "GROUP", "STATE", "USED", "EXPIRES"],
         tokens.iter().map(row),
     )

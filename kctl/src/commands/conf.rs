@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::cli::{ConfCommand, ConfEditArgs, ConfFileArgs};
 use crate::fail::{CliError, Outcome};
-use crate::output::{Printer, lines, warn};
+use crate::output::{Printer, prefix_lines, warn};
 
 /// How many lines `diff` looks ahead for the next line that both texts have.
 const AHEAD: usize = 200;
@@ -81,7 +81,7 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
     };
     warn(&listed.warnings);
     let names = listed.plugins.join("\n");
-    printer.one(&listed, &names, || lines("", &listed.plugins))
+    printer.one(&listed, &names, || prefix_lines("", &listed.plugins))
 }
 
 fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
@@ -136,7 +136,11 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
             }
             (true, false) => "would be edited (nothing was written)",
         };
-        format!("{}✔ {} {what}\n", lines("", &edited.diff), edited.conf)
+        format!(
+            "{}✔ {} {what}\n",
+            prefix_lines("", &edited.diff),
+            edited.conf
+        )
     })
 }
 

@@ -15,7 +15,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 use kctl_source::Request;
 
-use super::plugin::change::request_id;
+use super::plugin::change::choose_request_id;
 use super::plugin::install;
 use crate::cli::{
     ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs, WatchArgs,
@@ -105,7 +105,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     let differs = !report.changes.is_empty() || !report.installs.is_empty();
     report.print(ctx)?;
     if args.exit_code && differs {
-        Err(CliError::Found { errors: false })
+        Err(CliError::ProblemsFound { errors: false })
     } else {
         Ok(())
     }
@@ -239,9 +239,9 @@ fn agree(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     if flow.yes {
         return Ok(());
     }
-    confirmation::can_ask("changing plugin configurations")?;
+    confirmation::ensure_terminal("changing plugin configurations")?;
     eprint!("{}", report.text());
-    confirmation::typed("yes", "yes")
+    confirmation::require_typed_word("yes", "yes")
 }
 
 async fn compare(
@@ -260,7 +260,7 @@ async fn change(
     watch: WatchArgs,
     fingerprint: Option<String>,
 ) -> Outcome {
-    let request_id = request_id(&flow.request_id)?;
+    let request_id = choose_request_id(&flow.request_id)?;
     let comparison = compare(ctx, &request).await?;
     let planned = fingerprint.is_some();
     if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {

@@ -9,7 +9,7 @@ use toml_edit::value;
 use crate::cli::ContextCommand;
 use crate::context::{self, Context};
 use crate::fail::Outcome;
-use crate::output::{Printer, titled};
+use crate::output::{Printer, build_table};
 
 pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
     match command {
@@ -71,7 +71,7 @@ fn list(printer: &Printer) -> Outcome {
             c.endpoints.join(", "),
         ]
     };
-    let table = titled(
+    let table = build_table(
         &["CURRENT", "NAME", "LOGGED IN", "ENDPOINTS"],
         file.contexts.iter().map(row),
     );

@@ -335,6 +335,6 @@ async fn kctl(plan: &Plan, args: &[&str]) -> Outcome {
     if command.kill_on_drop(true).status().await?.success() {
         Ok(())
     } else {
-        Err(CliError::Operation)
+        Err(CliError::OperationFailed)
     }
 }

@@ -16,7 +16,7 @@ use crate::fail::{CliError, Outcome};
 fn verdict(findings: &[Finding]) -> Outcome {
     match findings.iter().map(|f| f.severity).min() {
         None => Ok(()),
-        Some(worst) => Err(CliError::Found {
+        Some(worst) => Err(CliError::ProblemsFound {
             errors: worst == Severity::Error,
         }),
     }

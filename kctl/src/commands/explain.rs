@@ -4,7 +4,7 @@ use kctl_shared::codes::{self, Code, Entry};
 use kctl_shared::fault::Fault;
 
 use crate::fail::Outcome;
-use crate::output::{Printer, Table, widened};
+use crate::output::{Printer, Table, build_wide_table};
 
 pub fn run(printer: &Printer, code: Option<&str>) -> Outcome {
     let Some(code) = code else {
@@ -33,5 +33,5 @@ fn unknown(code: &str) -> Fault {
 
 fn table(all: &[&Entry], wide: bool) -> Table {
     let row = |e: &&Entry| vec![e.code.to_string(), e.means.to_owned(), e.todo.to_owned()];
-    widened(&["CODE", "MEANS"], &["TO DO"], wide, all.iter().map(row))
+    build_wide_table(&["CODE", "MEANS"], &["TO DO"], wide, all.iter().map(row))
 }

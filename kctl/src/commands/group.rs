@@ -7,7 +7,7 @@ use crate::cli::{GroupArgs, GroupCommand, word};
 use crate::client::GroupApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, time, titled};
+use crate::output::{Table, build_table, format_time};
 
 pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: HoldChange| SetGroupRequest {
@@ -73,7 +73,7 @@ fn table(groups: &[GroupView]) -> Table {
             (Some(hold), ..) if hold.reason.is_empty() => "⏸ held".into(),
             (Some(hold), ..) => format!("⏸ held: {}", hold.reason),
             (None, true, _) => "✔ now".into(),
-            (None, false, opens) => format!("◷ from {}", time(opens.as_ref())),
+            (None, false, opens) => format!("◷ from {}", format_time(opens.as_ref())),
         };
         let windows = if g.windows.is_empty() {
             "always".into()
@@ -103,7 +103,7 @@ fn table(groups: &[GroupView]) -> Table {
             windows,
         ]
     };
-    titled(
+    build_table(
         &[
             "GROUP",
             "NODES",

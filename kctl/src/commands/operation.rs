@@ -12,7 +12,7 @@ use crate::cli::{OperationCommand, ProgressStyle};
 use crate::client::OperationApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, time, widened};
+use crate::output::{Table, build_wide_table, format_time};
 use crate::progress;
 pub use describe::describe;
 use intervention::Action;
@@ -113,12 +113,12 @@ fn table(operations: &[OperationView], wide: bool) -> Table {
             o.plugins.join(","),
             o.version.clone(),
             format!("{} {}", describe::mark(o), o.phase),
-            time(o.created_at.as_ref()),
+            format_time(o.created_at.as_ref()),
             o.batch.clone(),
             o.reason.clone(),
         ]
     };
-    widened(
+    build_wide_table(
         &["ID", "KIND", "PLUGIN", "VERSION", "PHASE", "CREATED"],
         &["BATCH", "REASON"],
         wide,

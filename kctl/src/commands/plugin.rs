@@ -31,6 +31,7 @@ mod catalogue;
 pub mod change;
 mod release;
 pub mod source;
+pub mod summary;
 
 use super::config;
 use crate::cli::{PluginCommand, RemoveStep};
@@ -58,7 +59,7 @@ pub async fn run(
                 };
                 lint::run(printer, client.as_ref(), &args, source).await
             };
-            source::locally(
+            source::run_without_cluster(
                 &args.source,
                 Some(args.judge.kong.unwrap_or_default()),
                 lint,
@@ -67,16 +68,18 @@ pub async fn run(
         }
         PluginCommand::Pack(args) => {
             let kong = Some(args.judge.kong.unwrap_or_default());
-            source::locally(&args.source, kong, async |source| {
+            source::run_without_cluster(&args.source, kong, async |source| {
                 pack::run(printer, &args, source)
             })
             .await
         }
-        PluginCommand::Export(args) if args.installed => export::installed(&ctx()?, &args).await,
-        PluginCommand::Export(args) => export::sources(printer, &args).await,
+        PluginCommand::Export(args) if args.installed => {
+            export::export_installed(&ctx()?, &args).await
+        }
+        PluginCommand::Export(args) => export::export_sources(printer, &args).await,
         PluginCommand::Keygen(args) => keygen::run(printer, &args),
         PluginCommand::Sign(args) => {
-            source::locally(&args.source, args.kong, async |source| {
+            source::run_without_cluster(&args.source, args.kong, async |source| {
                 sign::run(printer, &args, source)
             })
             .await
@@ -99,8 +102,8 @@ pub async fn run(
         PluginCommand::Enable(args) => enable::run(&ctx()?, args).await,
         PluginCommand::History(args) => history::run(&ctx()?, args).await,
         PluginCommand::Undo(args) => undo::run(&ctx()?, *args).await,
-        PluginCommand::Pin { pin, version } => pin::pin(&ctx()?, pin, version, false).await,
-        PluginCommand::Unpin(args) => pin::pin(&ctx()?, args, None, true).await,
+        PluginCommand::Pin { pin, version } => pin::pin(&ctx()?, pin, version).await,
+        PluginCommand::Unpin(args) => pin::unpin(&ctx()?, args).await,
         PluginCommand::List => list::run(&ctx()?).await,
         PluginCommand::Get(args) => get::run(&ctx()?, args.name, args.group).await,
     }

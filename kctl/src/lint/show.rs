@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::report::{Finding, LintReport, Verdict};
 use super::rules::{self, Severity};
-use crate::output::place;
+use crate::output::format_location;
 
 /// Lists the findings, each with what to do. Notes are only counted, unless `notes` is set.
 pub fn human(reports: &[LintReport], notes: bool) -> String {
@@ -54,7 +54,7 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
 }
 
 fn one(finding: &Finding) -> String {
-    let place = place(&finding.file, finding.line as usize);
+    let place = format_location(&finding.file, finding.line as usize);
     // Lua's own message may begin with the same place.
     let message = finding
         .message

@@ -52,11 +52,11 @@ pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Ou
 
 pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
     if !yes && !args.dry_run {
-        confirmation::can_ask("removing a member")?;
+        confirmation::ensure_terminal("removing a member")?;
         eprintln!(
             "Member {id} will be removed from the control plane. Its id cannot be used again."
         );
-        confirmation::typed("the member's id", &id.to_string())?;
+        confirmation::require_typed_word("the member's id", &id.to_string())?;
     }
     let request = RemoveMemberRequest {
         id,

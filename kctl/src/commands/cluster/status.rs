@@ -4,7 +4,7 @@ use kctl_shared::proto::v1::ClusterView;
 
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, marked, titled};
+use crate::output::{Table, build_table, with_symbol};
 use crate::query::get_cluster;
 
 pub async fn run(ctx: &CommandContext) -> Outcome {
@@ -24,7 +24,7 @@ pub fn member_table(view: &ClusterView) -> Table {
             m.id.to_string(),
             m.address.clone(),
             m.role.clone(),
-            marked(&m.state),
+            with_symbol(&m.state),
             m.applied_index.to_string(),
             artifacts,
             match m.feature_level {
@@ -33,7 +33,7 @@ pub fn member_table(view: &ClusterView) -> Table {
             },
         ]
     };
-    titled(
+    build_table(
         &[
             "MEMBER",
             "ADDRESS",

@@ -31,7 +31,7 @@ pub struct Files {
 impl Files {
     /// Reads all files as one configuration. Prints their problems, if any, and fails then.
     pub fn read(ctx: &CommandContext, args: &FilesArgs) -> Outcome<Self> {
-        Self::parse(args).or_else(|report| report.print(ctx).and(Err(CliError::Findings)))
+        Self::parse(args).or_else(|report| report.print(ctx).and(Err(CliError::LintErrors)))
     }
 
     /// The error is a report that has only problems.

@@ -15,9 +15,9 @@ use super::report::DiffOutput;
 use crate::cli::{ConfigUndoArgs, FlowArgs, ProgressStyle};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::request_id;
+use crate::commands::plugin::change::choose_request_id;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, lines, time, titled};
+use crate::output::{Table, build_table, format_time, prefix_lines};
 use crate::progress::Waits;
 
 const POLL: Duration = Duration::from_millis(300);
@@ -100,7 +100,7 @@ pub async fn until_applied(
             ctx.printer.one(&inline_json(&report), &name, String::new)?;
         }
         eprint!("{}", ctx.client.advice(undone(&own, harm, &applied, group)));
-        return Err(CliError::Operation);
+        return Err(CliError::OperationFailed);
     }
 
     ctx.printer.one(&inline_json(&report), &name, || {
@@ -134,7 +134,7 @@ pub async fn until_applied(
     if applied.refused.is_empty() {
         Ok(())
     } else {
-        Err(CliError::Operation)
+        Err(CliError::OperationFailed)
     }
 }
 
@@ -189,7 +189,7 @@ pub async fn history(ctx: &CommandContext, group: &str) -> Outcome {
         let mut text = ctx.printer.table(&table(&history.revisions));
         if history.drifted > 0 {
             text += &format!("\n▲ changed without kctl: {}\n", history.drifted);
-            text += &lines("  ", &history.drift);
+            text += &prefix_lines("  ", &history.drift);
         }
         text
     })
@@ -211,12 +211,12 @@ fn table(revisions: &[ConfigRevisionView]) -> Table {
             r.number.to_string(),
             r.count.to_string(),
             r.summary.clone(),
-            time(r.created_at.as_ref()),
+            format_time(r.created_at.as_ref()),
             state,
             r.reason.clone(),
         ]
     };
-    titled(
+    build_table(
         &[
             "REVISION",
             "CONFIGURATIONS",
@@ -233,7 +233,7 @@ pub async fn undo(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let request = UndoConfigsRequest {
         group: args.group.group.clone(),
         to: args.to.unwrap_or_default(),
-        request_id: request_id(&args.flow.request_id)?,
+        request_id: choose_request_id(&args.flow.request_id)?,
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };

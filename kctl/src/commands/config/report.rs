@@ -16,7 +16,7 @@ use super::inline_json::inline_json;
 use super::plugins::Install;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::place;
+use crate::output::format_location;
 
 #[derive(Debug, Default, Serialize)]
 pub struct DiffOutput {
@@ -161,7 +161,7 @@ impl DiffOutput {
         if self.problems.is_empty() {
             Ok(())
         } else {
-            Err(CliError::Findings)
+            Err(CliError::LintErrors)
         }
     }
 
@@ -215,7 +215,7 @@ impl DiffOutput {
 impl ProblemOutput {
     fn text(&self) -> String {
         let FilePosition { file, line, path } = &self.place;
-        let place = place(file, *line);
+        let place = format_location(file, *line);
         let path = if path.is_empty() {
             String::new()
         } else {

@@ -12,7 +12,7 @@ use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, marked, titled};
+use crate::output::{Table, build_table, with_symbol};
 
 pub async fn configs(
     ctx: &CommandContext,
@@ -69,12 +69,12 @@ fn table(views: &[ConfigView]) -> Table {
             if view.state.is_empty() {
                 "-".into()
             } else {
-                marked(&view.state)
+                with_symbol(&view.state)
             },
             config.id,
         ]
     };
-    titled(
+    build_table(
         &[
             "PLUGIN",
             "SCOPE",
@@ -201,7 +201,7 @@ fn effective(views: &[ConfigView]) -> Table {
             config.id,
         ]
     };
-    titled(
+    build_table(
         &["PLUGIN", "KONG USES", "SCOPE", "ID"],
         views.iter().map(row),
     )

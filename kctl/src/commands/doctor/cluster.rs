@@ -14,7 +14,7 @@ use super::{show, status, verdict};
 use crate::cli::DoctorArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::lines;
+use crate::output::prefix_lines;
 use crate::query;
 
 #[derive(Serialize)]
@@ -69,7 +69,7 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
         findings,
         passed,
     };
-    let text = || show::findings(&together(&report.findings)) + &lines("✔ ", &report.passed);
+    let text = || show::findings(&together(&report.findings)) + &prefix_lines("✔ ", &report.passed);
     ctx.printer.one(&report, report.status, text)?;
 
     if args.fix && !report.findings.is_empty() {

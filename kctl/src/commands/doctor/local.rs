@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::{permitted, show, status, verdict};
 use crate::cli::DoctorArgs;
 use crate::fail::Outcome;
-use crate::output::{Printer, lines};
+use crate::output::{Printer, prefix_lines};
 
 /// Limit of repair rounds: one repair may reveal the next problem.
 const ROUNDS: usize = 3;
@@ -149,8 +149,8 @@ fn tell(what: &str) {
 
 fn text(report: &Report) -> String {
     let mut out = show::findings(&report.findings);
-    out += &lines("✔ ", &report.passed);
-    out += &lines("✔ fixed ", &report.fixed);
-    out += &lines("× not fixed: ", &report.not_fixed);
+    out += &prefix_lines("✔ ", &report.passed);
+    out += &prefix_lines("✔ fixed ", &report.fixed);
+    out += &prefix_lines("× not fixed: ", &report.not_fixed);
     out
 }

@@ -2,7 +2,7 @@
 
 use kctl_doctor::{Finding, Repair, Severity};
 
-use crate::output::lines;
+use crate::output::prefix_lines;
 
 /// Column of the code; a longer message moves it to the right.
 const COLUMN: usize = 72;
@@ -26,11 +26,11 @@ fn one(finding: &Finding) -> String {
         format!("{node}{}", finding.message),
         finding.code
     );
-    out.push_str(&lines("    ", &finding.details));
+    out.push_str(&prefix_lines("    ", &finding.details));
     if let Some(words) = &finding.kong_says {
         out.push_str(&format!("    Kong said: \"{words}\"\n"));
     }
-    out.push_str(&lines("    follows from ", &finding.follows));
+    out.push_str(&prefix_lines("    follows from ", &finding.follows));
     if !finding.fix.is_empty() {
         let how = match (finding.can_fix, finding.asks, &finding.repair) {
             (false, ..) => "",

@@ -10,7 +10,8 @@ use kctl_shared::proto::v1::{
 use crate::cli::{AdoptArgs, FlowArgs};
 use crate::client::{Client, NodeApi, PluginApi};
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::{finish, install_request, took};
+use crate::commands::plugin::change::{build_install_request, finish};
+use crate::commands::plugin::summary::describe_duration;
 use crate::fail::Outcome;
 use crate::query::get_node;
 
@@ -49,7 +50,7 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
         Some(view) => format!(
             "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
             view.id,
-            took(view)
+            describe_duration(view)
         ),
         None => format!("✔ kctl already manages {plugin} {version}\n"),
     })
@@ -103,7 +104,7 @@ pub async fn start(
         set_nginx: set_nginx.then_some(true),
         allow_shadow: placed,
         adopt: true,
-        ..install_request(&group, flow)?
+        ..build_install_request(&group, flow)?
     };
     Ok((collected, client.unary(PluginApi::install, request).await?))
 }

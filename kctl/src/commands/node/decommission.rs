@@ -23,7 +23,7 @@ const KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but
 pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     let dry_run = args.why.dry_run;
     if !args.yes && !dry_run && !args.cancel {
-        confirmation::can_ask("decommissioning a node")?;
+        confirmation::ensure_terminal("decommissioning a node")?;
         let what = match (args.attest, args.keep_plugins) {
             (true, _) => "will be forgotten at once",
             (_, true) => "will keep its plugins, but kctl will no longer manage them",
@@ -33,7 +33,7 @@ pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
             "{} {what}. Its agent will be rejected until you approve it.",
             args.node
         );
-        confirmation::typed("the node's name", &args.node)?;
+        confirmation::require_typed_word("the node's name", &args.node)?;
     }
     if args.keep_plugins || args.cancel {
         ctx.client

@@ -6,7 +6,7 @@ use kctl_shared::reach::state_on;
 
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, marked, natural, or_dash, symbol, titled};
+use crate::output::{Table, build_table, or_dash, sort_naturally, symbol, with_symbol};
 use crate::query::all_nodes;
 
 pub async fn run(ctx: &CommandContext) -> Outcome {
@@ -14,7 +14,7 @@ pub async fn run(ctx: &CommandContext) -> Outcome {
     ctx.printer.many(
         &nodes,
         |n| format!("node/{}", n.id),
-        |_| node_table(natural(&nodes, |n| &n.id)),
+        |_| node_table(sort_naturally(&nodes, |n| &n.id)),
     )
 }
 
@@ -28,7 +28,7 @@ pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
         vec![
             n.id.clone(),
             n.group.clone(),
-            marked(&n.state),
+            with_symbol(&n.state),
             format!("{} {}", n.kong_version, n.kong_state),
             match (would_restart(n), n.ready) {
                 (false, _) => "✖ would not restart",
@@ -40,7 +40,7 @@ pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
             plugins.join(", "),
         ]
     };
-    titled(
+    build_table(
         &[
             "NODE", "GROUP", "STATE", "KONG", "READY", "AGENT", "PLUGINS",
         ],

@@ -7,7 +7,10 @@ use kctl_shared::evidence::rolled_back;
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
-use crate::output::{Printer, counts, marked, natural, render, symbol, time, titled};
+use crate::output::{
+    Printer, build_table, count_states, format_time, render_table, sort_naturally, symbol,
+    with_symbol,
+};
 use crate::progress::evidence;
 
 pub fn describe(printer: &Printer, view: &OperationView) -> String {
@@ -23,17 +26,17 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
         vec![
             step.name.clone(),
             wave,
-            marked(&step.phase),
+            with_symbol(&step.phase),
             nodes(step, limit),
         ]
     };
-    out.push_str(&render(&titled(
+    out.push_str(&render_table(&build_table(
         &["STEP", "WAVE", "PHASE", "NODES"],
         view.steps.iter().map(row),
     )));
     out.push_str(&evidence(view));
 
-    for excuse in natural(&view.excused, |excuse| &excuse.node)
+    for excuse in sort_naturally(&view.excused, |excuse| &excuse.node)
         .into_iter()
         .take(limit)
     {
@@ -81,7 +84,7 @@ fn head(view: &OperationView) -> String {
         out.push_str(&format!(
             "id {}   created {}\n",
             view.id,
-            time(view.created_at.as_ref())
+            format_time(view.created_at.as_ref())
         ));
     }
     if !view.batch.is_empty() {
@@ -97,7 +100,7 @@ fn head(view: &OperationView) -> String {
 }
 
 fn nodes(step: &StepView, limit: usize) -> String {
-    let nodes = natural(&step.nodes, |node| &node.node);
+    let nodes = sort_naturally(&step.nodes, |node| &node.node);
     let mut parts = Vec::new();
     if nodes.len() <= limit {
         parts.extend(
@@ -116,7 +119,7 @@ fn nodes(step: &StepView, limit: usize) -> String {
         } else {
             format!("; failed: {}", names(&failed))
         };
-        parts.push(counts(nodes.iter().map(|node| node.status.as_str())) + &failed);
+        parts.push(count_states(nodes.iter().map(|node| node.status.as_str())) + &failed);
     }
     if step.forgotten > 0 && (!parts.is_empty() || step.summary.is_empty()) {
         parts.push(format!("{} more without details", step.forgotten));
@@ -135,11 +138,11 @@ fn waits(waits: &[WaitingOn], limit: usize) -> String {
         format!(
             "waiting on {} since {}: {}\n",
             on.trim_start(),
-            time(wait.since.as_ref()),
+            format_time(wait.since.as_ref()),
             wait.message
         )
     };
-    let waits = natural(waits, |wait| &wait.node);
+    let waits = sort_naturally(waits, |wait| &wait.node);
     if waits.len() <= limit {
         return waits.iter().map(|wait| line(&wait.node, wait)).collect();
     }

@@ -8,7 +8,7 @@ use super::{batches, describe};
 use crate::cli::{FollowArgs, InterventionArgs};
 use crate::client::OperationApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::request_id;
+use crate::commands::plugin::change::choose_request_id;
 use crate::fail::Outcome;
 use crate::progress;
 
@@ -23,7 +23,7 @@ pub enum Action {
 
 fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
-        request_id: request_id(&args.request_id)?,
+        request_id: choose_request_id(&args.request_id)?,
         id: args.id.clone(),
         reason: args.why.reason.text.clone(),
         dry_run: args.why.dry_run,

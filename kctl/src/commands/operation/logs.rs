@@ -5,7 +5,7 @@ use kctl_shared::operation_log::{self, Line};
 use super::batches;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, or_dash, time, titled};
+use crate::output::{Table, build_table, format_time, or_dash};
 
 pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = batches::find(ctx, id).await?;
@@ -19,14 +19,14 @@ fn table(lines: &[Line]) -> Table {
     let row = |l: &Line| {
         let why = format!("{} {}", l.code, l.message);
         vec![
-            time(l.at.as_ref()),
+            format_time(l.at.as_ref()),
             or_dash(&l.step),
             or_dash(&l.node),
             l.what.clone(),
             why.trim().to_owned(),
         ]
     };
-    titled(
+    build_table(
         &["TIME", "STEP", "NODE", "WHAT", "WHY"],
         lines.iter().map(row),
     )

@@ -1,4 +1,7 @@
-//! Commands for several plugins: their operations start together and are shown together.
+//! Follows a batch and prints its results.
+//!
+//! A command that names several plugins starts one operation for each. These operations form a
+//! batch: they start together and are shown together.
 
 use std::collections::BTreeMap;
 
@@ -7,121 +10,129 @@ use kctl_shared::preview;
 use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted, OperationView};
 use serde_json::json;
 
-use super::change;
+use super::{change, summary};
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::Outcome;
-use crate::output::{lines, warn};
+use crate::output::{prefix_lines, warn};
 use crate::progress;
 
-/// Finishes a command for `plugins`, which have the order of `accepted`: prints the plan or the ids, or follows all
-/// operations until they end. The command fails if one of them does.
+/// Ends a command for `plugins`, which have the order of `accepted`: prints the plan of a dry run,
+/// the ids with `--detach`, or follows all operations to their end. Fails if one of them fails.
 ///
-/// `line` formats the result of a successful operation with what is left to do. It gets `None` if there was nothing to
-/// do.
+/// `describe_success` gets a plugin's name, its operation (`None` if there was nothing to do) and
+/// the leader's note about what is left to do.
 pub async fn finish(
     ctx: &CommandContext,
     accepted: BatchAccepted,
     flow: &FlowArgs,
     plugins: &[String],
-    line: impl Fn(&str, Option<&OperationView>, &str) -> String,
+    describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> Outcome {
     warn(accepted.operations.iter().flat_map(|part| &part.warnings));
-    let name = plugins
-        .iter()
-        .map(|p| format!("plugin/{p}"))
-        .collect::<Vec<_>>()
-        .join("\n");
     if flow.dry_run {
-        return plan(ctx, &accepted, plugins, &name, line);
+        return print_plan(ctx, &accepted, plugins, describe_success);
     }
 
-    let notes: BTreeMap<String, String> = accepted
-        .operations
-        .iter()
-        .filter_map(|a| Some((a.operation.as_ref()?.id.clone(), a.note.clone())))
-        .collect();
-    let views: Vec<Option<OperationView>> = accepted
-        .operations
-        .into_iter()
-        .map(|a| a.operation)
-        .collect();
-    let named = plugins
-        .iter()
-        .zip(&views)
-        .filter_map(|(p, v)| Some((p.clone(), v.as_ref()?.id.clone())));
-    let begun: Vec<(String, String)> = named.collect();
-    let ids: Vec<&str> = begun.iter().map(|(_, id)| id.as_str()).collect();
-
+    let mut unchanged_plugins = Vec::new();
+    let mut plugins_and_ids = Vec::new();
+    let mut notes_by_id = BTreeMap::new();
+    for (plugin, part) in plugins.iter().zip(&accepted.operations) {
+        match &part.operation {
+            Some(operation) => {
+                plugins_and_ids.push((plugin.clone(), operation.id.clone()));
+                notes_by_id.insert(&operation.id, part.note.as_str());
+            }
+            None => unchanged_plugins.push(plugin),
+        }
+    }
     if flow.detach {
-        let started: Vec<_> = views.iter().flatten().collect();
-        let shown = json!({"batch": accepted.batch, "operations": started});
-        return ctx.printer.one(&shown, &ids.join("\n"), || lines("", &ids));
+        return print_ids(ctx, &accepted);
     }
 
-    let ended = progress::follow_all(
+    let operations = progress::follow_all(
         &ctx.client,
-        &begun,
+        &plugins_and_ids,
         flow.progress,
         flow.timeout,
         progress::is_done,
     )
     .await?;
-    change::warn_of_next_start(ctx, &ended).await;
+    change::warn_of_node_conditions(ctx, &operations).await;
 
-    let satisfied = plugins
-        .iter()
-        .zip(&views)
-        .filter(|(_, view)| view.is_none());
-    ctx.printer.one(
-        &json!({"batch": accepted.batch, "operations": ended}),
-        &name,
-        || {
-            let results = ended.iter().filter_map(|v| {
-                if progress::has_stopped(v) {
-                    return Some(change::stopped(v));
-                }
-                let note = notes.get(&v.id).map_or("", String::as_str);
-                (v.phase == Phase::Succeeded).then(|| line(&v.plugins.join(" "), Some(v), note))
-            });
-            satisfied
-                .map(|(plugin, _)| line(plugin, None, ""))
-                .chain(results)
-                .map(|text| ctx.client.advice(text))
-                .collect()
-        },
-    )?;
-    progress::verdicts(&ctx.client, &ended)
+    let output = json!({"batch": accepted.batch, "operations": operations});
+    ctx.printer.one(&output, &resource_names(plugins), || {
+        let mut results = Vec::new();
+        for plugin in unchanged_plugins {
+            results.push(describe_success(plugin, None, ""));
+        }
+        for view in &operations {
+            if progress::has_stopped(view) {
+                results.push(summary::describe_stopped_removal(view));
+            } else if view.phase == Phase::Succeeded {
+                let note = notes_by_id.get(&view.id).copied().unwrap_or_default();
+                results.push(describe_success(&view.plugins.join(" "), Some(view), note));
+            }
+        }
+        results
+            .into_iter()
+            .map(|text| ctx.client.advice(text))
+            .collect()
+    })?;
+    progress::verdicts(&ctx.client, &operations)
 }
 
-fn plan(
+/// The output for `-o name`.
+fn resource_names(plugins: &[String]) -> String {
+    let names: Vec<_> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
+    names.join("\n")
+}
+
+fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> Outcome {
+    let operations: Vec<_> = accepted
+        .operations
+        .iter()
+        .flat_map(|part| &part.operation)
+        .collect();
+    let ids: Vec<&str> = operations.iter().map(|view| view.id.as_str()).collect();
+    let output = json!({"batch": accepted.batch, "operations": operations});
+    ctx.printer
+        .one(&output, &ids.join("\n"), || prefix_lines("", &ids))
+}
+
+fn print_plan(
     ctx: &CommandContext,
     accepted: &BatchAccepted,
     plugins: &[String],
-    name: &str,
-    line: impl Fn(&str, Option<&OperationView>, &str) -> String,
+    describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> Outcome {
-    let json = |part: &OperationAccepted| {
-        let mut shown = serde_json::to_value(&part.operation).unwrap_or_default();
-        if let (Some(preview), Some(shown)) = (&part.preview, shown.as_object_mut()) {
-            shown.insert("preview".into(), json!(preview));
-        }
-        shown
-    };
-    let shown: Vec<_> = accepted.operations.iter().map(json).collect();
-    ctx.printer.one(
-        &json!({"batch": accepted.batch, "operations": shown}),
-        name,
-        || {
-            let text = |(plugin, part): (&String, &OperationAccepted)| match &part.operation {
-                Some(view) => {
-                    let before = part.preview.as_ref().map(preview::plan).unwrap_or_default();
-                    before + &operation::describe(&ctx.printer, view) + &change::below(&part.note)
-                }
-                None => line(plugin, None, ""),
+    let operations: Vec<_> = accepted.operations.iter().map(plan_to_json).collect();
+    let output = json!({"batch": accepted.batch, "operations": operations});
+    ctx.printer.one(&output, &resource_names(plugins), || {
+        let mut text = String::new();
+        for (plugin, part) in plugins.iter().zip(&accepted.operations) {
+            let Some(view) = &part.operation else {
+                text += &describe_success(plugin, None, "");
+                continue;
             };
-            plugins.iter().zip(&accepted.operations).map(text).collect()
-        },
-    )
+            if let Some(preview) = &part.preview {
+                text += &preview::plan(preview);
+            }
+            text += &operation::describe(&ctx.printer, view);
+            text += &summary::indent_note(&part.note);
+        }
+        text
+    })
+}
+
+/// Serializes a planned operation, with the preview of a removal as one more field.
+fn plan_to_json(part: &OperationAccepted) -> serde_json::Value {
+    let mut operation = serde_json::to_value(&part.operation).unwrap_or_default();
+    if let Some(preview) = &part.preview
+        && let Some(fields) = operation.as_object_mut()
+    {
+        fields.insert("preview".into(), json!(preview));
+    }
+    operation
 }

@@ -1,4 +1,5 @@
-//! `kctl plugin bundle`.
+//! `kctl plugin bundle`: downloads rocks and their dependencies into one tar file, from which a
+//! machine without a network can install them.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +11,7 @@ use kctl_shared::fault::Fault;
 use kctl_source::{Fetched, Reference, Request, Source};
 use serde::Serialize;
 
-use super::source::{self, Destination, NewLock, Terminal};
+use super::source::{self, Destination, Terminal};
 use crate::cli::BundleArgs;
 use crate::fail::Outcome;
 use crate::file;
@@ -25,7 +26,7 @@ struct BundleOutput {
 }
 
 pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
-    let references = Reference::parse_all(args.names.iter().map(Path::new), name)?;
+    let references = Reference::parse_all(args.names.iter().map(Path::new), parse_rock_name)?;
     let mut fetched =
         Fetched::new(Request::new(args.rocks.options(), references), &Terminal).await?;
 
@@ -36,69 +37,74 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
         may_ask: false,
     };
     let new_lock = source::add_dependencies(&mut fetched, &mut plugins, &destination).await?;
-    plugins.iter().try_for_each(check)?;
+    plugins.iter().try_for_each(ensure_packable)?;
 
-    // A rockspec and its sources have become one source rock.
     let mut lock = fetched.lock();
-    let mut files = bundle::Files::new();
-    for locked in &mut lock.rocks {
-        let Some(rock) = fetched
-            .rocks
-            .iter()
-            .find(|rock| rock.entry.name == locked.name)
-        else {
-            continue;
-        };
-        let bytes = std::fs::read(&rock.path)?;
-        locked.file = rock
-            .path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
-        locked.sha256 = Digest::of(&bytes);
-        files.insert(locked.file.clone(), bytes);
-    }
+    let files = read_rock_files(&fetched, &mut lock.rocks)?;
 
     let first = &fetched.rocks[0].entry;
     let file = args
         .file
         .unwrap_or_else(|| format!("{}-{}.bundle.tar", first.name, first.version).into());
-    let bytes = bundle::write(
-        &lock,
-        files,
-        file.extension().is_some_and(|e| e == "gz" || e == "tgz"),
-    )?;
+    let is_gzip = file.extension().is_some_and(|e| e == "gz" || e == "tgz");
+    let bytes = bundle::write(&lock, files, is_gzip)?;
     file::write(&file, &bytes, "--file")?;
-    new_lock.as_ref().map_or(Ok(()), NewLock::save)?;
+    if let Some(new_lock) = &new_lock {
+        new_lock.save()?;
+    }
 
-    let written = BundleOutput {
+    let output = BundleOutput {
         file,
         size: bytes.len(),
         sha256: Digest::of(&bytes),
         rocks: lock.rocks,
     };
-    let file = written.file.display().to_string();
-    printer.one(&written, &file, || {
+    let file = output.file.display().to_string();
+    printer.one(&output, &file, || {
         format!(
             "✔ bundled    {file}   for Kong {}, {:.1} KiB   {}\n  install it: kctl plugin install {file} --all-nodes\n",
             args.kong.unwrap_or_default(),
-            written.size as f64 / 1024.0,
-            written.sha256
+            output.size as f64 / 1024.0,
+            output.sha256
         )
     })
 }
 
-fn name(word: &Path) -> Result<Reference, Fault> {
-    let rock = Reference::rock(&word.to_string_lossy())?.filter(|_| !word.is_file());
-    rock.map(Reference::Rock).ok_or_else(|| {
-        Fault::new(Code::NAME_INVALID, format!("{} is not the name of a rock", word.display()))
-            .hint("for local sources, `kctl plugin pack PATH --rocks-server URL` writes one file with all dependencies")
-    })
+/// Reads the downloaded rocks, and updates their file names and digests in the lock. These change
+/// where a rockspec and its sources have become one source rock.
+fn read_rock_files(fetched: &Fetched, entries: &mut [LockedRock]) -> Outcome<bundle::Files> {
+    let mut files = bundle::Files::new();
+    for entry in entries {
+        let Some(rock) = fetched
+            .rocks
+            .iter()
+            .find(|rock| rock.entry.name == entry.name)
+        else {
+            continue;
+        };
+        let bytes = std::fs::read(&rock.path)?;
+        let file_name = rock.path.file_name().unwrap_or_default();
+        entry.file = file_name.to_string_lossy().into_owned();
+        entry.sha256 = Digest::of(&bytes);
+        files.insert(entry.file.clone(), bytes);
+    }
+    Ok(files)
 }
 
-/// Finds now what would fail on the machine without a network. Options of the install decide the rest.
-fn check(plugin: &Source) -> Result<(), Fault> {
+fn parse_rock_name(argument: &Path) -> Result<Reference, Fault> {
+    if let Some(rock) = Reference::rock(&argument.to_string_lossy())?
+        && !argument.is_file()
+    {
+        return Ok(Reference::Rock(rock));
+    }
+    let message = format!("{} is not the name of a rock", argument.display());
+    let hint = "for local sources, `kctl plugin pack PATH --rocks-server URL` writes one file with all dependencies";
+    Err(Fault::new(Code::NAME_INVALID, message).hint(hint))
+}
+
+/// Packs the plugin once, so that errors show here and not on the machine without a network.
+/// Ignores the errors that an option of the later install can avoid.
+fn ensure_packable(plugin: &Source) -> Result<(), Fault> {
     match plugin.pack(&LoadOptions {
         allow_native: true,
         allow_shadow: true,

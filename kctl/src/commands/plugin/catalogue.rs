@@ -1,4 +1,6 @@
 //! Finds the release in the cluster that `NAME` or `NAME@VERSION` stands for.
+//!
+//! The catalogue is the control plane's list of all uploaded releases, installed or not.
 
 use kctl_package::{MAX_VERSION, is_version};
 use kctl_shared::codes::Code;
@@ -13,7 +15,7 @@ use crate::fail::Outcome;
 use crate::query::{all_plugins, get_plugin};
 
 /// Splits `NAME[@VERSION]`.
-pub fn split(reference: &str) -> Result<(&str, Option<&str>), Fault> {
+pub fn split_reference(reference: &str) -> Result<(&str, Option<&str>), Fault> {
     match reference.split_once('@') {
         None => Ok((reference, None)),
         Some((name, version)) if is_version(version) => Ok((name, Some(version))),
@@ -28,7 +30,7 @@ pub fn split(reference: &str) -> Result<(&str, Option<&str>), Fault> {
 }
 
 /// All releases of a plugin, oldest first.
-async fn releases(ctx: &CommandContext, name: &str) -> Result<Vec<ReleaseView>, Fault> {
+async fn list_releases(ctx: &CommandContext, name: &str) -> Result<Vec<ReleaseView>, Fault> {
     let request = ReleasesRequest {
         name: name.to_owned(),
     };
@@ -39,37 +41,43 @@ async fn releases(ctx: &CommandContext, name: &str) -> Result<Vec<ReleaseView>, 
         .releases)
 }
 
-/// The release with this version. An older leader does not know the method; the upload then reports a conflict.
-pub async fn with_version(ctx: &CommandContext, name: &str, version: &str) -> Option<ReleaseView> {
-    releases(ctx, name)
+/// Finds the release with this version. Errors count as "not found", because an older leader does
+/// not know the request; the upload then reports a conflict.
+pub async fn find_version(ctx: &CommandContext, name: &str, version: &str) -> Option<ReleaseView> {
+    list_releases(ctx, name)
         .await
         .ok()?
         .into_iter()
         .find(|release| release.version == version)
 }
 
+/// Finds the release that the arguments name. Without a version, that is the installed release.
+///
 /// # Errors
 /// `PLUGIN_NOT_INSTALLED`, `GROUP_AMBIGUOUS`, `ARTIFACT_NOT_FOUND`.
 pub async fn find(ctx: &CommandContext, args: &ClusterReleaseArgs) -> Outcome<ReleaseView> {
-    let (name, version) = split(&args.release)?;
+    let (name, version) = split_reference(&args.release)?;
     let version = match (version, &args.group) {
         (Some(version), _) => version.to_owned(),
         (None, Some(group)) => get_plugin(ctx, name, group).await?.version,
-        (None, None) => in_any_group(all_plugins(&ctx.client).await?, name)?.version,
+        (None, None) => find_in_any_group(all_plugins(&ctx.client).await?, name)?.version,
     };
 
     // An older leader does not know the method.
     ctx.client
         .require_level(Level::THREE, "reading a release from the cluster")
         .await?;
-    let all = releases(ctx, name).await?;
-    if let Some(release) = all.iter().find(|release| release.version == version) {
+    let releases = list_releases(ctx, name).await?;
+    if let Some(release) = releases.iter().find(|release| release.version == version) {
         return Ok(release.clone());
     }
-    let known: Vec<&str> = all.iter().map(|release| release.version.as_str()).collect();
-    let hint = match known.as_slice() {
+    let versions: Vec<&str> = releases
+        .iter()
+        .map(|release| release.version.as_str())
+        .collect();
+    let hint = match versions.as_slice() {
         [] => "kctl plugin list".to_owned(),
-        known => format!("it has {}", known.join(", ")),
+        versions => format!("it has {}", versions.join(", ")),
     };
     Err(Fault::new(
         Code::ARTIFACT_NOT_FOUND,
@@ -80,7 +88,7 @@ pub async fn find(ctx: &CommandContext, args: &ClusterReleaseArgs) -> Outcome<Re
 }
 
 /// The plugin in the default group, else in the other groups if they agree on its release.
-fn in_any_group(mut plugins: Vec<PluginView>, name: &str) -> Result<PluginView, Fault> {
+fn find_in_any_group(mut plugins: Vec<PluginView>, name: &str) -> Result<PluginView, Fault> {
     plugins.retain(|plugin| plugin.name == name);
     plugins.sort_by_key(|plugin| plugin.group != "default");
     match plugins.first() {
@@ -97,13 +105,13 @@ fn in_any_group(mut plugins: Vec<PluginView>, name: &str) -> Result<PluginView, 
             Ok(first.clone())
         }
         Some(_) => {
-            let each: Vec<_> = plugins
+            let versions: Vec<_> = plugins
                 .iter()
                 .map(|p| format!("{} in {}", p.version, p.group))
                 .collect();
             Err(Fault::new(
                 Code::GROUP_AMBIGUOUS,
-                format!("{name} is {}", each.join(", ")),
+                format!("{name} is {}", versions.join(", ")),
             )
             .hint(format!(
                 "add --group GROUP, or name the version: {name}@VERSION"

@@ -1,19 +1,20 @@
-//! What all commands that change plugins have in common: read the target and the policy, send the request, follow the
-//! operation and print its result.
+//! The steps that all commands that change plugins share: build the request from the command
+//! line, then follow the operation that the leader starts. [`super::summary`] words the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
+use kctl_shared::evidence;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
+use kctl_shared::operation::{Phase, StepKind};
 use kctl_shared::proto::v1::{
     InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
 };
 use kctl_shared::time::millis;
-use kctl_shared::{evidence, plural};
 
+use super::summary::{describe_stopped_removal, indent_note};
 use crate::cli::{FlowArgs, RolloutArgs, TargetArgs, word};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
@@ -23,32 +24,24 @@ use crate::progress;
 use crate::query::all_nodes;
 
 /// The target nodes and the group. A change without a target is an error, so that nothing changes everywhere by accident.
-pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
+pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
     let group = args.group.clone().unwrap_or_default();
-    match (
-        args.all_nodes || args.local || (args.group.is_some() && args.nodes.is_empty()),
-        args.nodes.is_empty(),
-    ) {
-        (true, true) => Ok((
-            Target {
-                all_nodes: true,
-                nodes: Vec::new(),
-            },
-            group,
-        )),
-        (false, false) => Ok((
-            Target {
-                all_nodes: false,
-                nodes: args.nodes.clone(),
-            },
-            group,
-        )),
-        _ => Err(CliError::usage(
+    let all_nodes = args.all_nodes || args.local || (args.group.is_some() && args.nodes.is_empty());
+    let names_nodes = !args.nodes.is_empty();
+    // Both ways to choose the nodes were used, or neither.
+    if all_nodes == names_nodes {
+        return Err(CliError::usage(
             Code::TARGET_REQUIRED,
             "a change needs one target: --all-nodes, --group GROUP or --node NODE; without a cluster, --local",
             format!("for example: {example}"),
-        )),
+        ));
     }
+
+    let target = Target {
+        all_nodes,
+        nodes: args.nodes.clone(),
+    };
+    Ok((target, group))
 }
 
 /// The name of a request's group. A request may leave the default group out.
@@ -56,9 +49,14 @@ pub fn group_name(group: &str) -> &str {
     if group.is_empty() { "default" } else { group }
 }
 
+/// Builds the rollout policy from the command line.
+///
 /// # Errors
 /// `FEATURE_LEVEL` for options that an older leader would ignore.
-pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutPolicy, Fault> {
+pub async fn build_policy(
+    ctx: &CommandContext,
+    args: &RolloutArgs,
+) -> Result<RolloutPolicy, Fault> {
     if !args.probe.is_empty() {
         ctx.client.require_level(Level::THREE, "--probe").await?;
     }
@@ -93,7 +91,8 @@ pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutP
     })
 }
 
-pub fn request_id(given: &Option<String>) -> Outcome<String> {
+/// Validates `--request-id`, or generates an id. The leader recognises a retry by it.
+pub fn choose_request_id(given: &Option<String>) -> Outcome<String> {
     match given {
         // It becomes the id of the operation. The leader plans in the order of ids, so older operations get a node first.
         None => Ok(uuid::Uuid::now_v7().to_string()),
@@ -109,9 +108,9 @@ pub fn request_id(given: &Option<String>) -> Outcome<String> {
 }
 
 /// What every install takes from the command line. It has no plugin, target or policy yet.
-pub fn install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> {
+pub fn build_install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> {
     Ok(InstallRequest {
-        request_id: request_id(&flow.request_id)?,
+        request_id: choose_request_id(&flow.request_id)?,
         group: group.to_owned(),
         reason: flow.reason.clone(),
         dry_run: flow.dry_run,
@@ -120,14 +119,16 @@ pub fn install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> 
 }
 
 /// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation to its end.
+///
+/// `name` is the output for `-o name`. `describe_success` gets `None` if there was nothing to do.
 pub async fn finish(
     ctx: &CommandContext,
     accepted: OperationAccepted,
     flow: &FlowArgs,
     name: &str,
-    text: impl Fn(Option<&OperationView>) -> String,
+    describe_success: impl Fn(Option<&OperationView>) -> String,
 ) -> Outcome {
-    let text = |view: Option<&OperationView>| ctx.client.advice(text(view));
+    let text = |view: Option<&OperationView>| ctx.client.advice(describe_success(view));
     warn(
         accepted
             .warnings
@@ -141,7 +142,7 @@ pub async fn finish(
     };
     if flow.dry_run {
         return ctx.printer.one(&view, name, || {
-            operation::describe(&ctx.printer, &view) + &below(&accepted.note)
+            operation::describe(&ctx.printer, &view) + &indent_note(&accepted.note)
         });
     }
     if flow.detach {
@@ -149,6 +150,7 @@ pub async fn finish(
             .printer
             .one(&view, &view.id, || format!("{}\n", view.id));
     }
+
     let view = progress::follow(
         &ctx.client,
         &view.id,
@@ -158,14 +160,14 @@ pub async fn finish(
     )
     .await?;
     if progress::has_stopped(&view) {
-        return ctx
-            .printer
-            .one(&view, name, || ctx.client.advice(stopped(&view)));
+        return ctx.printer.one(&view, name, || {
+            ctx.client.advice(describe_stopped_removal(&view))
+        });
     }
     if view.phase != Phase::Succeeded && ctx.printer.is_table() {
         return progress::verdict(&ctx.client, &view);
     }
-    warn_of_next_start(ctx, std::slice::from_ref(&view)).await;
+    warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
     ctx.printer.one(&view, name, || text(Some(&view)))?;
     progress::verdict(&ctx.client, &view)
 }
@@ -176,7 +178,7 @@ pub async fn follow_rollback(
     id: &str,
     flow: &FlowArgs,
     name: &str,
-    text: impl Fn(&OperationView) -> String,
+    describe_success: impl Fn(&OperationView) -> String,
 ) -> Outcome {
     let view = progress::follow(
         &ctx.client,
@@ -190,7 +192,7 @@ pub async fn follow_rollback(
         || view.phase == Phase::Compensated
         || evidence::rolled_back(&view).is_some();
     if is_restored && view.refused.is_empty() {
-        return ctx.printer.one(&view, name, || text(&view));
+        return ctx.printer.one(&view, name, || describe_success(&view));
     }
     if !ctx.printer.is_table() {
         ctx.printer.one(&view, name, String::new)?;
@@ -198,8 +200,9 @@ pub async fn follow_rollback(
     progress::verdict(&ctx.client, &view)
 }
 
-/// Prints what kctl could not check on a changed node, memory that grows there, and what may keep its next start from loading the plugins.
-pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
+/// Warns about the nodes that successful operations changed: checks that kctl could not run there,
+/// growing memory, and problems that may keep Kong's next start from loading the plugins.
+pub async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[OperationView]) {
     const CODES: [Code; 9] = [
         Code::PLUGIN_SERVER_MAY_END,
         Code::PLUGIN_SERVER_SHARED,
@@ -211,136 +214,35 @@ pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
         Code::NODE_ALREADY_BROKEN,
         Code::MIGRATIONS_NOT_OURS,
     ];
-    let steps = ended
+    let steps = operations
         .iter()
         .filter(|view| view.phase == Phase::Succeeded)
         .flat_map(|view| &view.steps);
-    let changed: BTreeSet<_> = steps
+    let changed_nodes: BTreeSet<_> = steps
         .filter(|s| s.name == StepKind::Enable)
         .flat_map(|s| &s.nodes)
         .map(|n| &n.node)
         .collect();
-    if changed.is_empty() {
+    if changed_nodes.is_empty() {
         return;
     }
 
     // An error here must not hide that the install succeeded.
     let nodes = all_nodes(ctx).await.unwrap_or_default();
-    let mut warnings: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
-    for node in nodes.iter().filter(|node| changed.contains(&node.id)) {
+    let mut nodes_by_warning: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
+    for node in nodes.iter().filter(|node| changed_nodes.contains(&node.id)) {
         for condition in node
             .conditions
             .iter()
             .filter(|c| CODES.contains(&Code::parse(&c.code)))
         {
-            warnings
+            nodes_by_warning
                 .entry(&condition.message)
                 .or_default()
                 .push(&node.id);
         }
     }
-    for (message, nodes) in warnings {
+    for (message, nodes) in nodes_by_warning {
         eprintln!("▲ {}: {message}", names(&nodes));
     }
-}
-
-/// The sentence about what was checked on traffic, with a space before it.
-pub fn checked(view: &OperationView) -> String {
-    if view.checked.is_empty() {
-        String::new()
-    } else {
-        format!(" Traffic: {}.", view.checked)
-    }
-}
-
-/// The result of an install. `note` says what the user has to do before the plugin can be used.
-pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> String {
-    let Some(view) = view else {
-        return format!("✔ {plugin} is already installed; nothing to do.\n");
-    };
-    let (loaded, all) = reached(view);
-    let mark = if view.partial { "▲" } else { "✔" };
-    let next = match note {
-        _ if view.partial => String::new(),
-        "" if view.kind == OperationKind::Upgrade => String::new(),
-        "" => " Safe to attach to routes.".into(),
-        note => format!(" {note}"),
-    };
-    format!(
-        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}).{next}{}\n",
-        view.plugins.join(" "),
-        view.version,
-        plural::count(all, "node"),
-        view.id,
-        took(view),
-        checked(view)
-    ) + &unchecked(view)
-}
-
-/// Number of nodes that load the plugin, and of all nodes. A retried wave counts once.
-fn reached(view: &OperationView) -> (usize, usize) {
-    let entries = || view.steps_of(StepKind::Enable).flat_map(|s| &s.nodes);
-    let named = view.steps.iter().flat_map(|s| &s.nodes).map(|n| &n.node);
-    let all: BTreeSet<_> = named.filter(|node| !view.departed.contains(node)).collect();
-    let verified = entries()
-        .filter(|n| n.status == NodeResult::Verified)
-        .map(|n| &n.node);
-    let loaded: BTreeSet<_> = verified.filter(|node| all.contains(node)).collect();
-    let done = view
-        .steps_of(StepKind::Enable)
-        .filter(|s| s.phase == StepPhase::Done);
-    let forgotten: usize = done.map(|s| s.forgotten as usize).sum();
-    (loaded.len() + forgotten, all.len() + forgotten)
-}
-
-pub fn took(view: &OperationView) -> String {
-    let ms = |t: &prost_types::Timestamp| t.seconds * 1000 + i64::from(t.nanos) / 1_000_000;
-    match (&view.created_at, &view.finished_at) {
-        (Some(from), Some(to)) => format!(", {:.1}s", (ms(to) - ms(from)) as f64 / 1000.0),
-        _ => String::new(),
-    }
-}
-
-/// The note on its own line.
-pub fn below(note: &str) -> String {
-    if note.is_empty() {
-        String::new()
-    } else {
-        format!("  {note}\n")
-    }
-}
-
-/// The state of a removal that stopped after `--step`, and the commands that continue or abort it.
-pub fn stopped(view: &OperationView) -> String {
-    let step = view
-        .policy
-        .as_ref()
-        .map(|p| p.stop_after.as_str())
-        .unwrap_or_default();
-    format!(
-        "⏸ {step} is done and {} stays as it is (operation {1}).   continue: kctl operation resume {1}, or roll back: kctl operation abort {1}\n",
-        view.plugins.join(" "),
-        view.id
-    ) + &unchecked(view)
-}
-
-/// Lines about what the operation did not check.
-pub fn unchecked(view: &OperationView) -> String {
-    let mut lines = String::new();
-    if view
-        .policy
-        .as_ref()
-        .is_some_and(|policy| policy.configs_gone)
-    {
-        lines += &below(
-            "kctl did not check the control plane for configurations of the plugin: it relied on --configs-gone.",
-        );
-    }
-    if !view.absent.is_empty() {
-        let nodes = names(&view.absent);
-        lines += &below(&format!(
-            "Not checked: {nodes} (gone, or still starting). A node that reports again catches up."
-        ));
-    }
-    lines
 }

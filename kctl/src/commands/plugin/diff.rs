@@ -16,7 +16,7 @@ use crate::cli::{PluginDiffArgs, SourceArgs};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::instance::Changes;
-use crate::lint::inspect;
+use crate::lint::{Fields, inspect};
 use fields::FieldChange;
 
 #[derive(Serialize)]
@@ -26,7 +26,7 @@ struct PluginDiff {
     old: Side,
     /// The source.
     new: Side,
-    /// The digests differ. A version alone makes no other release.
+    /// Whether the digests differ. A different version alone is no difference.
     differs: bool,
     files: Vec<FileChange>,
     fields: Vec<FieldChange>,
@@ -34,6 +34,7 @@ struct PluginDiff {
     warnings: Vec<String>,
 }
 
+/// One side of the comparison.
 #[derive(Serialize)]
 struct Side {
     version: String,
@@ -43,28 +44,28 @@ struct Side {
 }
 
 pub async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
-    let found = catalogue::find(ctx, &args.installed).await?;
-    let old = release::download(&ctx.client, &found.digest, &found.version).await?;
+    let release = catalogue::find(ctx, &args.installed).await?;
+    let old = release::download(&ctx.client, &release.digest, &release.version).await?;
     let group = group_name(args.installed.group.as_deref().unwrap_or_default());
     let destination = Destination {
         cluster: Some((ctx, group)),
         kong: None,
         may_ask: false,
     };
-    let new = read(args.source, &destination, &old).await?;
+    let new = pack_as_upgrade(args.source, &destination, &old).await?;
 
     let diff = compare(&old.into(), &new)?;
     ctx.printer
-        .one(&diff, &format!("plugin/{}", diff.plugin), || diff.text())?;
+        .one(&diff, &format!("plugin/{}", diff.plugin), || diff.render())?;
     if args.exit_code && diff.differs {
-        Err(CliError::Found { errors: false })
+        Err(CliError::ProblemsFound { errors: false })
     } else {
         Ok(())
     }
 }
 
 /// Packs the source as an upgrade of `old` would.
-async fn read(
+async fn pack_as_upgrade(
     mut source: SourceArgs,
     destination: &Destination<'_>,
     old: &Package,
@@ -96,45 +97,52 @@ async fn read(
 
 fn compare(old: &LoadedPackage, new: &LoadedPackage) -> Outcome<PluginDiff> {
     let mut warnings = Vec::new();
-    let mut describe = |loaded: &LoadedPackage, which: &str| -> Outcome<_> {
-        let inspection = inspect(loaded)?;
-        match &inspection.schema {
-            Err(why) => warnings.push(format!(
-                "cannot compare fields: the schema of {which} does not load: {why}"
-            )),
-            Ok(schema) if !schema.simulated.is_empty() => warnings.push(format!(
-                "cannot compare what {which} takes from Kong or the node: {}",
-                schema.simulated.join(", ")
-            )),
-            Ok(_) => {}
-        }
-        let side = Side {
-            version: loaded.package.version.clone(),
-            digest: loaded.package.digest().to_string(),
-            priority: inspection.handler.ok().and_then(|handler| handler.priority),
-        };
-        Ok((side, inspection.schema.ok()))
-    };
-    let (old_side, old_schema) = describe(old, "the release")?;
-    let (new_side, new_schema) = describe(new, "the source")?;
+    let (old_side, old_fields) = inspect_side(old, "the release", &mut warnings)?;
+    let (new_side, new_fields) = inspect_side(new, "the source", &mut warnings)?;
 
     let differs = old_side.digest != new_side.digest;
-    let schemas = old_schema.zip(new_schema);
+    let fields = match (old_fields, new_fields) {
+        (Some(old), Some(new)) => fields::compare(&old, &new),
+        _ => Vec::new(),
+    };
     Ok(PluginDiff {
         plugin: old.package.plugin.to_string(),
         old: old_side,
         new: new_side,
         differs,
         files: diff::changes(&old.package, &new.package),
-        fields: schemas
-            .map(|(old, new)| fields::changes(&old.fields, &new.fields))
-            .unwrap_or_default(),
+        fields,
         warnings: if differs { warnings } else { Vec::new() },
     })
 }
 
+/// Loads one side in the linter. Also returns the fields of its schema, if that loads.
+fn inspect_side(
+    loaded: &LoadedPackage,
+    label: &str,
+    warnings: &mut Vec<String>,
+) -> Outcome<(Side, Option<Fields>)> {
+    let inspection = inspect(loaded)?;
+    match &inspection.schema {
+        Err(why) => warnings.push(format!(
+            "cannot compare fields: the schema of {label} does not load: {why}"
+        )),
+        Ok(schema) if !schema.simulated.is_empty() => warnings.push(format!(
+            "cannot compare what {label} takes from Kong or the node: {}",
+            schema.simulated.join(", ")
+        )),
+        Ok(_) => {}
+    }
+    let side = Side {
+        version: loaded.package.version.clone(),
+        digest: loaded.package.digest().to_string(),
+        priority: inspection.handler.ok().and_then(|handler| handler.priority),
+    };
+    Ok((side, inspection.schema.ok().map(|schema| schema.fields)))
+}
+
 impl PluginDiff {
-    fn text(&self) -> String {
+    fn render(&self) -> String {
         let Self {
             plugin, old, new, ..
         } = self;
@@ -148,10 +156,8 @@ impl PluginDiff {
         let mut text: String = self.files.iter().map(|file| file.diff.as_str()).collect();
         text += &format!("\n{plugin} {} → {}\nfiles\n", old.version, new.version);
         text.extend(self.files.iter().map(FileChange::line));
-        if let Some((old, new)) = old
-            .priority
-            .zip(new.priority)
-            .filter(|(old, new)| old != new)
+        if let (Some(old), Some(new)) = (old.priority, new.priority)
+            && old != new
         {
             text += &format!("priority\n  ~ {old} → {new}\n");
         }
@@ -162,7 +168,8 @@ impl PluginDiff {
         }
         text.extend(self.fields.iter().map(FieldChange::line));
         text.extend(self.warnings.iter().map(|warning| format!("▲ {warning}\n")));
-        // The files are foreign text, which must not steer the terminal.
+
+        // The files are untrusted, so their control characters must not reach the terminal.
         text.replace("\r\n", "\n").replace(
             |c: char| c.is_control() && !matches!(c, '\n' | '\t'),
             "\u{fffd}",

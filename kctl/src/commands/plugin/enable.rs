@@ -1,4 +1,6 @@
 //! `kctl plugin enable`: undoes `kctl plugin disable`, or installs an installed release on more nodes.
+//!
+//! `disable` is a removal that stops before it deletes the files. So `enable` aborts that removal.
 
 use std::collections::BTreeSet;
 
@@ -6,18 +8,17 @@ use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::OperationKind;
-use kctl_shared::proto::v1::{
-    InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target,
-};
+use kctl_shared::proto::v1::{InstallRequest, OperationView, PluginView, StepInRequest, Target};
 
-use super::change::{finish, follow_rollback, install_request, is_loaded, request_id};
+use super::change::{build_install_request, choose_request_id, finish, follow_rollback};
+use super::summary::describe_install;
 use crate::cli::{EnableArgs, FlowArgs};
 use crate::client::{OperationApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::commands::operation::{describe, get};
 use crate::fail::Outcome;
 use crate::progress;
-use crate::query::{all_nodes as all_nodes_of, get_plugin};
+use crate::query::{self, get_plugin};
 
 pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let EnableArgs {
@@ -28,21 +29,21 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
         flow,
     } = args;
     let plugin = get_plugin(ctx, &name, &group).await?;
-    let shown = format!("plugin/{name}");
+    let resource_name = format!("plugin/{name}");
 
     if plugin.operation.is_empty() && (all_nodes || !nodes.is_empty()) {
-        return extend(ctx, plugin, all_nodes, nodes, &flow).await;
+        return install_on_more_nodes(ctx, plugin, all_nodes, nodes, &flow).await;
     }
     if plugin.operation.is_empty() {
-        let nothing = serde_json::json!({"started": false});
-        return ctx.printer.one(&nothing, &shown, || {
+        let output = serde_json::json!({"started": false});
+        return ctx.printer.one(&output, &resource_name, || {
             format!("✔ {name} is not disabled; nothing to do.\n")
         });
     }
 
-    let removal = disabled(get(ctx, &plugin.operation).await?)?;
+    let removal = ensure_disabled(get(ctx, &plugin.operation).await?)?;
     let request = StepInRequest {
-        request_id: request_id(&flow.request_id)?,
+        request_id: choose_request_id(&flow.request_id)?,
         id: removal.id,
         reason: flow.reason.clone(),
         dry_run: flow.dry_run,
@@ -52,7 +53,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     if flow.dry_run {
         return ctx
             .printer
-            .one(&view, &shown, || describe(&ctx.printer, &view));
+            .one(&view, &resource_name, || describe(&ctx.printer, &view));
     }
     if flow.detach {
         return ctx
@@ -60,17 +61,17 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
             .one(&view, &view.id, || format!("{}\n", view.id));
     }
 
-    let line = |view: &OperationView| {
+    let describe_success = |view: &OperationView| {
         format!(
             "✔ {name} {} is enabled again on every node that had disabled it.\n",
             view.version
         )
     };
-    follow_rollback(ctx, &view.id, &flow, &shown, line).await
+    follow_rollback(ctx, &view.id, &flow, &resource_name, describe_success).await
 }
 
 /// Installs on more nodes the release that some nodes already have.
-async fn extend(
+async fn install_on_more_nodes(
     ctx: &CommandContext,
     plugin: PluginView,
     all_nodes: bool,
@@ -78,17 +79,14 @@ async fn extend(
     flow: &FlowArgs,
 ) -> Outcome {
     if !all_nodes {
-        let has = |node: &NodeView| {
-            node.group == plugin.group && node.plugins.iter().any(|p| p.digest == plugin.digest)
-        };
-        let having: BTreeSet<String> = all_nodes_of(ctx)
+        let mut target_nodes: BTreeSet<String> = query::group_nodes(ctx, &plugin.group)
             .await?
             .into_iter()
-            .filter(has)
+            .filter(|node| node.plugins.iter().any(|p| p.digest == plugin.digest))
             .map(|node| node.id)
             .collect();
-        if nodes.iter().all(|node| having.contains(node)) {
-            let nothing = serde_json::json!({"started": false});
+        if nodes.iter().all(|node| target_nodes.contains(node)) {
+            let output = serde_json::json!({"started": false});
             let line = || {
                 format!(
                     "✔ {} has {} already; nothing to do.\n",
@@ -98,15 +96,11 @@ async fn extend(
             };
             return ctx
                 .printer
-                .one(&nothing, &format!("plugin/{}", plugin.name), line);
+                .one(&output, &format!("plugin/{}", plugin.name), line);
         }
         // The target includes the nodes that already have it, so that they keep it.
-        nodes = having
-            .into_iter()
-            .chain(nodes)
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect();
+        target_nodes.extend(nodes);
+        nodes = target_nodes.into_iter().collect();
     }
 
     let request = InstallRequest {
@@ -115,24 +109,24 @@ async fn extend(
         version: plugin.version.clone(),
         target: Some(Target { all_nodes, nodes }),
         allow_shadow: true,
-        ..install_request(&plugin.group, flow)?
+        ..build_install_request(&plugin.group, flow)?
     };
 
     let accepted = ctx.client.unary(PluginApi::install, request).await?;
-    let shown = format!("{} {}", plugin.name, plugin.version);
+    let release = format!("{} {}", plugin.name, plugin.version);
     let note = accepted.note.clone();
     finish(
         ctx,
         accepted,
         flow,
         &format!("plugin/{}", plugin.name),
-        |view| is_loaded(&shown, view, &note),
+        |view| describe_install(&release, view, &note),
     )
     .await
 }
 
 /// Returns `view` if it is a removal that stopped at a step from which `enable` can undo it.
-fn disabled(view: OperationView) -> Outcome<OperationView> {
+fn ensure_disabled(view: OperationView) -> Outcome<OperationView> {
     let id = &view.id;
     let plugins = view.plugins.join(" ");
     if view.kind != OperationKind::Remove || !progress::has_stopped(&view) {

@@ -14,7 +14,7 @@ use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::PluginView;
+use kctl_shared::proto::v1::{NodeView, PluginView};
 use kctl_source::{Destination, PUBLIC};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
@@ -22,19 +22,20 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::change::group_name;
 use super::install::{self, ResolvedPlugin};
 use super::source::NewLock;
-use super::{catalogue, promote, release, sign};
+use super::{catalogue, release, sign};
 use crate::cli::ExportArgs;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Printer, lines};
+use crate::output::{Printer, prefix_lines};
 use crate::query::{group_kongs, group_nodes, group_plugins};
 use check::LocalKong;
 use tree::{Target, Tree};
 
+/// A release to export.
 struct Release {
     loaded: LoadedPackage,
     signatures: BTreeSet<String>,
-    /// As a fallback, it brings its nginx settings.
+    /// Whether an agent that uses the export as its fallback writes the release's nginx settings.
     set_nginx: bool,
 }
 
@@ -55,7 +56,7 @@ struct PluginOutput {
     digest: String,
 }
 
-/// An image has only Kong and the export.
+/// The destination of an export: a container image with one of these Kongs and no other plugins.
 struct Image(Vec<KnownKong>);
 
 impl Destination for Image {
@@ -83,18 +84,23 @@ impl Destination for Image {
     }
 }
 
-pub async fn sources(printer: &Printer, args: &ExportArgs) -> Outcome {
+/// Exports the plugins of the sources on the command line.
+pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     let target = Target::of(args)?;
     let kong = LocalKong::find(args.judge.kong).await;
     let image = Image(vec![
-        check::known(kong.as_ref(), args.judge.kong)
+        check::choose_kong(kong.as_ref(), args.judge.kong)
             .unwrap_or(KnownKong::of_line(KnownKong::NEWEST)),
     ]);
 
     let mut releases = Vec::new();
     let mut new_lock = None;
-    let resolved =
-        install::resolve(args.source.request()?, &image, args.source.for_one_plugin()).await?;
+    let resolved = install::resolve(
+        args.source.request()?,
+        &image,
+        args.source.single_plugin_option(),
+    )
+    .await?;
     for ResolvedPlugin {
         source,
         loaded,
@@ -102,8 +108,11 @@ pub async fn sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     } in resolved
     {
         install::print_contents("packed", &loaded.package);
-        let signature = sign::find(None, &source, &loaded.package)?;
-        let signatures = BTreeSet::from_iter(Some(signature).filter(|text| !text.is_empty()));
+        let signature = sign::find_signature(None, &source, &loaded.package)?;
+        let mut signatures = BTreeSet::new();
+        if !signature.is_empty() {
+            signatures.insert(signature);
+        }
         releases.push(Release {
             set_nginx: !loaded.package.nginx()?.is_empty(),
             loaded,
@@ -114,8 +123,8 @@ pub async fn sources(printer: &Printer, args: &ExportArgs) -> Outcome {
 
     let has_provided = !args.source.rocks.provided.is_empty()
         || new_lock.as_ref().is_some_and(NewLock::has_provided);
-    check::releases(&releases, &args.judge, &image.0, has_provided)?;
-    write(
+    check::check_releases(&releases, &args.judge, &image.0, has_provided)?;
+    test_and_write(
         printer,
         args,
         &target,
@@ -126,7 +135,8 @@ pub async fn sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     .await
 }
 
-pub async fn installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
+/// Exports the plugins that are installed in a group.
+pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
     let target = Target::of(args)?;
     let group = group_name(&args.group);
     let plugins = group_plugins(ctx, group).await?;
@@ -140,49 +150,59 @@ pub async fn installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
 
     let mut releases = Vec::new();
     for plugin in &plugins {
-        promote::is_settled(plugin, None)?;
-        let package = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
-        install::print_contents("pulled", &package);
-        if !plugin.target_nodes.is_empty() {
-            eprintln!(
-                "▲ {} is installed only on {}",
-                plugin.name,
-                names(&plugin.target_nodes)
-            );
-        }
-        let known = catalogue::with_version(ctx, &plugin.name, &plugin.version).await;
-        let signatures = known
-            .into_iter()
-            .flat_map(|release| release.signatures)
-            .collect();
-        releases.push(Release {
-            loaded: package.into(),
-            signatures,
-            set_nginx: plugin.set_nginx,
-        });
+        releases.push(download_release(ctx, plugin).await?);
     }
-    let others: BTreeSet<_> = nodes
-        .iter()
-        .flat_map(|node| &node.found)
-        .map(|found| found.name.as_str())
-        .collect();
-    if !others.is_empty() {
-        eprintln!(
-            "▲ left out   {}, which kctl does not manage; Kong needs them in KONG_PLUGINS too",
-            names(&Vec::from_iter(others))
-        );
-    }
+    warn_of_unmanaged_plugins(&nodes);
 
     let kong = LocalKong::find(args.judge.kong).await;
-    let kongs = match check::known(kong.as_ref(), args.judge.kong) {
+    let kongs = match check::choose_kong(kong.as_ref(), args.judge.kong) {
         Some(kong) => vec![kong],
         None => group_kongs(ctx, group).await?,
     };
-    check::releases(&releases, &args.judge, &kongs, false)?;
-    write(&ctx.printer, args, &target, &releases, kong.as_ref(), None).await
+    check::check_releases(&releases, &args.judge, &kongs, false)?;
+    test_and_write(&ctx.printer, args, &target, &releases, kong.as_ref(), None).await
 }
 
-async fn write(
+async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<Release> {
+    release::ensure_settled(plugin, None)?;
+    let package = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
+    install::print_contents("pulled", &package);
+    if !plugin.target_nodes.is_empty() {
+        eprintln!(
+            "▲ {} is installed only on {}",
+            plugin.name,
+            names(&plugin.target_nodes)
+        );
+    }
+
+    let catalogue_entry = catalogue::find_version(ctx, &plugin.name, &plugin.version).await;
+    let signatures = catalogue_entry
+        .into_iter()
+        .flat_map(|release| release.signatures)
+        .collect();
+    Ok(Release {
+        loaded: package.into(),
+        signatures,
+        set_nginx: plugin.set_nginx,
+    })
+}
+
+fn warn_of_unmanaged_plugins(nodes: &[NodeView]) {
+    let unmanaged: BTreeSet<_> = nodes
+        .iter()
+        .flat_map(|node| &node.found)
+        .map(|plugin| plugin.name.as_str())
+        .collect();
+    if !unmanaged.is_empty() {
+        eprintln!(
+            "▲ left out   {}, which kctl does not manage; Kong needs them in KONG_PLUGINS too",
+            names(&Vec::from_iter(unmanaged))
+        );
+    }
+}
+
+/// Tests the releases in this machine's Kong, if it has one. Then writes the export and the lock.
+async fn test_and_write(
     printer: &Printer,
     args: &ExportArgs,
     target: &Target,
@@ -191,7 +211,10 @@ async fn write(
     lock: Option<&NewLock>,
 ) -> Outcome {
     let tree = Tree::of(releases)?;
-    lock.map_or(Ok(()), NewLock::check)?;
+    if let Some(lock) = lock {
+        lock.ensure_writable()?;
+    }
+
     let mut terminate = signal(SignalKind::terminate())?;
     let tested_with = match kong {
         // Dropping the test ends its scratch Kong, which the terminal's signal does not reach.
@@ -208,7 +231,7 @@ async fn write(
         );
     }
 
-    for plugin in tree.in_go() {
+    for plugin in tree.go_plugins() {
         eprintln!(
             "▲ the server of {plugin} was not tried. Without kctl, Kong starts it with its workers, so the first requests get 500, \
              or pass without the plugin before Kong 3.8"
@@ -217,17 +240,19 @@ async fn write(
 
     let environment = tree.environment(&target.lua_dir)?;
     target.write(&tree, &environment)?;
-    lock.map_or(Ok(()), NewLock::save)?;
+    if let Some(lock) = lock {
+        lock.save()?;
+    }
 
-    let describe = |Release {
-                        loaded: LoadedPackage { package, .. },
-                        ..
-                    }: &Release| PluginOutput {
-        name: package.plugin.to_string(),
-        version: package.version.clone(),
-        digest: package.digest().to_string(),
-    };
-    let plugins = releases.iter().map(describe).collect();
+    let plugins = releases
+        .iter()
+        .map(|release| &release.loaded.package)
+        .map(|package| PluginOutput {
+            name: package.plugin.to_string(),
+            version: package.version.clone(),
+            digest: package.digest().to_string(),
+        })
+        .collect();
     let output = ExportOutput {
         directory: &args.to,
         plugins,
@@ -236,8 +261,8 @@ async fn write(
     };
     printer.one(&output, &args.to.display().to_string(), || {
         let count = plural::count(releases.len(), "plugin");
-        let file = args.to.join(tree::ENVIRONMENT);
-        let variables = lines("  ", tree::assignments(&environment));
+        let file = args.to.join(tree::ENVIRONMENT_FILE);
+        let variables = prefix_lines("  ", tree::format_assignments(&environment));
         format!(
             "✔ exported   {count}. Start Kong with the variables of {}:\n{variables}",
             file.display()

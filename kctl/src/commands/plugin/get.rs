@@ -1,6 +1,7 @@
 //! `kctl plugin get`: shows one installed plugin with its origin, files and nginx settings.
 
 use kctl_shared::plural;
+use kctl_shared::proto::v1::{PluginView, RockOrigin};
 
 use super::list::{nodes_for_table, plugin_table};
 use crate::command_context::CommandContext;
@@ -10,36 +11,40 @@ use crate::query::get_plugin;
 pub async fn run(ctx: &CommandContext, name: String, group: String) -> Outcome {
     let view = get_plugin(ctx, &name, &group).await?;
     let nodes = nodes_for_table(ctx).await?;
-    ctx.printer
-        .one(&view, &format!("plugin/{}", view.name), || {
-            let files = view
-                .files
-                .iter()
-                .map(|f| format!("  {} {}\n", f.path, plural::count(f.size, "byte")))
-                .collect::<String>();
-            let who = if view.set_nginx {
-                "set by kctl"
-            } else {
-                "set it yourself in kong.conf"
-            };
-            let nginx = view
-                .nginx
-                .iter()
-                .map(|s| format!("  needs {s}   {who}\n"))
-                .collect::<String>();
-            let rocks = view
-                .origin
-                .iter()
-                .map(|o| ("from", o))
-                .chain(view.libraries.iter().map(|o| ("with", o)));
-            let origin = rocks
-                .map(|(word, o)| format!("  {word} {} {} on {}\n", o.rock, o.version, o.server));
-            let origin = origin.collect::<String>();
-            format!(
-                "{}{}\n{origin}{files}{nginx}",
-                ctx.printer
-                    .table(&plugin_table(std::slice::from_ref(&view), &nodes, true)),
-                view.digest
-            )
-        })
+    let resource_name = format!("plugin/{}", view.name);
+    ctx.printer.one(&view, &resource_name, || {
+        let wide = true;
+        let table = plugin_table(std::slice::from_ref(&view), &nodes, wide);
+        ctx.printer.table(&table) + &describe_release(&view)
+    })
+}
+
+fn describe_release(plugin: &PluginView) -> String {
+    let mut text = format!("{}\n", plugin.digest);
+    if let Some(origin) = &plugin.origin {
+        text += &describe_rock("from", origin);
+    }
+    for library in &plugin.libraries {
+        text += &describe_rock("with", library);
+    }
+    for file in &plugin.files {
+        text += &format!("  {} {}\n", file.path, plural::count(file.size, "byte"));
+    }
+
+    let who_sets_it = if plugin.set_nginx {
+        "set by kctl"
+    } else {
+        "set it yourself in kong.conf"
+    };
+    for setting in &plugin.nginx {
+        text += &format!("  needs {setting}   {who_sets_it}\n");
+    }
+    text
+}
+
+fn describe_rock(label: &str, origin: &RockOrigin) -> String {
+    format!(
+        "  {label} {} {} on {}\n",
+        origin.rock, origin.version, origin.server
+    )
 }

@@ -6,7 +6,7 @@ use crate::cli::GroupPluginArgs;
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, time, widened};
+use crate::output::{Table, build_wide_table, format_time};
 
 pub async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
     let request = HistoryRequest {
@@ -20,31 +20,31 @@ pub async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
         .revisions;
     ctx.printer.many(
         &revisions,
-        |r| r.revision.to_string(),
+        |revision| revision.revision.to_string(),
         |wide| table(&revisions, wide),
     )
 }
 
 fn table(revisions: &[RevisionView], wide: bool) -> Table {
-    let row = |r: &RevisionView| {
-        let what = if r.undo_to > 0 {
-            format!("{} to {}", r.what, r.undo_to)
+    let row = |revision: &RevisionView| {
+        let what = if revision.undo_to > 0 {
+            format!("{} to {}", revision.what, revision.undo_to)
         } else {
-            r.what.clone()
+            revision.what.clone()
         };
         vec![
-            r.revision.to_string(),
+            revision.revision.to_string(),
             what,
-            r.version.clone(),
-            time(r.created_at.as_ref()),
-            r.operation.clone(),
-            r.reason.clone(),
-            r.digest.clone(),
-            r.method.clone(),
-            r.entities.to_string(),
+            revision.version.clone(),
+            format_time(revision.created_at.as_ref()),
+            revision.operation.clone(),
+            revision.reason.clone(),
+            revision.digest.clone(),
+            revision.method.clone(),
+            revision.entities.to_string(),
         ]
     };
-    widened(
+    build_wide_table(
         &["REVISION", "WHAT", "VERSION", "WHEN", "OPERATION", "REASON"],
         &["DIGEST", "METHOD", "CONFIGURATIONS"],
         wide,

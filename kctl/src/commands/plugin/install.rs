@@ -25,15 +25,16 @@ use kctl_shared::proto::v1::{
 use kctl_source::Request;
 
 use super::batch;
-use super::change::{finish, group_name, is_loaded};
-use super::source::{Destination, NewLock};
+use super::change::{finish, group_name};
+use super::source::Destination;
+use super::summary::describe_install;
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::query::group_plugins;
 use check::{CheckedPlugin, check};
-pub use check::{no_clash, print_contents};
+pub use check::{ensure_no_clash, print_contents};
 pub use instances::keep_priority;
 pub use options::InstallOptions;
 pub use resolve::{ResolvedPlugin, resolve};
@@ -51,11 +52,11 @@ pub async fn run(ctx: &CommandContext, args: InstallArgs, sources: Request) -> O
         kong: args.judge.kong,
         may_ask: !args.flow.yes,
     };
-    let plugins = resolve(sources, &destination, options::for_one_plugin(&args)).await?;
+    let plugins = resolve(sources, &destination, options::single_plugin_option(&args)).await?;
     roll_out(ctx, plugins, &options).await
 }
 
-/// The steps after [`resolve`].
+/// Runs the steps after [`resolve`], and writes the lock file.
 pub async fn roll_out(
     ctx: &CommandContext,
     mut plugins: Vec<ResolvedPlugin>,
@@ -64,41 +65,54 @@ pub async fn roll_out(
     let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let plugins = check(ctx, plugins, options).await?;
     if !options.flow.dry_run {
-        lock.as_ref().map_or(Ok(()), NewLock::check)?;
-        // An upload binds the version to its executables, so a missing architecture must be found before it.
-        if plugins
-            .iter()
-            .any(|plugin| !plugin.package.runtime().is_lua())
-        {
-            ctx.client
-                .require_level(Level::FOUR, "a plugin in Go")
-                .await?;
-            let lacks_build = |fault: &Fault| fault.code == Code::ARCHITECTURE_MISSING;
-            start(ctx, &plugins, options, true)
-                .await
-                .err()
-                .filter(lacks_build)
-                .map_or(Ok(()), Err)?;
+        if let Some(lock) = &lock {
+            lock.ensure_writable()?;
         }
+        check_go_plugins(ctx, &plugins, options).await?;
         upload(ctx, &plugins).await?;
     }
     let accepted = start(ctx, &plugins, options, options.flow.dry_run).await?;
     let outcome = follow(ctx, accepted, &plugins, &options.flow).await;
 
-    // The lock names what the group has, or what an operation still brings. A partial success has this error too.
-    let Some(lock) = lock.filter(|_| !options.flow.dry_run) else {
-        return outcome;
-    };
-    if !matches!(outcome, Err(CliError::Operation))
-        || has_all(ctx, &options.request.group, &plugins).await
+    // The lock file names what the group has, or what a running operation will bring. A partial
+    // success ends with `CliError::OperationFailed` too, so after that error the group is asked.
+    let has_failed = matches!(outcome, Err(CliError::OperationFailed));
+    if let Some(lock) = lock
+        && !options.flow.dry_run
+        && (!has_failed || group_has_releases(ctx, &options.request.group, &plugins).await)
     {
         lock.save()?;
     }
     outcome
 }
 
+/// Checks with a dry run that each Go plugin is built for the architectures of all nodes. This
+/// comes before the upload, because an upload binds the version to its executables.
+async fn check_go_plugins(
+    ctx: &CommandContext,
+    plugins: &[CheckedPlugin],
+    options: &InstallOptions,
+) -> Result<(), Fault> {
+    if plugins
+        .iter()
+        .all(|plugin| plugin.package.runtime().is_lua())
+    {
+        return Ok(());
+    }
+    ctx.client
+        .require_level(Level::FOUR, "a plugin in Go")
+        .await?;
+
+    let dry_run = true;
+    match start(ctx, plugins, options, dry_run).await {
+        Err(fault) if fault.code == Code::ARCHITECTURE_MISSING => Err(fault),
+        // The real request reports any other error.
+        _ => Ok(()),
+    }
+}
+
 /// Whether the group is known to have these releases.
-async fn has_all(ctx: &CommandContext, group: &str, plugins: &[CheckedPlugin]) -> bool {
+async fn group_has_releases(ctx: &CommandContext, group: &str, plugins: &[CheckedPlugin]) -> bool {
     let installed = group_plugins(ctx, group_name(group))
         .await
         .unwrap_or_default();
@@ -112,7 +126,7 @@ async fn has_all(ctx: &CommandContext, group: &str, plugins: &[CheckedPlugin]) -
 pub async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     for CheckedPlugin { package, signature } in plugins {
         let artifact = Bytes::from(package.to_artifact());
-        let stored = ctx.client.call(|channel| {
+        let response = ctx.client.call(|channel| {
             let messages = tokio_stream::iter(messages(package, &artifact, signature));
             async move {
                 Ok(ArtifactApi::over(channel)
@@ -123,7 +137,7 @@ pub async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(
         });
         eprintln!(
             "✔ uploaded   {}",
-            plural::count(stored.await?.copies, "copy")
+            plural::count(response.await?.copies, "copy")
         );
     }
     Ok(())
@@ -148,12 +162,16 @@ pub async fn start(
         version: package.version.clone(),
         signature: signature.clone(),
         set_nginx: options.sets_nginx(package.plugin.as_str()),
-        architectures: package
-            .architectures()
-            .into_iter()
-            .filter(|_| dry_run)
-            .map(Into::into)
-            .collect(),
+        // A dry run has no uploaded artifact from which the leader could read them.
+        architectures: if dry_run {
+            package
+                .architectures()
+                .into_iter()
+                .map(Into::into)
+                .collect()
+        } else {
+            Vec::new()
+        },
         request_id: request_id.clone(),
         dry_run,
         ..options.request.clone()
@@ -187,13 +205,15 @@ pub async fn follow(
         .map(|plugin| plugin.package.plugin.to_string())
         .collect();
     match accepted {
-        Accepted::Batch(accepted) => batch::finish(ctx, accepted, flow, &names, is_loaded).await,
+        Accepted::Batch(accepted) => {
+            batch::finish(ctx, accepted, flow, &names, describe_install).await
+        }
         Accepted::One(accepted) => {
             let name = &names[0];
             let note = accepted.note.clone();
             let release = format!("{name} {}", plugins[0].package.version);
             finish(ctx, *accepted, flow, &format!("plugin/{name}"), |view| {
-                is_loaded(&release, view, &note)
+                describe_install(&release, view, &note)
             })
             .await
         }

@@ -1,12 +1,13 @@
 //! `kctl plugin keygen`: creates a minisign key pair for signing releases.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use kctl_shared::fault::Fault;
 use kctl_shared::signature;
 use minisign::KeyPair;
 use serde::Serialize;
 
-use super::sign::{PASSWORD, failed, with_suffix};
+use super::sign::{PASSWORD_VARIABLE, signing_error, with_suffix};
 use crate::cli::KeygenArgs;
 use crate::fail::Outcome;
 use crate::file;
@@ -19,29 +20,32 @@ struct KeygenOutput {
     public_key: String,
 }
 
-pub fn run(printer: &Printer, args: &KeygenArgs) -> Outcome {
-    let made = || {
-        let keys = match std::env::var(PASSWORD) {
-            Ok(password) if !password.is_empty() => {
-                KeyPair::generate_encrypted_keypair(Some(password))?
-            }
-            _ => KeyPair::generate_unencrypted_keypair()?,
-        };
-        Ok::<_, minisign::PError>((
-            keys.sk.to_box(None)?.into_string(),
-            keys.pk.to_box()?.into_string(),
-        ))
+/// Returns the texts of a new secret key and of its public key.
+fn generate_key_pair() -> Result<(String, String), minisign::PError> {
+    let keys = match std::env::var(PASSWORD_VARIABLE) {
+        Ok(password) if !password.is_empty() => {
+            KeyPair::generate_encrypted_keypair(Some(password))?
+        }
+        _ => KeyPair::generate_unencrypted_keypair()?,
     };
-    let (secret, public) = made().map_err(|e| failed("cannot make a key", e))?;
+    let secret = keys.sk.to_box(None)?.into_string();
+    let public = keys.pk.to_box()?.into_string();
+    Ok((secret, public))
+}
+
+/// Never overwrites a key.
+fn create_key_file(path: &Path, mode: u32, key: &str) -> Result<(), Fault> {
+    file::create(path, mode, key.as_bytes())
+        .map_err(|e| signing_error(path.display(), e).hint("choose another name with --file"))
+}
+
+pub fn run(printer: &Printer, args: &KeygenArgs) -> Outcome {
+    let (secret, public) =
+        generate_key_pair().map_err(|e| signing_error("cannot make a key", e))?;
     let secret_key = with_suffix(&args.file, ".key");
     let public_key_file = with_suffix(&args.file, ".pub");
-    for (path, mode, text) in [
-        (&secret_key, 0o600, &secret),
-        (&public_key_file, 0o644, &public),
-    ] {
-        let created = file::create(path, mode, text.as_bytes());
-        created.map_err(|e| failed(path.display(), e).hint("choose another name with --file"))?;
-    }
+    create_key_file(&secret_key, 0o600, &secret)?;
+    create_key_file(&public_key_file, 0o644, &public)?;
 
     let keys = KeygenOutput {
         secret_key,

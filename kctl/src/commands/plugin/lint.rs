@@ -1,4 +1,6 @@
-//! `kctl plugin lint`.
+//! `kctl plugin lint`: checks the plugins of a source the way Kong would load them.
+//!
+//! This file packs the plugins and prints the reports. The linter itself is [`crate::lint`].
 
 pub mod installed;
 
@@ -16,6 +18,12 @@ use crate::lint::{self, KongTarget, LintReport, Policy};
 use crate::output::Printer;
 use crate::query::all_plugins;
 
+struct LintedPlugin {
+    report: LintReport,
+    /// `None` if the plugin cannot be packed.
+    package: Option<Package>,
+}
+
 /// With a `client`, also compares the plugins with those installed in the cluster.
 pub async fn run(
     printer: &Printer,
@@ -23,22 +31,31 @@ pub async fn run(
     args: &LintArgs,
     source: &Source,
 ) -> Outcome {
-    let options = source.load_options()?;
-    let kong = args.judge.kong.unwrap_or_default();
-    let judged = reports(source, &options, kong, &args.judge.policy)?;
-    let mut others: Vec<OtherRelease> = judged
+    let linter = SourceLinter {
+        source,
+        options: source.load_options()?,
+        kong: args.judge.kong.unwrap_or_default(),
+        policy: &args.judge.policy,
+    };
+    let plugins = linter.lint_all()?;
+
+    // Plugins can clash with each other, and with those in the cluster.
+    let mut others: Vec<OtherRelease> = plugins
         .iter()
-        .filter_map(|(_, p)| p.as_ref())
+        .filter_map(|plugin| plugin.package.as_ref())
         .map(OtherRelease::from)
         .collect();
     if let Some(client) = client {
         others.extend(all_plugins(client).await?.iter().map(OtherRelease::from));
     }
-    let compared = judged.into_iter().map(|(report, package)| match package {
-        Some(package) => report.with_clashes(&clashes(&package, &others), &args.judge.policy),
-        None => report,
-    });
-    let reports: Vec<LintReport> = compared.collect();
+    let reports: Vec<LintReport> = plugins
+        .into_iter()
+        .map(|LintedPlugin { report, package }| match package {
+            Some(package) => report.with_clashes(&clashes(&package, &others), &args.judge.policy),
+            None => report,
+        })
+        .collect();
+
     match printer.format {
         Format::Sarif => printer.text(&format!("{:#}\n", lint::sarif(&reports)))?,
         Format::Table | Format::Wide => {
@@ -50,67 +67,84 @@ pub async fn run(
         _ => printer.many(&reports, |r| r.plugin.clone(), |_| Vec::new())?,
     }
     if reports.iter().any(|r| r.errors > 0) {
-        Err(CliError::Findings)
+        Err(CliError::LintErrors)
     } else {
         Ok(())
     }
 }
 
-/// One report per plugin of the source, with the package if the plugin can be packed.
-fn reports(
-    source: &Source,
-    options: &LoadOptions,
+struct SourceLinter<'a> {
+    source: &'a Source,
+    options: LoadOptions,
     kong: KongTarget,
-    policy: &[Policy],
-) -> Outcome<Vec<(LintReport, Option<Package>)>> {
-    let choice = &source.options.choice;
-    let report = |loaded: Result<LoadedPackage, Fault>,
-                  name: &str|
-     -> Outcome<(LintReport, Option<Package>)> {
-        match loaded {
-            Ok(loaded) => {
-                let judged = lint::judge(&loaded, &kong.into(), policy)?;
-                Ok(match kong.allows(&loaded.package.plugin) {
-                    Ok(()) => (judged, Some(loaded.package)),
-                    Err(e) => (LintReport::unpacked(&e, judged), None),
-                })
-            }
-            Err(e) => {
-                // Kong does not read rockspecs, so lint the files even if the rockspec is broken.
-                let named = PluginName::parse(name)
-                    .ok()
-                    .or_else(|| options.name.clone());
-                let bare = LoadOptions {
-                    name: named,
-                    ignore_rockspec: true,
-                    ..options.clone()
-                };
-                match pack(source, &bare) {
-                    Ok(loaded) if e.code.is_about(Topic::Rockspec) => Ok((
-                        LintReport::unpacked(&e, lint::judge(&loaded, &kong.into(), policy)?),
-                        None,
-                    )),
-                    _ => Ok((LintReport::refused(&e, name, kong), None)),
-                }
-            }
-        }
-    };
+    policy: &'a [Policy],
+}
 
-    match pack(source, options) {
-        Err(e) if e.code == Code::MULTIPLE_PLUGINS && choice.instance.is_none() => {
-            let named = |name: &String| {
-                let options = plugin_name(name).map(|name| LoadOptions {
-                    name: Some(name),
-                    ..options.clone()
-                });
-                report(options.and_then(|options| pack(source, &options)), name)
+impl SourceLinter<'_> {
+    /// Lints every plugin of the source. An error in packing becomes a finding.
+    fn lint_all(&self) -> Outcome<Vec<LintedPlugin>> {
+        let choice = &self.source.options.choice;
+        let plugin = match pack(self.source, &self.options) {
+            Ok(loaded) => self.lint_package(loaded)?,
+            Err(fault) if fault.code == Code::MULTIPLE_PLUGINS && choice.instance.is_none() => {
+                let names = self.source.several(&self.options)?;
+                return names.iter().map(|name| self.lint_by_name(name)).collect();
+            }
+            Err(fault) if fault.code == Code::SOURCE_UNREADABLE => return Err(fault.into()),
+            Err(fault) => {
+                self.report_pack_error(&fault, choice.name.as_deref().unwrap_or_default())?
+            }
+        };
+        Ok(vec![plugin])
+    }
+
+    fn lint_by_name(&self, name: &str) -> Outcome<LintedPlugin> {
+        let result = plugin_name(name).and_then(|name| {
+            let options = LoadOptions {
+                name: Some(name),
+                ..self.options.clone()
             };
-            source.several(options)?.iter().map(named).collect()
+            pack(self.source, &options)
+        });
+        match result {
+            Ok(loaded) => self.lint_package(loaded),
+            Err(fault) => self.report_pack_error(&fault, name),
         }
-        Err(e) if e.code == Code::SOURCE_UNREADABLE => Err(e.into()),
-        loaded => Ok(vec![report(
-            loaded,
-            choice.name.as_deref().unwrap_or_default(),
-        )?]),
+    }
+
+    fn lint_package(&self, loaded: LoadedPackage) -> Outcome<LintedPlugin> {
+        let report = lint::judge(&loaded, &self.kong.into(), self.policy)?;
+        Ok(match self.kong.allows(&loaded.package.plugin) {
+            Ok(()) => LintedPlugin {
+                report,
+                package: Some(loaded.package),
+            },
+            Err(fault) => LintedPlugin {
+                report: LintReport::unpacked(&fault, report),
+                package: None,
+            },
+        })
+    }
+
+    fn report_pack_error(&self, fault: &Fault, name: &str) -> Outcome<LintedPlugin> {
+        // Kong does not read rockspecs, so lint the files even if the rockspec is broken.
+        let without_rockspec = LoadOptions {
+            name: PluginName::parse(name)
+                .ok()
+                .or_else(|| self.options.name.clone()),
+            ignore_rockspec: true,
+            ..self.options.clone()
+        };
+        let report = match pack(self.source, &without_rockspec) {
+            Ok(loaded) if fault.code.is_about(Topic::Rockspec) => {
+                let report = lint::judge(&loaded, &self.kong.into(), self.policy)?;
+                LintReport::unpacked(fault, report)
+            }
+            _ => LintReport::refused(fault, name, self.kong),
+        };
+        Ok(LintedPlugin {
+            report,
+            package: None,
+        })
     }
 }

@@ -6,7 +6,7 @@ use kctl_shared::reach::Reach;
 
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, marked, widened};
+use crate::output::{Table, build_wide_table, with_symbol};
 use crate::query::{all_nodes, all_plugins};
 
 pub async fn run(ctx: &CommandContext) -> Outcome {
@@ -14,7 +14,7 @@ pub async fn run(ctx: &CommandContext) -> Outcome {
     let nodes = nodes_for_table(ctx).await?;
     ctx.printer.many(
         &plugins,
-        |p| format!("plugin/{}", p.name),
+        |plugin| format!("plugin/{}", plugin.name),
         |wide| plugin_table(&plugins, &nodes, wide),
     )
 }
@@ -30,20 +30,20 @@ pub async fn nodes_for_table(ctx: &CommandContext) -> Result<Vec<NodeView>, Faul
 
 pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> Table {
     let row = |reach: Reach<'_>| {
-        let p = reach.plugin;
+        let plugin = reach.plugin;
         vec![
-            p.name.clone(),
-            p.version.clone(),
-            p.group.clone(),
-            marked(reach.stage()),
+            plugin.name.clone(),
+            plugin.version.clone(),
+            plugin.group.clone(),
+            with_symbol(reach.stage()),
             reach
                 .versions()
-                .unwrap_or_else(|| format!("{}/{}", reach.running, p.nodes_total)),
-            p.operation.clone(),
-            p.digest.clone(),
+                .unwrap_or_else(|| format!("{}/{}", reach.running, plugin.nodes_total)),
+            plugin.operation.clone(),
+            plugin.digest.clone(),
         ]
     };
-    widened(
+    build_wide_table(
         &["NAME", "VERSION", "GROUP", "STAGE", "NODES"],
         &["OPERATION", "DIGEST"],
         wide,

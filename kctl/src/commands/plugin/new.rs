@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::cli::NewArgs;
 use crate::fail::Outcome;
 use crate::lint::KongTarget;
-use crate::output::{Printer, lines};
+use crate::output::{Printer, prefix_lines};
 
 const HANDLER: &str = r#"local Handler = {
   -- When it runs among all plugins of a request: higher is earlier. Kong's own are between 2000000 and 1.
@@ -78,32 +78,34 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
         .map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes()))
         .collect();
     let package = Package::new(name.clone(), files)?;
-    let mut written = vec![(
+
+    let mut contents_by_path = vec![(
         format!("{}.rockspec", rock::stem(&package)),
         rock::rockspec(&package),
     )];
-    written.extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));
+    contents_by_path
+        .extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));
 
-    for (path, text) in &written {
+    for (path, text) in &contents_by_path {
         let path = root.join(path);
-        let failed = |e: std::io::Error| {
+        let write_error = |e: std::io::Error| {
             Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", path.display()))
                 .hint("choose another --directory")
         };
         path.parent()
             .map_or(Ok(()), fs::create_dir_all)
-            .map_err(failed)?;
-        fs::write(&path, text).map_err(failed)?;
+            .map_err(write_error)?;
+        fs::write(&path, text).map_err(write_error)?;
     }
 
-    let made = NewPluginOutput {
+    let output = NewPluginOutput {
         plugin: name.to_string(),
         directory: root,
-        files: written.into_iter().map(|(path, _)| path).collect(),
+        files: contents_by_path.into_iter().map(|(path, _)| path).collect(),
     };
-    printer.one(&made, &made.plugin, || {
-        let files = lines("  ", &made.files);
-        let root = made.directory.display();
-        format!("✔ {} in {root}\n{files}without a cluster: kctl plugin install {root} --local\ntry it: kctl plugin install {root} --all-nodes\n", made.plugin)
+    printer.one(&output, &output.plugin, || {
+        let files = prefix_lines("  ", &output.files);
+        let root = output.directory.display();
+        format!("✔ {} in {root}\n{files}without a cluster: kctl plugin install {root} --local\ntry it: kctl plugin install {root} --all-nodes\n", output.plugin)
     })
 }

@@ -14,11 +14,11 @@ use super::source::Terminal;
 use crate::cli::OutdatedArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::Table;
+use crate::output::{Table, build_table};
 use crate::query::all_plugins;
 
 #[derive(Serialize)]
-struct Outdated {
+struct OutdatedPlugin {
     name: String,
     group: String,
     installed: String,
@@ -39,21 +39,23 @@ pub async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
 
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let mut rows = Vec::new();
-    let mut current = 0;
-    let mut failure = None;
+    let mut up_to_date_count = 0;
+    let mut first_error = None;
     for plugin in &plugins {
-        match newest(plugin, &mut servers).await {
-            Ok(offer) if order(&offer.file.version, plugin).is_gt() => {
-                rows.push(row(plugin, offer))
+        match find_newest(plugin, &mut servers).await {
+            Ok(offer) if compare_with_installed(&offer.file.version, plugin).is_gt() => {
+                rows.push(describe_outdated(plugin, offer))
             }
-            Ok(_) => current += 1,
+            Ok(_) => up_to_date_count += 1,
             Err(fault) => {
                 eprintln!(
                     "▲ not checked {} in group {}: {}",
                     plugin.name, plugin.group, fault.message
                 );
-                failure =
-                    failure.or(Some(fault).filter(|fault| fault.code != Code::ROCK_NOT_FOUND));
+                // A plugin that no server offers does not fail the command.
+                if fault.code != Code::ROCK_NOT_FOUND {
+                    first_error.get_or_insert(fault);
+                }
             }
         }
     }
@@ -64,19 +66,20 @@ pub async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
             |row| format!("plugin/{}", row.name),
             |_| table(&rows),
         )?;
-    } else if current == plugins.len() {
+    } else if up_to_date_count == plugins.len() {
         ctx.printer.text("✔ no plugin has a newer version\n")?;
     } else {
         ctx.printer.text(&format!(
-            "{current} of {} checked; none has a newer version\n",
+            "{up_to_date_count} of {} checked; none has a newer version\n",
             plural::count(plugins.len(), "plugin")
         ))?;
     }
-    failure.map_or(Ok(()), |fault| Err(fault.into()))
+    first_error.map_or(Ok(()), |fault| Err(fault.into()))
 }
 
-/// The rock of a plugin: the recorded one, else one with a usual name. From here on, `servers` take it from its origin.
-pub(super) async fn origin_of(
+/// Finds the rock of a plugin: the recorded one, else one with a usual name. Also makes `servers`
+/// take that rock from its original server.
+pub(super) async fn find_origin(
     plugin: &PluginView,
     servers: &mut Servers,
 ) -> Result<RockOrigin, Fault> {
@@ -96,13 +99,14 @@ pub(super) async fn origin_of(
     Ok(origin)
 }
 
-async fn newest(plugin: &PluginView, servers: &mut Servers) -> Result<Offer, Fault> {
-    let wanted = Requirement::any(&origin_of(plugin, servers).await?.rock);
+async fn find_newest(plugin: &PluginView, servers: &mut Servers) -> Result<Offer, Fault> {
+    let wanted = Requirement::any(&find_origin(plugin, servers).await?.rock);
     servers.choose(&wanted).await
 }
 
-/// Compares a version on a server with the installed one. Without a rock, that has no revision, so every revision equals it.
-pub(super) fn order(offered: &RockVersion, plugin: &PluginView) -> Ordering {
+/// Compares a version on a server with the installed one. A plugin that did not come from a rock
+/// has no revision (the `-1` of `1.0-1`), so every revision equals it.
+pub(super) fn compare_with_installed(offered: &RockVersion, plugin: &PluginView) -> Ordering {
     let installed = plugin
         .origin
         .as_ref()
@@ -110,9 +114,11 @@ pub(super) fn order(offered: &RockVersion, plugin: &PluginView) -> Ordering {
     RockVersion::parse(installed).map_or(Ordering::Greater, |installed| offered.compare(&installed))
 }
 
-/// The version of the new release. Revisions 0 and 1 of a rock would get the same one.
+/// Chooses the version of the new release. Revisions 0 and 1 of a rock both drop the revision, so
+/// an upgrade between them keeps it.
 pub(super) fn release_version<'a>(offered: &'a RockVersion, plugin: &PluginView) -> &'a str {
-    let is_taken = offered.release() == plugin.version && order(offered, plugin).is_gt();
+    let is_taken =
+        offered.release() == plugin.version && compare_with_installed(offered, plugin).is_gt();
     if is_taken {
         offered.as_str()
     } else {
@@ -120,8 +126,8 @@ pub(super) fn release_version<'a>(offered: &'a RockVersion, plugin: &PluginView)
     }
 }
 
-fn row(plugin: &PluginView, offer: Offer) -> Outdated {
-    Outdated {
+fn describe_outdated(plugin: &PluginView, offer: Offer) -> OutdatedPlugin {
+    OutdatedPlugin {
         name: plugin.name.clone(),
         group: plugin.group.clone(),
         installed: plugin.version.clone(),
@@ -132,24 +138,22 @@ fn row(plugin: &PluginView, offer: Offer) -> Outdated {
     }
 }
 
-fn table(rows: &[Outdated]) -> Table {
-    let head = ["NAME", "GROUP", "INSTALLED", "NEWEST", "ROCK", "SERVER"]
-        .map(str::to_owned)
-        .to_vec();
-    let row = |r: &Outdated| {
-        let installed = if r.pinned.is_empty() {
-            r.installed.clone()
+fn table(rows: &[OutdatedPlugin]) -> Table {
+    let titles = ["NAME", "GROUP", "INSTALLED", "NEWEST", "ROCK", "SERVER"];
+    let row = |plugin: &OutdatedPlugin| {
+        let installed = if plugin.pinned.is_empty() {
+            plugin.installed.clone()
         } else {
-            format!("{} (pinned)", r.installed)
+            format!("{} (pinned)", plugin.installed)
         };
         vec![
-            r.name.clone(),
-            r.group.clone(),
+            plugin.name.clone(),
+            plugin.group.clone(),
             installed,
-            r.newest.clone(),
-            r.rock.clone(),
-            r.server.clone(),
+            plugin.newest.clone(),
+            plugin.rock.clone(),
+            plugin.server.clone(),
         ]
     };
-    std::iter::once(head).chain(rows.iter().map(row)).collect()
+    build_table(&titles, rows.iter().map(row))
 }

@@ -14,7 +14,7 @@ use super::source;
 use crate::cli::{PackArgs, PackFormat};
 use crate::fail::Outcome;
 use crate::file;
-use crate::output::Printer;
+use crate::output::{Printer, prefix_lines};
 
 #[derive(Serialize)]
 struct PackOutput {
@@ -34,39 +34,32 @@ struct PackOutput {
 }
 
 pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
-    let loaded = source::take(source)?;
-    source::check(
+    let loaded = source::pack_chosen_plugin(source)?;
+    source::lint_for_kongs(
         &loaded,
         &args.judge,
         &[args.judge.kong.unwrap_or_default().into()],
     )?;
     let package = loaded.package;
+
     let (bytes, name) = to_file(&package, args.format)?;
     let file = args.file.clone().unwrap_or(name);
     file::write(&file, &bytes, "--file")?;
-    let packed = describe(&package, file, bytes.len());
-    printer.one(&packed, &packed.file.display().to_string(), || {
-        let with = packed
-            .modules
-            .iter()
-            .map(|path| format!("  with       {path}\n"));
-        let needs = packed
-            .nginx
-            .iter()
-            .map(|setting| format!("  needs      {setting}\n"));
-        let left = packed
-            .left_out
-            .iter()
-            .map(|path| format!("  left out   {path}\n"));
+
+    let output = describe(&package, file, bytes.len());
+    printer.one(&output, &output.file.display().to_string(), || {
+        let details = prefix_lines("  with       ", &output.modules)
+            + &prefix_lines("  needs      ", &output.nginx)
+            + &prefix_lines("  left out   ", &output.left_out);
         format!(
             "✔ packed     {} {}   {}, {:.1} KiB   {}\n{}  {}\n",
-            packed.plugin,
-            packed.version,
-            plural::count(packed.files.len(), "file"),
-            packed.size as f64 / 1024.0,
-            packed.digest,
-            with.chain(needs).chain(left).collect::<String>(),
-            packed.file.display()
+            output.plugin,
+            output.version,
+            plural::count(output.files.len(), "file"),
+            output.size as f64 / 1024.0,
+            output.digest,
+            details,
+            output.file.display()
         )
     })
 }

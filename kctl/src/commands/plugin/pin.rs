@@ -7,27 +7,40 @@ use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
-pub async fn pin(
-    ctx: &CommandContext,
-    args: PinArgs,
-    version: Option<String>,
-    unpin: bool,
-) -> Outcome {
+pub async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>) -> Outcome {
     let request = PinRequest {
+        version: version.unwrap_or_default(),
+        ..build_request(args)
+    };
+    send(ctx, request).await
+}
+
+pub async fn unpin(ctx: &CommandContext, args: PinArgs) -> Outcome {
+    let request = PinRequest {
+        unpin: true,
+        ..build_request(args)
+    };
+    send(ctx, request).await
+}
+
+fn build_request(args: PinArgs) -> PinRequest {
+    PinRequest {
         name: args.plugin.name,
         group: args.plugin.group,
-        version: version.unwrap_or_default(),
-        unpin,
         dry_run: args.dry_run,
-    };
+        ..PinRequest::default()
+    }
+}
+
+async fn send(ctx: &CommandContext, request: PinRequest) -> Outcome {
+    let verb = if request.dry_run { "would be" } else { "is" };
     let view = ctx.client.unary(PluginApi::pin, request).await?;
     ctx.printer
         .one(&view, &format!("plugin/{}", view.name), || {
-            let would = if args.dry_run { "would be" } else { "is" };
             if view.pinned.is_empty() {
-                format!("✔ {} {would} unpinned.\n", view.name)
+                format!("✔ {} {verb} unpinned.\n", view.name)
             } else {
-                format!("✔ {} {would} pinned to {}.\n", view.name, view.pinned)
+                format!("✔ {} {verb} pinned to {}.\n", view.name, view.pinned)
             }
         })
 }

@@ -1,4 +1,7 @@
 //! `kctl plugin promote`: an install whose source is the release that another group runs.
+//!
+//! It downloads each release from the source group, warns if it does not run well there, and then
+//! takes the steps of [`super::install`] for the target group.
 
 use kctl_package::{Package, shadows};
 use kctl_shared::attention::names;
@@ -8,11 +11,12 @@ use kctl_shared::operation::Phase;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
 
-use super::change::{group_name, policy, target};
+use super::change::{build_policy, group_name, parse_target};
 use super::install::check::{check_for_group, print_contents};
-use super::install::options::method;
+use super::install::options::parse_method;
 use super::install::{InstallOptions, follow, start, upload};
-use super::{catalogue, release, sign};
+use super::release::{self, ensure_settled};
+use super::{catalogue, sign};
 use crate::cli::{PromoteArgs, word};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
@@ -24,7 +28,7 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let wanted: Vec<_> = args
         .releases
         .iter()
-        .map(|release| catalogue::split(release))
+        .map(|release| catalogue::split_reference(release))
         .collect::<Result<_, _>>()?;
     if wanted.len() > 1 && args.signature.is_some() {
         let message = "--signature works with one plugin, but the command names several";
@@ -34,22 +38,28 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
             "install the pulled releases, each with its .minisig beside it",
         ));
     }
-    let mut options = options(ctx, &args).await?;
+    let mut options = build_options(ctx, &args).await?;
     let group = group_name(&options.request.group).to_owned();
 
     let mut sources = Vec::new();
     let mut signed = Vec::new();
     for (name, version) in wanted {
         let source = get_plugin(ctx, name, &args.from).await?;
-        is_settled(&source, version)?;
+        ensure_settled(&source, version)?;
         let package = release::download(&ctx.client, &source.digest, &source.version).await?;
         print_contents("found", &package);
-        let shadowed = shadowed(ctx, &source.group, &package).await?;
+        let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
         // Such modules were allowed when the release was installed in the source group.
-        options.request.allow_shadow = !shadowed.is_empty();
-        warn(doubts(ctx, &source).await?.into_iter().chain(shadowed));
+        options.request.allow_shadow = !shadow_warnings.is_empty();
+        warn(
+            check_source_group(ctx, &source)
+                .await?
+                .into_iter()
+                .chain(shadow_warnings),
+        );
 
-        // A group has made its own choice only if its release needs settings, or if it lets the agents set them.
+        // The target group inherits `--set-nginx` unless it has chosen itself: its release needs
+        // settings too, or it lets the agents set them.
         let has_chosen = |p: &PluginView| p.name == name && (p.set_nginx || !p.nginx.is_empty());
         if !source.nginx.is_empty() && !group_plugins(ctx, &group).await?.iter().any(has_chosen) {
             options.set_nginx.insert(name.to_owned(), source.set_nginx);
@@ -58,7 +68,7 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         let signature = args
             .signature
             .as_deref()
-            .map(|file| sign::read(file, &package))
+            .map(|file| sign::read_signature(file, &package))
             .transpose()?;
         signed.push((signature.unwrap_or_default(), package.into()));
         sources.push(source);
@@ -73,21 +83,21 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         .await
         .map_err(|fault| {
             // The error of a batch begins with the name of its plugin.
-            let named = sources
+            let rejected_source = sources
                 .iter()
                 .find(|source| fault.message.starts_with(&format!("{}: ", source.name)));
-            with_own_hint(fault, named.unwrap_or(&sources[0]))
+            replace_hint(fault, rejected_source.unwrap_or(&sources[0]))
         })?;
     follow(ctx, accepted, &plugins, &options.flow).await
 }
 
-async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOptions> {
+async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOptions> {
     let from = group_name(&args.from);
     let example = format!(
         "kctl plugin promote {} --from {from} --group GROUP",
         args.releases.join(" ")
     );
-    let (target, group) = target(&args.target, &example)?;
+    let (target, group) = parse_target(&args.target, &example)?;
     if group_name(&group) == from {
         let message = format!("{from} is both the source and the target");
         return Err(CliError::usage(
@@ -97,11 +107,11 @@ async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOpt
         ));
     }
 
-    let (method, place) = method(&args.method)?;
+    let (method, place) = parse_method(&args.method)?;
     let defaults = InstallOptions::for_group(&group, args.flow.clone())?;
     let reason = &args.flow.reason;
     let request = InstallRequest {
-        policy: Some(policy(ctx, &args.rollout).await?),
+        policy: Some(build_policy(ctx, &args.rollout).await?),
         target: Some(target),
         reason: if reason.is_empty() {
             format!("promoted from {from}")
@@ -124,32 +134,8 @@ async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOpt
     })
 }
 
-/// Checks that no operation is changing the plugin's release in its group, and that it has the wanted version.
-pub fn is_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault> {
-    let PluginView {
-        name,
-        group,
-        version,
-        operation,
-        ..
-    } = source;
-    if !operation.is_empty() {
-        let message = format!("operation {operation} is still changing {name} in group {group}");
-        return Err(Fault::new(Code::PLUGIN_BUSY, message)
-            .hint(format!("kctl operation status {operation} -w")));
-    }
-    match wanted.filter(|wanted| wanted != version) {
-        None => Ok(()),
-        Some(wanted) => {
-            let message = format!("group {group} runs {name} {version}, not {wanted}");
-            Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
-                .hint(format!("kctl plugin history {name} --group {group}")))
-        }
-    }
-}
-
-/// What a person should know about the release before it goes further.
-async fn doubts(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String>> {
+/// Returns a warning for each sign that the release does not run well in its group.
+async fn check_source_group(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String>> {
     let PluginView {
         name,
         group,
@@ -158,45 +144,49 @@ async fn doubts(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String
         nodes_total,
         ..
     } = source;
-    let mut doubts = Vec::new();
+    let mut warnings = Vec::new();
 
-    let all = ListOperationsRequest {
+    let request = ListOperationsRequest {
         limit: u32::MAX,
         ..ListOperationsRequest::default()
     };
-    let newest = operation::listed(ctx, all)
+    let newest = operation::listed(ctx, request)
         .await?
         .into_iter()
         .find(|o| o.group == *group && o.plugins.contains(name));
     if let Some(failed) =
         newest.filter(|o| o.phase != Phase::Succeeded && o.digest != source.digest)
     {
-        doubts.push(format!(
+        warnings.push(format!(
             "the rollout of {name} {} in {group} ended as {} (operation {}); this promotes {version}, which {group} still has",
             failed.version, failed.phase, failed.id
         ));
     }
     if nodes_enabled < nodes_total || *nodes_total == 0 {
-        doubts.push(format!(
+        warnings.push(format!(
             "{name} {version} is loaded on only {nodes_enabled}/{} of {group}",
             plural::count(nodes_total, "node")
         ));
     }
 
-    let mut throwing = group_nodes(ctx, group).await?;
-    throwing.retain(|node| node.errors.iter().any(|e| e.plugin == *name && e.ongoing));
-    if !throwing.is_empty() {
-        let nodes: Vec<_> = throwing.iter().map(|node| &node.id).collect();
-        doubts.push(format!(
+    let mut nodes_with_errors = group_nodes(ctx, group).await?;
+    nodes_with_errors.retain(|node| node.errors.iter().any(|e| e.plugin == *name && e.ongoing));
+    if !nodes_with_errors.is_empty() {
+        let nodes: Vec<_> = nodes_with_errors.iter().map(|node| &node.id).collect();
+        warnings.push(format!(
             "{name} throws errors in {group}, on {}: kctl status",
             names(&nodes)
         ));
     }
-    Ok(doubts)
+    Ok(warnings)
 }
 
 /// A warning for each module of the release that replaces one of a Kong of the group.
-async fn shadowed(ctx: &CommandContext, group: &str, package: &Package) -> Outcome<Vec<String>> {
+async fn find_shadowed_modules(
+    ctx: &CommandContext,
+    group: &str,
+    package: &Package,
+) -> Outcome<Vec<String>> {
     let kongs = group_kongs(ctx, group).await?;
     let paths = package.extras.iter().map(|extra| &extra.entry.path);
     let warning = |path: &String| {
@@ -209,7 +199,7 @@ async fn shadowed(ctx: &CommandContext, group: &str, package: &Package) -> Outco
 }
 
 /// Replaces the leader's hints that are about sources, which a promotion does not have.
-fn with_own_hint(fault: Fault, PluginView { name, version, .. }: &PluginView) -> Fault {
+fn replace_hint(fault: Fault, PluginView { name, version, .. }: &PluginView) -> Fault {
     match fault.code {
         Code::SIGNATURE_MISSING | Code::SIGNATURE_KEY_UNKNOWN | Code::SIGNATURE_INVALID => fault.hint(format!(
             "kctl plugin pull {name}@{version} --file {name}.rock; kctl plugin sign {name}.rock --key FILE, with the options that pull names; \

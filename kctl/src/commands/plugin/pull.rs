@@ -30,28 +30,25 @@ struct PullOutput {
 }
 
 pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
-    let found = catalogue::find(ctx, &args.installed).await?;
-    let package = release::download(&ctx.client, &found.digest, &found.version).await?;
+    let release = catalogue::find(ctx, &args.installed).await?;
+    let package = release::download(&ctx.client, &release.digest, &release.version).await?;
     let (bytes, name) = pack::to_file(&package, PackFormat::Rock)?;
-    let install_options = install_options(&package, &bytes)?;
+    let install_options = find_install_options(&package, &bytes)?;
 
     let file = args.file.unwrap_or(name);
     file::write(&file, &bytes, "--file")?;
-    let signatures = write_signatures(&file, &found.signatures, &package)?;
+    let signatures = write_signatures(&file, &release.signatures, &package)?;
 
-    let plugin = found.plugin;
-    let version = found.version;
-    let digest = found.digest;
-    let pulled = PullOutput {
-        plugin,
-        version,
-        digest,
+    let output = PullOutput {
+        plugin: release.plugin,
+        version: release.version,
+        digest: release.digest,
         file,
         signatures,
         install_options,
     };
     ctx.printer
-        .one(&pulled, &pulled.file.display().to_string(), || {
+        .one(&output, &output.file.display().to_string(), || {
             let PullOutput {
                 plugin,
                 version,
@@ -59,7 +56,7 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
                 file,
                 signatures,
                 install_options,
-            } = &pulled;
+            } = &output;
             let mut text = format!("✔ pulled     {plugin} {version}   {digest}\n");
             text.extend(
                 std::iter::once(file)
@@ -77,13 +74,14 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
 }
 
 /// Reads the rock back as an install would, and returns the options with which it is the same release.
-fn install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
+fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
+    // Only a Go plugin has a dump, in which it states its version.
     if let Some(dump) = Dump::of(package) {
-        let is_own =
-            [dump.version(), &package.generated_version()].contains(&package.version.as_str());
-        return Ok(Vec::from_iter(
-            (!is_own).then(|| format!("--as-version {}", package.version)),
-        ));
+        let default_versions = [dump.version(), &package.generated_version()];
+        if default_versions.contains(&package.version.as_str()) {
+            return Ok(Vec::new());
+        }
+        return Ok(vec![format!("--as-version {}", package.version)]);
     }
 
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
@@ -92,17 +90,15 @@ fn install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
         .extras
         .iter()
         .any(|extra| KnownKong::any_has(&module_name(&extra.entry.path)));
-    let read = |allow_native| {
-        let options = LoadOptions {
-            allow_native,
-            allow_shadow,
-            ..LoadOptions::default()
-        };
-        load(file.path(), &options, &SandboxEvaluator).map(|read| (read, allow_native))
+    let mut load_options = LoadOptions {
+        allow_shadow,
+        ..LoadOptions::default()
     };
-
-    let (read, allow_native) = read(false).or_else(|_| read(true))?;
-    if read.digest() != package.digest() {
+    let repacked = load(file.path(), &load_options, &SandboxEvaluator).or_else(|_| {
+        load_options.allow_native = true;
+        load(file.path(), &load_options, &SandboxEvaluator)
+    })?;
+    if repacked.digest() != package.digest() {
         let message = format!(
             "a rock of {} would have another digest than the release",
             package.plugin
@@ -112,12 +108,17 @@ fn install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
             .into());
     }
 
-    let options = [
-        allow_shadow.then(|| "--allow-shadow".to_owned()),
-        allow_native.then(|| "--allow-native".to_owned()),
-        (read.version != package.version).then(|| format!("--as-version {}", package.version)),
-    ];
-    Ok(options.into_iter().flatten().collect())
+    let mut options = Vec::new();
+    if allow_shadow {
+        options.push("--allow-shadow".to_owned());
+    }
+    if load_options.allow_native {
+        options.push("--allow-native".to_owned());
+    }
+    if repacked.version != package.version {
+        options.push(format!("--as-version {}", package.version));
+    }
+    Ok(options)
 }
 
 /// Writes `ROCK.minisig`, `ROCK.2.minisig` and so on.
@@ -126,14 +127,14 @@ fn write_signatures(
     signatures: &[String],
     package: &Package,
 ) -> Outcome<Vec<PathBuf>> {
-    let usual = sign::with_suffix(rock, ".minisig");
-    let fitting = signatures
+    let first_path = sign::with_suffix(rock, ".minisig");
+    let matching_signatures = signatures
         .iter()
         .filter(|text| check_subject(text, &package.plugin, &package.digest()).is_ok());
     let mut files = Vec::new();
-    for (text, number) in fitting.zip(1..) {
+    for (text, number) in matching_signatures.zip(1..) {
         let file = if number == 1 {
-            usual.clone()
+            first_path.clone()
         } else {
             sign::with_suffix(rock, &format!(".{number}.minisig"))
         };
@@ -141,10 +142,13 @@ fn write_signatures(
         files.push(file);
     }
 
-    if files.is_empty() && usual.exists() && sign::read(&usual, package).is_err() {
+    if files.is_empty()
+        && first_path.exists()
+        && sign::read_signature(&first_path, package).is_err()
+    {
         eprintln!(
             "▲ {} is no signature of this release; delete it before you install the rock",
-            usual.display()
+            first_path.display()
         );
     }
     Ok(files)

@@ -17,10 +17,10 @@ use crate::lint::SandboxEvaluator;
 use crate::output::Printer;
 
 /// The manifests that every server gets. The others are updated only where they exist.
-const REQUIRED: [&str; 2] = ["manifest-5.1", "manifest"];
+const REQUIRED_MANIFESTS: [&str; 2] = ["manifest-5.1", "manifest"];
 
 #[derive(Serialize)]
-struct Pushed {
+struct PushedRock {
     rock: String,
     version: String,
     file: String,
@@ -29,40 +29,24 @@ struct Pushed {
 }
 
 pub fn run(printer: &Printer, args: &PushArgs) -> Outcome {
-    let directory = directory(&args.to)?;
+    let directory = parse_directory(&args.to)?;
     let rocks: Vec<(RockFile, Vec<u8>)> = args
         .files
         .iter()
-        .map(|path| read(path))
+        .map(|path| read_rock(path))
         .collect::<Result<_, _>>()?;
 
-    let unwritable = |e: std::io::Error| {
+    let write_error = |e: std::io::Error| {
         Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", directory.display()))
             .hint("choose another place with --to")
     };
-    fs::create_dir_all(directory).map_err(unwritable)?;
+    fs::create_dir_all(directory).map_err(write_error)?;
     // Two pushes at once would lose the entry of one.
-    let guard = File::open(directory).map_err(unwritable)?;
-    guard.lock().map_err(unwritable)?;
+    let guard = File::open(directory).map_err(write_error)?;
+    guard.lock().map_err(write_error)?;
 
-    for (file, bytes) in &rocks {
-        let published = fs::read(directory.join(file.to_string())).ok();
-        let twins = rocks
-            .iter()
-            .filter(|(other, _)| other == file)
-            .map(|(_, bytes)| bytes);
-        if published.iter().chain(twins).any(|other| other != bytes) {
-            let message = format!(
-                "{file} exists already in {} with other content",
-                directory.display()
-            );
-            let hint = "a published version never changes, because locks name its digest: raise the version";
-            return Err(Fault::new(Code::VERSION_CONFLICT, message)
-                .hint(hint)
-                .into());
-        }
-    }
-    let mut manifests = manifests(directory)?;
+    ensure_no_version_changes(directory, &rocks)?;
+    let mut manifests = load_manifests(directory)?;
 
     // Files come first, so that a manifest never lists a missing one.
     for (file, bytes) in &rocks {
@@ -75,7 +59,27 @@ pub fn run(printer: &Printer, args: &PushArgs) -> Outcome {
     print(printer, &rocks, &Server::directory(directory).label)
 }
 
-fn directory(to: &Path) -> Result<&Path, Fault> {
+/// Fails if the directory or the command has a file of the same name with other content.
+fn ensure_no_version_changes(directory: &Path, rocks: &[(RockFile, Vec<u8>)]) -> Result<(), Fault> {
+    for (file, bytes) in rocks {
+        let differs_from_published =
+            fs::read(directory.join(file.to_string())).is_ok_and(|published| published != *bytes);
+        let differs_from_argument = rocks
+            .iter()
+            .any(|(other, other_bytes)| other == file && other_bytes != bytes);
+        if differs_from_published || differs_from_argument {
+            let message = format!(
+                "{file} exists already in {} with other content",
+                directory.display()
+            );
+            let hint = "a published version never changes, because locks name its digest: raise the version";
+            return Err(Fault::new(Code::VERSION_CONFLICT, message).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+fn parse_directory(to: &Path) -> Result<&Path, Fault> {
     let text = to.to_str().unwrap_or_default();
     match text.strip_prefix("file://") {
         Some(path) => Ok(Path::new(path)),
@@ -89,7 +93,7 @@ fn directory(to: &Path) -> Result<&Path, Fault> {
 }
 
 /// Reads a rock, and takes its name on the server from its rockspec.
-fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
+fn read_rock(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
     let not_a_rock = || {
         Fault::new(
             Code::NOT_AN_ARCHIVE,
@@ -103,13 +107,13 @@ fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
     }
 
     let info = describe(path, &SandboxEvaluator)?;
-    let ending = match (is_rockspec(path), RockFile::parse(&name)) {
+    let extension = match (is_rockspec(path), RockFile::parse(&name)) {
         (true, _) => "rockspec".to_owned(),
         (false, Some(file)) => format!("{}.rock", file.arch),
         (false, None) if kctl_package::is_built_rock(path)? => "all.rock".to_owned(),
         (false, None) => "src.rock".to_owned(),
     };
-    let file = RockFile::parse(&format!("{}-{}.{ending}", info.name, info.version))
+    let file = RockFile::parse(&format!("{}-{}.{extension}", info.name, info.version))
         .ok_or_else(not_a_rock)?;
     let bytes = fs::read(path)
         .map_err(|e| Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display())))?;
@@ -117,14 +121,14 @@ fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
 }
 
 /// The manifests to update, with their present entries. A new one lists the rocks that are in the directory.
-fn manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
-    let mut present = Manifest::default();
+fn load_manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
+    let mut new_manifest = Manifest::default();
     let names = fs::read_dir(directory)?
         .flatten()
         .map(|entry| entry.file_name());
     names
         .filter_map(|name| RockFile::parse(name.to_str()?))
-        .for_each(|file| present.add(&file));
+        .for_each(|file| new_manifest.add(&file));
 
     let mut manifests = Vec::new();
     for name in MANIFESTS {
@@ -141,22 +145,22 @@ fn manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
                 .hint("delete it, and kctl lists the directory's rocks again")
             })?;
             manifests.push((name, manifest));
-        } else if REQUIRED.contains(&name) {
-            manifests.push((name, present.clone()));
+        } else if REQUIRED_MANIFESTS.contains(&name) {
+            manifests.push((name, new_manifest.clone()));
         }
     }
     Ok(manifests)
 }
 
 fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> Outcome {
-    let pushed = rocks.iter().map(|(file, bytes)| Pushed {
+    let pushed = rocks.iter().map(|(file, bytes)| PushedRock {
         rock: file.name.clone(),
         version: file.version.to_string(),
         file: file.to_string(),
         sha256: Digest::of(bytes),
         server: server.to_owned(),
     });
-    let pushed: Vec<Pushed> = pushed.collect();
+    let pushed: Vec<PushedRock> = pushed.collect();
     if !printer.is_table() {
         return printer.many(
             &pushed,
@@ -165,6 +169,6 @@ fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> Outc
         );
     }
     let line =
-        |rock: &Pushed| format!("✔ pushed     {} to {server}   {}\n", rock.file, rock.sha256);
+        |rock: &PushedRock| format!("✔ pushed     {} to {server}   {}\n", rock.file, rock.sha256);
     printer.text(&pushed.iter().map(line).collect::<String>())
 }

@@ -3,7 +3,7 @@
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::DownloadRequest;
+use kctl_shared::proto::v1::{DownloadRequest, PluginView};
 
 use crate::client::{Api as _, ArtifactApi, Client};
 
@@ -36,4 +36,28 @@ pub async fn download(client: &Client, digest: &str, version: &str) -> Result<Pa
         version: version.to_owned(),
         ..package
     })
+}
+
+/// Checks that no operation is changing the plugin's release in its group, and that it has the wanted version.
+pub fn ensure_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault> {
+    let PluginView {
+        name,
+        group,
+        version,
+        operation,
+        ..
+    } = source;
+    if !operation.is_empty() {
+        let message = format!("operation {operation} is still changing {name} in group {group}");
+        return Err(Fault::new(Code::PLUGIN_BUSY, message)
+            .hint(format!("kctl operation status {operation} -w")));
+    }
+    match wanted.filter(|wanted| wanted != version) {
+        None => Ok(()),
+        Some(wanted) => {
+            let message = format!("group {group} runs {name} {version}, not {wanted}");
+            Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
+                .hint(format!("kctl plugin history {name} --group {group}")))
+        }
+    }
 }

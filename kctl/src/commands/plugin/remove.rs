@@ -1,4 +1,8 @@
-//! `kctl plugin remove | disable`: shows what the removal does, asks for confirmation, and follows the three steps.
+//! `kctl plugin remove | disable`: shows what the removal does, asks for confirmation, and follows
+//! the operation.
+//!
+//! A removal has three steps: detach (delete the plugin's configurations), disable (reload Kong
+//! without it) and purge (delete its files). `disable` stops after the second.
 
 use std::io::{self, Write as _};
 
@@ -7,7 +11,8 @@ use kctl_shared::preview;
 use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest};
 
 use super::batch;
-use super::change::{self, finish, policy, request_id, target, took};
+use super::change::{build_policy, choose_request_id, finish, parse_target};
+use super::summary::{self, describe_duration};
 use crate::cli::{RemovalArgs, RemoveStep, TargetArgs, word};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
@@ -23,12 +28,12 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         "remove"
     };
     let example = format!("kctl plugin {verb} {} --all-nodes", args.names.join(" "));
-    let (target, group) = target(&args.target, &example)?;
+    let (target, group) = parse_target(&args.target, &example)?;
 
     // Fail before any request if the confirmation cannot be asked for.
-    let asks = !args.flow.yes && !args.flow.dry_run;
-    if asks {
-        confirmation::can_ask("removing")?;
+    let needs_confirmation = !args.flow.yes && !args.flow.dry_run;
+    if needs_confirmation {
+        confirmation::ensure_terminal("removing")?;
     }
 
     if args.configs_gone {
@@ -37,8 +42,8 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
             .await?;
     }
 
-    let id = request_id(&args.flow.request_id)?;
-    let policy = policy(ctx, &args.rollout).await?;
+    let id = choose_request_id(&args.flow.request_id)?;
+    let policy = build_policy(ctx, &args.rollout).await?;
     let request = |name: &String| RemoveRequest {
         request_id: id.clone(),
         plugin: name.clone(),
@@ -52,10 +57,11 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
-    if asks {
-        ask(ctx, &requests, step).await?;
+    if needs_confirmation {
+        confirm(ctx, &requests, step).await?;
     }
 
+    // Several plugins are removed as one batch.
     let [request] = &requests[..] else {
         let batch = RemoveBatchRequest {
             request_id: id,
@@ -68,16 +74,18 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
             accepted,
             &args.flow,
             &args.names,
-            |name, view, note| removed(name, &args.target, view, note),
+            |name, view, note| describe_removal(name, &args.target, view, note),
         )
         .await;
     };
 
     let accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
 
-    if let Some(preview) = accepted.preview.as_ref().filter(|_| args.flow.dry_run) {
+    if args.flow.dry_run
+        && let Some(preview) = &accepted.preview
+    {
         warn(&accepted.warnings);
-        return show(ctx, preview, accepted.operation.as_ref());
+        return print_dry_run(ctx, preview, accepted.operation.as_ref());
     }
     let name = &request.plugin;
     let note = accepted.note.clone();
@@ -86,47 +94,56 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         accepted,
         &args.flow,
         &format!("plugin/{name}"),
-        |view| removed(name, &args.target, view, &note),
+        |view| describe_removal(name, &args.target, view, &note),
     )
     .await
 }
 
 /// The result of a removal. `note` lists what stays on the nodes.
-fn removed(name: &str, target: &TargetArgs, view: Option<&OperationView>, note: &str) -> String {
-    let told = match view {
+fn describe_removal(
+    name: &str,
+    target: &TargetArgs,
+    view: Option<&OperationView>,
+    note: &str,
+) -> String {
+    let result = match view {
         Some(view) if view.partial => {
             format!(
                 "▲ removed {name}, but not from every node{}.\n",
-                took(view).replace(',', ", in")
+                describe_duration(view).replace(',', ", in")
             )
         }
         Some(view) => format!(
             "✔ removed {name}{}.{}   undo: kctl plugin undo {name} {target}\n",
-            took(view).replace(',', " in"),
-            change::checked(view)
+            describe_duration(view).replace(',', " in"),
+            summary::describe_traffic_check(view)
         ),
         None => String::new(),
     };
-    told + &view.map(change::unchecked).unwrap_or_default() + &change::below(note)
+    result
+        + &view
+            .map(summary::describe_skipped_checks)
+            .unwrap_or_default()
+        + &summary::indent_note(note)
 }
 
 /// Prints a dry run: the steps, and what refers to the plugin now.
-fn show(
+fn print_dry_run(
     ctx: &CommandContext,
     preview: &RemovePreview,
     operation: Option<&OperationView>,
 ) -> Outcome {
-    let mut shown = serde_json::to_value(operation).unwrap_or_default();
-    shown["preview"] = serde_json::to_value(preview).unwrap_or_default();
+    let mut output = serde_json::to_value(operation).unwrap_or_default();
+    output["preview"] = serde_json::to_value(preview).unwrap_or_default();
     ctx.printer
-        .one(&shown, &format!("plugin/{}", preview.plugin), || {
+        .one(&output, &format!("plugin/{}", preview.plugin), || {
             let steps = operation.map(|view| operation::describe(&ctx.printer, view));
             preview::plan(preview) + &steps.unwrap_or_default()
         })
 }
 
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
-async fn ask(ctx: &CommandContext, requests: &[RemoveRequest], step: RemoveStep) -> Outcome {
+async fn confirm(ctx: &CommandContext, requests: &[RemoveRequest], step: RemoveStep) -> Outcome {
     for request in requests {
         let preview = ctx
             .client
@@ -147,5 +164,5 @@ async fn ask(ctx: &CommandContext, requests: &[RemoveRequest], step: RemoveStep)
     } else {
         "the plugin names (separated by spaces)"
     };
-    confirmation::typed(what, &names.join(" "))
+    confirmation::require_typed_word(what, &names.join(" "))
 }

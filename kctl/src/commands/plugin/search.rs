@@ -1,4 +1,4 @@
-//! The verbs of `kctl plugin` for rocks servers. `search` and `versions` are here.
+//! `kctl plugin search`: lists the rocks whose name contains a word, each with its newest version.
 
 use kctl_rocks::{Manifest, Requirement};
 use kctl_source::{Offer, Servers};
@@ -7,11 +7,11 @@ use serde::Serialize;
 use super::source::Terminal;
 use crate::cli::SearchArgs;
 use crate::fail::Outcome;
-use crate::output::{Printer, Table};
+use crate::output::{Printer, Table, build_table};
 
 /// One version of a rock on one server.
 #[derive(Serialize)]
-pub struct Listed {
+pub struct ListedRock {
     pub rock: String,
     pub version: String,
     /// `all`, `src`, `rockspec` or a platform.
@@ -21,51 +21,52 @@ pub struct Listed {
 
 pub async fn run(printer: &Printer, args: &SearchArgs) -> Outcome {
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
-    let part = Requirement::any(&args.word);
-    let mut rocks = servers.search(&part).await?;
+    let pattern = Requirement::any(&args.word);
+    let mut rocks = servers.search(&pattern).await?;
+    // Rocks with "kong" in their name come first.
     rocks.sort_by_key(|rock| !rock.name.contains("kong"));
-    let found: Vec<Listed> = rocks
+    let matches: Vec<ListedRock> = rocks
         .iter()
-        .filter_map(|rock| listed(servers.offers(rock)).into_iter().next())
+        .filter_map(|rock| group_by_version(servers.offers(rock)).into_iter().next())
         .collect();
 
-    if found.is_empty() && printer.is_table() {
-        let word = part.full_name();
-        let near = Manifest::near(servers.names(&part).into_iter(), &part.name);
-        let near = if near.is_empty() {
+    if matches.is_empty() && printer.is_table() {
+        let word = pattern.full_name();
+        let suggestions = Manifest::near(servers.names(&pattern).into_iter(), &pattern.name);
+        let suggestions = if suggestions.is_empty() {
             String::new()
         } else {
-            format!("; did you mean {}?", near.join(" or "))
+            format!("; did you mean {}?", suggestions.join(" or "))
         };
-        eprintln!("no rock has {word:?} in its name{near}");
+        eprintln!("no rock has {word:?} in its name{suggestions}");
         return Ok(());
     }
-    printer.many(&found, |rock| rock.rock.clone(), |_| table(&found))
+    printer.many(&matches, |rock| rock.rock.clone(), |_| rock_table(&matches))
 }
 
-/// Joins the files of each version.
-pub fn listed(offers: Vec<Offer>) -> Vec<Listed> {
+/// Merges the offers, which are single files, into one entry for each version and server.
+pub fn group_by_version(offers: Vec<Offer>) -> Vec<ListedRock> {
     let versions = offers.chunk_by(|a, b| a.server == b.server && a.file.version == b.file.version);
-    let one = |offers: &[Offer]| Listed {
+    let merge = |offers: &[Offer]| ListedRock {
         rock: offers[0].rock(),
         version: offers[0].file.version.to_string(),
         files: offers.iter().map(|offer| offer.file.arch.clone()).collect(),
         server: offers[0].server.label.clone(),
     };
-    versions.map(one).collect()
+    versions.map(merge).collect()
 }
 
-pub fn table(rocks: &[Listed]) -> Table {
-    let head = ["ROCK", "VERSION", "FILES", "SERVER"]
-        .map(str::to_owned)
-        .to_vec();
-    let row = |r: &Listed| {
+pub fn rock_table(rocks: &[ListedRock]) -> Table {
+    let row = |rock: &ListedRock| {
         vec![
-            r.rock.clone(),
-            r.version.clone(),
-            r.files.join(","),
-            r.server.clone(),
+            rock.rock.clone(),
+            rock.version.clone(),
+            rock.files.join(","),
+            rock.server.clone(),
         ]
     };
-    std::iter::once(head).chain(rocks.iter().map(row)).collect()
+    build_table(
+        &["ROCK", "VERSION", "FILES", "SERVER"],
+        rocks.iter().map(row),
+    )
 }

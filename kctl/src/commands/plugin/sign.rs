@@ -1,4 +1,5 @@
-//! `kctl plugin keygen | sign`: signs releases with a key of minisign.
+//! `kctl plugin sign`: signs a release with a minisign key. Also finds the signature of a source
+//! for the commands that upload one.
 
 use std::fmt::Display;
 use std::fs;
@@ -20,7 +21,7 @@ use crate::fail::Outcome;
 use crate::output::Printer;
 
 /// Password of the secret key, for scripts.
-pub const PASSWORD: &str = "KCTL_KEY_PASSWORD";
+pub const PASSWORD_VARIABLE: &str = "KCTL_KEY_PASSWORD";
 
 #[derive(Serialize)]
 struct SignOutput {
@@ -30,40 +31,40 @@ struct SignOutput {
     signature: PathBuf,
 }
 
-pub fn failed(what: impl Display, why: impl Display) -> Fault {
+pub fn signing_error(what: impl Display, why: impl Display) -> Fault {
     Fault::new(Code::SIGNING_FAILED, format!("{what}: {why}"))
 }
 
 pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
-    let package = source::take(source)?.package;
-    let key = secret_key(&args.key)?;
+    let package = source::pack_chosen_plugin(source)?.package;
+    let key = read_secret_key(&args.key)?;
     let statement = signature::statement(&package.plugin, &package.digest());
-    let made = minisign::sign(
+    let signature_box = minisign::sign(
         None,
         &key,
         statement.as_bytes(),
         Some(statement.trim()),
         None,
     );
-    let made = made.map_err(|e| failed("cannot sign", e))?;
+    let signature_box = signature_box.map_err(|e| signing_error("cannot sign", e))?;
     let file = args
         .file
         .clone()
-        .unwrap_or_else(|| beside(source, &package));
-    fs::write(&file, made.into_string()).map_err(|e| failed(file.display(), e))?;
-    let signed = SignOutput {
+        .unwrap_or_else(|| default_signature_path(source, &package));
+    fs::write(&file, signature_box.into_string()).map_err(|e| signing_error(file.display(), e))?;
+    let output = SignOutput {
         plugin: package.plugin.to_string(),
         version: package.version.clone(),
         digest: package.digest().to_string(),
         signature: file,
     };
-    printer.one(&signed, &signed.signature.display().to_string(), || {
+    printer.one(&output, &output.signature.display().to_string(), || {
         let SignOutput {
             plugin,
             version,
             digest,
             signature,
-        } = &signed;
+        } = &output;
         format!(
             "✔ signed     {plugin} {version}   {digest}\n  {}\n",
             signature.display()
@@ -72,48 +73,49 @@ pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
 }
 
 /// Reads the key. minisign asks for the password of a protected one, unless a variable has it.
-fn secret_key(path: &Path) -> Result<SecretKey, Fault> {
-    let text = fs::read_to_string(path).map_err(|e| failed(path.display(), e))?;
-    if let Some(key) = without_checksum(&text) {
+fn read_secret_key(path: &Path) -> Result<SecretKey, Fault> {
+    let text = fs::read_to_string(path).map_err(|e| signing_error(path.display(), e))?;
+    if let Some(key) = parse_key_without_checksum(&text) {
         return Ok(key);
     }
 
     let read = || SecretKeyBox::from_string(&text);
-    let plain = read().and_then(SecretKeyBox::into_unencrypted_secret_key);
+    let plain = read_signature().and_then(SecretKeyBox::into_unencrypted_secret_key);
     plain
-        .or_else(|_| read()?.into_secret_key(std::env::var(PASSWORD).ok()))
+        .or_else(|_| read_signature()?.into_secret_key(std::env::var(PASSWORD_VARIABLE).ok()))
         .map_err(|e| {
-            failed(path.display(), e).hint(format!(
-                "name a secret key of minisign; {PASSWORD} can hold its password"
+            signing_error(path.display(), e).hint(format!(
+                "name a secret key of minisign; {PASSWORD_VARIABLE} can hold its password"
             ))
         })
 }
 
 /// Reads a key of `minisign -G -W`. It has neither a key derivation nor a checksum, and the library insists on the checksum.
-fn without_checksum(text: &str) -> Option<SecretKey> {
+fn parse_key_without_checksum(text: &str) -> Option<SecretKey> {
     let bytes = BASE64.decode(text.lines().nth(1)?.trim()).ok()?;
-    let is_such = bytes.starts_with(b"Ed\0\0") && bytes.ends_with(&[0; 32]);
-    SecretKey::from_bytes(&bytes).ok().filter(|_| is_such)
+    // The key begins with its algorithm and its key derivation, and ends with its checksum.
+    if !bytes.starts_with(b"Ed\0\0") || !bytes.ends_with(&[0; 32]) {
+        return None;
+    }
+    SecretKey::from_bytes(&bytes).ok()
 }
 
 /// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`, or `rate-guard.NAME.minisig` with
 /// `--as NAME`. That of a download is in the working directory.
-fn beside(
-    Source {
+fn default_signature_path(source: &Source, package: &Package) -> PathBuf {
+    let Source {
         path,
         is_download,
         options,
         ..
-    }: &Source,
-    package: &Package,
-) -> PathBuf {
+    } = source;
     if *is_download {
         return format!("{}-{}.minisig", package.plugin, package.version).into();
     }
-    let clean: PathBuf = path.components().collect();
+    let normalized_path: PathBuf = path.components().collect();
     // `.` and `..` have no name.
-    let named = if clean.file_name().is_some() {
-        clean
+    let base_path = if normalized_path.file_name().is_some() {
+        normalized_path
     } else {
         path.join(package.plugin.as_str())
     };
@@ -123,7 +125,7 @@ fn beside(
         .as_ref()
         .map(|name| format!(".{name}"))
         .unwrap_or_default();
-    with_suffix(&named, &format!("{instance}.minisig"))
+    with_suffix(&base_path, &format!("{instance}.minisig"))
 }
 
 /// Appends to the name, which can have a version with dots.
@@ -137,21 +139,25 @@ pub fn with_suffix(path: &Path, ending: &str) -> PathBuf {
 ///
 /// # Errors
 /// `SIGNATURE_INVALID` if it was made for other files.
-pub fn find(given: Option<&Path>, source: &Source, package: &Package) -> Result<String, Fault> {
-    let usual = beside(source, package);
-    let path = given.unwrap_or(&usual);
+pub fn find_signature(
+    given: Option<&Path>,
+    source: &Source,
+    package: &Package,
+) -> Result<String, Fault> {
+    let default_path = default_signature_path(source, package);
+    let path = given.unwrap_or(&default_path);
     if given.is_none() && fs::read_to_string(path).is_err() {
         return Ok(String::new());
     }
-    read(path, package)
+    read_signature(path, package)
 }
 
 /// Reads a signature of the package.
 ///
 /// # Errors
 /// `SIGNING_FAILED`; `SIGNATURE_INVALID` if it was made for other files.
-pub fn read(path: &Path, package: &Package) -> Result<String, Fault> {
-    let text = fs::read_to_string(path).map_err(|e| failed(path.display(), e))?;
+pub fn read_signature(path: &Path, package: &Package) -> Result<String, Fault> {
+    let text = fs::read_to_string(path).map_err(|e| signing_error(path.display(), e))?;
     signature::check_subject(&text, &package.plugin, &package.digest()).map_err(|fault| Fault {
         message: format!("{}: {}", path.display(), fault.message),
         ..fault

@@ -1,4 +1,7 @@
-//! Gives `kctl-source` the command line, the terminal and the cluster, and lints the plugins that it packs.
+//! Turns the sources on the command line (paths, URLs, names of rocks) into linted packages.
+//!
+//! The crate `kctl-source` fetches and packs them, but knows neither clap nor the terminal nor the
+//! cluster. This module supplies those: the request, [`Terminal`] and [`Destination`].
 
 mod destination;
 mod lock;
@@ -13,10 +16,12 @@ use kctl_source::{Config, Fetched, Host, Options, PluginChoice, Reference, Reque
 use crate::cli::{LintPolicyArgs, RocksArgs, SourceArgs};
 use crate::fail::Outcome;
 use crate::lint::{self, KongTarget, LintReport, SandboxEvaluator};
+use crate::output::format_location;
 use crate::{context, instance};
 pub use destination::Destination;
 pub use lock::NewLock;
 
+/// Gives `kctl-source` the user's configuration and the Lua sandbox, and prints its progress.
 #[derive(Debug)]
 pub struct Terminal;
 
@@ -56,42 +61,23 @@ impl RocksArgs {
 
 impl SourceArgs {
     pub fn options(&self) -> Options {
-        let Self {
-            name,
-            instance,
-            priority,
-            as_version,
-            nginx,
-            rocks,
-            ..
-        } = self.clone();
-        let Self {
-            allow_native,
-            ignore_rockspec,
-            allow_shadow,
-            allow_build,
-            sha256,
-            ..
-        } = *self;
-        let choice = PluginChoice {
-            name,
-            instance,
-            priority,
-            as_version,
-        };
-        let load = LoadOptions {
-            allow_native,
-            ignore_rockspec,
-            allow_shadow,
-            ..LoadOptions::default()
-        };
         Options {
-            choice,
-            load,
-            allow_build,
-            nginx,
-            sha256,
-            ..rocks.options()
+            choice: PluginChoice {
+                name: self.name.clone(),
+                instance: self.instance.clone(),
+                priority: self.priority,
+                as_version: self.as_version.clone(),
+            },
+            load: LoadOptions {
+                allow_native: self.allow_native,
+                ignore_rockspec: self.ignore_rockspec,
+                allow_shadow: self.allow_shadow,
+                ..LoadOptions::default()
+            },
+            allow_build: self.allow_build,
+            nginx: self.nginx.clone(),
+            sha256: self.sha256,
+            ..self.rocks.clone().options()
         }
     }
 
@@ -102,16 +88,16 @@ impl SourceArgs {
             .map(AsRef::as_ref)
     }
 
-    /// The first of the given options that fits only one plugin.
-    pub fn for_one_plugin(&self) -> Option<&'static str> {
-        let about_one = [
+    /// The first option on the command line that cannot be used with several plugins.
+    pub fn single_plugin_option(&self) -> Option<&'static str> {
+        let options = [
             (self.name.is_some(), "--name"),
             (self.as_version.is_some(), "--as-version"),
             (self.instance.is_some(), "--as"),
             (self.priority.is_some(), "--priority"),
             (!self.nginx.is_empty(), "--nginx"),
         ];
-        about_one
+        options
             .into_iter()
             .find_map(|(given, option)| given.then_some(option))
     }
@@ -124,7 +110,7 @@ impl SourceArgs {
 }
 
 /// Runs a command that needs no cluster on its source, and writes the lock if it succeeds.
-pub async fn locally(
+pub async fn run_without_cluster(
     args: &SourceArgs,
     kong: Option<KongTarget>,
     command: impl AsyncFnOnce(&Source) -> Outcome,
@@ -157,7 +143,7 @@ pub async fn add_dependencies(
 }
 
 /// Packs the chosen plugin.
-pub fn take(source: &Source) -> Result<LoadedPackage, Fault> {
+pub fn pack_chosen_plugin(source: &Source) -> Result<LoadedPackage, Fault> {
     pack(source, &source.load_options()?)
 }
 
@@ -173,13 +159,17 @@ pub fn pack(source: &Source, options: &LoadOptions) -> Result<LoadedPackage, Fau
 ///
 /// # Errors
 /// The first error that the linter finds, with the code of its rule.
-pub fn check(
+pub fn lint_for_kongs(
     loaded: &LoadedPackage,
     args: &LintPolicyArgs,
     kongs: &[KnownKong],
 ) -> Outcome<Vec<LintReport>> {
+    if args.no_lint {
+        return Ok(Vec::new());
+    }
+
     let mut reports = Vec::new();
-    for kong in kongs.iter().filter(|_| !args.no_lint) {
+    for kong in kongs {
         KongTarget::from(kong).allows(&loaded.package.plugin)?;
         let report = lint::judge(loaded, kong, &args.policy)?;
         let Some(error) = report.error() else {
@@ -187,16 +177,13 @@ pub fn check(
             reports.push(report);
             continue;
         };
-        let place = match (error.file.as_str(), error.line) {
-            ("", _) => String::new(),
-            (file, 0) => format!("{file}: "),
-            (file, line) => format!("{file}:{line}: "),
-        };
+
+        let place = format_location(&error.file, error.line as usize);
         let message = error.message.strip_prefix(&place).unwrap_or(&error.message);
-        let others = report.errors - 1;
+        let other_errors = report.errors - 1;
         let version = &report.kong;
-        let more = if others > 0 {
-            format!(" (and {others} more)")
+        let more = if other_errors > 0 {
+            format!(" (and {other_errors} more)")
         } else {
             String::new()
         };

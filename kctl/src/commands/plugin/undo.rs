@@ -1,17 +1,18 @@
-//! `kctl plugin history | undo | pin | unpin`: lists a plugin's revisions, returns to one, and pins its version.
+//! `kctl plugin undo`: returns a plugin to an earlier revision.
 
 use kctl_shared::level::Level;
 use kctl_shared::operation::StepKind;
 use kctl_shared::proto::v1::{OperationView, UndoRequest};
 
-use super::change::{checked, finish, follow_rollback, policy, request_id, target, took};
+use super::change::{build_policy, choose_request_id, finish, follow_rollback, parse_target};
+use super::summary::{describe_duration, describe_traffic_check};
 use crate::cli::UndoArgs;
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
 pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
-    let (target, group) = target(
+    let (target, group) = parse_target(
         &args.target,
         &format!("kctl plugin undo {} --all-nodes", args.name),
     )?;
@@ -22,19 +23,20 @@ pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     }
     let request = UndoRequest {
         force_config: args.force_config,
-        request_id: request_id(&args.flow.request_id)?,
+        request_id: choose_request_id(&args.flow.request_id)?,
         plugin: args.name.clone(),
         group,
         to: args.to.unwrap_or_default(),
         target: Some(target),
-        policy: Some(policy(ctx, &args.rollout).await?),
+        policy: Some(build_policy(ctx, &args.rollout).await?),
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };
 
     let accepted = ctx.client.unary(PluginApi::undo, request).await?;
 
-    // The leader answers with another operation if it has aborted that one in place of an undo.
+    // If a running operation harms clients, the leader aborts it instead of starting an undo, and
+    // answers with that operation.
     if let Some(aborted) = accepted.operation.as_ref().filter(|view| view.undo_to == 0)
         && !args.flow.detach
     {
@@ -42,50 +44,49 @@ pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
             "… aborting   {} {}, which harms clients",
             aborted.kind, args.name
         );
-        let line =
+        let describe_success =
             |view: &OperationView| format!("✔ {} is as before operation {}.\n", args.name, view.id);
         return follow_rollback(
             ctx,
             &aborted.id,
             &args.flow,
             &format!("plugin/{}", args.name),
-            line,
+            describe_success,
         )
         .await;
     }
-    let note = if accepted.note.is_empty() {
+
+    let note = accepted.note.clone();
+    let resource_name = format!("plugin/{}", args.name);
+    finish(ctx, accepted, &args.flow, &resource_name, |view| {
+        describe_undo(&args.name, view, &note)
+    })
+    .await
+}
+
+fn describe_undo(plugin: &str, view: Option<&OperationView>, note: &str) -> String {
+    let Some(view) = view else {
+        return format!("✔ {plugin} is already in that state; nothing to do.\n");
+    };
+    let mark = if view.partial || !view.refused.is_empty() {
+        "▲"
+    } else {
+        "✔"
+    };
+    let restored_configs = match view.steps_of(StepKind::Attach).next() {
+        Some(step) => format!("; {}", step.summary),
+        None => String::new(),
+    };
+    let note = if note.is_empty() {
         String::new()
     } else {
-        format!(" {}", accepted.note)
+        format!(" {note}")
     };
-    finish(
-        ctx,
-        accepted,
-        &args.flow,
-        &format!("plugin/{}", args.name),
-        |view| match view {
-            Some(view) => {
-                let attached = view
-                    .steps_of(StepKind::Attach)
-                    .next()
-                    .map(|s| format!("; {}", s.summary));
-                let mark = if view.partial || !view.refused.is_empty() {
-                    "▲"
-                } else {
-                    "✔"
-                };
-                format!(
-                    "{mark} {} is {} again (operation {}{}){}.{note}{}\n",
-                    args.name,
-                    view.version,
-                    view.id,
-                    took(view),
-                    attached.unwrap_or_default(),
-                    checked(view)
-                )
-            }
-            None => format!("✔ {} is already in that state; nothing to do.\n", args.name),
-        },
+    format!(
+        "{mark} {plugin} is {} again (operation {}{}){restored_configs}.{note}{}\n",
+        view.version,
+        view.id,
+        describe_duration(view),
+        describe_traffic_check(view)
     )
-    .await
 }

@@ -1,4 +1,7 @@
 //! `kctl plugin upgrade`: an install whose sources and options come from the installed plugins.
+//!
+//! For each named plugin, it finds the rock that the plugin came from, picks the newest or the
+//! requested version, and keeps the plugin's name, priority and nodes.
 
 use std::path::Path;
 
@@ -9,7 +12,7 @@ use kctl_shared::proto::v1::PluginView;
 use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
 
 use super::change::group_name;
-use super::outdated::{order, origin_of, release_version};
+use super::outdated::{compare_with_installed, find_origin, release_version};
 use super::release;
 use super::source::Terminal;
 use crate::cli::{InstallArgs, SourceArgs};
@@ -28,19 +31,7 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
             "for another plugin or instance, use kctl plugin install",
         ));
     }
-    let name = first_name(&args.source.reference)?;
-    let group = group_name(args.target.group.as_deref().unwrap_or_default()).to_owned();
-    let mut installed = group_plugins(ctx, &group).await?;
-    if find_installed(&installed, &name).is_none() {
-        if name.contains('/') {
-            let message = format!("no plugin of group {group} was installed from the rock {name}");
-            let hint = format!("kctl plugin list; or kctl plugin install {name} --group {group}");
-            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
-                .hint(hint)
-                .into());
-        }
-        installed.push(get_plugin(ctx, &name, &group).await?);
-    }
+    let installed = list_installed(ctx, &args).await?;
 
     let mut servers = Servers::open(&args.source.rocks.servers.rocks_servers, &Terminal)?;
     let mut request = Request::new(
@@ -51,23 +42,26 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         Vec::new(),
     );
     let mut plugins = Vec::new();
-    let mut current = Vec::new();
-    for (reference, plugin) in words(&args.source, &installed)? {
-        let (Reference::Rock(named), Some(plugin)) = (&reference, plugin) else {
+    let mut up_to_date_lines = Vec::new();
+    for (reference, plugin) in parse_arguments(&args.source, &installed)? {
+        let (Reference::Rock(requirement), Some(plugin)) = (&reference, plugin) else {
+            // Not an installed plugin, but for example the file of a dependency.
             request.add(reference, None);
             continue;
         };
         plugins.push(plugin);
 
-        let origin = origin_of(plugin, &mut servers).await?;
-        let version = match named.version() {
+        let origin = find_origin(plugin, &mut servers).await?;
+        let version = match requirement.version() {
             Some(version) => Some(version.clone()),
             None => match servers.choose(&Requirement::any(&origin.rock)).await? {
-                Offer { file, .. } if order(&file.version, plugin).is_gt() => Some(file.version),
+                Offer { file, .. } if compare_with_installed(&file.version, plugin).is_gt() => {
+                    Some(file.version)
+                }
                 Offer { file, server } => {
                     let name = &plugin.name;
                     let version = &plugin.version;
-                    current.push(format!(
+                    up_to_date_lines.push(format!(
                         "✔ {name} {version} is up to date: the newest on {} is {}\n",
                         server.label, file.version
                     ));
@@ -75,12 +69,12 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
                     plugin
                         .origin
                         .as_ref()
-                        .and_then(|own| RockVersion::parse(&own.version))
+                        .and_then(|origin| RockVersion::parse(&origin.version))
                 }
             },
         };
         let Some(version) = version else { continue };
-        let choice = choice(ctx, &args.source, plugin, &version).await?;
+        let choice = inherit_options(ctx, &args.source, plugin, &version).await?;
         request.add(
             Reference::Rock(Requirement::exactly(&origin.rock, version)),
             Some(choice),
@@ -88,14 +82,14 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         request.add_origin(origin);
     }
 
-    if current.len() == plugins.len() {
+    if up_to_date_lines.len() == plugins.len() {
         let names: Vec<String> = plugins
             .iter()
             .map(|plugin| format!("plugin/{}", plugin.name))
             .collect();
         return ctx
             .printer
-            .one(&None::<()>, &names.join("\n"), || current.concat());
+            .one(&None::<()>, &names.join("\n"), || up_to_date_lines.concat());
     }
     if !args.target.all_nodes && args.target.nodes.is_empty() {
         args.target.nodes = common_nodes(&plugins)?;
@@ -104,21 +98,43 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     config::install_and_apply(ctx, args, request).await
 }
 
-fn first_name(word: &Path) -> Result<String, Fault> {
-    Reference::rock(&word.to_string_lossy())?
-        .map(|_| without_version(word))
+/// Lists the plugins of the target group. Fails unless the first argument names one of them.
+async fn list_installed(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Vec<PluginView>> {
+    let name = parse_plugin_name(&args.source.reference)?;
+    let group = group_name(args.target.group.as_deref().unwrap_or_default());
+    let mut installed = group_plugins(ctx, group).await?;
+    if find_installed(&installed, &name).is_some() {
+        return Ok(installed);
+    }
+
+    if name.contains('/') {
+        let message = format!("no plugin of group {group} was installed from the rock {name}");
+        let hint = format!("kctl plugin list; or kctl plugin install {name} --group {group}");
+        return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
+            .hint(hint)
+            .into());
+    }
+    // This normally fails, with the leader's message and hint.
+    installed.push(get_plugin(ctx, &name, group).await?);
+    Ok(installed)
+}
+
+fn parse_plugin_name(argument: &Path) -> Result<String, Fault> {
+    Reference::rock(&argument.to_string_lossy())?
+        .map(|_| without_version(argument))
         .ok_or_else(|| {
             Fault::new(
                 Code::NAME_INVALID,
-                format!("{} is not the name of a plugin", word.display()),
+                format!("{} is not the name of a plugin", argument.display()),
             )
             .hint("to upgrade from a path or a URL, use kctl plugin install")
         })
 }
 
-/// Unlike the name of a rock, that of a plugin may have capitals.
-fn without_version(word: &Path) -> String {
-    word.to_string_lossy()
+/// Cuts `@VERSION` off. It keeps capitals, which a plugin's name may have, unlike a rock's.
+fn without_version(argument: &Path) -> String {
+    argument
+        .to_string_lossy()
         .split('@')
         .next()
         .unwrap_or_default()
@@ -126,29 +142,27 @@ fn without_version(word: &Path) -> String {
 }
 
 /// The sources of the command, each with the installed plugin that it names.
-fn words<'a>(
+fn parse_arguments<'a>(
     source: &SourceArgs,
     installed: &'a [PluginView],
 ) -> Result<Vec<(Reference, Option<&'a PluginView>)>, Fault> {
     let mut plugins = Vec::new();
-    let references = Reference::parse_all(source.words(), |word| {
-        let plugin = find_installed(installed, &without_version(word));
+    let references = Reference::parse_all(source.words(), |argument| {
+        let plugin = find_installed(installed, &without_version(argument));
         plugins.push(plugin);
-        match plugin
-            .map(|_| Reference::rock(&word.to_string_lossy()))
-            .transpose()?
-            .flatten()
+        // The name of an installed plugin means its rock, even if a directory has that name too.
+        if plugin.is_some()
+            && let Some(rock) = Reference::rock(&argument.to_string_lossy())?
         {
-            // The plugin's own directory may be here.
-            Some(rock) => Ok(Reference::Rock(rock)),
-            None => Reference::parse(word, Path::new("")),
+            return Ok(Reference::Rock(rock));
         }
+        Reference::parse(argument, Path::new(""))
     })?;
     Ok(references.into_iter().zip(plugins).collect())
 }
 
 /// The options that keep the name and the priority of a plugin.
-async fn choice(
+async fn inherit_options(
     ctx: &CommandContext,
     args: &SourceArgs,
     plugin: &PluginView,
@@ -156,17 +170,19 @@ async fn choice(
 ) -> Result<PluginChoice, Fault> {
     let changes =
         Changes::of(&release::download(&ctx.client, &plugin.digest, &plugin.version).await?);
-    let own_version = match &plugin.origin {
+    let version_override = match &plugin.origin {
+        // The same rock again keeps the version of the installed release.
         Some(origin) if origin.version == version.as_str() && !version.is_development() => {
             Some(plugin.version.clone())
         }
-        _ => (release_version(version, plugin) != version.release()).then(|| version.to_string()),
+        _ if release_version(version, plugin) != version.release() => Some(version.to_string()),
+        _ => None,
     };
     Ok(PluginChoice {
         instance: changes.original.is_some().then(|| plugin.name.clone()),
         name: changes.original.or(Some(plugin.name.clone())),
         priority: args.priority.or(changes.priority),
-        as_version: args.as_version.clone().or(own_version),
+        as_version: args.as_version.clone().or(version_override),
     })
 }
 

@@ -3,7 +3,7 @@
 use kctl_rocks::Requirement;
 use kctl_source::Servers;
 
-use super::search::{listed, table};
+use super::search::{group_by_version, rock_table};
 use super::source::Terminal;
 use crate::cli::VersionsArgs;
 use crate::fail::Outcome;
@@ -12,13 +12,13 @@ use crate::output::Printer;
 pub async fn run(printer: &Printer, args: &VersionsArgs) -> Outcome {
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let wanted = Requirement::any(&args.name);
-    let found = listed(servers.find_all(&wanted).await?);
+    let found = group_by_version(servers.find_all(&wanted).await?);
     if found.is_empty() {
         return Err(servers.not_found(&wanted).into());
     }
     printer.many(
         &found,
         |rock| format!("{}@{}", rock.rock, rock.version),
-        |_| table(&found),
+        |_| rock_table(&found),
     )
 }

@@ -13,7 +13,7 @@ use crate::commands::cluster::status;
 use crate::commands::node::list;
 use crate::commands::operation;
 use crate::commands::plugin::list;
-use crate::output::{Printer, counts, lines, natural};
+use crate::output::{Printer, count_states, prefix_lines, sort_naturally};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let members = view
@@ -77,7 +77,7 @@ fn problems(list: &[AttentionView], limit: usize) -> String {
 
 fn problem(item: &AttentionView, limit: usize) -> String {
     let mark = if item.is_grave() { "✖" } else { "▲" };
-    let nodes = natural(&item.nodes, |node| node);
+    let nodes = sort_naturally(&item.nodes, |node| node);
     let on = if nodes.is_empty() {
         String::new()
     } else {
@@ -101,13 +101,13 @@ fn problem(item: &AttentionView, limit: usize) -> String {
 }
 
 fn nodes(printer: &Printer, view: &StatusView) -> String {
-    let all = natural(&view.nodes, |node| &node.id);
+    let all = sort_naturally(&view.nodes, |node| &node.id);
     let limit = printer.limit();
     if all.len() <= limit {
         return printer.table(&list::node_table(all));
     }
 
-    let states = counts(all.iter().map(|node| node.state.as_str()));
+    let states = count_states(all.iter().map(|node| node.state.as_str()));
     let mut out = format!("{}: {states}\n", plural::count(all.len(), "node"));
     let exceptions = exceptions(all, &view.attention);
     if !exceptions.is_empty() {
@@ -157,7 +157,7 @@ fn is_unusual(node: &NodeView) -> bool {
 /// The containers that started while no member answered.
 fn fallbacks(nodes: &[NodeView]) -> String {
     let mut started: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
-    for node in natural(nodes, |node| &node.id) {
+    for node in sort_naturally(nodes, |node| &node.id) {
         for condition in node
             .conditions
             .iter()
@@ -176,7 +176,7 @@ fn fallbacks(nodes: &[NodeView]) -> String {
         "\nSTARTED WITHOUT MEMBERS\n"
     };
     title.to_owned()
-        + &lines(
+        + &prefix_lines(
             "  · ",
             started
                 .iter()

@@ -1,4 +1,4 @@
-//! The fields in which two schemas differ.
+//! Compares the fields of two plugin schemas, for `kctl plugin diff`.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use crate::lint::{Attributes, Fields};
 
-/// They decide whether existing configurations still fit, so they come first.
-const MAIN: [&str; 3] = ["type", "required", "default"];
+/// These attributes decide whether existing configurations stay valid, so they are listed first.
+const MAIN_ATTRIBUTES: [&str; 3] = ["type", "required", "default"];
 
 #[derive(Serialize)]
 pub(super) struct FieldChange {
@@ -20,7 +20,7 @@ pub(super) struct FieldChange {
     new: Option<Attributes>,
 }
 
-pub(super) fn changes(old: &Fields, new: &Fields) -> Vec<FieldChange> {
+pub(super) fn compare(old: &Fields, new: &Fields) -> Vec<FieldChange> {
     let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let change = |path: &String| {
         let old = old.get(path);
@@ -37,6 +37,7 @@ pub(super) fn changes(old: &Fields, new: &Fields) -> Vec<FieldChange> {
 }
 
 impl FieldChange {
+    /// One line with the field's path and the attributes that differ.
     pub fn line(&self) -> String {
         let mut names: Vec<&String> = self
             .old
@@ -45,27 +46,15 @@ impl FieldChange {
             .flat_map(Attributes::keys)
             .collect();
         names.sort_by_key(|name| {
-            (
-                MAIN.iter()
-                    .position(|main| main == name)
-                    .unwrap_or(MAIN.len()),
-                *name,
-            )
+            let rank = MAIN_ATTRIBUTES.iter().position(|main| main == name);
+            (rank.unwrap_or(MAIN_ATTRIBUTES.len()), *name)
         });
         names.dedup();
 
-        let describe = |name: &String| {
-            let [old, new] =
-                [&self.old, &self.new].map(|side| side.as_ref().and_then(|side| side.get(name)));
-            match (self.change, old.or(new)) {
-                (Change::Changed, _) => {
-                    (old != new).then(|| format!("{name}: {} → {}", shown(old), shown(new)))
-                }
-                (_, Some(Value::Bool(false))) if name == "required" => None,
-                (_, value) => Some(format!("{name}: {}", shown(value))),
-            }
-        };
-        let attributes: Vec<String> = names.into_iter().filter_map(describe).collect();
+        let attributes: Vec<String> = names
+            .into_iter()
+            .filter_map(|name| self.describe_attribute(name))
+            .collect();
         format!(
             "  {} {}   {}\n",
             self.change.sign(),
@@ -73,8 +62,30 @@ impl FieldChange {
             attributes.join(", ")
         )
     }
+
+    /// `None` for an unchanged attribute, and for `required: false` of an added or removed field.
+    fn describe_attribute(&self, name: &str) -> Option<String> {
+        let old = self
+            .old
+            .as_ref()
+            .and_then(|attributes| attributes.get(name));
+        let new = self
+            .new
+            .as_ref()
+            .and_then(|attributes| attributes.get(name));
+        match (self.change, old.or(new)) {
+            (Change::Changed, _) if old == new => None,
+            (Change::Changed, _) => Some(format!(
+                "{name}: {} → {}",
+                format_value(old),
+                format_value(new)
+            )),
+            (_, Some(Value::Bool(false))) if name == "required" => None,
+            (_, value) => Some(format!("{name}: {}", format_value(value))),
+        }
+    }
 }
 
-fn shown(value: Option<&Value>) -> String {
+fn format_value(value: Option<&Value>) -> String {
     value.map_or("none".to_owned(), Value::to_string)
 }

@@ -15,6 +15,7 @@ use kctl_node_agent::gateway::{Changes as _, Credentials, Preflight, Runtime as 
 use kctl_package::{KnownKong, Package, module_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::spec::Failure;
 use tempfile::TempDir;
 
 use super::Release;
@@ -23,13 +24,17 @@ use crate::cli::{ExportPreflight, LintPolicyArgs};
 use crate::commands::plugin::{install, source};
 use crate::fail::Outcome;
 use crate::lint::KongTarget;
-use crate::output::{lines, place};
+use crate::output::{format_location, prefix_lines};
 
-const SETTINGS: &str = "database = off\nanonymous_reports = off\n";
+/// The kong.conf of the scratch Kong, without the plugins.
+const BASE_SETTINGS: &str = "database = off\nanonymous_reports = off\n";
 
-/// Finds conflicts, what the linter rejects, and modules that nothing provides. `has_provided`: the image has libraries of its
-/// own, whose modules kctl does not know.
-pub fn releases(
+/// Fails on conflicts between the releases, on errors of the linter, and on required modules that
+/// neither the export nor Kong has.
+///
+/// With `has_provided`, the image has libraries whose modules kctl does not know, so a missing
+/// module is no error.
+pub fn check_releases(
     releases: &[Release],
     args: &LintPolicyArgs,
     kongs: &[KnownKong],
@@ -40,35 +45,33 @@ pub fn releases(
         .map(|release| &release.loaded.package)
         .collect();
     let mut names = BTreeSet::new();
-    if let Some(twice) = packages
+    if let Some(duplicate) = packages
         .iter()
         .find(|package| !names.insert(&package.plugin))
     {
-        let message = format!("the command names the plugin {} twice", twice.plugin);
+        let message = format!("the command names the plugin {} twice", duplicate.plugin);
         return Err(Fault::new(Code::MODULE_CONFLICT, message)
             .hint("leave one of them out")
             .into());
     }
-    install::no_clash(&packages, &[])?;
+    install::ensure_no_clash(&packages, &[])?;
 
     let files = packages.iter().flat_map(|package| package.placed());
     let modules: BTreeSet<String> = files.map(|(path, _)| module_name(&path)).collect();
     let is_exported = |module: &str| modules.contains(module.trim_end_matches(".init"));
     for release in releases {
-        for finding in source::check(&release.loaded, args, kongs)?
-            .iter()
-            .flat_map(|report| &report.findings)
-        {
-            let is_decided =
-                has_provided || args.policy.iter().any(|policy| policy.rule == finding.rule);
-            let Some(module) = finding
-                .missing_module()
-                .filter(|module| !is_decided && !is_exported(module))
-            else {
+        let reports = source::lint_for_kongs(&release.loaded, args, kongs)?;
+        for finding in reports.iter().flat_map(|report| &report.findings) {
+            let Some(module) = &finding.missing_module else {
                 continue;
             };
+            let has_user_policy = args.policy.iter().any(|policy| policy.rule == finding.rule);
+            if has_provided || has_user_policy || is_exported(module) {
+                continue;
+            }
+
             let plugin = &release.loaded.package.plugin;
-            let place = place(&finding.file, finding.line as usize);
+            let place = format_location(&finding.file, finding.line as usize);
             let message = format!(
                 "{place}{plugin} requires {module}, which is neither in the export nor in Kong"
             );
@@ -84,8 +87,8 @@ pub fn releases(
     Ok(())
 }
 
-/// The Kong to resolve and lint for, if the machine or the user tells.
-pub fn known(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Option<KnownKong> {
+/// The Kong to resolve and lint for: the one on this machine, else the one of `--kong`.
+pub fn choose_kong(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Option<KnownKong> {
     kong.map(|kong| kong.known.clone())
         .or(wanted.map(KnownKong::from))
 }
@@ -94,119 +97,123 @@ pub fn known(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Option<Kno
 pub struct LocalKong {
     gateway: Kong,
     known: KnownKong,
-    /// Older ones need a database to start.
+    /// False for old versions of Kong, which need a database to start.
     can_test: bool,
-    work: TempDir,
+    work_dir: TempDir,
 }
 
 impl LocalKong {
     /// `None` if there is no Kong that works, or if it is not the `wanted` version.
     pub async fn find(wanted: Option<KongTarget>) -> Option<Self> {
         let bin = locate::bin().ok()?;
-        let work = tempfile::tempdir().ok()?;
-        let [conf, prefix, state_dir, lua_dir] =
-            ["kong.conf", "prefix", "state", "unused"].map(|name| work.path().join(name));
+        let work_dir = tempfile::tempdir().ok()?;
+        let conf = work_dir.path().join("kong.conf");
         // Kong's workers may run as another user.
-        fs::set_permissions(work.path(), Permissions::from_mode(0o755))
-            .and_then(|()| fs::write(&conf, SETTINGS))
+        fs::set_permissions(work_dir.path(), Permissions::from_mode(0o755))
+            .and_then(|()| fs::write(&conf, BASE_SETTINGS))
             .and_then(|()| fs::set_permissions(&conf, Permissions::from_mode(0o644)))
             .ok()?;
 
-        let credentials = Credentials::new(None, None, None);
-        let (preflight, apply) = Default::default();
         let starts_kong = !runs_without_root(&bin);
         let gateway = Kong::new(KongConfig {
             bin,
             conf,
-            prefix,
+            prefix: work_dir.path().join("prefix"),
             nginx_conf: None,
-            state_dir,
-            lua_dir,
-            preflight,
-            apply,
-            credentials,
+            state_dir: work_dir.path().join("state"),
+            lua_dir: work_dir.path().join("unused"),
+            preflight: Default::default(),
+            apply: Default::default(),
+            credentials: Credentials::new(None, None, None),
             former_lua_dir: None,
             starts_kong,
             server_env: Default::default(),
         });
-        let seen = gateway.observe().await;
-        let Some(known) = KnownKong::new(&seen.facts.version, seen.shipped) else {
+        let observation = gateway.observe().await;
+        let Some(known) = KnownKong::new(&observation.facts.version, observation.shipped) else {
             eprintln!(
                 "▲ the Kong on this machine does not work: {}",
-                seen.trouble?.message
+                observation.trouble?.message
             );
             return None;
         };
 
-        let can_test = seen.dialect.trials == PreflightSupport::ParseAndBoot;
-        wanted
-            .is_none_or(|wanted| wanted == KongTarget::from(&known))
-            .then_some(Self {
-                gateway,
-                known,
-                can_test,
-                work,
-            })
+        let can_test = observation.dialect.trials == PreflightSupport::ParseAndBoot;
+        if wanted.is_some_and(|wanted| wanted != KongTarget::from(&known)) {
+            return None;
+        }
+        Some(Self {
+            gateway,
+            known,
+            can_test,
+            work_dir,
+        })
     }
 
     /// Loads a copy of the tree in a scratch Kong. Returns Kong's version, unless it cannot test.
-    pub async fn test(&self, tree: &Tree<'_>, how: ExportPreflight) -> Outcome<Option<String>> {
+    pub async fn test(
+        &self,
+        tree: &Tree<'_>,
+        preflight: ExportPreflight,
+    ) -> Outcome<Option<String>> {
         if !self.can_test {
             return Ok(None);
         }
-        let copy = self.work.path().join("lua");
+        let lua_dir = self.work_dir.path().join("lua");
         let version = &self.known.version;
-        tree.write_files(&copy)?;
+        tree.write_files(&lua_dir)?;
         let settings = tree
-            .settings(&copy)?
+            .settings(&lua_dir)?
             .into_iter()
             .map(|(key, value)| format!("{key} = {}", value.replace('#', r"\#")));
         fs::write(
-            self.work.path().join("kong.conf"),
-            SETTINGS.to_owned() + &lines("", settings),
+            self.work_dir.path().join("kong.conf"),
+            BASE_SETTINGS.to_owned() + &prefix_lines("", settings),
         )?;
 
-        let how = if how == ExportPreflight::Boot {
+        let preflight = if preflight == ExportPreflight::Boot {
             Preflight::Boot
         } else {
             Preflight::Parse
         };
         self.gateway
-            .preflight(&WantedPlugins::default(), how, &Default::default())
+            .preflight(&WantedPlugins::default(), preflight, &Default::default())
             .await
-            .map_err(|failure| {
-                // What comes before Kong's words is advice for a node.
-                let words = failure
-                    .message
-                    .split_once("Kong said: ")
-                    .map_or(&*failure.message, |(_, words)| words);
-                let words = words.replace(&format!("{}/", copy.display()), "");
-                let hint = match failure.code {
-                    Code::INIT_WORKER_FAILED => {
-                        "correct the plugin; if it needs the real node, add --preflight parse"
-                            .into()
-                    }
-                    ref code => format!("nothing was written; kctl explain {code}"),
-                };
-                Fault::new(
-                    failure.code,
-                    format!("Kong {version} does not load the plugins: {words}"),
-                )
-                .hint(hint)
-            })?;
+            .map_err(|failure| self.explain_failure(failure, &lua_dir))?;
 
-        // Without the memory or a licence for a scratch Kong, it has only parsed them.
-        let gaps = self.gateway.observe().await.limits.into_iter();
-        gaps.filter(|gap| matches!(gap.code, Code::NO_PREFLIGHT | Code::SCRATCH_UNLICENSED))
-            .for_each(|gap| eprintln!("▲ {}", gap.message));
+        // Without the memory or a licence for a scratch Kong, Kong has only parsed the plugins.
+        for limit in self.gateway.observe().await.limits {
+            if matches!(limit.code, Code::NO_PREFLIGHT | Code::SCRATCH_UNLICENSED) {
+                eprintln!("▲ {}", limit.message);
+            }
+        }
         eprintln!("✔ loaded     in a scratch Kong {version}");
         Ok(Some(version.clone()))
+    }
+
+    /// Rewords the agent's preflight failure for an export, with paths relative to `lua_dir`.
+    fn explain_failure(&self, failure: Failure, lua_dir: &Path) -> Fault {
+        // The text before Kong's own message is advice for a node.
+        let reason = match failure.message.split_once("Kong said: ") {
+            Some((_, kong_message)) => kong_message,
+            None => &failure.message,
+        };
+        let reason = reason.replace(&format!("{}/", lua_dir.display()), "");
+        let hint = match failure.code {
+            Code::INIT_WORKER_FAILED => {
+                "correct the plugin; if it needs the real node, add --preflight parse".into()
+            }
+            ref code => format!("nothing was written; kctl explain {code}"),
+        };
+        let version = &self.known.version;
+        let message = format!("Kong {version} does not load the plugins: {reason}");
+        Fault::new(failure.code, message).hint(hint)
     }
 }
 
 /// Whether this machine's Kong is known to run without root. Root then runs its executable only as the owner of that file.
 fn runs_without_root(bin: &Path) -> bool {
-    let runs_so = |prefix: PathBuf| {
+    let drops_root_in = |prefix: PathBuf| {
         let clues = Clues {
             bin,
             conf: &locate::conf(),
@@ -219,5 +226,5 @@ fn runs_without_root(bin: &Path) -> bool {
     process::prefixes()
         .into_iter()
         .chain([locate::PREFIX.into()])
-        .any(runs_so)
+        .any(drops_root_in)
 }

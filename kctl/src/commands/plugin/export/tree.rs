@@ -1,4 +1,8 @@
-//! The files of an export, and the directory that gets them.
+//! Lays out the files of an export in memory ([`Tree`]), and writes them to the directory of
+//! `--to` ([`Target`]).
+//!
+//! Besides the plugins, an export has kong.env with the variables that Kong needs, and a manifest.
+//! The manifest lists the files, so that the next export replaces only those.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,10 +24,13 @@ use kctl_shared::spec::{Failure, ReleaseRef};
 use super::{Release, servers};
 use crate::cli::ExportArgs;
 
-pub const ENVIRONMENT: &str = "kong.env";
+pub const ENVIRONMENT_FILE: &str = "kong.env";
+const FILE_MODE: u32 = 0o644;
+const EXECUTABLE_MODE: u32 = 0o755;
 
 pub struct Tree<'a> {
     manifest: Manifest,
+    /// By their path in the export.
     files: BTreeMap<String, File<'a>>,
 }
 
@@ -52,12 +59,10 @@ impl<'a> Tree<'a> {
                 runtime: package.runtime(),
                 ..ReleaseRef::new(&package.version, package.digest())
             };
-            let own: BTreeMap<_, _> = placed(package)
-                .chain(servers::scripts(package).map(script))
-                .collect();
-            let files = own.keys().cloned().collect();
+            let package_files = lay_out_files(package);
+            let files = package_files.keys().cloned().collect();
 
-            tree.files.extend(own);
+            tree.files.extend(package_files);
             let exported = ExportedRelease {
                 release,
                 files,
@@ -71,7 +76,7 @@ impl<'a> Tree<'a> {
     }
 
     /// The plugins in Go.
-    pub fn in_go(&self) -> impl Iterator<Item = &PluginName> {
+    pub fn go_plugins(&self) -> impl Iterator<Item = &PluginName> {
         self.manifest
             .plugins
             .iter()
@@ -86,7 +91,7 @@ impl<'a> Tree<'a> {
         let text = format!(
             "plugins = bundled{names}\nlua_package_path = {0}/?.lua;{0}/?/init.lua;;\n",
             dir.display()
-        ) + &servers::settings(&Vec::from_iter(self.in_go()), dir);
+        ) + &servers::render_settings(&Vec::from_iter(self.go_plugins()), dir);
         let nginx = Some(
             plugins
                 .values()
@@ -94,23 +99,21 @@ impl<'a> Tree<'a> {
                 .collect(),
         );
 
-        let edit = || {
-            let change = ConfChange {
-                nginx,
-                ..ConfChange::default()
-            };
-            KongConf::parse(
-                &KongConf::parse(text.as_bytes())?.edit(&change, &ManagedLuaPath::new(dir))?,
-            )
+        // The agent's editor adds the nginx settings, as it does on a node.
+        let change = ConfChange {
+            nginx,
+            ..ConfChange::default()
         };
-        edit()
-            .map(|conf| conf.to_map())
+        let conf = KongConf::parse(text.as_bytes())
+            .and_then(|conf| conf.edit(&change, &ManagedLuaPath::new(dir)))
+            .and_then(|edited| KongConf::parse(&edited))
             .map_err(|Failure { code, message }| {
                 Fault::new(code.clone(), message).hint(format!("kctl explain {code}"))
-            })
+            })?;
+        Ok(conf.to_map())
     }
 
-    /// The same as variables.
+    /// [`Self::settings`] as `KONG_*` environment variables.
     pub fn environment(&self, dir: &Path) -> Result<BTreeMap<String, String>, Fault> {
         Ok(self
             .settings(dir)?
@@ -126,47 +129,42 @@ impl<'a> Tree<'a> {
     }
 }
 
-fn placed(package: &Package) -> impl Iterator<Item = (String, File<'_>)> {
-    let executables = Vec::from_iter(
-        package
-            .architectures()
-            .into_iter()
-            .map(|a| a.executable(&package.plugin)),
-    );
-    package.placed().map(move |(path, bytes)| {
-        let mode = if executables
-            .iter()
-            .any(|executable| path.ends_with(executable))
-        {
-            0o755
-        } else {
-            0o644
-        };
-        (
-            path,
-            File {
-                bytes: bytes.into(),
-                mode,
-            },
-        )
-    })
-}
+/// Returns the files of one package and the scripts of its plugin server, by path in the export.
+fn lay_out_files(package: &Package) -> BTreeMap<String, File<'_>> {
+    let executables: Vec<_> = package
+        .architectures()
+        .into_iter()
+        .map(|architecture| architecture.executable(&package.plugin))
+        .collect();
 
-fn script<'a>((path, text): (String, String)) -> (String, File<'a>) {
-    (
-        path,
-        File {
-            bytes: text.into_bytes().into(),
-            mode: 0o755,
-        },
-    )
+    let mut files = BTreeMap::new();
+    for (path, bytes) in package.placed() {
+        let is_executable = executables.iter().any(|name| path.ends_with(name));
+        let file = File {
+            bytes: bytes.into(),
+            mode: if is_executable {
+                EXECUTABLE_MODE
+            } else {
+                FILE_MODE
+            },
+        };
+        files.insert(path, file);
+    }
+    for (path, script) in servers::render_scripts(package) {
+        let file = File {
+            bytes: script.into_bytes().into(),
+            mode: EXECUTABLE_MODE,
+        };
+        files.insert(path, file);
+    }
+    files
 }
 
 /// The lines of kong.env.
 ///
 /// A shell needs quotes around semicolons, but `docker run --env-file` passes the quotes on. So the Lua path begins with a
 /// semicolon: each quote is then an entry of its own, which matches no file.
-pub fn assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
+pub fn format_assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
     environment.iter().map(|(name, value)| match name.as_str() {
         "KONG_LUA_PACKAGE_PATH" => format!("{name}=\";{value}\""),
         _ if value
@@ -181,7 +179,7 @@ pub fn assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item
 
 /// Writes a file that Kong's workers can read. The umask does not apply.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    write_with_mode(path, bytes, 0o644)
+    write_with_mode(path, bytes, FILE_MODE)
 }
 
 fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
@@ -195,32 +193,17 @@ fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 /// The directory of `--to`. It may be a volume, so kctl replaces its files and not the directory itself.
 pub struct Target {
     dir: PathBuf,
-    /// Its path for Kong.
+    /// The path at which Kong will see the directory.
     pub lua_dir: PathBuf,
     /// What an earlier export wrote there.
     former: Manifest,
 }
 
 impl Target {
+    /// Checks that the directory is new, empty, or holds an earlier export.
     pub fn of(args: &ExportArgs) -> Result<Self, Fault> {
-        let absolute = |path: &PathBuf| {
-            let whole = std::path::absolute(path).map_err(|error| not_written(path, &error))?;
-            // Only the file system knows where `..` leads.
-            let resolved = whole
-                .ancestors()
-                .find(|above| above.ends_with(".."))
-                .and_then(|above| {
-                    Some(
-                        above
-                            .canonicalize()
-                            .ok()?
-                            .join(whole.strip_prefix(above).ok()?),
-                    )
-                });
-            Ok::<PathBuf, Fault>(resolved.unwrap_or(whole).components().collect())
-        };
-        let dir = absolute(&args.to)?;
-        let lua_dir = absolute(args.lua_dir.as_ref().unwrap_or(&args.to))?;
+        let dir = make_absolute(&args.to)?;
+        let lua_dir = make_absolute(args.lua_dir.as_ref().unwrap_or(&args.to))?;
         if !is_usable_lua_dir(&lua_dir) {
             let message = format!(
                 "{} cannot be used in Kong's `lua_package_path`",
@@ -239,7 +222,7 @@ impl Target {
                 entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-            Err(error) => return Err(not_written(&dir, &error)),
+            Err(error) => return Err(write_error(&dir, &error)),
         };
         if former.is_none() && !is_empty {
             let message = format!(
@@ -256,7 +239,7 @@ impl Target {
         })
     }
 
-    /// The manifest comes before its files, so that the next export knows all that an interrupted one has left.
+    /// Writes the export, unless that would overwrite a file that no export has written.
     pub fn write(
         &self,
         tree: &Tree<'_>,
@@ -276,48 +259,63 @@ impl Target {
                 .hint("delete it, or name another directory with --to"));
         }
 
-        let all = || {
-            former
-                .iter()
-                .filter(|path| !tree.files.contains_key(**path))
-                .try_for_each(|path| self.delete(path.as_ref()))?;
-            write(
-                &self.dir.join(MANIFEST),
-                &[serde_json::to_vec_pretty(&tree.manifest)?, b"\n".to_vec()].concat(),
-            )?;
-            tree.write_files(&self.dir)?;
-            write(
-                &self.dir.join(ENVIRONMENT),
-                crate::output::lines("", assignments(environment)).as_bytes(),
-            )
-        };
-        all().map_err(|error| not_written(&self.dir, &error))
+        self.replace_files(tree, environment)
+            .map_err(|error| write_error(&self.dir, &error))
+    }
+
+    fn replace_files(
+        &self,
+        tree: &Tree<'_>,
+        environment: &BTreeMap<String, String>,
+    ) -> io::Result<()> {
+        for path in self.former.files() {
+            if !tree.files.contains_key(path) {
+                self.delete(path.as_ref())?;
+            }
+        }
+
+        // The manifest comes first, so that the next export knows every file of an interrupted one.
+        let manifest = [serde_json::to_vec_pretty(&tree.manifest)?, b"\n".to_vec()].concat();
+        write(&self.dir.join(MANIFEST), &manifest)?;
+        tree.write_files(&self.dir)?;
+
+        let variables = crate::output::prefix_lines("", format_assignments(environment));
+        write(&self.dir.join(ENVIRONMENT_FILE), variables.as_bytes())
     }
 
     /// Deletes a file of the former export, and the directories that are empty then.
     fn delete(&self, path: &Path) -> io::Result<()> {
+        let parents = || path.ancestors().skip(1).filter(|dir| *dir != Path::new(""));
+        // The path comes from a manifest on disk, and must not lead out of the directory.
         let is_inside = path
             .components()
             .all(|part| matches!(part, Component::Normal(_)))
-            && !path
-                .ancestors()
-                .skip(1)
-                .any(|above| above != Path::new("") && self.dir.join(above).is_symlink());
+            && !parents().any(|parent| self.dir.join(parent).is_symlink());
         if !is_inside || !self.dir.join(path).is_file() {
             return Ok(());
         }
 
         fs::remove_file(self.dir.join(path))?;
-        let mut above = path
-            .ancestors()
-            .skip(1)
-            .filter(|above| *above != Path::new(""));
-        let _has_files = above.try_for_each(|above| fs::remove_dir(self.dir.join(above)));
+        // This stops at the first directory that still has files.
+        let _not_empty = parents().try_for_each(|parent| fs::remove_dir(self.dir.join(parent)));
         Ok(())
     }
 }
 
-fn not_written(path: &Path, error: &io::Error) -> Fault {
+/// Makes a path absolute and resolves its `..`. The path itself need not exist.
+fn make_absolute(path: &Path) -> Result<PathBuf, Fault> {
+    let full_path = std::path::absolute(path).map_err(|error| write_error(path, &error))?;
+    // Only the file system knows where `..` leads.
+    if let Some(start) = full_path.ancestors().find(|dir| dir.ends_with(".."))
+        && let Ok(real_start) = start.canonicalize()
+        && let Ok(rest) = full_path.strip_prefix(start)
+    {
+        return Ok(real_start.join(rest).components().collect());
+    }
+    Ok(full_path.components().collect())
+}
+
+fn write_error(path: &Path, error: &io::Error) -> Fault {
     Fault::new(Code::PACK_FAILED, format!("{}: {error}", path.display()))
         .hint("choose another place with --to")
 }

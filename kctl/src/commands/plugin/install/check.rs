@@ -13,8 +13,8 @@ use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{sign, source};
 use crate::fail::Outcome;
 use crate::instance::Changes;
-use crate::lint::KongTarget as Kong;
-use crate::output::lines;
+use crate::lint::KongTarget;
+use crate::output::prefix_lines;
 use crate::query::{group_kongs, group_nodes, group_plugins};
 
 pub struct CheckedPlugin {
@@ -28,12 +28,14 @@ pub async fn check(
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome<Vec<CheckedPlugin>> {
-    // What needs no cluster comes first, so that its errors do not wait for a leader.
+    // Checks that need no cluster come first, so that their errors do not wait for a leader.
     let mut signed = Vec::new();
     for ResolvedPlugin { source, loaded, .. } in plugins {
-        let mut loaded = instances::as_upgrade(ctx, &source, loaded, &options.request).await?;
+        let mut loaded =
+            instances::check_instance_upgrade(ctx, &source, loaded, &options.request).await?;
         print_contents("packed", &loaded.package);
-        let signature = sign::find(options.signature.as_deref(), &source, &loaded.package)?;
+        let signature =
+            sign::find_signature(options.signature.as_deref(), &source, &loaded.package)?;
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
         signed.push((signature, loaded));
     }
@@ -51,28 +53,24 @@ pub async fn check_for_group(
     let kongs = match lint.kong {
         Some(kong) => vec![kong.into()],
         None if lint.no_lint => Vec::new(),
-        None => kongs(ctx, group).await?,
+        None => find_kongs_to_lint_for(ctx, group).await?,
     };
     for (_, loaded) in &signed {
-        source::check(loaded, lint, &kongs)?;
+        source::lint_for_kongs(loaded, lint, &kongs)?;
     }
 
     let installed = group_plugins(ctx, group).await?;
     let packages: Vec<&Package> = signed.iter().map(|(_, loaded)| &loaded.package).collect();
     if !lint.no_lint {
-        no_clash(&packages, &installed)?;
+        ensure_no_clash(&packages, &installed)?;
     }
     for package in packages {
         instances::warn_of_lost_priority(ctx, package, &installed).await;
-        let before = installed
+        let name = package.plugin.as_str();
+        let current_choice = installed
             .iter()
-            .any(|view| view.name == package.plugin.as_str() && view.set_nginx);
-        print_needs(
-            package,
-            options
-                .sets_nginx(package.plugin.as_str())
-                .unwrap_or(before),
-        )?;
+            .any(|view| view.name == name && view.set_nginx);
+        print_nginx_settings(package, options.sets_nginx(name).unwrap_or(current_choice))?;
     }
 
     Ok(signed
@@ -84,6 +82,7 @@ pub async fn check_for_group(
         .collect())
 }
 
+/// Prints a summary of the package on standard error, after a `verb` such as "packed".
 pub fn print_contents(verb: &str, package: &Package) {
     let size: u64 = package
         .files
@@ -111,34 +110,34 @@ pub fn print_contents(verb: &str, package: &Package) {
     eprint!("{}", Changes::of(package));
     eprint!(
         "{}",
-        lines(
+        prefix_lines(
             "  with       ",
             package.extras.iter().map(|extra| &extra.entry.path)
         )
     );
-    eprint!("{}", lines("  left out   ", &package.left_out));
+    eprint!("{}", prefix_lines("  left out   ", &package.left_out));
 }
 
 /// Finds conflicts among the releases that the group will have, before the upload; the control plane would reject them after it.
-pub fn no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
+pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
     let is_new = |name: &str| {
         packages
             .iter()
             .any(|package| package.plugin.as_str() == name)
     };
-    let staying = installed
+    let kept_releases = installed
         .iter()
         .filter(|view| !is_new(&view.name))
         .map(OtherRelease::from);
-    let all: Vec<OtherRelease> = packages
+    let releases: Vec<OtherRelease> = packages
         .iter()
         .copied()
         .map(OtherRelease::from)
-        .chain(staying)
+        .chain(kept_releases)
         .collect();
     let Some(clash) = packages
         .iter()
-        .flat_map(|package| clashes(package, &all))
+        .flat_map(|package| clashes(package, &releases))
         .next()
     else {
         return Ok(());
@@ -155,10 +154,10 @@ pub fn no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), F
 }
 
 /// Prints the nginx settings that the plugin needs, and who has to set them.
-fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
+fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), Fault> {
     let needs = package.nginx()?;
-    eprint!("{}", lines("  needs      ", &needs));
-    match (needs.is_empty(), set) {
+    eprint!("{}", prefix_lines("  needs      ", &needs));
+    match (needs.is_empty(), agents_set_them) {
         (true, _) => {}
         (false, true) => eprintln!("  nginx      the agents add missing settings to kong.conf"),
         (false, false) => eprintln!(
@@ -169,20 +168,20 @@ fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
 }
 
 /// The versions of Kong in the group; the newest known version if no node reports one.
-async fn kongs(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
-    let mut found = group_kongs(ctx, group).await?;
-    found.sort_by_key(|kong| kong.line);
-    found.dedup_by(|a, b| (a.line, &a.shipped.modules) == (b.line, &b.shipped.modules));
+async fn find_kongs_to_lint_for(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
+    let mut kongs = group_kongs(ctx, group).await?;
+    kongs.sort_by_key(|kong| kong.line);
+    kongs.dedup_by(|a, b| (a.line, &a.shipped.modules) == (b.line, &b.shipped.modules));
 
-    if found.is_empty() {
-        let assumed = Kong::default();
+    if kongs.is_empty() {
+        let assumed = KongTarget::default();
         if !group_nodes(ctx, group).await?.is_empty() {
             eprintln!(
                 "▲ no node of group {group} has reported its version of Kong, so the linter assumes {assumed}; \
                  name another with --kong"
             );
         }
-        found.push(assumed.into());
+        kongs.push(assumed.into());
     }
-    Ok(found)
+    Ok(kongs)
 }

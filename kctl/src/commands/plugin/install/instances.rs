@@ -1,4 +1,7 @@
-//! What `--as` and `--priority` mean for a plugin that is installed already.
+//! Applies `--as` and `--priority` to a plugin that is installed already.
+//!
+//! An instance is a copy of a plugin under another name; see [`crate::instance`]. Both options
+//! rewrite the plugin's files, so kctl downloads the installed release to see which it was given.
 
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
@@ -16,7 +19,7 @@ use crate::query::group_plugins;
 ///
 /// # Errors
 /// `INSTANCE_NAME_TAKEN`.
-pub(super) async fn as_upgrade(
+pub(super) async fn check_instance_upgrade(
     ctx: &CommandContext,
     source: &Source,
     loaded: LoadedPackage,
@@ -72,23 +75,23 @@ pub(super) async fn avoid_version_conflict(
     source: &Source,
     package: &mut Package,
 ) -> Result<(), Fault> {
-    let Some(priority) = Changes::of(package)
-        .priority
-        .filter(|_| source.options.choice.as_version.is_none())
-    else {
+    let Some(priority) = Changes::of(package).priority else {
         return Ok(());
     };
+    if source.options.choice.as_version.is_some() {
+        return Ok(());
+    }
     let same_version =
-        catalogue::with_version(ctx, package.plugin.as_str(), &package.version).await;
+        catalogue::find_version(ctx, package.plugin.as_str(), &package.version).await;
     let Some(other) = same_version.filter(|other| other.digest != package.digest().to_string())
     else {
         return Ok(());
     };
 
     let other = release::download(&ctx.client, &other.digest, &other.version).await?;
-    if instance::with_priority(&other, priority)
-        .is_ok_and(|other| other.digest() == package.digest())
-    {
+    let differs_only_in_priority = instance::with_priority(&other, priority)
+        .is_ok_and(|other| other.digest() == package.digest());
+    if differs_only_in_priority {
         let separator = if other.version.contains('+') {
             '.'
         } else {
@@ -112,14 +115,10 @@ pub(super) async fn warn_of_lost_priority(
     let is_replaced = |view: &&PluginView| {
         view.name == package.plugin.as_str() && view.digest != package.digest().to_string()
     };
-    let Some(view) = installed
-        .iter()
-        .find(is_replaced)
-        .filter(|_| Changes::of(package).priority.is_none())
-    else {
+    let Some(view) = installed.iter().find(is_replaced) else {
         return;
     };
-    if !package.runtime().is_lua() {
+    if Changes::of(package).priority.is_some() || !package.runtime().is_lua() {
         return;
     }
     // An old release that the members lost must not prevent its upgrade.

@@ -1,4 +1,4 @@
-//! What the options of an install ask for. They are checked before any source is read.
+//! Turns the options of an install into the request. They are checked before any source is read.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,14 +9,15 @@ use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
 
 use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs, word};
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::{install_request, policy, target};
+use crate::commands::plugin::change::{build_install_request, build_policy, parse_target};
 use crate::fail::{CliError, Outcome};
 
 #[derive(Debug)]
 pub struct InstallOptions {
     /// What the requests of all plugins have in common.
     pub request: InstallRequest,
-    /// By plugin: the default of `--set-nginx`, where the group's own choice does not count.
+    /// By plugin: the value to send without `--set-nginx`. For other plugins, the group keeps its
+    /// earlier choice.
     pub set_nginx: BTreeMap<String, bool>,
     pub lint: LintPolicyArgs,
     pub signature: Option<PathBuf>,
@@ -25,8 +26,8 @@ pub struct InstallOptions {
 
 impl InstallOptions {
     pub(super) async fn of(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Self> {
-        let (target, group) = target(&args.target, "kctl plugin install … --all-nodes")?;
-        let (method, place) = method(&args.method)?;
+        let (target, group) = parse_target(&args.target, "kctl plugin install … --all-nodes")?;
+        let (method, place) = parse_method(&args.method)?;
         if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
             return Err(CliError::usage(
                 Code::METHOD_INVALID,
@@ -44,7 +45,7 @@ impl InstallOptions {
             ));
         }
 
-        let policy = policy(ctx, &args.rollout).await?;
+        let policy = build_policy(ctx, &args.rollout).await?;
         let defaults = Self::for_group(&group, args.flow.clone())?;
         let request = InstallRequest {
             policy: Some(policy),
@@ -75,7 +76,7 @@ impl InstallOptions {
                 nodes: Vec::new(),
             }),
             policy: Some(RolloutPolicy::default()),
-            ..install_request(group, &flow)?
+            ..build_install_request(group, &flow)?
         };
         Ok(Self {
             request,
@@ -86,6 +87,7 @@ impl InstallOptions {
         })
     }
 
+    /// Whether the agents write the plugin's nginx settings. `None` keeps the group's choice.
     pub(super) fn sets_nginx(&self, plugin: &str) -> Option<bool> {
         self.request
             .set_nginx
@@ -93,19 +95,21 @@ impl InstallOptions {
     }
 }
 
-/// The first of the given options that fits only one plugin.
-pub fn for_one_plugin(args: &InstallArgs) -> Option<&'static str> {
-    let own = args
-        .method
-        .path
-        .as_ref()
-        .map(|_| "--path")
-        .or(args.signature.as_ref().map(|_| "--signature"));
-    args.source.for_one_plugin().or(own)
+/// The first option on the command line that cannot be used with several plugins.
+pub fn single_plugin_option(args: &InstallArgs) -> Option<&'static str> {
+    if let Some(option) = args.source.single_plugin_option() {
+        Some(option)
+    } else if args.method.path.is_some() {
+        Some("--path")
+    } else if args.signature.is_some() {
+        Some("--signature")
+    } else {
+        None
+    }
 }
 
-/// The requested method, if any, and its place.
-pub fn method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String)> {
+/// Returns the requested method, if any, and its place on the nodes: `--tree` or `--path`.
+pub fn parse_method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String)> {
     // --tree, --make and --path imply their method.
     let implied = match (&args.tree, &args.path, args.make) {
         (Some(_), _, _) | (_, _, true) => Some(InstallMethod::Luarocks),

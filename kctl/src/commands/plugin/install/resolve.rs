@@ -17,16 +17,19 @@ pub struct ResolvedPlugin {
     pub lock: Option<NewLock>,
 }
 
-/// Packs every plugin of the request. `for_one_plugin`: an option of the command that excludes several.
+/// Packs every plugin of the request. With `single_plugin_option`, several plugins are an error that
+/// names this option.
 pub async fn resolve(
     request: Request,
     destination: &impl Destination,
-    for_one_plugin: Option<&str>,
+    single_plugin_option: Option<&str>,
 ) -> Outcome<Vec<ResolvedPlugin>> {
     let mut fetched = Fetched::new(request.replacing(destination).await?, &Terminal).await?;
 
     let mut sources = fetched.each_plugin()?;
-    if let Some(option) = for_one_plugin.filter(|_| sources.len() > 1) {
+    if let Some(option) = single_plugin_option
+        && sources.len() > 1
+    {
         return Err(CliError::usage(
             Code::SEVERAL_PLUGINS,
             format!("{option} works with one plugin, but the command names several"),
@@ -35,12 +38,14 @@ pub async fn resolve(
     }
 
     let mut lock = source::add_dependencies(&mut fetched, &mut sources, destination).await?;
-    let pack = |source| {
-        Ok(ResolvedPlugin {
-            loaded: source::take(&source)?,
+    let mut plugins = Vec::new();
+    for source in sources {
+        plugins.push(ResolvedPlugin {
+            loaded: source::pack_chosen_plugin(&source)?,
             source,
+            // One lock covers all plugins; the first plugin carries it.
             lock: lock.take(),
-        })
-    };
-    sources.into_iter().map(pack).collect()
+        });
+    }
+    Ok(plugins)
 }

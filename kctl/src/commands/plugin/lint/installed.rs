@@ -1,4 +1,7 @@
 //! `kctl plugin lint --installed`: checks the cluster's plugins for the next version of Kong.
+//!
+//! It downloads and lints every release that a group runs. Plugins that were installed by hand are
+//! reported as unchecked, because the cluster does not have their files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +49,9 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
         .map(|p| p.group.as_str())
         .chain(nodes.iter().map(|n| n.group.as_str()))
         .collect();
-    if let (Some(group), true) = (group, groups.is_empty()) {
+    if let Some(group) = group
+        && groups.is_empty()
+    {
         let message = format!("there is no group {group} with nodes or plugins");
         return Err(Fault::new(Code::GROUP_NOT_FOUND, message)
             .hint("kctl group list")
@@ -60,7 +65,7 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     let mut reports = Vec::new();
     for group in &groups {
         let nodes: Vec<&NodeView> = nodes.iter().filter(|node| node.group == *group).collect();
-        let releases = releases(
+        let releases = download_releases(
             ctx,
             plugins.iter().filter(|plugin| plugin.group == *group),
             &nodes,
@@ -69,8 +74,11 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
         let packages: Vec<&Package> = releases.iter().map(|release| &release.package).collect();
         for release in &releases {
             if name.is_none_or(|name| release.package.plugin.as_str() == name) {
-                let report =
-                    check.release(&release.package, release.running(check.target), &packages)?;
+                let report = check.release(
+                    &release.package,
+                    release.find_current_kong(check.target),
+                    &packages,
+                )?;
                 reports.push(InstalledReport {
                     group,
                     nodes: ids(&release.nodes),
@@ -79,45 +87,61 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
             }
         }
         reports.extend(
-            unmanaged(check, group, &nodes).filter(|r| name.is_none_or(|n| r.report.plugin == n)),
+            report_unmanaged_plugins(check, group, &nodes)
+                .filter(|r| name.is_none_or(|n| r.report.plugin == n)),
         );
     }
-    if let (Some(name), true) = (name, reports.is_empty()) {
+    if let Some(name) = name
+        && reports.is_empty()
+    {
         let message = format!("{name} is not installed");
         return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
             .hint("kctl plugin list")
             .into());
     }
 
-    let silent: Vec<&NodeView> = nodes.iter().filter(|node| is_silent(node)).collect();
-    if !silent.is_empty() {
-        let silent = names(&ids(&silent));
+    print_reports(ctx, args, &reports, &nodes, groups.len())
+}
+
+/// Prints the reports, and fails if one has an error.
+fn print_reports(
+    ctx: &CommandContext,
+    args: &LintArgs,
+    reports: &[InstalledReport<'_>],
+    nodes: &[NodeView],
+    group_count: usize,
+) -> Outcome {
+    let silent_nodes: Vec<&NodeView> = nodes.iter().filter(|node| is_silent(node)).collect();
+    if !silent_nodes.is_empty() {
+        let silent_nodes = names(&ids(&silent_nodes));
         eprintln!(
-            "▲ {silent}: no recent report, so plugins that were installed by hand may be missing here"
+            "▲ {silent_nodes}: no recent report, so plugins that were installed by hand may be missing here"
         );
     }
-    let bare: Vec<LintReport> = reports
+
+    let lint_reports: Vec<LintReport> = reports
         .iter()
         .map(|installed| installed.report.clone())
         .collect();
     match ctx.printer.format {
-        Format::Sarif => ctx.printer.text(&format!("{:#}\n", lint::sarif(&bare)))?,
+        Format::Sarif => ctx
+            .printer
+            .text(&format!("{:#}\n", lint::sarif(&lint_reports)))?,
         Format::Table | Format::Wide => {
             let notes = args.notes || ctx.printer.format == Format::Wide;
-            let text = human(&reports, groups.len() > 1, notes);
-            ctx.printer.text(&format!(
-                "{text}{}\n",
-                summary(&bare, check.target, silent.is_empty())
-            ))?;
+            let text = render_text(reports, group_count > 1, notes);
+            let target = args.judge.kong.unwrap_or_default();
+            let last_line = summarize(&lint_reports, target, silent_nodes.is_empty());
+            ctx.printer.text(&format!("{text}{last_line}\n"))?;
         }
         _ => ctx.printer.many(
-            &reports,
+            reports,
             |installed| installed.report.plugin.clone(),
             |_| Vec::new(),
         )?,
     }
-    if bare.iter().any(|report| report.errors > 0) {
-        Err(CliError::Findings)
+    if lint_reports.iter().any(|report| report.errors > 0) {
+        Err(CliError::LintErrors)
     } else {
         Ok(())
     }
@@ -125,7 +149,7 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
 
 impl Release<'_> {
     /// The oldest version of Kong besides `target` that runs this release.
-    fn running(&self, target: KongTarget) -> Option<KongTarget> {
+    fn find_current_kong(&self, target: KongTarget) -> Option<KongTarget> {
         let running = self
             .nodes
             .iter()
@@ -138,14 +162,15 @@ impl Release<'_> {
 }
 
 /// Downloads the releases of a group. A plugin has several releases while a rollout runs, or if it missed nodes.
-async fn releases<'a>(
+async fn download_releases<'a>(
     ctx: &CommandContext,
     plugins: impl Iterator<Item = &'a PluginView>,
     nodes: &[&'a NodeView],
 ) -> Result<Vec<Release<'a>>, Fault> {
-    let mut found: BTreeMap<(&str, &str), (&str, Vec<&NodeView>)> = BTreeMap::new();
+    // The key is the name and the digest; the value is the version and the nodes that run it.
+    let mut in_use: BTreeMap<(&str, &str), (&str, Vec<&NodeView>)> = BTreeMap::new();
     for plugin in plugins {
-        found.insert(
+        in_use.insert(
             (&plugin.name, &plugin.digest),
             (&plugin.version, Vec::new()),
         );
@@ -156,16 +181,15 @@ async fn releases<'a>(
             .iter()
             .filter(|plugin| plugin.stage == Stage::Enabled)
         {
-            found
+            let (_, release_nodes) = plugins_by_name
                 .entry((&plugin.name, &plugin.digest))
-                .or_insert((&plugin.version, Vec::new()))
-                .1
-                .push(node);
+                .or_insert((&plugin.version, Vec::new()));
+            release_nodes.push(node);
         }
     }
 
     let mut releases = Vec::new();
-    for ((_, digest), (version, nodes)) in found
+    for ((_, digest), (version, nodes)) in in_use
         .into_iter()
         .filter(|((_, digest), _)| !digest.is_empty())
     {
@@ -178,23 +202,22 @@ async fn releases<'a>(
 }
 
 /// Reports for the plugins that nodes list, but whose files the cluster does not have.
-fn unmanaged<'a>(
+fn report_unmanaged_plugins<'a>(
     check: UpgradeCheck<'_>,
     group: &'a str,
     nodes: &[&'a NodeView],
 ) -> impl Iterator<Item = InstalledReport<'a>> {
-    let mut found: BTreeMap<&str, (&FoundPluginView, Vec<&str>)> = BTreeMap::new();
+    let mut plugins_by_name: BTreeMap<&str, (&FoundPluginView, Vec<&str>)> = BTreeMap::new();
     for node in nodes {
         for plugin in &node.found {
-            found
+            let (_, node_ids) = plugins_by_name
                 .entry(&plugin.name)
-                .or_insert((plugin, Vec::new()))
-                .1
-                .push(&node.id);
+                .or_insert((plugin, Vec::new()));
+            node_ids.push(&node.id);
         }
     }
 
-    found.into_iter().filter_map(move |(name, (plugin, nodes))| {
+    plugins_by_name.into_iter().filter_map(move |(name, (plugin, nodes))| {
         let why = format!("kctl does not manage {name} on {}, and so cannot check it", names(&nodes));
         let help = format!(
             "let kctl manage it: kctl node adopt {} {name}; or check its source: kctl plugin lint DIRECTORY --kong {}",
@@ -220,14 +243,14 @@ fn is_silent(node: &NodeView) -> bool {
         )
 }
 
-fn human(reports: &[InstalledReport<'_>], with_groups: bool, notes: bool) -> String {
+fn render_text(reports: &[InstalledReport<'_>], with_groups: bool, notes: bool) -> String {
     let mut out = String::new();
-    for of_group in reports.chunk_by(|a, b| a.group == b.group) {
+    for group_reports in reports.chunk_by(|a, b| a.group == b.group) {
         if with_groups {
-            out.push_str(&format!("GROUP {}\n", of_group[0].group));
+            out.push_str(&format!("GROUP {}\n", group_reports[0].group));
         }
         out.extend(
-            of_group
+            group_reports
                 .iter()
                 .map(|installed| lint::human(std::slice::from_ref(&installed.report), notes)),
         );
@@ -237,8 +260,8 @@ fn human(reports: &[InstalledReport<'_>], with_groups: bool, notes: bool) -> Str
 }
 
 /// The last line. It has a ✔ only if nothing is broken or left open.
-fn summary(reports: &[LintReport], target: KongTarget, all_nodes_report: bool) -> String {
-    let with = |verdicts: &[Verdict]| {
+fn summarize(reports: &[LintReport], target: KongTarget, all_nodes_report: bool) -> String {
+    let list_plugins_with = |verdicts: &[Verdict]| {
         let matching = reports
             .iter()
             .filter(|report| verdicts.contains(&report.verdict));
@@ -246,22 +269,21 @@ fn summary(reports: &[LintReport], target: KongTarget, all_nodes_report: bool) -
         (!plugins.is_empty()).then(|| plugins.into_iter().collect::<Vec<_>>().join(", "))
     };
 
-    match (
-        with(&[Verdict::Refused]),
-        with(&[
-            Verdict::Uncertain,
-            Verdict::Unchecked,
-            Verdict::LoadsWithNeeds,
-        ]),
-    ) {
+    let broken = list_plugins_with(&[Verdict::Refused]);
+    let undecided = list_plugins_with(&[
+        Verdict::Uncertain,
+        Verdict::Unchecked,
+        Verdict::LoadsWithNeeds,
+    ]);
+    match (broken, undecided) {
         (Some(broken), None) => format!("✖ fix before the upgrade to Kong {target}: {broken}"),
-        (Some(broken), Some(open)) => {
+        (Some(broken), Some(undecided)) => {
             format!(
-                "✖ fix before the upgrade to Kong {target}: {broken}; kctl cannot tell for {open}"
+                "✖ fix before the upgrade to Kong {target}: {broken}; kctl cannot tell for {undecided}"
             )
         }
-        (None, Some(open)) => {
-            format!("? no errors for Kong {target}, but kctl cannot tell for {open}")
+        (None, Some(undecided)) => {
+            format!("? no errors for Kong {target}, but kctl cannot tell for {undecided}")
         }
         (None, None) if !all_nodes_report => {
             format!("? no errors for Kong {target}, but not all nodes report")

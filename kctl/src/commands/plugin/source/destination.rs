@@ -1,4 +1,4 @@
-//! Tells the solver about the group that will run the plugins.
+//! Tells the dependency solver what the group that will run the plugins already has.
 
 use kctl_package::{KnownKong, Package};
 use kctl_shared::codes::Code;
@@ -13,11 +13,11 @@ use crate::lint::KongTarget;
 use crate::query::{group_kongs, group_plugins};
 
 pub struct Destination<'a> {
-    /// With the name of a group.
+    /// The cluster and the name of the group; `None` for a command that needs no cluster.
     pub cluster: Option<(&'a CommandContext, &'a str)>,
-    /// Replaces the versions of the cluster.
+    /// `--kong`, which overrides the versions that the nodes report.
     pub kong: Option<KongTarget>,
-    /// Whether kctl may ask the user for the use of the public server.
+    /// Whether kctl may ask the user for permission to use the public rocks server.
     pub may_ask: bool,
 }
 
@@ -40,10 +40,10 @@ impl kctl_source::Destination for Destination<'_> {
         let Some((ctx, _)) = self.cluster else {
             return Ok(None);
         };
-        let Some(same) = catalogue::with_version(ctx, plugin, version).await else {
+        let Some(entry) = catalogue::find_version(ctx, plugin, version).await else {
             return Ok(None);
         };
-        release::download(&ctx.client, &same.digest, version)
+        release::download(&ctx.client, &entry.digest, version)
             .await
             .map(Some)
     }
@@ -52,7 +52,8 @@ impl kctl_source::Destination for Destination<'_> {
         let missing = missing.join(", ");
         let question = format!("The plugin depends on {missing}. Fetch from {PUBLIC}?");
         if self.may_ask
-            && confirmation::agrees(&question).map_err(|e| Fault::new(Code::IO, e.to_string()))?
+            && confirmation::ask_yes_or_no(&question)
+                .map_err(|e| Fault::new(Code::IO, e.to_string()))?
         {
             return Ok(true);
         }

@@ -1,4 +1,4 @@
-//! The lock that a command writes once it has succeeded.
+//! The lock file (`--lock`) with the exact rocks of a command. It is written only after a success.
 
 use std::path::PathBuf;
 
@@ -15,8 +15,8 @@ pub struct NewLock {
 
 impl NewLock {
     /// Checks that the lock's directory can be written, before the command changes anything.
-    pub fn check(&self) -> Outcome {
-        file::beside(&self.path, "--lock").map(drop)
+    pub fn ensure_writable(&self) -> Outcome {
+        file::create_temporary_beside(&self.path, "--lock").map(drop)
     }
 
     /// Whether it names rocks that the nodes have themselves.

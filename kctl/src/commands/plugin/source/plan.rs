@@ -6,17 +6,16 @@ use kctl_rocks::Requirement;
 use kctl_shared::plural;
 use kctl_source::{Fetched, Resolution, Rock, Servers};
 
-use crate::output::render;
+use crate::output::{build_table, render_table};
 
 /// Lines about the dependencies that are not packed.
-fn on_nodes(
-    Resolution {
+fn describe_provided_rocks(resolution: &Resolution) -> Vec<String> {
+    let Resolution {
         on_nodes,
         provided,
         kongs,
         ..
-    }: &Resolution,
-) -> Vec<String> {
+    } = resolution;
     let mut lines = Vec::new();
     for name in on_nodes.iter().filter(|name| name.as_str() != "lua") {
         for provider in provided.providers(name) {
@@ -42,28 +41,27 @@ fn on_nodes(
     lines
 }
 
-/// Lines about the dependencies `USER/NAME` for which a rock of that name stands in.
-fn unknown_owners(
-    Resolution {
+/// Lines about each dependency `USER/NAME` that a rock `NAME` of an unknown owner satisfies.
+fn describe_unknown_owners(resolution: &Resolution, rocks: &[Rock]) -> BTreeSet<String> {
+    let Resolution {
         roots, provided, ..
-    }: &Resolution,
-    rocks: &[Rock],
-) -> BTreeSet<String> {
-    let of_rocks = rocks
+    } = resolution;
+    let indirect_requirements = rocks
         .iter()
         .flat_map(|rock| rock.requirements().unwrap_or_default());
-    let all = roots
+    let requirements = roots
         .iter()
         .flat_map(|root| root.requirements.clone())
-        .chain(of_rocks);
-    let line = |wanted: Requirement| {
+        .chain(indirect_requirements);
+    let line = |requirement: Requirement| {
         format!(
             "▲ provided   {}; kctl cannot check that it is {}",
-            wanted.name,
-            wanted.full_name()
+            requirement.name,
+            requirement.full_name()
         )
     };
-    all.filter(|wanted| provided.has_unknown_owner(wanted))
+    requirements
+        .filter(|requirement| provided.has_unknown_owner(requirement))
         .map(line)
         .collect()
 }
@@ -73,9 +71,14 @@ pub(super) fn print(fetched: &Fetched, resolution: &Resolution) {
     if rocks.is_empty() {
         return;
     }
-    let head = ["ROCK", "VERSION", "SERVER", "LICENCE", "SHA-256"]
-        .map(str::to_owned)
-        .to_vec();
+
+    print_table(rocks);
+    print_sources(rocks);
+    print_notes(fetched, resolution);
+}
+
+fn print_table(rocks: &[Rock]) {
+    let titles = ["ROCK", "VERSION", "SERVER", "LICENCE", "SHA-256"];
     let row = |Rock { entry, server, .. }: &Rock| {
         let license = if entry.license.is_empty() {
             "not stated"
@@ -90,45 +93,51 @@ pub(super) fn print(fetched: &Fetched, resolution: &Resolution) {
             entry.sha256.hex(),
         ]
     };
-    let table = render(
-        &std::iter::once(head)
-            .chain(rocks.iter().map(row))
-            .collect::<Vec<_>>(),
-    );
+    let table = render_table(&build_table(&titles, rocks.iter().map(row)));
 
     eprintln!("✔ resolved   {}", plural::count(rocks.len(), "rock"));
     table.lines().for_each(|line| eprintln!("  {line}"));
-    for (rock, source) in rocks
-        .iter()
-        .filter_map(|rock| Some((rock, rock.entry.source.as_ref()?)))
-    {
-        let identity = source.commit.as_ref().map_or_else(
-            || source.sha256.to_string(),
-            |commit| format!("commit {commit}"),
-        );
+}
+
+/// Prints where the sources came from, for rocks of which the server has only a rockspec.
+fn print_sources(rocks: &[Rock]) {
+    for rock in rocks {
+        let Some(source) = &rock.entry.source else {
+            continue;
+        };
+        let identity = match &source.commit {
+            Some(commit) => format!("commit {commit}"),
+            None => source.sha256.to_string(),
+        };
         eprintln!(
             "  sources    {}: {}   {identity}",
             rock.entry.name, source.url
         );
     }
+}
 
+fn print_notes(fetched: &Fetched, resolution: &Resolution) {
     for (rock, files) in &resolution.left_out {
         eprintln!(
             "▲ left out   {} of {rock}: kctl packs only the Lua files of a library",
             files.join(", ")
         );
     }
-    let elsewhere = rocks
-        .iter()
-        .filter_map(|rock| also_elsewhere(rock, fetched.servers()));
-    let notes = on_nodes(resolution)
-        .into_iter()
-        .chain(unknown_owners(resolution, rocks));
-    notes.chain(elsewhere).for_each(|line| eprintln!("{line}"));
+    for line in describe_provided_rocks(resolution) {
+        eprintln!("{line}");
+    }
+    for line in describe_unknown_owners(resolution, &fetched.rocks) {
+        eprintln!("{line}");
+    }
+    for rock in &fetched.rocks {
+        if let Some(line) = describe_other_server(rock, fetched.servers()) {
+            eprintln!("{line}");
+        }
+    }
 }
 
 /// A line for a rock that another server has too.
-fn also_elsewhere(Rock { entry, server, .. }: &Rock, servers: &Servers) -> Option<String> {
+fn describe_other_server(Rock { entry, server, .. }: &Rock, servers: &Servers) -> Option<String> {
     let offers = servers
         .offers(&Requirement::any(&entry.full_name()))
         .into_iter();
